@@ -7,12 +7,13 @@ OPTIMISED := --features metrics,testbed,tls,serde,simulation --config profile.te
 # Most tests wait most of the time.
 THREADS = $(shell expr 2 '*' $$(nproc 2>/dev/null || echo 2))
 
-.PHONY: help suite demo demo-fencing test matrix model simulate fairness ordering chaos resources mutants lint docs bench bench-quick compose-test setup setup-tests setup-bench
+.PHONY: help suite demo demo-fencing test stress matrix model simulate fairness ordering chaos resources mutants lint docs bench bench-quick compose-test setup setup-tests setup-bench
 
 help:
 	@echo "make demo          a command under a lock on five real masters; then with two, and with three of them dead"
 	@echo "make demo-fencing  a paused holder overwrites newer work; with fencing tokens, the store refuses the write"
 	@echo "make test          all tests, on real servers"
+	@echo "make stress        all tests, ROUNDS=10 times, beside four busy loops: no verdict depends on the machine's speed"
 	@echo "make matrix        the tests that depend on the server, on Redis 6.2 to 8.2 and Valkey (40 minutes; SERVERS='oldest newest': some)"
 	@echo "make model         the rules of fencing tokens and node memories, in larger worlds than the tests check (10 minutes)"
 	@echo "make simulate      many simulated runs of clients and servers, for SECONDS=180 (and the build)"
@@ -56,6 +57,11 @@ demo-fencing: setup
 
 test: setup-tests
 	$(CARGO) test $(SUITE) -- --test-threads $(THREADS)
+
+ROUNDS ?= 10
+
+stress: setup-tests
+	scripts/stress $(ROUNDS)
 
 # Fetches servers into target/servers.
 matrix: setup-tests
