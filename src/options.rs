@@ -276,6 +276,11 @@ pub(crate) struct LockSettings {
 }
 
 impl LockSettings {
+    /// Returns how long after `t0` a lease ends if it is not renewed.
+    pub(crate) fn first_validity(&self) -> Duration {
+        self.cap_at_max_hold(self.validity)
+    }
+
     /// Returns the time, or `max_hold` if that is shorter (E5).
     pub(crate) fn cap_at_max_hold(&self, time: Duration) -> Duration {
         self.max_hold.map_or(time, |limit| time.min(limit))

@@ -44,7 +44,8 @@ impl Attach<'_> {
             Standing::Unclear | Standing::Pending => return Err(AttachError::NoQuorum { votes }),
         }
         let expiries = claim.expiries(&votes, &settings);
-        if claim.context().clock.now() >= claim.kept_until(&expiries) {
+        let deadline = claim.t0() + settings.first_validity();
+        if claim.context().clock.now() >= deadline.min(claim.kept_until(&expiries)) {
             return Err(AttachError::NoQuorum { votes });
         }
         let id = QueueId::new(&self.key, &settings);

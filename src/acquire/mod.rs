@@ -243,7 +243,7 @@ impl Acquire {
         };
         // A5: checked when everything that had to be awaited has been.
         let clock = &cleanup.context().clock;
-        if clock.now() >= t0 + settings.validity {
+        if clock.now() >= t0 + settings.first_validity() {
             return Err(AttemptFailure::new(FailureKind::TooLate, votes, &mut claim));
         }
         if settings.fencing && token.is_none() {

@@ -35,8 +35,9 @@ pub(crate) struct Claim {
     cleanup: Cleanup,
     key: Arc<str>,
     owner: OwnerToken,
+    ttl: Duration,
     release_budget: Duration,
-    /// When the keys have expired by themselves on every node.
+    /// When the keys have expired by themselves, on every node that acted within its budget.
     expired_at: Instant,
     /// The acquire. Its answers tell where keys may be, until the lock is won.
     acquire: Round,
@@ -109,6 +110,7 @@ impl Claim {
             cleanup: cleanup.clone(),
             key,
             owner,
+            ttl: settings.ttl,
             release_budget: settings.node_budget.max(settings.ttl.min(RELEASE_BUDGET)),
             expired_at: expired_at(acquire.started, settings.node_budget, settings.ttl),
             acquire,

@@ -104,7 +104,7 @@ impl LeaseState {
         taken: Taken,
     ) -> Self {
         let started = claim.t0();
-        let deadline = started + settings.cap_at_max_hold(settings.validity);
+        let deadline = started + settings.first_validity();
         let context = claim.context().clone();
         let lease = LeaseState {
             resource,

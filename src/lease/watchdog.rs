@@ -27,7 +27,7 @@ pub(crate) async fn watch(lease: Arc<LeaseState>) {
     let mut renewed = lease.started;
     // A deletion was announced: also a lease whose deadline cannot move asks the nodes.
     let mut is_doubted = false;
-    let mut latest = lease.started + lease.settings.cap_at_max_hold(lease.settings.validity);
+    let mut latest = lease.started + lease.settings.first_validity();
     loop {
         // First, so that no change after this is missed.
         jumps.mark_unchanged();

@@ -146,7 +146,8 @@ impl Drop for Claim {
                     .observer
                     .clone()
                     .map(|observer| -> OnNotified { Box::new(move || observer.notified()) }),
-                expired_at: self.expired_at,
+                // The acquire may act later than its budget, by as much as the node's clock may be off.
+                expired_at: self.expired_at.max(horizon.from + self.ttl),
                 horizon,
             };
             self.cleanup.delete(node, pending);
