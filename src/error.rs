@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::node::{Fault, Holder, ListConflict};
 use crate::options::ConfigError;
+use crate::sys::running_calls::End;
 use crate::sys::runtime::Unfit;
 use crate::votes::{Votes, short};
 
@@ -174,6 +175,15 @@ pub enum AcquireError {
          that lives as long as locks are taken"
     )]
     RuntimeEnded,
+}
+
+impl From<End> for AcquireError {
+    fn from(end: End) -> AcquireError {
+        match end {
+            End::ShutDown => AcquireError::ShutDown,
+            End::RuntimeEnded => AcquireError::RuntimeEnded,
+        }
+    }
 }
 
 impl AcquireError {

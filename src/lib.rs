@@ -45,17 +45,18 @@ pub use fence_gate::{FenceGate, StaleToken};
 /// The client library, for [`NodeConfig::from_fred`].
 pub use fred;
 pub use inspect::{Inspection, Leak, LockStatus, Locks, NodeInspection};
+pub use lease::multi::{MultiLease, MultiLeaseHandle};
 pub use lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
 pub use node::{ClientId, ClientInfo, Counter, Holder, KeyState, KeyValue};
 pub use options::{
     Backoff, ConfigError, Drift, MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_PREFIX_BYTES,
-    MAX_RESOURCE_BYTES, MAX_RETENTION, MAX_TTL, MIN_TTL,
+    MAX_RESOURCE_BYTES, MAX_RESOURCES, MAX_RETENTION, MAX_TTL, MIN_TTL,
 };
 pub use period::{DoneMark, Period};
 pub use protocol::token::{FencingToken, NotAToken};
 pub use redis::{Credentials, CredentialsProvider, NodeConfig, NodeList, Registrations};
 #[cfg(feature = "tls")]
 pub use redis::{TlsError, TlsOptions};
-pub use redlock::{LockRequest, NodeStatus, Redlock};
+pub use redlock::{LockRequest, NodeStatus, One, Redlock, Several};
 pub use sys::metrics::count_stale_write;
 pub use votes::{NodeVote, Votes};

@@ -10,6 +10,8 @@ use crate::sys::metrics::Label;
 
 /// Longest resource name, in bytes of UTF-8.
 pub const MAX_RESOURCE_BYTES: usize = 1_024;
+/// Most resources in one [`lock_all`](crate::Redlock::lock_all).
+pub const MAX_RESOURCES: usize = 64;
 /// Longest key prefix, in bytes of UTF-8.
 pub const MAX_PREFIX_BYTES: usize = 256;
 /// Shortest TTL. A large drift needs a longer one.
@@ -78,6 +80,12 @@ pub enum ConfigError {
         key: Arc<str>,
         /// The reserved end.
         suffix: &'static str,
+    },
+    /// A set has no resources, or too many.
+    #[error("{resources} different resources are named: lock 1 to {MAX_RESOURCES} together")]
+    ResourceCount {
+        /// Their number, without duplicates.
+        resources: usize,
     },
     /// The key prefix is too long.
     #[error("the key prefix has {bytes} bytes: use at most {MAX_PREFIX_BYTES}")]
@@ -276,6 +284,16 @@ pub(crate) struct LockSettings {
 }
 
 impl LockSettings {
+    /// Returns the settings of a lease whose set is not complete yet (C5).
+    pub(crate) fn provisional(self) -> LockSettings {
+        LockSettings {
+            watchdog: false,
+            max_hold: None,
+            min_hold: Duration::ZERO,
+            ..self
+        }
+    }
+
     /// Returns how long after `t0` a lease ends if it is not renewed.
     pub(crate) fn first_validity(&self) -> Duration {
         self.cap_at_max_hold(self.validity)

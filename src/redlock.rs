@@ -1,10 +1,12 @@
 //! The manager: a set of nodes.
 //!
-//! Entry point: [`Redlock`]. `lock_request.rs` is a request for one lock, `operate.rs` what operators ask and do, `inner.rs` what they
-//! share.
+//! Entry point: [`Redlock`]. `lock_request.rs` has the settings of a request; `lock_one.rs` and `lock_several.rs` carry it out.
+//! `operate.rs` is what operators ask and do, `inner.rs` what all of these share.
 
 mod inner;
+mod lock_one;
 mod lock_request;
+mod lock_several;
 mod operate;
 
 use std::fmt;
@@ -15,7 +17,7 @@ use crate::node::{Fault, NodeState, Nodes};
 use crate::options::LockOptions;
 use crate::sys::running_calls::End;
 use inner::Inner;
-pub use lock_request::LockRequest;
+pub use lock_request::{LockRequest, One, Several};
 
 /// A set of independent Redis or Valkey masters that hold locks.
 ///
@@ -62,7 +64,22 @@ impl Redlock {
     /// Nothing is sent before [`acquire`](LockRequest::acquire), [`try_acquire`](LockRequest::try_acquire) or
     /// [`run`](LockRequest::run).
     pub fn lock(&self, resource: impl AsRef<str>) -> LockRequest {
-        LockRequest::new(self.inner.clone(), resource.as_ref().into())
+        LockRequest::new(self.inner.clone(), One(resource.as_ref().into()))
+    }
+
+    /// Returns a request to lock 1 to [`MAX_RESOURCES`](crate::MAX_RESOURCES) resources, all or none. Their order does not matter,
+    /// and duplicates count once. Each is the same lock that [`lock`](Self::lock) takes.
+    ///
+    /// ```no_run
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// redlock.lock_all(["account:1", "account:2"]).run(|lease| async move {
+    ///     println!("writes to account 1 carry the token {:?}", lease.fencing_token("account:1"));
+    /// }).await
+    /// # }
+    /// ```
+    pub fn lock_all(&self, resources: impl IntoIterator<Item: AsRef<str>>) -> LockRequest<Several> {
+        let names = resources.into_iter().map(|name| name.as_ref().into());
+        LockRequest::new(self.inner.clone(), Several(names.collect()))
     }
 
     /// Returns the nodes' states, in the order in which the nodes were configured.

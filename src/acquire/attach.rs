@@ -16,7 +16,8 @@ use crate::protocol::quorum::Standing;
 use crate::sys::spans;
 use crate::waiting::{QueueId, Queues};
 
-use super::{SharedFailure, start};
+use super::attempt::start;
+use super::failure::SharedFailure;
 
 /// A detached lease, and what it takes to go on with it.
 pub(crate) struct Attach<'a> {

@@ -76,9 +76,14 @@ pub(crate) trait ReleaseObserver: Send + Sync {
 }
 
 impl Claim {
-    /// Sends an acquire to all nodes, under a new owner token (A1). From then on, dropping the claim cleans up.
-    pub(crate) fn acquire(nodes: &Nodes, cleanup: &Cleanup, key: Arc<str>, settings: &LockSettings) -> Claim {
-        let owner = cleanup.context().owner();
+    /// Sends an acquire to all nodes. The owner token must be new for this key (A1). From then on, dropping the claim cleans up.
+    pub(crate) fn acquire(
+        nodes: &Nodes,
+        cleanup: &Cleanup,
+        key: Arc<str>,
+        owner: OwnerToken,
+        settings: &LockSettings,
+    ) -> Claim {
         let action = Action::Acquire {
             ttl: settings.ttl,
             fencing: settings.fencing.then(|| counting(nodes, settings)),
@@ -248,7 +253,7 @@ impl Claim {
 
     /// Returns whether this client is deleting a key with this owner token on the node.
     pub(crate) fn is_deleting(&self, node: usize, owner: OwnerToken) -> bool {
-        self.cleanup.is_deleting(node, owner)
+        self.cleanup.is_deleting(node, &self.key, owner)
     }
 
     /// A quorum has certified this fencing token, with these answers.

@@ -114,14 +114,14 @@ impl Cleanup {
     }
 
     /// Returns whether a deletion of this owner token is not confirmed by the node yet.
-    pub(crate) fn is_deleting(&self, node: usize, owner: OwnerToken) -> bool {
-        self.deletion(node, owner).is_some()
+    pub(crate) fn is_deleting(&self, node: usize, key: &Arc<str>, owner: OwnerToken) -> bool {
+        self.deletion(node, key, owner).is_some()
     }
 
     /// If the node has not confirmed the deletion of this owner token yet, sends it again at once: later requests of this manager are
     /// ordered after it. Returns whether it did.
-    pub(crate) fn delete_again(&self, node: usize, owner: OwnerToken) -> bool {
-        let Some(request) = self.deletion(node, owner) else {
+    pub(crate) fn delete_again(&self, node: usize, key: &Arc<str>, owner: OwnerToken) -> bool {
+        let Some(request) = self.deletion(node, key, owner) else {
             return false;
         };
         // The reply is not needed: the next answer about the key shows the outcome.
@@ -130,8 +130,10 @@ impl Cleanup {
     }
 
     /// Returns the deletion of this owner token that the node has not confirmed. `None` also while the key is meant to stay (L4).
-    fn deletion(&self, node: usize, owner: OwnerToken) -> Option<Arc<Request>> {
-        let request = lock(&self.inboxes[node].deleting).get(&owner).cloned()?;
+    fn deletion(&self, node: usize, key: &Arc<str>, owner: OwnerToken) -> Option<Arc<Request>> {
+        let request = lock(&self.inboxes[node].deleting)
+            .get(&(key.clone(), owner))
+            .cloned()?;
         request.action.keeps_for().is_none().then_some(request)
     }
 

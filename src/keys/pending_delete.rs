@@ -59,22 +59,23 @@ impl PendingDelete {
     }
 }
 
-/// Deletions that one node has not confirmed, by the owner token that may stand there.
-pub(super) type Deletions = Arc<Mutex<HashMap<OwnerToken, Arc<Request>>>>;
+/// Deletions that one node has not confirmed, by key and owner token: several keys may have one token (C1).
+pub(super) type Deletions = Arc<Mutex<HashMap<(Arc<str>, OwnerToken), Arc<Request>>>>;
 
 /// An entry in [`Deletions`]. Dropping it removes the entry.
 pub(super) struct Entry {
     deletions: Deletions,
-    owner: OwnerToken,
+    id: (Arc<str>, OwnerToken),
     _leftover: GaugeGuard,
 }
 
 impl Entry {
     pub(super) fn add(deletions: &Deletions, request: &Arc<Request>) -> Entry {
-        lock(deletions).insert(request.owner, request.clone());
+        let id = (request.key.clone(), request.owner);
+        lock(deletions).insert(id.clone(), request.clone());
         Entry {
             deletions: deletions.clone(),
-            owner: request.owner,
+            id,
             _leftover: GaugeGuard::leftover(),
         }
     }
@@ -82,6 +83,6 @@ impl Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        lock(&self.deletions).remove(&self.owner);
+        lock(&self.deletions).remove(&self.id);
     }
 }

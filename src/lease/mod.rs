@@ -2,12 +2,17 @@
 //!
 //! Entry point: [`Lease`]. `state.rs` has the deadline, `state/ending.rs` the end, `renew.rs` one renewal, `watchdog.rs` the task
 //! that renews, `deletion.rs` listens for deletions by other clients, `detached.rs` is a lease that no process has, `period.rs`
-//! marks work that is done once in a period. This folder knows nothing of waiting: the lock has been acquired. Rules: E, L, H5.
+//! marks work that is done once in a period. `multi.rs` has the leases of a set, `provisional.rs` one whose set is incomplete,
+//! `scoped.rs` runs work under leases.
+//! This folder knows nothing of waiting: the lock has been acquired. Rules: E, L, H5.
 
 mod deletion;
 mod detached;
+pub(crate) mod multi;
 mod period;
+mod provisional;
 mod renew;
+pub(crate) mod scoped;
 pub(crate) mod state;
 mod watchdog;
 
@@ -47,11 +52,8 @@ pub struct Lease {
 impl Lease {
     pub(crate) fn start(state: LeaseState) -> Lease {
         let state = Arc::new(state);
-        if state.settings.watchdog {
-            let span = state.span();
-            state
-                .runtime()
-                .spawn(watchdog::watch(state.clone()).instrument(span));
+        if state.settings().watchdog {
+            watchdog::start(&state);
         }
         Lease {
             handle: LeaseHandle { state },
@@ -78,7 +80,7 @@ impl Lease {
     pub async fn release(self) -> ReleaseOutcome {
         let state = &self.handle.state;
         // Without a claim, the lease was lost, and its keys are being deleted since.
-        let pending = OutcomeGuard::release(state.settings.label);
+        let pending = OutcomeGuard::release(state.settings().label);
         let Some(claim) = state.end() else {
             pending.ended(ReleaseOutcome::AlreadyGone.kind());
             return ReleaseOutcome::AlreadyGone;
@@ -97,7 +99,7 @@ impl Lease {
     /// [`ConfigError::MinHold`] if it is longer than the TTL.
     pub fn min_hold(&self, least: Duration) -> Result<(), ConfigError> {
         let state = &self.handle.state;
-        let ttl = state.settings.ttl;
+        let ttl = state.settings().ttl;
         if least > ttl {
             return Err(ConfigError::MinHold { min_hold: least, ttl });
         }
@@ -113,12 +115,12 @@ impl Lease {
     pub fn detach(self) -> Option<DetachedLease> {
         let state = &self.handle.state;
         state.end()?.detach();
-        metrics::released(state.settings.label, "detached");
+        metrics::released(state.settings().label, "detached");
         Some(DetachedLease {
             resource: state.resource.clone(),
             owner: state.owner,
             token: state.token,
-            ttl: state.settings.ttl,
+            ttl: state.settings().ttl,
         })
     }
 }
@@ -136,7 +138,7 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let state = &self.handle.state;
         if let Some(claim) = state.end() {
-            metrics::released(state.settings.label, "dropped");
+            metrics::released(state.settings().label, "dropped");
             let _entered = claim.span().enter();
             tracing::debug!(
                 held_ms = state.held_ms(),
@@ -155,7 +157,7 @@ fn report_release(state: &LeaseState, outcome: &ReleaseOutcome) {
         ReleaseOutcome::AlreadyGone => {
             let (resource, held_ms) = (&*state.resource, state.held_ms());
             tracing::warn!(resource, held_ms, "gone before it was released");
-            metrics::lost(state.settings.label, "gone");
+            metrics::lost(state.settings().label, "gone");
         }
         ReleaseOutcome::Uncertain(votes) => {
             tracing::debug!(held_ms = state.held_ms(), cause = %votes, "release not confirmed");
@@ -246,7 +248,7 @@ impl LeaseHandle {
 
     /// Returns the TTL that is set on the nodes.
     pub fn ttl(&self) -> Duration {
-        self.state.settings.ttl
+        self.state.settings().ttl
     }
 
     /// Returns the nodes' answers to the acquire. Nodes that it did not wait for have none.
@@ -293,12 +295,16 @@ impl LeaseHandle {
     /// Each call starts a task that ends with the lease: call it once, and clone the token.
     pub fn cancellation_token(&self) -> CancellationToken {
         let token = CancellationToken::new();
+        self.cancel_at_end(&token);
+        token
+    }
+
+    fn cancel_at_end(&self, token: &CancellationToken) {
         let (state, cancels) = (self.state.clone(), token.clone().drop_guard());
         self.state.runtime().spawn(async move {
             state.ended().await;
             drop(cancels);
         });
-        token
     }
 
     /// Asks all nodes to keep the lock for a full TTL from now. Returns the time until the new deadline.

@@ -80,7 +80,7 @@ async fn mark_all(lease: &LeaseState, period: Period, mark: DoneMark) -> Result<
 
 /// Reads the mark on all nodes, or sets it.
 async fn ask(lease: &LeaseState, set: Option<SetMark>) -> Round {
-    let settings = &lease.settings;
+    let settings = &lease.settings();
     let budget = settings.node_budget.max(settings.ttl.min(BUDGET));
     let mut round = lease.ask(Action::Mark { set }, budget);
     // All nodes are heard, but a quorum does not wait for long for one that hangs.

@@ -36,7 +36,7 @@ fn log(lease: &LeaseState, outcome: &Result<Moment, ExtendError>) {
         Err(ExtendError::Lost(_) | ExtendError::Released) => "ended",
     };
     Span::current().record("outcome", name);
-    metrics::renewal(lease.settings.label, name);
+    metrics::renewal(lease.settings().label, name);
     let fails = matches!(outcome, Err(ExtendError::NoQuorum { .. }));
     let failed = lease.renewal_fails.swap(fails, Relaxed);
     match outcome {

@@ -32,7 +32,7 @@ pub(crate) struct LeaseState {
     /// The lock's key on the nodes, and its value.
     pub(super) key: Arc<str>,
     pub(super) owner: OwnerToken,
-    pub(crate) settings: LockSettings,
+    settings: Mutex<LockSettings>,
     /// The nodes' answers to the acquire.
     pub(crate) votes: Votes,
     /// Never changes (F6). `None` with fencing off.
@@ -110,7 +110,7 @@ impl LeaseState {
             resource,
             key: claim.key().clone(),
             owner: claim.owner(),
-            settings,
+            settings: Mutex::new(settings),
             votes,
             token,
             started,
@@ -137,6 +137,20 @@ impl LeaseState {
         };
         lease.apply_clock_steps();
         lease
+    }
+
+    pub(crate) fn settings(&self) -> LockSettings {
+        *lock(&self.settings)
+    }
+
+    /// Changes the settings, and brings the deadline forward to a new `max_hold`.
+    pub(super) fn change_settings<T>(&self, change: impl FnOnce(&mut LockSettings) -> T) -> T {
+        let changed = change(&mut lock(&self.settings));
+        if let Some(cap) = self.cap() {
+            self.state
+                .send_modify(|state| state.deadline = state.deadline.min(cap));
+        }
+        changed
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<State> {
@@ -197,7 +211,7 @@ impl LeaseState {
             for node in late_grants.nodes() {
                 state
                     .expiries
-                    .confirm(node, self.settings.validity, before[node].advanced);
+                    .confirm(node, self.settings().validity, before[node].advanced);
             }
             let before = state.deadline;
             state.deadline = before.min(self.kept_until(&state.expiries));
@@ -208,7 +222,7 @@ impl LeaseState {
     fn kept_until(&self, expiries: &Expiries) -> Moment {
         self.started
             + self
-                .settings
+                .settings()
                 .cap_at_max_hold(expiries.quorum_until(|node| self.advanced(node)))
     }
 
@@ -222,7 +236,7 @@ impl LeaseState {
     }
 
     fn cap(&self) -> Option<Moment> {
-        self.settings
+        self.settings()
             .max_hold
             .and_then(|most| self.started.checked_add(most))
     }
@@ -231,11 +245,12 @@ impl LeaseState {
     pub(crate) fn send_extension(&self) -> Result<Round, ExtendError> {
         self.expire_if_due();
         // The claim is locked while sending, so that a deletion is ordered after the extension on every node (E2).
-        let round = self
-            .claim()
-            .as_mut()
-            .filter(|_| self.is_held())
-            .map(|claim| claim.extend(&self.settings, self.settings.node_budget.min(self.remaining())));
+        let round = self.claim().as_mut().filter(|_| self.is_held()).map(|claim| {
+            claim.extend(
+                &self.settings(),
+                self.settings().node_budget.min(self.remaining()),
+            )
+        });
         round.ok_or_else(|| {
             self.expire_if_due();
             self.how_it_ended()
@@ -261,7 +276,7 @@ impl LeaseState {
 
     /// Returns whether an extension that failed with these votes is worth another attempt; see [`may_retry`].
     pub(crate) async fn may_retry(&self, votes: &Votes) -> bool {
-        let limit = self.settings.node_budget.min(self.remaining());
+        let limit = self.settings().node_budget.min(self.remaining());
         may_retry(&self.nodes, votes, limit, &self.context).await
     }
 
@@ -320,7 +335,7 @@ impl LeaseState {
     }
 
     fn confirm(&self, expiries: &mut Expiries, node: usize, round: &Round) {
-        let until = round.t0.since(self.started) + self.settings.validity;
+        let until = round.t0.since(self.started) + self.settings().validity;
         expiries.confirm(node, until, round.before[node].advanced);
     }
 
@@ -330,7 +345,7 @@ impl LeaseState {
         self.claim()
             .as_mut()
             .filter(|_| self.is_held())
-            .map(|claim| claim.heal(node, &self.settings))
+            .map(|claim| claim.heal(node, &self.settings()))
     }
 
     /// Takes in a node's answer to that.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep_until;
+use tracing::Instrument;
 
 use super::deletion::DeletionWatch;
 use super::renew::renew;
@@ -15,9 +16,15 @@ const LISTENS_AFTER: Duration = Duration::from_secs(1);
 /// Longest time after a renewal until an announced deletion causes the next one.
 const DOUBT: Duration = Duration::from_secs(1);
 
+pub(super) fn start(lease: &Arc<LeaseState>) {
+    lease
+        .runtime()
+        .spawn(watch(lease.clone()).instrument(lease.span()));
+}
+
 /// Renews the lease until it ends.
-pub(crate) async fn watch(lease: Arc<LeaseState>) {
-    let ttl = lease.settings.ttl;
+async fn watch(lease: Arc<LeaseState>) {
+    let ttl = lease.settings().ttl;
     let mut changes = lease.subscribe();
     let mut jumps = lease.jumps();
     let mut next = lease.started + ttl / 3;
@@ -27,7 +34,7 @@ pub(crate) async fn watch(lease: Arc<LeaseState>) {
     let mut renewed = lease.started;
     // A deletion was announced: also a lease whose deadline cannot move asks the nodes.
     let mut is_doubted = false;
-    let mut latest = lease.started + lease.settings.first_validity();
+    let mut latest = lease.started + lease.settings().first_validity();
     loop {
         // First, so that no change after this is missed.
         jumps.mark_unchanged();

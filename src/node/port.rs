@@ -1,6 +1,8 @@
 //! The port itself, which Redis and Valkey masters implement.
 
 use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +24,22 @@ pub(crate) fn listen_to_all(nodes: &Nodes, key: &Arc<str>, sink: Arc<dyn Release
     nodes.iter().enumerate().filter_map(listen).collect()
 }
 
+/// Runs `send`. The requests that it makes go to each node in one call (C1).
+pub(crate) fn in_one_call<T>(nodes: &Nodes, send: impl FnOnce() -> T) -> T {
+    let _batches: Vec<_> = nodes.iter().filter_map(|node| node.batch()).collect();
+    send()
+}
+
+/// Awaits `work`. The requests that it makes before it first waits go to each node in one call.
+pub(crate) async fn begin_in_one_call<W: Future>(nodes: &Nodes, work: W) -> W::Output {
+    let (mut work, mut nodes) = (pin!(work), Some(nodes));
+    poll_fn(|cx| match nodes.take() {
+        Some(nodes) => in_one_call(nodes, || work.as_mut().poll(cx)),
+        None => work.as_mut().poll(cx),
+    })
+    .await
+}
+
 /// One independent vote: a single Redis or Valkey master, never a replica and never a member of a cluster.
 pub trait Node: fmt::Debug + Send + Sync + 'static {
     /// Returns the node's name in messages: an address without credentials.
@@ -38,6 +56,11 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     ///
     /// Called within a tokio runtime.
     fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>>;
+
+    /// Holds requests back until the returned value is dropped, and then sends them together. `None` if the node cannot.
+    fn batch(&self) -> Option<Box<dyn Send + '_>> {
+        None
+    }
 
     /// Returns the number of the connection in use; it rises with each change. Requests over one connection are executed in the
     /// order in which they were sent, or not at all. So if a deletion finds nothing, no request that was sent before it will arrive.

@@ -214,6 +214,10 @@ impl Node for RedisNode {
         self.pipeline.call(request, budget)
     }
 
+    fn batch(&self) -> Option<Box<dyn Send + '_>> {
+        Some(Box::new(self.pipeline.batch()))
+    }
+
     fn connection(&self) -> Option<u64> {
         Some(self.pipeline.connection())
     }

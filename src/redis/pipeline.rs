@@ -1,5 +1,6 @@
 //! The pipeline: one queue and one connection per node (T1). Requests that wait together go out in one call (T2).
 
+mod batch;
 mod state;
 
 use std::collections::VecDeque;
@@ -142,7 +143,10 @@ impl Pipeline {
             }
             // Requests of other tasks that are ready now become part of the same call.
             tokio::task::yield_now().await;
-            self.send_next();
+            let mut state = self.state();
+            if state.may_send() {
+                self.send_next(&mut state);
+            }
         }
     }
 
@@ -212,8 +216,7 @@ impl Pipeline {
         Ok(())
     }
 
-    fn send_next(&self) {
-        let mut state = self.state();
+    fn send_next(&self, state: &mut State) {
         let mut requests: Vec<PendingRequest> = Vec::with_capacity(state.queue.len().min(LARGEST_BATCH));
         while requests.len() < LARGEST_BATCH {
             match state.queue.pop_front() {
@@ -226,7 +229,7 @@ impl Pipeline {
             }
         }
         if !requests.is_empty() {
-            self.put(&mut state, requests, false, Instant::now());
+            self.put(state, requests, false, Instant::now());
             state.flush();
         }
     }

@@ -21,15 +21,31 @@ pub(super) struct Inner {
     pub(super) prefix: String,
     pub(super) defaults: LockOptions,
     pub(super) cleanup: Cleanup,
-    pub(super) acquires: Arc<RunningCalls<Result<Lease, AcquireError>>>,
+    pub(super) acquires: Arc<Acquires>,
     pub(super) queues: Queues<Arc<SharedFailure>>,
     pub(super) clients: Clients,
     _open: DropGuard,
 }
 
+/// The acquires under way.
+pub(super) struct Acquires {
+    pub(super) of_one: RunningCalls<Result<Lease, AcquireError>>,
+    pub(super) of_several: RunningCalls<Result<Vec<Lease>, AcquireError>>,
+}
+
+impl Acquires {
+    pub(super) fn end(&self, end: End) {
+        self.of_one.end(end);
+        self.of_several.end(end);
+    }
+}
+
 impl Inner {
     pub(super) fn new(nodes: Nodes, prefix: String, defaults: LockOptions, context: Context) -> Inner {
-        let acquires = Arc::new(RunningCalls::new());
+        let acquires = Arc::new(Acquires {
+            of_one: RunningCalls::new(),
+            of_several: RunningCalls::new(),
+        });
         context.runtime.watch(context.clock.watch_for_suspension(), {
             let acquires = Arc::downgrade(&acquires);
             move || {

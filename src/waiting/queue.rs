@@ -73,7 +73,16 @@ impl<T> Queue<T> {
 
     /// Returns whether later waiters need this queue: another process goes first, or the queue listens to nodes.
     pub(super) fn is_of_use(&self) -> bool {
+        self.another_goes_first() || lock(&self.state).releases.is_some()
+    }
+
+    /// Returns whether a task of this process holds the lock or waits for it, or another process goes first.
+    pub(super) fn is_busy(&self) -> bool {
+        self.waiting.load(SeqCst) > 0 || self.another_goes_first() || !lock(&self.state).leases.is_empty()
+    }
+
+    fn another_goes_first(&self) -> bool {
         let gate = lock(&self.fairness).gate(u32::MAX);
-        gate.is_some_and(|gate| gate > Instant::now()) || lock(&self.state).releases.is_some()
+        gate.is_some_and(|gate| gate > Instant::now())
     }
 }

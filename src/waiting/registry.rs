@@ -75,6 +75,12 @@ impl<T: Send + 'static> Queues<T> {
         self.closed.clone().drop_guard()
     }
 
+    /// Returns whether a new waiter would have to wait, as far as this process knows.
+    pub(crate) fn is_busy(&self, id: &QueueId) -> bool {
+        let queue = lock(&self.by_id).get(id).map(|entry| entry.queue.clone());
+        queue.is_some_and(|queue| queue.is_busy())
+    }
+
     pub(super) fn queue(&self, id: QueueId) -> QueueRef<T> {
         let new = || Entry {
             queue: Arc::new(Queue::new()),

@@ -14,6 +14,7 @@ const SHORTEST_OUTAGE_LIMIT: Duration = Duration::from_secs(10);
 const NOTIFIED_FACTOR: u32 = 16;
 
 /// The attempts of one acquire.
+#[derive(Clone)]
 pub(crate) struct Retry {
     wait: Wait,
     backoff: Backoff,
@@ -24,6 +25,7 @@ pub(crate) struct Retry {
     /// How long nodes may be out of reach before [`Wait::Forever`] ends.
     outage_limit: Duration,
     out_of_reach_since: Option<Instant>,
+    is_contended: bool,
 }
 
 impl Retry {
@@ -36,6 +38,7 @@ impl Retry {
             failures: 0,
             outage_limit: ttl.max(SHORTEST_OUTAGE_LIMIT),
             out_of_reach_since: None,
+            is_contended: false,
         }
     }
 
@@ -64,6 +67,11 @@ impl Retry {
     /// Takes over `out_of_reach_since` from another waiter.
     pub(crate) fn learn(&mut self, out_of_reach_since: Option<Instant>) {
         self.out_of_reach_since = out_of_reach_since;
+    }
+
+    /// Records that the acquire has met a holder or another waiter. Returns whether that is the first time.
+    pub(crate) fn mark_contended(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_contended, true)
     }
 
     /// Starts with short delays again. Called when there is a reason for an attempt.

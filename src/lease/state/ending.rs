@@ -23,6 +23,18 @@ impl LeaseState {
         self.end_as(reason);
     }
 
+    /// Returns how the lease was lost, or will be lost at its deadline.
+    pub(crate) fn loss(&self) -> Lost {
+        let state = self.state.borrow();
+        match &state.phase {
+            Phase::Lost(lost) => lost.clone(),
+            Phase::Held | Phase::Released => Lost {
+                resource: self.resource.clone(),
+                reason: self.expiry(&state),
+            },
+        }
+    }
+
     /// Returns the reason for a loss at the deadline.
     fn expiry(&self, state: &State) -> LossReason {
         if self.cap().is_some_and(|cap| state.deadline >= cap) {
@@ -54,7 +66,7 @@ impl LeaseState {
         let span = self.span();
         if self.leave_held(Phase::Lost(lost.clone())) {
             let (resource, reason, held_ms) = (&*self.resource, lost.reason.kind(), self.held_ms());
-            metrics::lost(self.settings.label, reason);
+            metrics::lost(self.settings().label, reason);
             span.in_scope(|| tracing::warn!(resource, reason, held_ms, cause = %lost.reason, "lease lost"));
             // Deletes the keys at once (A6).
             drop(self.take_claim());
@@ -83,7 +95,7 @@ impl LeaseState {
             held
         });
         if has_ended {
-            metrics::hold_ended(self.settings.label, self.now().since(self.started));
+            metrics::hold_ended(self.settings().label, self.now().since(self.started));
         }
         has_ended
     }

@@ -28,6 +28,8 @@ pub(super) struct State {
     pub(super) memory: Option<MemoryId>,
     pub(super) queue: VecDeque<PendingRequest>,
     pub(super) prune_at: usize,
+    /// The number of callers that are still adding requests for one call.
+    pub(super) open_batches: usize,
     /// What was sent and has no reply yet, in the order in which the replies come.
     pub(super) in_flight: VecDeque<InFlight>,
     /// When the connection was made, or the last reply came (T4).
@@ -52,6 +54,7 @@ impl State {
             memory: None,
             queue: VecDeque::new(),
             prune_at: LONG_QUEUE,
+            open_batches: 0,
             in_flight: VecDeque::new(),
             heard: Instant::now(),
             has_answered: false,
@@ -76,6 +79,10 @@ impl State {
     }
 
     pub(super) fn may_send(&self) -> bool {
+        self.open_batches == 0 && self.has_room()
+    }
+
+    pub(super) fn has_room(&self) -> bool {
         self.in_flight.iter().filter(|pending| pending.is_call()).count() < MOST_CALLS
     }
 

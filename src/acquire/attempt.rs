@@ -1,0 +1,170 @@
+//! One attempt, from the request to the lease (A1 to A6).
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::FutureExt;
+use tokio::time::Instant;
+use tracing::{Instrument, Span};
+
+use super::failure::{AttemptFailure, FailureKind, SharedFailure};
+use super::{Acquire, certify, split_vote};
+use crate::keys::claim::Claim;
+use crate::lease::Lease;
+use crate::lease::state::{LeaseState, Taken};
+use crate::node::OwnerToken;
+use crate::protocol::quorum::Verdict;
+use crate::round::may_retry;
+use crate::sys::metrics::{self, Label};
+use crate::sys::spans;
+use crate::waiting::{HolderSlot, LocalLease};
+
+impl Acquire {
+    /// Makes an attempt, and a second one if the first has removed its own obstacle.
+    pub(super) async fn attempt(&self) -> Result<Lease, AttemptFailure> {
+        let context = self.cleanup.context();
+        match self.attempt_as(context.owner()).await {
+            Err(failure) if self.is_worth_another(&failure).await => self.attempt_as(context.owner()).await,
+            outcome => outcome,
+        }
+    }
+
+    pub(super) async fn is_worth_another(&self, failure: &AttemptFailure) -> bool {
+        match failure.kind {
+            // Earlier steps of clocks are known now, and own leftovers are deleted ahead of the next attempt.
+            FailureKind::ClocksMoved | FailureKind::BlockedByOwnKeys => true,
+            FailureKind::NoQuorum => {
+                let (limit, context) = (self.settings.node_budget, self.cleanup.context());
+                may_retry(&self.nodes, &failure.votes, limit, context).await
+            }
+            FailureKind::Held | FailureKind::TooLate => false,
+        }
+    }
+
+    /// Makes one attempt under this owner token. Sends its requests when it is first polled.
+    pub(super) async fn attempt_as(&self, owner: OwnerToken) -> Result<Lease, AttemptFailure> {
+        let (span, began) = (spans::attempt(), Instant::now());
+        let claim = || {
+            Claim::acquire(
+                &self.nodes,
+                &self.cleanup,
+                self.key.clone(),
+                owner,
+                &self.settings,
+            )
+        };
+        // Boxed: a waiter has no room for an attempt while it makes none.
+        let judging = self.judge(span.in_scope(claim)).boxed();
+        let outcome = judging.instrument(span.clone()).await;
+        span.in_scope(|| report_attempt(&outcome, self.settings.label, began.elapsed()));
+        outcome
+    }
+
+    /// Waits for the verdict on an attempt.
+    async fn judge(&self, mut claim: Claim) -> Result<Lease, AttemptFailure> {
+        let (cleanup, settings) = (&self.cleanup, &self.settings);
+        // A lost claim is dropped on return, and so cleaned up (A6).
+        if split_vote::verdict(&mut claim).await != Verdict::Won {
+            // R5: by whom it was lost may still be open. If a quorum of nodes answers, this waits for no others.
+            let round = claim.attempt();
+            round.settle(|tally| tally.responsive().is_some()).await;
+            let mut votes = round.votes();
+            let blocked_by_own_keys =
+                votes.mark_own_leftovers(|node, owner| cleanup.delete_again(node, &self.key, owner));
+            if let Some(holder) = votes.holder() {
+                self.clients.look_up(holder);
+            }
+            let kind = match votes.responsive() {
+                _ if blocked_by_own_keys => FailureKind::BlockedByOwnKeys,
+                true => FailureKind::Held,
+                false => FailureKind::NoQuorum,
+            };
+            return Err(AttemptFailure::new(kind, votes, &mut claim));
+        }
+        let t0 = claim.t0();
+        let (token, votes) = match settings.fencing {
+            true => certify::certify(&mut claim, settings).await,
+            false => (None, claim.attempt().votes()),
+        };
+        // A5: checked when everything that had to be awaited has been.
+        let clock = &cleanup.context().clock;
+        if clock.now() >= t0 + settings.first_validity() {
+            return Err(AttemptFailure::new(FailureKind::TooLate, votes, &mut claim));
+        }
+        if settings.fencing && token.is_none() {
+            let kind = match votes.responsive() {
+                true => FailureKind::Held,
+                false => FailureKind::NoQuorum,
+            };
+            return Err(AttemptFailure::new(kind, votes, &mut claim));
+        }
+        // Some of the nodes may not be what they were when they voted.
+        if claim.attempt().void_stale_votes() {
+            let votes = claim.attempt().votes();
+            return Err(AttemptFailure::new(FailureKind::NoQuorum, votes, &mut claim));
+        }
+        // Where nodes' clocks were put forward meanwhile, it may be later than that for them.
+        let expiries = claim.expiries(&votes, settings);
+        if clock.now() >= claim.kept_until(&expiries) {
+            let failure = AttemptFailure::new(FailureKind::ClocksMoved, votes, &mut claim);
+            // Ahead of the next attempt in every pipeline, or that would run into it.
+            let _ = claim.release().await;
+            return Err(failure);
+        }
+        let round_trip = claim.attempt().round_trip();
+        let (holder, slot) = self.queues.got(self.queue_id(), round_trip);
+        claim.won(Arc::new(holder));
+        if !settings.min_hold.is_zero() {
+            claim.keep_for(settings.min_hold);
+        }
+        let token_value = token.map(u64::from);
+        claim.hold(spans::hold(
+            &self.caller,
+            &self.resource,
+            settings.label,
+            token_value,
+        ));
+        let taken = Taken::now(self.retry.attempts() + 1, self.retry.waited());
+        let state = LeaseState::new(
+            self.resource.clone(),
+            *settings,
+            votes,
+            token,
+            expiries,
+            claim,
+            taken,
+        );
+        Ok(start(state, slot))
+    }
+}
+
+/// Logs and counts the outcome of an attempt, in its span.
+fn report_attempt(outcome: &Result<Lease, AttemptFailure>, label: Label, took: Duration) {
+    let (outcome, votes) = match outcome {
+        Ok(lease) => ("acquired", lease.votes()),
+        Err(failure) => (failure.kind.name(), &failure.votes),
+    };
+    metrics::attempt(label, outcome, took);
+    let (yes, no, faults) = (votes.yes(), votes.no(), votes.faults());
+    Span::current()
+        .record("outcome", outcome)
+        .record("yes", yes)
+        .record("no", no)
+        .record("faults", faults);
+    tracing::trace!(outcome, yes, no, faults, %votes, "attempt ended");
+}
+
+/// Starts the lease, and tells the waiters of this process of it.
+pub(super) fn start(state: LeaseState, slot: HolderSlot<Arc<SharedFailure>>) -> Lease {
+    let lease = Lease::start(state);
+    let held: Weak<LeaseState> = Arc::downgrade(lease.state());
+    slot.set_lease(held);
+    lease
+}
+
+impl LocalLease for LeaseState {
+    fn until(&self) -> Instant {
+        // None of the time is left once it has ended.
+        self.instant(self.now() + self.remaining())
+    }
+}

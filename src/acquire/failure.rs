@@ -1,0 +1,85 @@
+//! Why an attempt was lost.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::keys::claim::Claim;
+use crate::votes::Votes;
+
+/// The last failure of the first waiter of a queue.
+pub(crate) struct SharedFailure {
+    pub(super) at: Instant,
+    pub(super) failure: AttemptFailure,
+    pub(super) out_of_reach_since: Option<Instant>,
+}
+
+impl SharedFailure {
+    /// As it would be told now.
+    pub(super) fn failure_now(&self) -> AttemptFailure {
+        AttemptFailure {
+            votes: self.failure.votes.aged(self.at.elapsed()),
+            ..self.failure
+        }
+    }
+}
+
+/// A lost attempt.
+#[derive(Clone)]
+pub(super) struct AttemptFailure {
+    pub(super) kind: FailureKind,
+    pub(super) votes: Votes,
+    /// How long the nodes took that answered.
+    pub(super) round_trip: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FailureKind {
+    Held,
+    NoQuorum,
+    /// A6: a quorum may be had once the nodes have deleted what this process has left there.
+    BlockedByOwnKeys,
+    TooLate,
+    /// The same, by the clocks of the nodes, which were put forward meanwhile or since they were last heard of.
+    ClocksMoved,
+}
+
+impl FailureKind {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            FailureKind::Held => "held",
+            FailureKind::NoQuorum => "no_quorum",
+            FailureKind::BlockedByOwnKeys => "own_leftovers",
+            FailureKind::TooLate => "too_late",
+            FailureKind::ClocksMoved => "clocks_moved",
+        }
+    }
+}
+
+impl AttemptFailure {
+    pub(super) fn new(kind: FailureKind, votes: Votes, claim: &mut Claim) -> AttemptFailure {
+        AttemptFailure {
+            kind,
+            votes,
+            round_trip: claim.attempt().round_trip(),
+        }
+    }
+
+    /// Returns the failure of an attempt that had been won.
+    pub(super) fn after(kind: FailureKind, votes: &Votes) -> AttemptFailure {
+        AttemptFailure {
+            kind,
+            votes: votes.clone(),
+            round_trip: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.kind == FailureKind::Held
+    }
+
+    /// Whether a quorum of nodes answers.
+    pub(super) fn quorum(&self) -> bool {
+        self.kind != FailureKind::NoQuorum || !self.votes.out_of_reach()
+    }
+}

@@ -1,0 +1,249 @@
+//! Acquires several resources, all or nothing (C).
+
+use std::collections::BTreeMap;
+
+use futures_util::future::{BoxFuture, FutureExt, try_join_all};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::Instant;
+
+use super::failure::{AttemptFailure, FailureKind};
+use super::{Acquire, log_acquired, reported};
+use crate::context::Context;
+use crate::error::{AcquireError, ExtendError};
+use crate::lease::Lease;
+use crate::node::{Nodes, begin_in_one_call, in_one_call};
+use crate::options::LockSettings;
+use crate::sys::spans;
+use crate::sys::timer::sleep_until;
+use crate::waiting::Retry;
+
+/// After so many lost rounds, a set acquires its resources in order, and keeps them while it waits (C4).
+const OPTIMISTIC_ROUNDS: u32 = 2;
+
+/// One acquire of a set of resources.
+pub(crate) struct AcquireAll {
+    nodes: Nodes,
+    context: Context,
+    /// In the order of their keys.
+    members: Vec<Acquire>,
+    /// The leases so far, by the members' numbers.
+    held: BTreeMap<usize, Lease>,
+    /// The settings of the leases once the set is complete.
+    settings: LockSettings,
+    retry: Retry,
+    lost_rounds: u32,
+}
+
+/// The number of the member that has failed, and why.
+type MemberFailure = (usize, AttemptFailure);
+
+impl AcquireAll {
+    /// Takes an acquire for each resource: one at least, in the order of their keys, all with the same settings.
+    pub(crate) fn new(mut members: Vec<Acquire>) -> AcquireAll {
+        let Acquire {
+            nodes,
+            cleanup,
+            settings,
+            retry,
+            ..
+        } = members[0].clone();
+        for member in &mut members {
+            member.settings = settings.provisional();
+        }
+        AcquireAll {
+            nodes,
+            context: cleanup.context().clone(),
+            members,
+            held: BTreeMap::new(),
+            settings,
+            retry,
+            lost_rounds: 0,
+        }
+    }
+
+    /// Acquires all locks, and logs the outcome. Returns the leases in the order of their keys.
+    pub(crate) fn run(self) -> BoxFuture<'static, Result<Vec<Lease>, AcquireError>> {
+        let names: Vec<&str> = self.members.iter().map(|member| &*member.resource).collect();
+        let label = self.settings.label;
+        let span = spans::acquire(&names.join(", "), label);
+        let log = |leases: &Vec<Lease>| {
+            let last = leases.iter().max_by_key(|lease| lease.waited());
+            last.into_iter().for_each(log_acquired);
+        };
+        reported(self.acquire(), log, label, span)
+    }
+
+    async fn acquire(mut self) -> Result<Vec<Lease>, AcquireError> {
+        loop {
+            let first_missing = self.missing().next();
+            match first_missing {
+                Some(member) if self.goes_in_order() && !self.retry.is_over() => {
+                    self.wait_for(member).await?
+                }
+                Some(_) => self.optimistic_round().await?,
+                None => match self.complete().await {
+                    Ok(()) => return Ok(self.held.into_values().collect()),
+                    Err(failure) => {
+                        self.give_back_from(0);
+                        let again = self.count(failure)?;
+                        sleep_until(&self.context.runtime, again).await;
+                    }
+                },
+            }
+        }
+    }
+
+    fn missing(&self) -> impl Iterator<Item = usize> {
+        (0..self.members.len()).filter(|member| !self.held.contains_key(member))
+    }
+
+    fn goes_in_order(&self) -> bool {
+        self.lost_rounds >= OPTIMISTIC_ROUNDS || self.members.len() == 1
+    }
+
+    /// Asks for all missing resources. If one is not to be had, gives back the others, and waits for that one (C2).
+    async fn optimistic_round(&mut self) -> Result<(), AcquireError> {
+        let blocked = match self.busy_member() {
+            Some(member) => member,
+            None => match self.attempt().await {
+                Ok(()) => return Ok(()),
+                Err((member, failure)) => self.count((member, failure)).map(|_| member)?,
+            },
+        };
+        self.lost_rounds += 1;
+        if self.goes_in_order() {
+            // A lease behind a gap could close a circle of waiters.
+            let gap = self.missing().next().unwrap_or(blocked);
+            self.give_back_from(gap);
+            return Ok(());
+        }
+        self.give_back_from(0);
+        self.wait_for(blocked).await
+    }
+
+    /// Returns a missing member for which other waiters go first (C3). `None` if there is none, or no time to wait.
+    fn busy_member(&self) -> Option<usize> {
+        let is_busy = |member: &Acquire| member.queues.is_busy(&member.queue_id());
+        let busy = self.missing().find(|member| is_busy(&self.members[*member]));
+        busy.filter(|_| !self.retry.is_over())
+    }
+
+    /// Makes a joint attempt, and a second one if the first has removed its own obstacle.
+    async fn attempt(&mut self) -> Result<(), MemberFailure> {
+        for member in &mut self.members {
+            member.retry = self.retry.clone();
+        }
+        let won = match self.joint_attempt().await {
+            Err((member, failure)) if self.members[member].is_worth_another(&failure).await => {
+                self.joint_attempt().await
+            }
+            outcome => outcome,
+        };
+        self.held.extend(won?);
+        Ok(())
+    }
+
+    /// Asks for all missing resources in one call to each node (C1). The first failure ends the attempt, and gives back its keys.
+    async fn joint_attempt(&self) -> Result<Vec<(usize, Lease)>, MemberFailure> {
+        let owner = self.context.owner();
+        let attempt = |member: usize| {
+            self.members[member]
+                .attempt_as(owner)
+                .map(move |outcome| (member, outcome))
+        };
+        let mut attempts: FuturesUnordered<_> = self.missing().map(attempt).collect();
+        let mut won = Vec::new();
+        let first_failure = async {
+            loop {
+                match attempts.next().await? {
+                    (member, Ok(lease)) => won.push((member, lease)),
+                    (member, Err(failure)) => return Some((member, failure)),
+                }
+            }
+        };
+        let Some(failure) = begin_in_one_call(&self.nodes, first_failure).await else {
+            return Ok(won);
+        };
+        in_one_call(&self.nodes, || drop((attempts, won)));
+        Err(failure)
+    }
+
+    /// Waits in the queue of one resource and acquires it. Renews the other leases meanwhile, and gives all back if one is lost (C5).
+    async fn wait_for(&mut self, number: usize) -> Result<(), AcquireError> {
+        let member = &mut self.members[number];
+        member.retry = self.retry.clone();
+        member.retry.reset_backoff();
+        let mut renewals: FuturesUnordered<_> = self.held.values().map(Lease::renew_until_lost).collect();
+        let acquired = tokio::select! {
+            biased;
+            Some(()) = renewals.next() => None,
+            lease = member.queued() => Some(lease?),
+        };
+        drop(renewals);
+        self.retry = member.retry.clone();
+        match acquired {
+            Some(lease) => {
+                // An outage is over.
+                self.retry.learn(None);
+                self.held.insert(number, lease);
+            }
+            None => self.give_back_from(0),
+        }
+        Ok(())
+    }
+
+    /// Gives the leases their settings, as if the last attempt had acquired all of them (C6). Fails if one has no time left.
+    async fn complete(&self) -> Result<(), MemberFailure> {
+        let Some(last) = self.held.values().max_by_key(|lease| lease.state().started) else {
+            return Ok(());
+        };
+        if !self.settings.watchdog || !self.settings.min_hold.is_zero() {
+            let mut renewals = Vec::new();
+            for (member, lease) in &self.held {
+                if lease.owner() != last.owner() {
+                    renewals.push(renew(*member, lease));
+                }
+            }
+            begin_in_one_call(&self.nodes, try_join_all(renewals)).await?;
+        }
+        let t0 = last.state().started;
+        for (member, lease) in &self.held {
+            if !lease.is_held() || self.context.clock.now() >= t0 + self.settings.first_validity() {
+                return Err((
+                    *member,
+                    AttemptFailure::after(FailureKind::TooLate, lease.votes()),
+                ));
+            }
+        }
+        for lease in self.held.values() {
+            lease.hand_out(&self.settings, t0);
+        }
+        Ok(())
+    }
+
+    /// Releases the leases of this member and of all later ones.
+    fn give_back_from(&mut self, member: usize) {
+        in_one_call(&self.nodes, || drop(self.held.split_off(&member)));
+    }
+
+    /// Counts a failed attempt. Returns when to make the next one; the error if waiting ends.
+    fn count(&mut self, (member, failure): MemberFailure) -> Result<Instant, AcquireError> {
+        let member = &mut self.members[member];
+        member.retry = self.retry.clone();
+        if failure.is_held() {
+            member.contended();
+        }
+        let again = member.retry.next_attempt(failure.quorum(), fastrand::u32(..));
+        self.retry = member.retry.clone();
+        again.ok_or_else(|| member.failed(failure))
+    }
+}
+
+async fn renew(member: usize, lease: &Lease) -> Result<(), MemberFailure> {
+    let failure = match lease.extend().await {
+        Ok(_) => return Ok(()),
+        Err(ExtendError::NoQuorum { votes }) => AttemptFailure::after(FailureKind::NoQuorum, &votes),
+        Err(_) => AttemptFailure::after(FailureKind::TooLate, lease.votes()),
+    };
+    Err((member, failure))
+}

@@ -1,0 +1,154 @@
+//! The leases of several resources, as one.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::{join_all, select_all};
+use tokio_util::sync::CancellationToken;
+
+use super::{Lease, LeaseHandle};
+use crate::error::{ExtendError, Lost, ReleaseOutcome};
+use crate::node::{Nodes, begin_in_one_call, in_one_call};
+use crate::protocol::token::FencingToken;
+
+/// The locks of several resources, from [`lock_all`](crate::Redlock::lock_all).
+///
+/// It has one deadline, the earliest, and is lost with the first of its locks. The other locks stay held until the release, so
+/// that the work can stop. Dropping it releases all in the background. It dereferences to [`MultiLeaseHandle`].
+#[derive(Debug)]
+#[must_use = "dropping a lease releases the locks"]
+pub struct MultiLease {
+    leases: Vec<Lease>,
+    handle: MultiLeaseHandle,
+}
+
+impl MultiLease {
+    /// Takes one lease at least.
+    pub(crate) fn new(leases: Vec<Lease>) -> MultiLease {
+        let handle = MultiLeaseHandle(leases.iter().map(Lease::handle).collect());
+        MultiLease { leases, handle }
+    }
+
+    /// Returns a handle to this lease, for other tasks.
+    pub fn handle(&self) -> MultiLeaseHandle {
+        self.handle.clone()
+    }
+
+    /// Releases all locks in one round trip, as [`Lease::release`] does. Returns the worst outcome:
+    /// [`AlreadyGone`](ReleaseOutcome::AlreadyGone) before [`Uncertain`](ReleaseOutcome::Uncertain) before the others.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the release goes on in the background.
+    pub async fn release(mut self) -> ReleaseOutcome {
+        let releases = join_all(self.leases.drain(..).map(Lease::release));
+        let outcomes = begin_in_one_call(self.nodes(), releases).await;
+        let worst = outcomes.into_iter().max_by_key(|outcome| match outcome {
+            ReleaseOutcome::Released => 0,
+            ReleaseOutcome::Uncertain(_) => 2,
+            ReleaseOutcome::AlreadyGone => 3,
+        });
+        worst.unwrap_or(ReleaseOutcome::Released)
+    }
+}
+
+impl Deref for MultiLease {
+    type Target = MultiLeaseHandle;
+
+    fn deref(&self) -> &MultiLeaseHandle {
+        &self.handle
+    }
+}
+
+impl Drop for MultiLease {
+    fn drop(&mut self) {
+        if !self.leases.is_empty() {
+            in_one_call(self.handle.nodes(), || self.leases.clear());
+        }
+    }
+}
+
+/// A view of a [`MultiLease`]: may watch and extend it, but not release it. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct MultiLeaseHandle(Arc<[LeaseHandle]>);
+
+impl MultiLeaseHandle {
+    /// Returns the lease of each resource, in the order of their names. Never empty.
+    pub fn leases(&self) -> &[LeaseHandle] {
+        &self.0
+    }
+
+    /// Returns the [fencing token](LeaseHandle::fencing_token) of one resource. `None` if the resource is not in the set, or
+    /// fencing is off. Tokens of different resources cannot be compared.
+    pub fn fencing_token(&self, resource: impl AsRef<str>) -> Option<FencingToken> {
+        let lease = self
+            .0
+            .iter()
+            .find(|lease| lease.resource() == resource.as_ref())?;
+        lease.fencing_token()
+    }
+
+    /// Returns the earliest [deadline](LeaseHandle::deadline).
+    pub fn deadline(&self) -> Instant {
+        let deadlines = self.0.iter().map(LeaseHandle::deadline);
+        deadlines.fold(self.0[0].deadline(), Instant::min)
+    }
+
+    /// Returns the time until the earliest deadline; zero once a lease has ended.
+    pub fn remaining(&self) -> Duration {
+        self.0
+            .iter()
+            .map(LeaseHandle::remaining)
+            .min()
+            .unwrap_or_default()
+    }
+
+    /// Returns whether all locks are [held](LeaseHandle::is_held).
+    pub fn is_held(&self) -> bool {
+        !self.remaining().is_zero()
+    }
+
+    /// Waits until one of the locks is [lost](LeaseHandle::lost). Never returns if the lease is released or dropped first.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn lost(&self) -> Lost {
+        self.expiring(Duration::ZERO).await
+    }
+
+    /// Waits until one of the locks is lost or has no more than `lead` left: see [`LeaseHandle::expiring`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn expiring(&self, lead: Duration) -> Lost {
+        select_all(self.0.iter().map(|lease| Box::pin(lease.expiring(lead))))
+            .await
+            .0
+    }
+
+    /// Returns a token that is cancelled when one of the leases ends: see [`LeaseHandle::cancellation_token`].
+    pub fn cancellation_token(&self) -> CancellationToken {
+        let token = CancellationToken::new();
+        self.0.iter().for_each(|lease| lease.cancel_at_end(&token));
+        token
+    }
+
+    /// Asks all nodes to keep all locks for a full TTL from now, in one round trip. Returns the time until the new deadline.
+    ///
+    /// # Errors
+    /// As [`LeaseHandle::extend`]; a loss is reported before a missing quorum. The other locks may have been extended.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn extend(&self) -> Result<Duration, ExtendError> {
+        let extensions = join_all(self.0.iter().map(LeaseHandle::extend));
+        let outcomes = begin_in_one_call(self.nodes(), extensions).await;
+        let errors = outcomes.into_iter().filter_map(Result::err);
+        let worst = errors.min_by_key(|error| matches!(error, ExtendError::NoQuorum { .. }));
+        worst.map_or_else(|| Ok(self.remaining()), Err)
+    }
+
+    fn nodes(&self) -> &Nodes {
+        self.0[0].state.nodes()
+    }
+}

@@ -1,0 +1,40 @@
+//! A lease whose set of resources is not complete yet (C5, C6).
+
+use tokio::time::Instant;
+
+use super::{Lease, watchdog};
+use crate::options::LockSettings;
+use crate::sys::clock::Moment;
+use crate::sys::timer::sleep_until;
+
+impl Lease {
+    /// Renews the lease as often as a watchdog, but only while the future is polled. Cancel safe.
+    pub(crate) async fn renew_until_lost(&self) {
+        let LockSettings { ttl, validity, .. } = self.state().settings();
+        while self.is_held() {
+            self.expiring(validity * 2 / 3).await;
+            if self.extend().await.is_err() && self.is_held() {
+                sleep_until(self.state().runtime(), Instant::now() + ttl / 30).await;
+            }
+        }
+    }
+
+    /// Gives the lease its final settings. Its minimum and maximum hold count from `t0`.
+    pub(crate) fn hand_out(&self, settings: &LockSettings, t0: Moment) {
+        let state = self.state();
+        let earlier_by = t0.since(state.started);
+        let max_hold = settings.max_hold.map(|most| most.saturating_add(earlier_by));
+        state.change_settings(|own| {
+            *own = LockSettings {
+                max_hold,
+                ..*settings
+            }
+        });
+        if !settings.min_hold.is_zero() {
+            state.keep_for(settings.min_hold + earlier_by);
+        }
+        if settings.watchdog {
+            watchdog::start(state);
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Runs work under leases, and cancels it before one of them ends.
+
+use std::time::Duration;
+
+use futures_util::future::select_all;
+
+use super::LeaseHandle;
+use crate::error::Lost;
+
+/// Runs work until it is done, or until shortly before one of the leases ends. There must be a lease.
+pub(crate) async fn run_under<W: Future>(
+    leases: &[LeaseHandle],
+    work: impl FnOnce() -> W,
+) -> Result<W::Output, Lost> {
+    // Timers are late by up to a millisecond or two.
+    let lead = |lease: &LeaseHandle| (lease.ttl() / 100).max(Duration::from_millis(2));
+    let expiring = select_all(leases.iter().map(|lease| Box::pin(lease.expiring(lead(lease)))));
+    let (lost, which) = match leases.iter().position(|lease| lease.remaining() <= lead(lease)) {
+        // The work may begin without awaiting anything.
+        Some(which) => (leases[which].state.loss(), which),
+        None => tokio::select! {
+            biased;
+            (lost, which, _) = expiring => (lost, which),
+            output = work() => return Ok(output),
+        },
+    };
+    // The work has ended for this reason, and so does the lease: as lost, not as released.
+    leases[which].state.end_as(lost.reason.clone());
+    Err(lost)
+}

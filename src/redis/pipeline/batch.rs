@@ -1,0 +1,25 @@
+//! Several requests of one caller, which go out in one call (C1).
+
+use super::Pipeline;
+
+/// Holds the pipeline's requests back until it is dropped.
+struct Batch<'a>(&'a Pipeline);
+
+impl Pipeline {
+    /// Holds requests back until the returned value is dropped.
+    pub(in crate::redis) fn batch(&self) -> impl Send + '_ {
+        self.state().open_batches += 1;
+        Batch(self)
+    }
+}
+
+impl Drop for Batch<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.open_batches -= 1;
+        // Also while another thread has a batch open: batches that overlap must not hold the pipeline up for ever.
+        while state.has_room() && !state.queue.is_empty() {
+            self.0.send_next(&mut state);
+        }
+    }
+}
