@@ -81,6 +81,7 @@ impl Clients {
             since: token.began()?,
             is_this_client: client == self.context.client,
             info: self.info(client),
+            taken_at: None,
         })
     }
 

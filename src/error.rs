@@ -378,15 +378,18 @@ pub enum ReleaseOutcome {
     AlreadyGone,
     /// Too few nodes answered to tell. The others are asked again in the background until the TTL has passed.
     Uncertain(Votes),
+    /// Another lease of the same [`Scope`](crate::Scope) still has the lock. Nothing was sent.
+    StillHeld,
 }
 
 impl ReleaseOutcome {
-    /// Returns the outcome's name, for logs and programs: `released`, `already_gone` or `uncertain`.
+    /// Returns the outcome's name, for logs and programs: `released`, `already_gone`, `uncertain` or `still_held`.
     pub fn kind(&self) -> &'static str {
         match self {
             ReleaseOutcome::Released => "released",
             ReleaseOutcome::AlreadyGone => "already_gone",
             ReleaseOutcome::Uncertain(_) => "uncertain",
+            ReleaseOutcome::StillHeld => "still_held",
         }
     }
 }
@@ -395,6 +398,7 @@ impl fmt::Display for ReleaseOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ReleaseOutcome::Released => f.write_str("released"),
+            ReleaseOutcome::StillHeld => f.write_str("still held by another lease of its scope"),
             ReleaseOutcome::AlreadyGone => f.write_str("already gone: another client may hold the lock now"),
             ReleaseOutcome::Uncertain(votes) => write!(f, "release not confirmed by a quorum: {votes}"),
         }

@@ -57,6 +57,7 @@ pub use protocol::token::{FencingToken, NotAToken};
 pub use redis::{Credentials, CredentialsProvider, NodeConfig, NodeList, Registrations};
 #[cfg(feature = "tls")]
 pub use redis::{TlsError, TlsOptions};
+pub use redlock::scope::Scope;
 pub use redlock::{LockRequest, NodeStatus, One, Redlock, Several};
 pub use sys::metrics::count_stale_write;
 pub use votes::{NodeVote, Votes};

@@ -1,5 +1,6 @@
 //! All settings, and the checks of their bounds.
 
+use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,6 +87,14 @@ pub enum ConfigError {
     ResourceCount {
         /// Their number, without duplicates.
         resources: usize,
+    },
+    /// A nested request wants a fencing token, but its [`Scope`](crate::Scope) holds the lock without one.
+    #[error(
+        "this scope holds {resource:?} without a fencing token, so a nested lease has none: use the same fencing for both"
+    )]
+    NestedWithoutToken {
+        /// The requested resource.
+        resource: Arc<str>,
     },
     /// The key prefix is too long.
     #[error("the key prefix has {bytes} bytes: use at most {MAX_PREFIX_BYTES}")]
@@ -239,6 +248,8 @@ pub(crate) struct LockOptions {
     pub(crate) backoff: Backoff,
     /// The label of metrics and of the log.
     pub(crate) label: Label,
+    /// The place in the source where the request was made.
+    pub(crate) location: Option<&'static Location<'static>>,
 }
 
 impl Default for LockOptions {
@@ -258,6 +269,7 @@ impl Default for LockOptions {
             longest_ttl: MAX_TTL,
             backoff: Backoff::default(),
             label: None,
+            location: None,
         }
     }
 }
@@ -281,6 +293,8 @@ pub(crate) struct LockSettings {
     /// A node that may have forgotten locks of this time gives none (R2). `None`: every node does.
     pub(crate) guard: Option<Duration>,
     pub(crate) label: Label,
+    /// The place in the source where the request was made.
+    pub(crate) location: Option<&'static Location<'static>>,
 }
 
 impl LockSettings {
@@ -367,6 +381,7 @@ impl LockOptions {
             retention: self.retention(ttl)?,
             guard: self.restart_guard.then_some(self.longest_ttl),
             label: self.label,
+            location: self.location,
         })
     }
 

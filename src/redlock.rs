@@ -1,13 +1,14 @@
 //! The manager: a set of nodes.
 //!
 //! Entry point: [`Redlock`]. `lock_request.rs` has the settings of a request; `lock_one.rs` and `lock_several.rs` carry it out.
-//! `operate.rs` is what operators ask and do, `inner.rs` what all of these share.
+//! `scope.rs` makes locks re-entrant. `operate.rs` is what operators ask and do, `inner.rs` what all of these share.
 
 mod inner;
 mod lock_one;
 mod lock_request;
 mod lock_several;
 mod operate;
+pub(crate) mod scope;
 
 use std::fmt;
 use std::sync::Arc;
@@ -63,6 +64,7 @@ impl Redlock {
     ///
     /// Nothing is sent before [`acquire`](LockRequest::acquire), [`try_acquire`](LockRequest::try_acquire) or
     /// [`run`](LockRequest::run).
+    #[track_caller]
     pub fn lock(&self, resource: impl AsRef<str>) -> LockRequest {
         LockRequest::new(self.inner.clone(), One(resource.as_ref().into()))
     }
@@ -77,6 +79,7 @@ impl Redlock {
     /// }).await
     /// # }
     /// ```
+    #[track_caller]
     pub fn lock_all(&self, resources: impl IntoIterator<Item: AsRef<str>>) -> LockRequest<Several> {
         let names = resources.into_iter().map(|name| name.as_ref().into());
         LockRequest::new(self.inner.clone(), Several(names.collect()))

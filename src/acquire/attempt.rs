@@ -1,5 +1,6 @@
 //! One attempt, from the request to the lease (A1 to A6).
 
+use std::panic::Location;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -166,5 +167,9 @@ impl LocalLease for LeaseState {
     fn until(&self) -> Instant {
         // None of the time is left once it has ended.
         self.instant(self.now() + self.remaining())
+    }
+
+    fn location(&self) -> Option<&'static Location<'static>> {
+        self.settings().location.filter(|_| self.is_held())
     }
 }

@@ -1,13 +1,15 @@
 //! From asking for a lock to having it: attempts (A1 to A6), and the waits between them (W1, W2).
 //!
 //! Entry point: [`Acquire::run`]. `attempt.rs` is one attempt, `split_vote.rs` its verdict, `certify.rs` its fencing token, and
-//! `failure.rs` why it was lost. `several.rs` acquires a set of resources, `attach.rs` goes on with a lease of another process.
+//! `failure.rs` why it was lost. `several.rs` acquires a set of resources, `reentry.rs` does so through a scope, and
+//! `attach.rs` goes on with a lease of another process.
 //! This folder knows both sides: keys and leases, and waiting.
 
 pub(crate) mod attach;
 mod attempt;
 mod certify;
 mod failure;
+pub(crate) mod reentry;
 pub(crate) mod several;
 mod split_vote;
 
@@ -22,7 +24,7 @@ use crate::clients::Clients;
 use crate::error::AcquireError;
 use crate::keys::cleanup::Cleanup;
 use crate::lease::Lease;
-use crate::node::Nodes;
+use crate::node::{Holder, Nodes, OwnerToken};
 use crate::options::LockSettings;
 use crate::sys::metrics::{self, GaugeGuard, Label, OutcomeGuard};
 use crate::sys::{millis, spans};
@@ -186,6 +188,14 @@ impl Acquire {
         QueueId::new(&self.key, &self.settings)
     }
 
+    fn holder(&self, token: OwnerToken) -> Option<Holder> {
+        let mut holder = self.clients.holder(token)?;
+        if cfg!(debug_assertions) && holder.is_this_client {
+            holder.taken_at = self.queues.holder_location(&self.key);
+        }
+        Some(holder)
+    }
+
     fn failed(&self, failure: AttemptFailure) -> AcquireError {
         let (resource, retry) = (self.resource.clone(), &self.retry);
         let (attempts, waited, votes) = (retry.attempts(), retry.waited(), failure.votes);
@@ -202,7 +212,7 @@ impl Acquire {
                 resource,
                 attempts,
                 waited,
-                holder: votes.holder().and_then(|token| self.clients.holder(token)),
+                holder: votes.holder().and_then(|token| self.holder(token)),
                 votes,
             },
             FailureKind::NoQuorum | FailureKind::BlockedByOwnKeys => AcquireError::NoQuorum {

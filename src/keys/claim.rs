@@ -286,7 +286,7 @@ impl Claim {
 
     /// Keeps the keys for this time from when the acquire was sent, also if the lock is released earlier (L4).
     pub(crate) fn keep_for(&mut self, least: Duration) {
-        self.keep_until = Some(self.acquire.started + least);
+        self.keep_until = self.keep_until.max(Some(self.acquire.started + least));
     }
 
     /// Sends an extension to all nodes (E1), each of which has `budget` to answer.

@@ -3,12 +3,13 @@
 //! Entry point: [`Lease`]. `state.rs` has the deadline, `state/ending.rs` the end, `renew.rs` one renewal, `watchdog.rs` the task
 //! that renews, `deletion.rs` listens for deletions by other clients, `detached.rs` is a lease that no process has, `period.rs`
 //! marks work that is done once in a period. `multi.rs` has the leases of a set, `provisional.rs` one whose set is incomplete,
-//! `scoped.rs` runs work under leases.
+//! `nested.rs` one with several owners. `scoped.rs` runs work under leases.
 //! This folder knows nothing of waiting: the lock has been acquired. Rules: E, L, H5.
 
 mod deletion;
 mod detached;
 pub(crate) mod multi;
+mod nested;
 mod period;
 mod provisional;
 mod renew;
@@ -47,6 +48,8 @@ use state::LeaseState;
 #[must_use = "dropping a lease releases the lock"]
 pub struct Lease {
     handle: LeaseHandle,
+    /// Whether it still counts among the owners of its state.
+    is_owner: bool,
 }
 
 impl Lease {
@@ -57,6 +60,7 @@ impl Lease {
         }
         Lease {
             handle: LeaseHandle { state },
+            is_owner: true,
         }
     }
 
@@ -70,26 +74,21 @@ impl Lease {
     }
 
     /// Releases the lock: stops the watchdog, then deletes the key on all nodes if it is still ours. Returns when a
-    /// quorum has answered.
+    /// quorum has answered. Of the nested leases of a [`Scope`](crate::Scope), only the last one does that.
     ///
     /// Whatever the outcome, this lease has ended. The outcome is a value and not an error, because no caller can do anything about
     /// it. But after [`AlreadyGone`](ReleaseOutcome::AlreadyGone), the protected work may have overlapped with another holder's.
     ///
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
-    pub async fn release(self) -> ReleaseOutcome {
-        let state = &self.handle.state;
-        // Without a claim, the lease was lost, and its keys are being deleted since.
-        let pending = OutcomeGuard::release(state.settings().label);
-        let Some(claim) = state.end() else {
-            pending.ended(ReleaseOutcome::AlreadyGone.kind());
-            return ReleaseOutcome::AlreadyGone;
-        };
-        let span = spans::release(claim.span());
-        let outcome = claim.release().instrument(span.clone()).await;
-        pending.ended(outcome.kind());
-        span.in_scope(|| report_release(state, &outcome));
-        outcome
+    pub async fn release(mut self) -> ReleaseOutcome {
+        // Read first: afterwards, the last owner may release it.
+        let was_held = self.is_held();
+        match self.leave() {
+            true => self.handle.release().await,
+            false if was_held => ReleaseOutcome::StillHeld,
+            false => ReleaseOutcome::AlreadyGone,
+        }
     }
 
     /// Keeps the lock for at least this time, as [`LockRequest::min_hold`](crate::LockRequest::min_hold) does. For work that may turn
@@ -108,11 +107,15 @@ impl Lease {
     }
 
     /// Takes the lease out of this process's hands: it is neither renewed nor released any more, and its lock stays held until
-    /// its TTL is over. Another process may [go on with it](crate::Redlock::attach). Returns `None` if the lease had ended.
+    /// its TTL is over. Another process may [go on with it](crate::Redlock::attach). Returns `None` if the lease had ended,
+    /// or if another lease of its [`Scope`](crate::Scope) still has the lock.
     ///
     /// For locks that outlive a process, such as the steps of a script. If no process goes on with it, the lock blocks the
     /// resource for the rest of the TTL.
-    pub fn detach(self) -> Option<DetachedLease> {
+    pub fn detach(mut self) -> Option<DetachedLease> {
+        if !self.leave() {
+            return None;
+        }
         let state = &self.handle.state;
         state.end()?.detach();
         metrics::released(state.settings().label, "detached");
@@ -136,6 +139,9 @@ impl Deref for Lease {
 impl Drop for Lease {
     /// Releases in the background (L2). Neither blocks nor panics, also outside of a runtime.
     fn drop(&mut self) {
+        if !self.leave() {
+            return;
+        }
         let state = &self.handle.state;
         if let Some(claim) = state.end() {
             metrics::released(state.settings().label, "dropped");
@@ -153,6 +159,7 @@ fn report_release(state: &LeaseState, outcome: &ReleaseOutcome) {
     Span::current().record("outcome", outcome.kind());
     match outcome {
         ReleaseOutcome::Released => tracing::debug!(held_ms = state.held_ms(), "released"),
+        ReleaseOutcome::StillHeld => {}
         // A loss that nobody knew of.
         ReleaseOutcome::AlreadyGone => {
             let (resource, held_ms) = (&*state.resource, state.held_ms());
@@ -320,6 +327,22 @@ impl LeaseHandle {
     pub async fn extend(&self) -> Result<Duration, ExtendError> {
         renew(&self.state).await?;
         Ok(self.remaining())
+    }
+
+    /// Releases the lock, whichever leases own it.
+    pub(crate) async fn release(&self) -> ReleaseOutcome {
+        let state = &self.state;
+        // Without a claim, the lease was lost, and its keys are being deleted since.
+        let pending = OutcomeGuard::release(state.settings().label);
+        let Some(claim) = state.end() else {
+            pending.ended(ReleaseOutcome::AlreadyGone.kind());
+            return ReleaseOutcome::AlreadyGone;
+        };
+        let span = spans::release(claim.span());
+        let outcome = claim.release().instrument(span.clone()).await;
+        pending.ended(outcome.kind());
+        span.in_scope(|| report_release(state, &outcome));
+        outcome
     }
 
     fn fmt_as(&self, name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {

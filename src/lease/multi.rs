@@ -45,6 +45,7 @@ impl MultiLease {
         let outcomes = begin_in_one_call(self.nodes(), releases).await;
         let worst = outcomes.into_iter().max_by_key(|outcome| match outcome {
             ReleaseOutcome::Released => 0,
+            ReleaseOutcome::StillHeld => 1,
             ReleaseOutcome::Uncertain(_) => 2,
             ReleaseOutcome::AlreadyGone => 3,
         });

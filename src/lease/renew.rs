@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -11,6 +12,7 @@ use tracing::{Instrument, Span};
 use super::state::{LeaseState, Phase};
 use crate::error::ExtendError;
 use crate::node::Reply;
+use crate::options::LockSettings;
 use crate::protocol::quorum::Standing;
 use crate::round::Round;
 use crate::sys::clock::Moment;
@@ -53,7 +55,9 @@ fn log(lease: &LeaseState, outcome: &Result<Moment, ExtendError>) {
 }
 
 async fn renew_now(lease: &Arc<LeaseState>) -> Result<Moment, ExtendError> {
-    let mut round = extension(lease).await?;
+    // Read once: a nested lease may lengthen the TTL while this extension is in flight (S2).
+    let settings = lease.settings();
+    let mut round = extension(lease, &settings).await?;
     if round.tally().standing() == Standing::Unclear {
         let votes = round.votes();
         // Kept as the last failure, if the lease expires meanwhile.
@@ -61,11 +65,11 @@ async fn renew_now(lease: &Arc<LeaseState>) -> Result<Moment, ExtendError> {
         if !lease.may_retry(&votes).await {
             return Err(failure);
         }
-        round = extension(lease).await?;
+        round = extension(lease, &settings).await?;
     }
     match round.tally().standing() {
         Standing::Confirmed => {
-            lease.renewed(&round)?;
+            lease.renewed(&round, settings.validity)?;
             let sent = round.t0;
             // Only now, when a quorum has just confirmed. A lease that may be lost is never brought back (E4).
             if !round.answers().all(|answer| answer == Some(&Ok(Reply::Extended))) {
@@ -73,7 +77,7 @@ async fn renew_now(lease: &Arc<LeaseState>) -> Result<Moment, ExtendError> {
                     .context()
                     .clone()
                     .runtime
-                    .spawn(follow_up(lease.clone(), round).instrument(lease.span()));
+                    .spawn(follow_up(lease.clone(), round, settings.validity).instrument(lease.span()));
             }
             Ok(sent)
         }
@@ -84,8 +88,8 @@ async fn renew_now(lease: &Arc<LeaseState>) -> Result<Moment, ExtendError> {
 }
 
 /// Sends one extension, and waits until enough nodes have answered.
-async fn extension(lease: &Arc<LeaseState>) -> Result<Round, ExtendError> {
-    let mut round = lease.send_extension()?;
+async fn extension(lease: &Arc<LeaseState>, settings: &LockSettings) -> Result<Round, ExtendError> {
+    let mut round = lease.send_extension(settings)?;
     round.settle(|tally| tally.standing() != Standing::Pending).await;
     round.void_stale_votes();
     Ok(round)
@@ -93,7 +97,7 @@ async fn extension(lease: &Arc<LeaseState>) -> Result<Round, ExtendError> {
 
 /// Hears nodes that the renewal did not wait for, and sets the key again where it is missing. Ends when the nodes' budget is
 /// over, or the lease has ended.
-async fn follow_up(lease: Arc<LeaseState>, mut round: Round) {
+async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration) {
     let budget = round.budget;
     let mut changes = lease.subscribe();
     let mut heals = FuturesUnordered::new();
@@ -104,7 +108,7 @@ async fn follow_up(lease: Arc<LeaseState>, mut round: Round) {
     loop {
         for node in known.drain(..) {
             match round.reply(node) {
-                Some(Reply::Extended) if !round.is_stale(node) => lease.renewed_late(node, &round),
+                Some(Reply::Extended) if !round.is_stale(node) => lease.renewed_late(node, &round, validity),
                 // A node that has failed may have the key.
                 Some(Reply::Missing) => heals.extend(lease.heal(node).map(|asked| timeout(budget, asked))),
                 _ => {}

@@ -2,7 +2,7 @@
 
 mod ending;
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
@@ -41,6 +41,11 @@ pub(crate) struct LeaseState {
     pub(crate) started: Moment,
     pub(crate) taken: Taken,
     nodes: Nodes,
+    /// The number of leases that share this state (S1).
+    pub(super) owners: AtomicUsize,
+    /// The TTL that the acquire asked for, and its validity.
+    pub(super) first_ttl: Duration,
+    granted_for: Duration,
     /// Grants that came late, and each node's state before it was asked.
     late_grants: (LateGrants, Vec<NodeBaseline>),
     /// The keys on the nodes. Taken out when the lease ends: from then on, no extension can be sent (E2).
@@ -116,6 +121,9 @@ impl LeaseState {
             started,
             taken,
             nodes: claim.nodes().clone(),
+            owners: AtomicUsize::new(1),
+            first_ttl: settings.ttl,
+            granted_for: settings.validity,
             late_grants: claim.take_late_grants(),
             claim: Mutex::new(Some(claim)),
             jumps: context.clock.jumps(),
@@ -211,7 +219,7 @@ impl LeaseState {
             for node in late_grants.nodes() {
                 state
                     .expiries
-                    .confirm(node, self.settings().validity, before[node].advanced);
+                    .confirm(node, self.granted_for, before[node].advanced);
             }
             let before = state.deadline;
             state.deadline = before.min(self.kept_until(&state.expiries));
@@ -241,16 +249,15 @@ impl LeaseState {
             .and_then(|most| self.started.checked_add(most))
     }
 
-    /// Sends an extension to all nodes (E1).
-    pub(crate) fn send_extension(&self) -> Result<Round, ExtendError> {
+    /// Sends an extension with these settings to all nodes (E1).
+    pub(crate) fn send_extension(&self, settings: &LockSettings) -> Result<Round, ExtendError> {
         self.expire_if_due();
         // The claim is locked while sending, so that a deletion is ordered after the extension on every node (E2).
-        let round = self.claim().as_mut().filter(|_| self.is_held()).map(|claim| {
-            claim.extend(
-                &self.settings(),
-                self.settings().node_budget.min(self.remaining()),
-            )
-        });
+        let round = self
+            .claim()
+            .as_mut()
+            .filter(|_| self.is_held())
+            .map(|claim| claim.extend(settings, settings.node_budget.min(self.remaining())));
         round.ok_or_else(|| {
             self.expire_if_due();
             self.how_it_ended()
@@ -281,7 +288,7 @@ impl LeaseState {
     }
 
     /// A quorum has confirmed an extension.
-    pub(crate) fn renewed(&self, round: &Round) -> Result<(), ExtendError> {
+    pub(crate) fn renewed(&self, round: &Round, validity: Duration) -> Result<(), ExtendError> {
         // A confirmation after the deadline does not bring back a lease that was announced as lost.
         self.expire_if_due();
         let slept = self.context.clock.slept();
@@ -291,7 +298,7 @@ impl LeaseState {
             if held {
                 for (node, answer) in round.answers().enumerate() {
                     if answer == Some(&Ok(Reply::Extended)) {
-                        self.confirm(&mut state.expiries, node, round);
+                        self.confirm(&mut state.expiries, node, round, validity);
                     }
                 }
                 state.deadline = state.deadline.max(self.kept_until(&state.expiries));
@@ -327,15 +334,15 @@ impl LeaseState {
     }
 
     /// One more node has confirmed an extension after the verdict.
-    pub(crate) fn renewed_late(&self, node: usize, round: &Round) {
+    pub(crate) fn renewed_late(&self, node: usize, round: &Round, validity: Duration) {
         self.state.send_if_modified(|state| {
-            self.confirm(&mut state.expiries, node, round);
+            self.confirm(&mut state.expiries, node, round, validity);
             false
         });
     }
 
-    fn confirm(&self, expiries: &mut Expiries, node: usize, round: &Round) {
-        let until = round.t0.since(self.started) + self.settings().validity;
+    fn confirm(&self, expiries: &mut Expiries, node: usize, round: &Round, validity: Duration) {
+        let until = round.t0.since(self.started) + validity;
         expiries.confirm(node, until, round.before[node].advanced);
     }
 

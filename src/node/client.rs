@@ -1,6 +1,7 @@
 //! Clients: their numbers and descriptions (H1, H2).
 
 use std::fmt;
+use std::panic::Location;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -70,6 +71,8 @@ pub struct Holder {
     pub is_this_client: bool,
     /// Its description. `None` if no node has told it yet, or the client is anonymous.
     pub info: Option<Arc<ClientInfo>>,
+    /// The place in the source where this client requested the lock. Only in the errors of debug builds; otherwise `None`.
+    pub taken_at: Option<&'static Location<'static>>,
 }
 
 impl Holder {
@@ -90,7 +93,9 @@ impl fmt::Display for Holder {
             "{}, since {}",
             self.name(),
             humantime::format_rfc3339_seconds(self.since)
-        )
+        )?;
+        self.taken_at
+            .map_or(Ok(()), |place| write!(f, ", taken at {place}"))
     }
 }
 
@@ -117,6 +122,7 @@ mod tests {
             ..ClientInfo::default()
         };
         let mut holder = Holder {
+            taken_at: None,
             client: ClientId::new(0xab),
             since: UNIX_EPOCH + Duration::from_secs(1),
             is_this_client: false,

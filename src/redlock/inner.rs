@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio_util::sync::DropGuard;
 
 use crate::acquire::SharedFailure;
+use crate::acquire::reentry::ScopeLeases;
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::error::AcquireError;
@@ -15,6 +16,11 @@ use crate::node::Nodes;
 use crate::options::LockOptions;
 use crate::sys::running_calls::{End, RunningCalls};
 use crate::waiting::Queues;
+
+tokio::task_local! {
+    /// The scopes that are installed for the future that is being polled, with their managers. The innermost is last.
+    static INSTALLED: Vec<(Arc<Inner>, ScopeLeases)>;
+}
 
 pub(super) struct Inner {
     pub(super) nodes: Nodes,
@@ -67,6 +73,24 @@ impl Inner {
             queues,
             clients,
         }
+    }
+
+    /// Awaits `work` with a scope of this manager installed.
+    pub(super) async fn install_scope<W: Future>(self: Arc<Self>, scope: ScopeLeases, work: W) -> W::Output {
+        let mut installed = INSTALLED.try_with(Vec::clone).unwrap_or_default();
+        installed.push((self, scope));
+        INSTALLED.scope(installed, work).await
+    }
+
+    /// Returns the innermost installed scope of this manager.
+    pub(super) fn installed_scope(self: &Arc<Self>) -> Option<ScopeLeases> {
+        let innermost = INSTALLED.try_with(|installed| {
+            let (_, scope) = installed
+                .iter()
+                .rfind(|(manager, _)| Arc::ptr_eq(manager, self))?;
+            Some(scope.clone())
+        });
+        innermost.ok()?
     }
 }
 

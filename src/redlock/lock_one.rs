@@ -27,6 +27,11 @@ impl LockRequest<One> {
     /// or drop it. A future that is kept and not polled, as after `select!` on `&mut future`, holds all of them up.
     pub async fn acquire(self) -> Result<Lease, AcquireError> {
         let acquire = self.prepare(&self.resources.0, self.options.settings()?)?;
+        if let Some(scope) = self.scope() {
+            let acquiring = Box::pin(scope.acquire(vec![acquire]));
+            let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
+            return Ok(leases.remove(0));
+        }
         let acquiring = acquire.run(self.options.wait != Wait::Try);
         self.redlock.acquires.of_one.run(acquiring).await?
     }

@@ -1,6 +1,7 @@
 //! A request for locks, and its settings.
 
 use std::collections::BTreeSet;
+use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use tracing::Span;
 
 use super::inner::Inner;
 use crate::acquire::Acquire;
+use crate::acquire::reentry::ScopeLeases;
 use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
 use crate::waiting::Retry;
 
@@ -18,6 +20,8 @@ pub struct LockRequest<R = One> {
     pub(super) redlock: Arc<Inner>,
     pub(super) resources: R,
     pub(super) options: LockOptions,
+    /// `None`: the scope that is installed when the request is carried out, if there is one.
+    pub(super) scope: Option<ScopeLeases>,
 }
 
 /// The resource of a request from [`lock`](crate::Redlock::lock).
@@ -29,11 +33,17 @@ pub struct One(pub(super) Arc<str>);
 pub struct Several(pub(super) BTreeSet<Arc<str>>);
 
 impl<R> LockRequest<R> {
+    #[track_caller]
     pub(super) fn new(redlock: Arc<Inner>, resources: R) -> Self {
+        let options = LockOptions {
+            location: Some(Location::caller()),
+            ..redlock.defaults.clone()
+        };
         LockRequest {
-            options: redlock.defaults.clone(),
             redlock,
             resources,
+            options,
+            scope: None,
         }
     }
 
@@ -117,6 +127,10 @@ impl<R> LockRequest<R> {
     pub fn counter_retention(mut self, retention: Duration) -> Self {
         self.options.retention = Some(retention);
         self
+    }
+
+    pub(super) fn scope(&self) -> Option<ScopeLeases> {
+        self.scope.clone().or_else(|| self.redlock.installed_scope())
     }
 
     /// Returns the acquire of one resource.

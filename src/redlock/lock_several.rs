@@ -31,7 +31,10 @@ impl LockRequest<Several> {
         }
         let settings = self.options.settings()?;
         let members: Result<_, _> = names.iter().map(|name| self.prepare(name, settings)).collect();
-        let acquiring = AcquireAll::new(members?).run();
+        let acquiring = match self.scope() {
+            Some(scope) => Box::pin(scope.acquire(members?)),
+            None => AcquireAll::new(members?).run(),
+        };
         let leases = self.redlock.acquires.of_several.run(acquiring).await??;
         Ok(MultiLease::new(leases))
     }

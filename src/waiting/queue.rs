@@ -3,6 +3,7 @@
 //! Only the first waiter asks the nodes, so a thousand waiters cost them no more than one. While a task of this process holds
 //! the lock, even the first one need not ask.
 
+use std::panic::Location;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -18,6 +19,9 @@ use super::releases::ReleaseWatch;
 /// A lease of this process, which is held until a known time.
 pub(crate) trait LocalLease: Send + Sync {
     fn until(&self) -> Instant;
+
+    /// Returns the place in the source where it was requested. `None` once it has ended.
+    fn location(&self) -> Option<&'static Location<'static>>;
 }
 
 /// How long a queue is kept after its last waiter has left, with its subscriptions and knowledge of other processes.

@@ -1,6 +1,7 @@
 //! The queues of one manager. A queue lives as long as a task uses it, and a moment longer if later waiters need it.
 
 use std::collections::HashMap;
+use std::panic::Location;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -79,6 +80,14 @@ impl<T: Send + 'static> Queues<T> {
     pub(crate) fn is_busy(&self, id: &QueueId) -> bool {
         let queue = lock(&self.by_id).get(id).map(|entry| entry.queue.clone());
         queue.is_some_and(|queue| queue.is_busy())
+    }
+
+    /// Returns where the holder in this process has requested the lock. Searches all queues, so it is for debug builds.
+    pub(crate) fn holder_location(&self, key: &str) -> Option<&'static Location<'static>> {
+        let of_key = |(id, entry): (&QueueId, &Entry<T>)| (*id.key == *key).then(|| entry.queue.clone());
+        let queues: Vec<_> = lock(&self.by_id).iter().filter_map(of_key).collect();
+        let mut leases = queues.iter().flat_map(|queue| lock(&queue.state).leases.clone());
+        leases.find_map(|(_, lease)| lease.upgrade()?.location())
     }
 
     pub(super) fn queue(&self, id: QueueId) -> QueueRef<T> {
