@@ -44,7 +44,8 @@ pub use error::{
 pub use fence_gate::{FenceGate, StaleToken};
 /// The client library, for [`NodeConfig::from_fred`].
 pub use fred;
-pub use inspect::{Inspection, Leak, LockStatus, Locks, NodeInspection};
+pub use inspect::{ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection};
+pub use lease::leadership::Leadership;
 pub use lease::multi::{MultiLease, MultiLeaseHandle};
 pub use lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
 pub use node::{ClientId, ClientInfo, Counter, Holder, KeyState, KeyValue};
@@ -57,6 +58,7 @@ pub use protocol::token::{FencingToken, NotAToken};
 pub use redis::{Credentials, CredentialsProvider, NodeConfig, NodeList, Registrations};
 #[cfg(feature = "tls")]
 pub use redis::{TlsError, TlsOptions};
+pub use redlock::election::Election;
 pub use redlock::scope::Scope;
 pub use redlock::{LockRequest, NodeStatus, One, Redlock, Several};
 pub use sys::metrics::count_stale_write;

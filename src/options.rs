@@ -38,10 +38,13 @@ pub(crate) const VIEWS_SUFFIX: &str = "#views";
 pub(crate) const CLIENT_SUFFIX: &str = "#client";
 /// The end of the key that tells until when a resource's work counts as done (`redis/lock.lua`).
 const DONE_SUFFIX: &str = "#done";
+/// The end of the key of a leader's term (`redis/lock.lua`).
+const TERM_SUFFIX: &str = "#term";
 /// The end of the keys that are written to see whether a node accepts writes.
 pub(crate) const PROBE_SUFFIX: &str = "#probe";
 /// Ends that a lock's key must not have. Version 0.1 uses the last one.
-const RESERVED: [&str; 7] = [
+const RESERVED: [&str; 8] = [
+    TERM_SUFFIX,
     COUNTER_SUFFIX,
     DONE_SUFFIX,
     RECORD_SUFFIX,
@@ -71,7 +74,7 @@ pub enum ConfigError {
         /// The given length.
         bytes: usize,
     },
-    /// The resource's key has a reserved end: `#fence`, `#done`, `#node`, `#views`, `#client`, `#probe` or `#memory`.
+    /// The resource's key has a reserved end: `#fence`, `#done`, `#term`, `#node`, `#views`, `#client`, `#probe` or `#memory`.
     #[error(
         "the key {key:?} ends in {suffix:?}, which is reserved for {}: use another resource name",
         reserved_for(suffix)
@@ -401,6 +404,7 @@ impl LockOptions {
 fn reserved_for(suffix: &str) -> &'static str {
     match suffix {
         COUNTER_SUFFIX => "fencing counters",
+        TERM_SUFFIX => "the terms of leaders",
         DONE_SUFFIX => "periods that are done",
         _ => "records and checks of nodes and clients",
     }

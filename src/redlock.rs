@@ -1,8 +1,10 @@
 //! The manager: a set of nodes.
 //!
 //! Entry point: [`Redlock`]. `lock_request.rs` has the settings of a request; `lock_one.rs` and `lock_several.rs` carry it out.
-//! `scope.rs` makes locks re-entrant. `operate.rs` is what operators ask and do, `inner.rs` what all of these share.
+//! `scope.rs` makes locks re-entrant, `election.rs` chooses a leader.
+//! `operate.rs` is what operators ask and do, `inner.rs` what all of these share.
 
+pub(crate) mod election;
 mod inner;
 mod lock_one;
 mod lock_request;

@@ -149,7 +149,7 @@ impl Inspection {
         leaks
     }
 
-    fn states(&self) -> impl Iterator<Item = &KeyState> {
+    pub(super) fn states(&self) -> impl Iterator<Item = &KeyState> {
         self.nodes.iter().filter_map(|node| node.key.as_ref().ok())
     }
 

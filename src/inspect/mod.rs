@@ -1,12 +1,15 @@
 //! Looks at locks without taking them (H4), and ends a lock of another client (H5).
 //!
-//! Entry points: [`Inspector`] for one lock, [`Locks`] for those of all nodes. `inspection.rs` is what was read. Nothing here votes,
-//! or relies on what it has read.
+//! Entry points: [`Inspector`] for one lock, [`Locks`] for those of all nodes, [`Observer`] for a leader. `inspection.rs` is what was
+//! read. Nothing here votes, or relies on what it has read.
 
 mod inspection;
 mod inspector;
 mod locks;
+mod observer;
 
 pub use inspection::{Inspection, Leak, LockStatus, NodeInspection};
 pub(crate) use inspector::Inspector;
 pub use locks::Locks;
+pub(crate) use observer::Observer;
+pub use observer::{ElectionState, Leader};

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use super::state::LeaseState;
-use crate::node::{Listening, OwnerToken, ReleaseNotice, ReleaseSink, WaitNotice, listen_to_all};
+use crate::node::{Listening, OwnerToken, ReleaseNotice, ReleaseSink, listen_to_all};
 use crate::protocol::quorum::quorum;
 use crate::sys::mutex::lock;
 
@@ -62,6 +62,4 @@ impl ReleaseSink for DeletionSink {
             self.deletion.notify_one();
         }
     }
-
-    fn waits(&self, _: WaitNotice) {}
 }

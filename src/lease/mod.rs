@@ -3,11 +3,12 @@
 //! Entry point: [`Lease`]. `state.rs` has the deadline, `state/ending.rs` the end, `renew.rs` one renewal, `watchdog.rs` the task
 //! that renews, `deletion.rs` listens for deletions by other clients, `detached.rs` is a lease that no process has, `period.rs`
 //! marks work that is done once in a period. `multi.rs` has the leases of a set, `provisional.rs` one whose set is incomplete,
-//! `nested.rs` one with several owners. `scoped.rs` runs work under leases.
+//! `nested.rs` one with several owners. `scoped.rs` runs work under leases. `leadership.rs` is the lease of a leader.
 //! This folder knows nothing of waiting: the lock has been acquired. Rules: E, L, H5.
 
 mod deletion;
 mod detached;
+pub(crate) mod leadership;
 pub(crate) mod multi;
 mod nested;
 mod period;

@@ -79,6 +79,8 @@ pub enum Announcement {
     Release(OwnerToken, ReleaseNotice),
     /// A process waits for the lock.
     Wait(WaitNotice),
+    /// A new leader has stored its term.
+    Term,
 }
 
 /// Receives what a node announces of one key.
@@ -94,7 +96,8 @@ pub struct Listener {
 pub(crate) trait ReleaseSink: Send + Sync {
     fn set_subscribed(&self, node: usize, subscribed: bool);
     fn released(&self, node: usize, owner: OwnerToken, notice: ReleaseNotice);
-    fn waits(&self, notice: WaitNotice);
+    fn waits(&self, _: WaitNotice) {}
+    fn term_began(&self) {}
 }
 
 impl Listener {
@@ -113,14 +116,13 @@ impl Listener {
         self.sink.set_subscribed(self.node, false);
     }
 
-    /// The node has deleted the key, which held this token.
-    pub fn released(&self, owner: OwnerToken, notice: ReleaseNotice) {
-        self.sink.released(self.node, owner, notice);
-    }
-
-    /// A process says that it waits for the lock.
-    pub fn waits(&self, notice: WaitNotice) {
-        self.sink.waits(notice);
+    /// The node has announced this.
+    pub fn announced(&self, announcement: Announcement) {
+        match announcement {
+            Announcement::Release(owner, notice) => self.sink.released(self.node, owner, notice),
+            Announcement::Wait(notice) => self.sink.waits(notice),
+            Announcement::Term => self.sink.term_began(),
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::owner::OwnerToken;
+use crate::protocol::token::FencingToken;
 
 /// A lock's key and counter on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +19,8 @@ pub struct KeyState {
     /// The end of the last [`Period`](crate::Period) in which the resource's work was done. `None` if none is marked, or the mark is
     /// too far in the future to be right by this machine's clock: no client then relies on it.
     pub done_until: Option<SystemTime>,
+    /// The term of the holder, if it is the leader of an [`Election`](crate::Election). Otherwise `None`.
+    pub term: Option<FencingToken>,
 }
 
 /// What a lock's key holds on one node.
@@ -51,6 +54,7 @@ impl KeyState {
             remaining,
             counter,
             done_until: None,
+            term: None,
         }
     }
 

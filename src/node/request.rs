@@ -73,6 +73,13 @@ pub enum Action {
         /// The mark to set first. `None` only reads.
         set: Option<SetMark>,
     },
+    /// If the key holds the owner token, store the holder's term for observers. Announce it, unless it was stored already.
+    Proclaim {
+        /// The lease's fencing token.
+        term: FencingToken,
+        /// How long the node keeps it.
+        ttl: Duration,
+    },
     /// Announce to all listeners that a process waits for the lock. The key is not read.
     Announce(WaitNotice),
 }
@@ -149,10 +156,10 @@ pub enum Reply {
         /// The mark that is there now. `None` if there is none.
         mark: Option<DoneMark>,
     },
-    /// Announce: done, or not allowed.
+    /// Announce: done, or not allowed. Proclaim: stored.
     Announced,
-    /// Raise, extend, release or mark: there is no such key. Raise: or there is no counter.
+    /// Raise, extend, release, mark or proclaim: there is no such key. Raise: or there is no counter.
     Missing,
-    /// Raise, extend, release or mark: the key holds another token.
+    /// Raise, extend, release, mark or proclaim: the key holds another token.
     Foreign,
 }

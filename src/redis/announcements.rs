@@ -24,7 +24,7 @@ use super::endpoint::Endpoint;
 use super::fault;
 use super::fred_client::{self, Task, command};
 use super::script;
-use crate::node::{Announcement, Fault, Listener, Listening};
+use crate::node::{Fault, Listener, Listening};
 use crate::protocol::backoff::Backoff;
 
 /// How long the connection stays open without listeners.
@@ -258,10 +258,7 @@ impl Listeners {
             return;
         };
         for (_, listener) in &channel.listeners {
-            match announced {
-                Announcement::Release(owner, notice) => listener.released(owner, notice),
-                Announcement::Wait(notice) => listener.waits(notice),
-            }
+            listener.announced(announced);
         }
     }
 }

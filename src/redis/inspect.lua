@@ -2,9 +2,9 @@
 --
 --   KEYS   the keys of locks
 --
--- Returns six entries for each key: 0 if there is none, 1 for a string, 2 for other data; the beginning of the string; for how
+-- Returns seven entries for each key: 0 if there is none, 1 for a string, 2 for other data; the beginning of the string; for how
 -- many ms more it lives (-1: for ever); its counter, or an empty string; for how many ms more the counter lives; the mark of the
--- last period that is done, or an empty string.
+-- last period that is done, or an empty string; the term that the holder has proclaimed, or an empty string.
 
 -- The beginning of a string, or false for other data. Values may be large, and a user may lack the right to GETRANGE.
 local function beginning(key)
@@ -16,7 +16,7 @@ end
 
 local answer = {}
 for i, key in ipairs(KEYS) do
-  local n, counter = 6 * i - 6, key .. '#fence'
+  local n, counter = 7 * i - 7, key .. '#fence'
   local value, left = beginning(key), redis.call('PTTL', key)
   if type(value) == 'table' then return value end
   local kind = left == -2 and 0 or value and 1 or 2
@@ -26,5 +26,7 @@ for i, key in ipairs(KEYS) do
   answer[n + 5] = count and redis.call('PTTL', counter) or -2
   local done = redis.pcall('GET', key .. '#done')
   answer[n + 6] = type(done) == 'string' and done:sub(1, 40) or ''
+  local term = kind == 1 and redis.pcall('GET', key .. '#term')
+  answer[n + 7] = type(term) == 'string' and term:sub(1, 36) == value and term:sub(37, 52) or ''
 end
 return answer

@@ -9,7 +9,7 @@ use crate::node::{Counter, Fault, KeyPage, KeyState, KeyValue, OwnerToken};
 use crate::period::{self, DoneMark};
 
 const INSPECT: &str = include_str!("inspect.lua");
-const ENTRIES: usize = 6;
+const ENTRIES: usize = 7;
 /// The size of a page, approximately: reading it takes the server well below a tenth of a millisecond.
 const PAGE: &str = "64";
 
@@ -45,7 +45,7 @@ pub(super) async fn scan(pipeline: &Pipeline, pattern: &str, from: u64) -> Resul
 }
 
 fn state(entries: &[Value]) -> Option<KeyState> {
-    let [kind, text, remaining, counter, counter_remaining, done] = entries else {
+    let [kind, text, remaining, counter, counter_remaining, done, term] = entries else {
         return None;
     };
     let value = match kind.as_i64()? {
@@ -62,7 +62,12 @@ fn state(entries: &[Value]) -> Option<KeyState> {
         .filter(|mark| mark.is_plausible(SystemTime::now()))
         .and_then(|mark| period::moment(mark.end_ms));
     let state = KeyState::new(value, lifetime(remaining)?, counter);
-    Some(KeyState { done_until, ..state })
+    let term = term.as_str()?.parse().ok();
+    Some(KeyState {
+        done_until,
+        term,
+        ..state
+    })
 }
 
 /// Reads the mark of a period. `None` if it is none.
@@ -163,11 +168,12 @@ mod tests {
                 KeyState::new(KeyValue::WrongType, None, None),
             ),
         ] {
+            let entries = [&entries[..], &[text("")]].concat();
             assert_eq!(state(&entries), Some(expected), "{entries:?}");
         }
         let mut short = vec![Value::Integer(0), text("")];
         assert_eq!(state(&short), None);
-        short.extend([text("x"), text(""), text(""), text("")]);
+        short.extend([text("x"), text(""), text(""), text(""), text("")]);
         assert_eq!(state(&short), None);
     }
 }

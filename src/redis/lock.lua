@@ -14,6 +14,7 @@
 --                                                           the counter, or zero; for how long (ms); the announcement
 --   d  done     return the mark, if the key is ours; first store the given one, unless the stored one ends later
 --                                      the end of the mark, or zero; its length, its life (ms); the latest plausible end
+--   t  term      if the key is ours, store the owner token and the term; announce that if it is new        the term; TTL
 --   w  wait      announce that a process waits. The whole string is the announcement (script.rs), without an owner token
 --
 -- The last entry of KEYS is the node's record. The last entry of ARGV is the record's beginning as the client knows it (34
@@ -23,8 +24,8 @@
 -- Announcements go to the channel with the lock's name and CHANNEL behind it. That of a release has the owner token behind its
 -- first character.
 --
--- A counter has the lock's name with COUNTER behind it, a mark (L5) DONE_MARK. They are not in KEYS, as a cluster would require:
--- nodes are in no cluster, and each argument takes the client time.
+-- A counter has the lock's name with COUNTER behind it, a mark (L5) DONE_MARK, a term (V2) '#term'. They are not in KEYS, as a
+-- cluster would require: nodes are in no cluster, and each argument takes the client time.
 --
 -- The answer has one entry for each request: the counter that was counted or raised; {end, length} of the mark, or DONE without
 -- one; NOTIFIED if a listener received the announcement; another of the numbers below; {remaining ms, token} if another token
@@ -207,6 +208,11 @@ for i = 1, last - 1 do
       reply = FOREIGN
     elseif releases then
       reply = release(key, item, keeps)
+    elseif operation == 't' then
+      local term = item:sub(2, 53)
+      local before = redis.pcall('GET', key .. '#term')
+      reply = type(before) == 'table' and before or redis.pcall('SET', key .. '#term', term, 'PX', item:sub(54))
+      reply = reply.err or before == term and DONE or announce(key, 't')
     elseif operation == 'd' then
       -- The mark of the last period that is done (L5).
       local mark = key .. DONE_MARK

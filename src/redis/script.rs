@@ -218,6 +218,11 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
                 padded(number, to);
             }
         }
+        Action::Proclaim { term, ttl } => {
+            head(b't');
+            padded(term.get(), to);
+            resp::digits(millis(ttl) as u64, to);
+        }
         Action::Announce(WaitNotice { from, slot }) => {
             to.put_u8(b'w');
             sender(from, to);
@@ -262,6 +267,7 @@ pub(super) fn announced(text: &str) -> Option<Announcement> {
         "f" => ReleaseKind::Free,
         "p" => ReleaseKind::HandedOver,
         "g" => ReleaseKind::Abandoned,
+        "t" => return rest.is_empty().then_some(Announcement::Term),
         "w" => {
             let (from, slot) = (read_sender(&mut rest)?, read_slot(&mut rest)?);
             return rest
@@ -424,7 +430,9 @@ fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
         (Value::Integer(code @ (DONE | NOTIFIED)), Action::Release { .. }) => Ok(Reply::Released {
             notified: code == NOTIFIED,
         }),
-        (Value::Integer(DONE | NOTIFIED), Action::Announce(_)) => Ok(Reply::Announced),
+        (Value::Integer(DONE | NOTIFIED), Action::Announce(_) | Action::Proclaim { .. }) => {
+            Ok(Reply::Announced)
+        }
         (Value::Integer(DONE), Action::Mark { .. }) => Ok(Reply::Mark { mark: None }),
         (Value::List(mark), Action::Mark { .. }) => match mark.as_slice() {
             [Value::Integer(end_ms @ 1..), Value::Integer(length_ms @ 1..)] => Ok(Reply::Mark {

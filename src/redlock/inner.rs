@@ -10,6 +10,7 @@ use crate::acquire::reentry::ScopeLeases;
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::error::AcquireError;
+use crate::inspect::Inspector;
 use crate::keys::cleanup::Cleanup;
 use crate::lease::Lease;
 use crate::node::Nodes;
@@ -72,6 +73,15 @@ impl Inner {
             _open: queues.until_closed(),
             queues,
             clients,
+        }
+    }
+
+    pub(super) fn inspector(&self) -> Inspector {
+        Inspector {
+            nodes: self.nodes.clone(),
+            prefix: (*self.prefix).into(),
+            clients: self.clients.clone(),
+            context: self.cleanup.context().clone(),
         }
     }
 

@@ -26,12 +26,17 @@ impl LockRequest<One> {
     /// A waiting acquire has a place in the queue of this process, and the tasks behind it wait for it. So poll it, spawn it,
     /// or drop it. A future that is kept and not polled, as after `select!` on `&mut future`, holds all of them up.
     pub async fn acquire(self) -> Result<Lease, AcquireError> {
+        let Some(scope) = self.scope() else {
+            return self.acquire_unscoped().await;
+        };
         let acquire = self.prepare(&self.resources.0, self.options.settings()?)?;
-        if let Some(scope) = self.scope() {
-            let acquiring = Box::pin(scope.acquire(vec![acquire]));
-            let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
-            return Ok(leases.remove(0));
-        }
+        let acquiring = Box::pin(scope.acquire(vec![acquire]));
+        let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
+        Ok(leases.remove(0))
+    }
+
+    pub(super) async fn acquire_unscoped(&self) -> Result<Lease, AcquireError> {
+        let acquire = self.prepare(&self.resources.0, self.options.settings()?)?;
         let acquiring = acquire.run(self.options.wait != Wait::Try);
         self.redlock.acquires.of_one.run(acquiring).await?
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Redlock;
 use crate::acquire::attach::Attach;
 use crate::error::{AttachError, ReleaseOutcome};
-use crate::inspect::{Inspection, Inspector, Locks};
+use crate::inspect::{Inspection, Locks};
 use crate::lease::{DetachedLease, Lease};
 use crate::node::{Fault, Holder, OwnerToken};
 use crate::options::{self, ConfigError, LockOptions};
@@ -27,7 +27,7 @@ impl Redlock {
     pub async fn inspect(&self, resource: impl AsRef<str>) -> Result<Inspection, ConfigError> {
         let resource: Arc<str> = resource.as_ref().into();
         let key = options::key(&self.inner.prefix, &resource)?;
-        Ok(self.inspector().inspect(resource, key).await)
+        Ok(self.inner.inspector().inspect(resource, key).await)
     }
 
     /// Lists the locks under the prefix whose names match a pattern of Redis (`*` for all), from all nodes, without taking them.
@@ -44,12 +44,12 @@ impl Redlock {
     /// # }
     /// ```
     pub fn locks(&self, pattern: &str) -> Locks {
-        Locks::new(self.inspector(), pattern, false)
+        Locks::new(self.inner.inspector(), pattern, false)
     }
 
     /// As [`locks`](Self::locks), with locks that are not held and of which only a counter of fencing tokens is left.
     pub fn locks_and_counters(&self, pattern: &str) -> Locks {
-        Locks::new(self.inspector(), pattern, true)
+        Locks::new(self.inner.inspector(), pattern, true)
     }
 
     /// Takes a lock away from its holder: deletes its keys where they hold `owner`, which [`inspect`](Self::inspect) has shown.
@@ -74,7 +74,7 @@ impl Redlock {
         owner: OwnerToken,
     ) -> Result<Votes, ConfigError> {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
-        Ok(self.inspector().break_lock(key, owner).await)
+        Ok(self.inner.inspector().break_lock(key, owner).await)
     }
 
     /// Writes a key that expires to each node, and deletes it. Returns how long the write took, or why the node refuses writes now,
@@ -84,7 +84,7 @@ impl Redlock {
     /// Cancel safe: what was written expires within ten seconds.
     #[doc(hidden)]
     pub async fn check_writes(&self) -> Vec<Result<Duration, Fault>> {
-        self.inspector().check_writes().await
+        self.inner.inspector().check_writes().await
     }
 
     /// Goes on with a lease that was [detached](Lease::detach), here or in another process: asks the nodes to keep the lock for its
@@ -141,14 +141,5 @@ impl Redlock {
     /// Cancel safe.
     pub async fn identify(&self, holder: Holder) -> Holder {
         self.inner.clients.identify(holder).await
-    }
-
-    fn inspector(&self) -> Inspector {
-        Inspector {
-            nodes: self.inner.nodes.clone(),
-            prefix: (*self.inner.prefix).into(),
-            clients: self.inner.clients.clone(),
-            context: self.inner.cleanup.context().clone(),
-        }
     }
 }

@@ -129,6 +129,7 @@ fn fitting(reply: Reply, action: Action) -> Answer {
         },
         Action::Extend { .. } => matches!(reply, Reply::Extended | Reply::Missing | Reply::Foreign),
         Action::Announce(_) => matches!(reply, Reply::Announced),
+        Action::Proclaim { .. } => matches!(reply, Reply::Announced | Reply::Missing | Reply::Foreign),
         Action::Release { .. } => matches!(reply, Reply::Released { .. } | Reply::Missing | Reply::Foreign),
         Action::Mark { .. } => matches!(reply, Reply::Mark { .. } | Reply::Missing | Reply::Foreign),
     };

@@ -212,10 +212,8 @@ impl Connections {
     }
 
     pub(crate) fn announced(&self, server: usize, id: u64, announcement: Announcement) {
-        match (self.listener(server, id), announcement) {
-            (Some((_, listener)), Announcement::Release(owner, notice)) => listener.released(owner, notice),
-            (Some((_, listener)), Announcement::Wait(notice)) => listener.waits(notice),
-            (None, _) => {}
+        if let Some((_, listener)) = self.listener(server, id) {
+            listener.announced(announcement);
         }
     }
 

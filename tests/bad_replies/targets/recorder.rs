@@ -46,7 +46,7 @@ impl Node for Recorder {
             },
             Action::Raise { token } => Reply::Raised { counter: token },
             Action::Extend { .. } => Reply::Extended,
-            Action::Announce(_) => Reply::Announced,
+            Action::Announce(_) | Action::Proclaim { .. } => Reply::Announced,
             Action::Mark { set } => Reply::Mark {
                 mark: set.map(|set| set.mark),
             },

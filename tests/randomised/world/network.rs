@@ -258,6 +258,7 @@ fn brief(call: &Call) -> String {
         Action::Extend { ttl, .. } => format!("extend {ttl:?}"),
         Action::Release { counter, .. } => format!("release {counter:?}"),
         Action::Mark { set } => format!("mark {set:?}"),
+        Action::Proclaim { .. } => "proclaim".to_owned(),
         Action::Announce(_) => "wait".to_owned(),
     };
     format!("{what} {}", call.request.key)

@@ -31,7 +31,7 @@ pub(crate) fn yes(action: Action) -> Reply {
         },
         Action::Raise { token } => Reply::Raised { counter: token },
         Action::Extend { .. } => Reply::Extended,
-        Action::Announce(_) => Reply::Announced,
+        Action::Announce(_) | Action::Proclaim { .. } => Reply::Announced,
         Action::Mark { set } => Reply::Mark {
             mark: set.map(|set| set.mark),
         },

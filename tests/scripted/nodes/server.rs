@@ -46,10 +46,7 @@ pub(super) struct Subscriber {
 
 impl Subscriber {
     pub(super) fn tell(&self, announcement: Announcement) {
-        match announcement {
-            Announcement::Release(owner, notice) => self.listener.released(owner, notice),
-            Announcement::Wait(notice) => self.listener.waits(notice),
-        }
+        self.listener.announced(announcement);
     }
 }
 
