@@ -89,11 +89,13 @@ impl Observer {
     async fn follow(&self, sender: &watch::Sender<ElectionState>) {
         let changes = Arc::new(Changes::default());
         let _listening = listen_to_all(&self.inspector.nodes, &self.key, changes.clone());
+        let mut is_first = true;
         loop {
             let began = Instant::now();
             let state = self.read().await;
             let expiry = state.leader().map(|leader| Instant::from_std(leader.until));
-            sender.send_if_modified(|known| std::mem::replace(known, state).differs_from(known));
+            sender.send_if_modified(|known| std::mem::replace(known, state).differs_from(known) || is_first);
+            is_first = false;
             sleep_until(began + PAUSE).await;
             tokio::select! {
                 () = changes.0.notified() => {}

@@ -139,7 +139,8 @@ impl Election {
         Ok(self.observer()?.read().await)
     }
 
-    /// Returns a receiver of who leads, which begins as [`Unknown`](ElectionState::Unknown). It needs no campaign.
+    /// Returns a receiver of who leads. It needs no campaign. The value is [`Unknown`](ElectionState::Unknown) until the first
+    /// read, which always notifies.
     ///
     /// The nodes announce changes, and are read every second besides. A renewal updates the value without a notification. A term of
     /// a few round trips may pass unseen. The channel closes when the manager is shut down, or dropped with its elections.

@@ -13,6 +13,7 @@ mod holders;
 #[path = "../common/http.rs"]
 mod http;
 mod interrupts;
+mod leading;
 mod losing;
 mod manual;
 mod nodes;

@@ -131,7 +131,7 @@ fn is_guarded(vote: &NodeVote) -> bool {
     matches!(vote.answer, Some(Err(Fault::Restarted { .. })))
 }
 
-fn not_acquired(error: &AcquireError) -> Failure {
+pub(crate) fn not_acquired(error: &AcquireError) -> Failure {
     let (code, advice) = match error {
         AcquireError::Config(_) => (exit::USAGE, ""),
         AcquireError::Held { .. } => (exit::HELD, "; try again later, or use a longer --wait"),

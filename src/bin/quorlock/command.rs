@@ -48,6 +48,14 @@ pub(crate) fn spawn(command: &[OsString], environment: &[(&str, Option<&str>)]) 
     spawned.map_err(|error| not_run(program, &error))
 }
 
+/// Returns the default name of a client that runs this command.
+pub(crate) fn client_name(subcommand: &str, command: &[OsString]) -> String {
+    let program = command.first().map(Path::new).and_then(Path::file_name);
+    let program = program.unwrap_or_default().to_string_lossy();
+    let fitting: String = program.chars().take(quorlock::MAX_NAME_BYTES / 8).collect();
+    format!("quorlock {subcommand} {fitting}")
+}
+
 /// Checks that the command exists, before anything waits for a lock.
 pub(crate) fn look_for(command: &[OsString]) -> Result<(), Failure> {
     match command.first() {

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 pub(crate) const OK: u8 = 0;
 pub(crate) const FINDINGS: u8 = 1;
+pub(crate) const NO_LEADER: u8 = 1;
 pub(crate) const USAGE: u8 = 2;
 /// EX_UNAVAILABLE.
 pub(crate) const NO_QUORUM: u8 = 69;
@@ -37,6 +38,26 @@ Exit codes:
   126  the command was found but cannot be executed, or its interpreter is missing
   127  the command was not found
   128+n  quorlock itself got signal n before the command ran";
+
+pub(crate) const OF_LEAD: &str = "\
+Exit codes:
+  the command's own, or 128+n if signal n ended it; otherwise
+    2  usage error: options, URLs, durations; nothing was done
+   71  the system refused a process, a pipe or a signal handler
+   78  a node may not vote, or other clients use another list of nodes
+   79  the lease was lost, and the command could not be ended, or a signal came meanwhile
+  126  the command was found but cannot be executed, or its interpreter is missing
+  127  the command was not found
+  128+n  quorlock got signal n while it stood by";
+
+pub(crate) const OF_LEADER: &str = "\
+Exit codes:
+    0  there is a leader; with --watch, Ctrl-C or TERM ended it
+    1  there is no leader
+    2  usage error: options, URLs, the election's name
+   69  too few nodes are in reach, or remember all locks
+   71  the result could not be printed
+   78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names)";
 
 pub(crate) const OF_ACQUIRE: &str = "\
 Exit codes:

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `args/`, `usage.rs` | the command line, and wrong ones |
 //! | `settings.rs`, `config.rs` | options from variables and from the configuration file |
-//! | `run.rs`, `detached.rs`, `status.rs`, `doctor.rs`, `members.rs`, `show.rs`, `locks.rs`, `break_lock.rs`, `exporter/`, `top/`, `bench/`, `testbed.rs` | one subcommand each |
+//! | `run.rs`, `lead.rs`, `leader.rs`, `detached.rs`, `status.rs`, `doctor.rs`, `members.rs`, `show.rs`, `locks.rs`, `break_lock.rs`, `exporter/`, `top/`, `bench/`, `testbed.rs` | one subcommand each |
 //! | `manual.rs` | completions and manual pages |
 //! | `nodes.rs`, `credentials.rs` | the nodes, and how to connect to them |
 //! | `locking.rs`, `acquire.rs` | acquires a lock, and reports why it waits |
@@ -39,6 +39,8 @@ mod guard;
 mod holder;
 mod job;
 mod layers;
+mod lead;
+mod leader;
 mod locking;
 mod locks;
 mod log;
@@ -84,7 +86,7 @@ fn main() -> ExitCode {
     signals::unblock();
     if matches!(
         given.arguments.command,
-        Command::Run(_) | Command::Acquire(_) | Command::Testbed(_)
+        Command::Run(_) | Command::Lead(_) | Command::Acquire(_) | Command::Testbed(_)
     ) {
         suspension::block();
     }
@@ -117,6 +119,8 @@ fn work(arguments: Arguments, report: &Report) -> Result<End, Failure> {
     let end = runtime.block_on(async {
         match arguments.command {
             Command::Run(run) => run::run(run, report).await,
+            Command::Lead(lead) => lead::lead(lead, report).await,
+            Command::Leader(leader) => leader::leader(leader, report).await.map(End::Code),
             Command::Acquire(acquire) => detached::acquire(acquire, report).await,
             Command::Extend(extend) => detached::extend(extend.handle, report).await.map(End::Code),
             Command::Release(release) => detached::release(release.handle, report).await.map(End::Code),

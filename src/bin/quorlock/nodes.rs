@@ -101,7 +101,12 @@ pub(crate) fn builder_for(existing: &Existing) -> Result<RedlockBuilder, Failure
 
 /// Connects to nodes to look at locks, without taking part. Fewer nodes than a quorum are enough.
 pub(crate) async fn look(existing: &Existing) -> Result<Redlock, Failure> {
-    let (redlock, error) = observer(existing)?
+    connect_to_any(observer(existing)?).await
+}
+
+/// Connects. Fewer nodes than a quorum are enough.
+pub(crate) async fn connect_to_any(builder: RedlockBuilder) -> Result<Redlock, Failure> {
+    let (redlock, error) = builder
         .connect_without_quorum()
         .await
         .map_err(|error| not_connected(&error))?;

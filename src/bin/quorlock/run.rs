@@ -1,10 +1,9 @@
 //! `quorlock run`: runs a command under a lock.
 
-use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use quorlock::testbed::Testbed;
-use quorlock::{Lease, MAX_NAME_BYTES, Period, Redlock, ReleaseOutcome};
+use quorlock::{Lease, Period, Redlock, ReleaseOutcome};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
@@ -16,13 +15,12 @@ use crate::event::Event;
 use crate::exit::{self, Failure};
 use crate::format;
 use crate::guard::Guard;
-use crate::job::Job;
 use crate::locking;
 use crate::nodes::{self, CLEAN_UP, clean_up};
 use crate::report::Report;
 use crate::signals::Signals;
-use crate::supervise::{Outcome, Times, supervise};
-use crate::variables::{CREDENTIALS_COMMAND, FENCING_TOKEN, NODES, PERIOD, RESOURCE};
+use crate::supervise::{Outcome, Times, start, still_held, supervise};
+use crate::variables::PERIOD;
 
 /// How long to wait before a period is marked once more.
 const MARK_AGAIN: Duration = Duration::from_millis(200);
@@ -32,8 +30,12 @@ const MARK_WITHIN: Duration = Duration::from_secs(10);
 const TIDY_UP: Duration = Duration::from_millis(300);
 
 pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure> {
-    let times = Times::new(arguments.lock.times.ttl, arguments.kill_after, arguments.max_hold)?;
-    command::look_for(&arguments.command)?;
+    let times = Times::new(
+        arguments.lock.times.ttl,
+        arguments.job.kill_after,
+        arguments.max_hold,
+    )?;
+    command::look_for(&arguments.job.command)?;
     locking::check(&arguments.resource, &arguments.lock, report)?;
     let (min_hold, ttl) = (arguments.min_hold, arguments.lock.times.ttl);
     if min_hold > ttl {
@@ -107,7 +109,7 @@ async fn with_nodes(
         Some(period) => held.once_per(period, guard, signals).await,
     };
     let lost = match &outcome {
-        Ok(outcome) => matches!(outcome, Outcome::Lost),
+        Ok(outcome) => matches!(outcome, Outcome::Lost { .. }),
         Err(failure) => failure.code == exit::LOST,
     };
     let handle = lease.handle();
@@ -126,14 +128,19 @@ async fn with_nodes(
     };
     clean_up(&redlock, enough).await;
     Ok(match outcome? {
-        Outcome::Lost => End::Code(exit::LOST),
+        Outcome::Lost { .. } => End::Code(exit::LOST),
         // A signal may have come after the command's end.
         Outcome::Ended(end) => signals.interrupt().map_or(end, End::by),
     })
 }
 
 async fn connect(arguments: &Run, urls: &[String]) -> Result<Redlock, Failure> {
-    let mut builder = locking::builder(&arguments.nodes, urls, &arguments.lock, name(arguments))?;
+    let mut builder = locking::builder(
+        &arguments.nodes,
+        urls,
+        &arguments.lock,
+        command::client_name("run", &arguments.job.command),
+    )?;
     if arguments.testbed {
         // No lock was ever held on a testbed of this run.
         builder = builder.restart_guard(false);
@@ -145,14 +152,6 @@ async fn connect(arguments: &Run, urls: &[String]) -> Result<Redlock, Failure> {
         .connect()
         .await
         .map_err(|error| nodes::not_connected(&error))
-}
-
-/// Returns the name by which others know this run, by default.
-fn name(arguments: &Run) -> String {
-    let program = arguments.command.first().map(Path::new).and_then(Path::file_name);
-    let program = program.unwrap_or_default().to_string_lossy();
-    let fitting = program.chars().take(MAX_NAME_BYTES / 8).collect::<String>();
-    format!("quorlock run {fitting}")
 }
 
 async fn lock(arguments: &Run, redlock: &Redlock, report: &Report) -> Result<Lease, Failure> {
@@ -192,7 +191,7 @@ impl Held<'_> {
             Ok(is_done) => is_done,
             Err(signal) => return Ok(Outcome::Ended(End::by(signal))),
         };
-        self.still_held().await?;
+        still_held(self.lease, self.times).await?;
         let is_done = is_done.map_err(|error| {
             let what =
                 format!("it is not known whether {resource} is done, so the command was not run: {error}");
@@ -212,24 +211,6 @@ impl Held<'_> {
         }
         let signal = self.mark(period, signals).await;
         Ok(signal.map_or(outcome, |signal| Outcome::Ended(End::by(signal))))
-    }
-
-    /// Fails if the lease has no time left for a command: this process may have been stopped.
-    async fn still_held(&self) -> Result<(), Failure> {
-        let Held { lease, times, .. } = *self;
-        if lease.remaining() > times.lead() {
-            return Ok(());
-        }
-        // The lease may be renewed at this very moment. It would be too late for the command all the same.
-        let lost = tokio::select! {
-            biased;
-            lost = lease.expiring(times.lead()) => lost.to_string(),
-            () = sleep(MARK_AGAIN) => format!("the lease on {} was about to end", lease.resource()),
-        };
-        Err(Failure::new(
-            exit::LOST,
-            format!("the command was not run: {lost}"),
-        ))
     }
 
     /// Marks the period as done. Tries again while the lease is held, for some seconds, or until a signal comes that is meant to
@@ -260,22 +241,13 @@ impl Held<'_> {
         signals: &mut Signals,
     ) -> Result<Outcome, Failure> {
         let (arguments, lease) = (self.arguments, self.lease);
-        let token = lease.fencing_token().map(|token| token.to_string());
         let period = period.map(|period| format::utc(period.start()));
-        let mut environment = vec![
-            (RESOURCE, Some(arguments.resource.as_str())),
-            (FENCING_TOKEN, token.as_deref()),
-            (PERIOD, period.as_deref()),
-        ];
+        let mut environment = vec![(PERIOD, period.as_deref())];
         let urls = self.urls.join(",");
         if arguments.testbed {
             environment.extend(nodes::testbed_variables(&urls));
         }
-        if arguments.hide_nodes {
-            environment.extend([(NODES, None), (CREDENTIALS_COMMAND, None)]);
-        }
-        self.still_held().await?;
-        let mut job = Job::start(&arguments.command, &environment, arguments.signal, guard).await?;
+        let mut job = start(&arguments.job, &environment, lease, self.times, guard).await?;
         // Only now: a command that was not run needs no minimum. The TTL of the lease is in whole milliseconds.
         let least = arguments.min_hold.min(lease.ttl());
         lease.min_hold(least).map_err(Failure::usage)?;

@@ -2,22 +2,27 @@
 
 use std::time::Duration;
 
-use quorlock::{Lease, MAX_TTL};
+use quorlock::{LeaseHandle, MAX_TTL};
 use rustix::process::Signal;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::args::Supervised;
 use crate::end::End;
 use crate::event::Event;
-use crate::exit::Failure;
+use crate::exit::{self, Failure};
+use crate::guard::Guard;
 use crate::job::{Change, Job};
 use crate::report::Report;
 use crate::signals::Signals;
+use crate::variables::{CREDENTIALS_COMMAND, FENCING_TOKEN, NODES, RESOURCE};
 
 /// The least time between KILL and the deadline.
 const MARGIN: Duration = Duration::from_millis(10);
 /// Half of it is [`MARGIN`] and the default time between TERM and KILL.
 const SHORTEST_TTL: Duration = Duration::from_millis(40);
 
+/// How long to wait for the reason why a lease is about to end.
+const REASON_WITHIN: Duration = Duration::from_millis(200);
 /// How long the whole group may take to end after KILL.
 const KILL_TAKES: Duration = Duration::from_secs(2);
 
@@ -92,13 +97,54 @@ impl Times {
 pub(crate) enum Outcome {
     Ended(End),
     /// The lease was lost, so the command was ended.
-    Lost,
+    Lost {
+        /// `false` if processes of the command are left.
+        is_stopped: bool,
+    },
+}
+
+/// Starts the command, with the variables of its lease and `more`.
+pub(crate) async fn start(
+    job: &Supervised,
+    more: &[(&str, Option<&str>)],
+    lease: &LeaseHandle,
+    times: Times,
+    guard: Guard,
+) -> Result<Job, Failure> {
+    let token = lease.fencing_token().map(|token| token.to_string());
+    let mut environment = vec![
+        (RESOURCE, Some(lease.resource())),
+        (FENCING_TOKEN, token.as_deref()),
+    ];
+    environment.extend(more);
+    if job.hide_nodes {
+        environment.extend([(NODES, None), (CREDENTIALS_COMMAND, None)]);
+    }
+    still_held(lease, times).await?;
+    Job::start(&job.command, &environment, job.signal, guard).await
+}
+
+/// Fails if the lease has no time left for a command: this process may have been stopped.
+pub(crate) async fn still_held(lease: &LeaseHandle, times: Times) -> Result<(), Failure> {
+    if lease.remaining() > times.lead() {
+        return Ok(());
+    }
+    // The lease may be renewed at this very moment. It would be too late for the command all the same.
+    let lost = tokio::select! {
+        biased;
+        lost = lease.expiring(times.lead()) => lost.to_string(),
+        () = sleep(REASON_WITHIN) => format!("the lease on {} was about to end", lease.resource()),
+    };
+    Err(Failure::new(
+        exit::LOST,
+        format!("the command was not run: {lost}"),
+    ))
 }
 
 /// Supervises `job` until it has ended, by itself or because the lease was lost.
 pub(crate) async fn supervise(
     job: &mut Job,
-    lease: &Lease,
+    lease: &LeaseHandle,
     times: Times,
     signals: &mut Signals,
     report: &Report,
@@ -153,8 +199,7 @@ pub(crate) async fn supervise(
                 report.event(&Event::HeldUp {
                     resource: lease.resource(),
                 });
-                end(job, times.kill_at(deadline), times, signals, report).await;
-                return Outcome::Lost;
+                return end(job, times.kill_at(deadline), times, signals, report).await;
             }
             (Some(ended), _) => return Outcome::Ended(job.finish(ended)),
             (None, Some(lost)) => {
@@ -163,8 +208,7 @@ pub(crate) async fn supervise(
                     deadline: deadline.into_std(),
                     paused,
                 });
-                end(job, times.kill_at(deadline), times, signals, report).await;
-                return Outcome::Lost;
+                return end(job, times.kill_at(deadline), times, signals, report).await;
             }
             (None, None) => {}
         }
@@ -180,7 +224,13 @@ fn schedule(job: &Job, times: Times, deadline: Instant) {
 }
 
 /// Ends the whole group by `latest`.
-async fn end(job: &mut Job, latest: Instant, times: Times, signals: &mut Signals, report: &Report) {
+async fn end(
+    job: &mut Job,
+    latest: Instant,
+    times: Times,
+    signals: &mut Signals,
+    report: &Report,
+) -> Outcome {
     let now = Instant::now();
     let kill_at = latest.min(now + times.kill_after);
     job.guard()
@@ -206,7 +256,8 @@ async fn end(job: &mut Job, latest: Instant, times: Times, signals: &mut Signals
             () = sleep_until(next_kill) => {
                 let ours = job.signal(Signal::KILL);
                 if killed || !ours {
-                    return report.event(&Event::NotStopped { ours });
+                    report.event(&Event::NotStopped { ours });
+                    return Outcome::Lost { is_stopped: false };
                 }
                 killed = true;
                 next_kill = Instant::now() + KILL_TAKES;
@@ -216,6 +267,7 @@ async fn end(job: &mut Job, latest: Instant, times: Times, signals: &mut Signals
     }
     job.guard().dismiss();
     report.event(&Event::Stopped { killed });
+    Outcome::Lost { is_stopped: true }
 }
 
 fn earlier_by(instant: Instant, time: Duration) -> Instant {

@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use quorlock::DetachedLease;
 
 use super::times::duration;
-use super::{Existing, Locking, Nodes, OTHER_NODES};
+use super::{Existing, LockTimes, Locking, Nodes, OTHER_NODES};
 use crate::exit::{self, Failure};
 use crate::variables::HANDLE;
 
@@ -40,16 +40,6 @@ pub(crate) struct Run {
     pub(crate) testbed: bool,
     #[command(flatten)]
     pub(crate) lock: Locking,
-    /// Time between TERM and KILL when the lease is lost [default: 5s, at most a quarter of the TTL and of --max-hold]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) kill_after: Option<Duration>,
-    /// Which processes get the signals that are sent to quorlock. A prefork server (gunicorn, Celery, PostgreSQL) needs
-    /// "command": it ends its workers itself, and loses their work if they get TERM as well
-    #[arg(long, value_name = "TO", value_enum, default_value_t = Recipient::Group)]
-    pub(crate) signal: Recipient,
-    /// Remove QUORLOCK_NODES and QUORLOCK_CREDENTIALS_COMMAND, and so the nodes' passwords, from the command's environment
-    #[arg(long)]
-    pub(crate) hide_nodes: bool,
     /// End the command and release the lock after this time
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) max_hold: Option<Duration>,
@@ -61,9 +51,49 @@ pub(crate) struct Run {
     /// with 0, or the code of -E
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) once_per: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) job: Supervised,
+}
+
+/// A command, and how it is supervised.
+#[derive(Debug, Args)]
+pub(crate) struct Supervised {
+    /// Time between TERM and KILL when the lease is lost [default: 5s, at most a quarter of the TTL (run: and of --max-hold)]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) kill_after: Option<Duration>,
+    /// Which processes get the signals that are sent to quorlock. A prefork server (gunicorn, Celery, PostgreSQL) needs
+    /// "command": it ends its workers itself, and loses their work if they get TERM as well
+    #[arg(long, value_name = "TO", value_enum, default_value_t = Recipient::Group)]
+    pub(crate) signal: Recipient,
+    /// Remove QUORLOCK_NODES and QUORLOCK_CREDENTIALS_COMMAND, and so the nodes' passwords, from the command's environment
+    #[arg(long)]
+    pub(crate) hide_nodes: bool,
     /// The command, after "--"
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
+}
+
+/// Run a service on one of several hosts at a time
+///
+/// Stands by until this process leads, also through outages. Then runs the command as `quorlock run` does. QUORLOCK_FENCING_TOKEN
+/// contains the term: a number that is larger for every later leader.
+///
+/// If the lease is lost, the command is ended before another host can lead. quorlock then stands by again, and starts the command
+/// anew in its next term. If the command ends by itself or after a signal, quorlock resigns, and exits with the command's code.
+#[derive(Debug, Args)]
+#[command(after_help = exit::OF_LEAD)]
+pub(crate) struct Lead {
+    /// The election's name
+    pub(crate) election: String,
+    #[command(flatten)]
+    pub(crate) existing: Existing,
+    #[command(flatten)]
+    pub(crate) times: LockTimes,
+    /// The name by which `quorlock leader` knows this candidate [default: quorlock lead PROGRAM]
+    #[arg(long, value_name = "NAME", env = "QUORLOCK_NAME")]
+    pub(crate) name: Option<String>,
+    #[command(flatten)]
+    pub(crate) job: Supervised,
 }
 
 /// Acquire a lock, and leave it to later steps of a script

@@ -12,13 +12,13 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Args, Parser, Subcommand};
 
-pub(crate) use holding::{Acquire, Extend, Handle, Recipient, Release, Run};
+pub(crate) use holding::{Acquire, Extend, Handle, Lead, Recipient, Release, Run, Supervised};
 pub(crate) use operating::{Break, Doctor, Locks, Members, Show, Status};
 pub(crate) use shared::{Existing, Locking, Nodes};
 pub(crate) use shell::{Completions, Man};
 pub(crate) use times::{LockTimes, Wait};
 pub(crate) use trials::{Bench, Testbed};
-pub(crate) use watching::{Exporter, Top};
+pub(crate) use watching::{Exporter, Leader, Top};
 
 use crate::exit;
 use crate::variables::CONFIG;
@@ -43,6 +43,8 @@ pub(crate) struct Arguments {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Run(Run),
+    Lead(Lead),
+    Leader(Leader),
     Acquire(Acquire),
     Extend(Extend),
     Release(Release),

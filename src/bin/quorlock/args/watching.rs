@@ -68,3 +68,16 @@ fn period(text: &str) -> Result<Duration, String> {
         "200ms to 1h",
     )
 }
+
+/// Show who leads an election, and in which term
+#[derive(Debug, Args)]
+#[command(after_help = exit::OF_LEADER)]
+pub(crate) struct Leader {
+    /// The election's name
+    pub(crate) election: String,
+    #[command(flatten)]
+    pub(crate) existing: Existing,
+    /// Print a line for each change, until Ctrl-C
+    #[arg(long)]
+    pub(crate) watch: bool,
+}

@@ -1,0 +1,112 @@
+//! `quorlock lead`: runs a command whenever this process leads.
+
+use quorlock::{Election, ElectionState, Leadership};
+
+use crate::acquire::not_acquired;
+use crate::args::{Lead, Supervised};
+use crate::end::End;
+use crate::event::{Event, Weight};
+use crate::exit::{self, Failure};
+use crate::guard::Guard;
+use crate::nodes::{self, CLEAN_UP, clean_up};
+use crate::report::Report;
+use crate::signals::Signals;
+use crate::supervise::{Outcome, Times, start, supervise};
+use crate::variables::PERIOD;
+use crate::{command, leader, locking};
+
+pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failure> {
+    let (name, job) = (&arguments.election, &arguments.job);
+    let times = Times::new(arguments.times.ttl, job.kill_after, None)?;
+    command::look_for(&job.command)?;
+    let client = arguments
+        .name
+        .unwrap_or_else(|| command::client_name("lead", &job.command));
+    let builder = locking::with_times(
+        nodes::builder_for(&arguments.existing)?.name(client),
+        &arguments.times,
+    );
+    builder.check_resource(name).map_err(Failure::usage)?;
+    locking::check_window(&arguments.times, true, report);
+    let mut signals = Signals::for_command()?;
+    let redlock = match signals.or(nodes::connect_to_any(builder)).await {
+        Ok(redlock) => redlock?,
+        Err(signal) => return Ok(End::by(signal)),
+    };
+    let candidate = Candidate {
+        election: redlock.election(name),
+        name,
+        job,
+        times,
+        report,
+    };
+    let end = candidate.serve(&mut signals).await;
+    clean_up(&redlock, CLEAN_UP).await;
+    // A signal may have come after the command's end.
+    Ok(signals.interrupt().map_or(end?, End::by))
+}
+
+struct Candidate<'a> {
+    election: Election,
+    name: &'a str,
+    job: &'a Supervised,
+    times: Times,
+    report: &'a Report,
+}
+
+impl Candidate<'_> {
+    /// Serves one term after the other, until the command ends by itself or a signal comes.
+    async fn serve(&self, signals: &mut Signals) -> Result<End, Failure> {
+        loop {
+            // The guard gets ready during the campaign.
+            let guard = Guard::start(self.times.kill_after)?;
+            let leadership = match signals.or(self.stand_by()).await {
+                Ok(leadership) => leadership?,
+                Err(signal) => return Ok(End::by(signal)),
+            };
+            let lease = &leadership.handle();
+            self.report.event(&Event::Acquired { lease });
+            self.say(
+                Weight::Notice,
+                &format!("leading {} in term {}", self.name, leadership.term()),
+            );
+            let mut job = match start(self.job, &[(PERIOD, None)], lease, self.times, guard).await {
+                Err(failure) if failure.code == exit::LOST => {
+                    self.say(Weight::Warning, &failure.message);
+                    continue;
+                }
+                job => job?,
+            };
+            self.report.event(&Event::Started { pid: job.pid() });
+            match supervise(&mut job, lease, self.times, signals, self.report).await {
+                Outcome::Lost { is_stopped: true } if !signals.told_to_end() => {}
+                Outcome::Lost { .. } => return Ok(End::Code(exit::LOST)),
+                Outcome::Ended(end) => {
+                    let outcome = &leadership.resign().await;
+                    self.report.event(&Event::Released { lease, outcome });
+                    return Ok(end);
+                }
+            }
+        }
+    }
+
+    /// Campaigns, and reports who leads meanwhile.
+    async fn stand_by(&self) -> Result<Leadership, Failure> {
+        let show = |state: &ElectionState| {
+            self.say(
+                Weight::Notice,
+                &format!("standing by: {}", leader::words(self.name, state)),
+            );
+            Ok(true)
+        };
+        tokio::select! {
+            biased;
+            leadership = self.election.campaign() => leadership.map_err(|error| not_acquired(&error)),
+            Err(failure) = leader::follow(&self.election, show) => Err(failure),
+        }
+    }
+
+    fn say(&self, weight: Weight, text: &str) {
+        self.report.event(&Event::Log { weight, text });
+    }
+}

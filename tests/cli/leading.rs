@@ -1,0 +1,105 @@
+//! `quorlock lead` and `quorlock leader`.
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::support::{Running, alive, finish, json, text, with};
+use crate::testbed;
+
+/// Starts a candidate. Its command prints the term and its pid, and exits with 7 at the end of its input.
+fn candidate(urls: &[String], name: &str) -> Running {
+    let script = "echo $QUORLOCK_FENCING_TOKEN $$; cat; exit 7";
+    Running::start(with(
+        urls,
+        &["lead", "--json", "--name", name, "cron", "--", "sh", "-c", script],
+    ))
+}
+
+async fn term_and_pid(candidate: &mut Running) -> (u64, u32) {
+    let line = candidate.line().await;
+    let (term, pid) = line.split_once(' ').unwrap();
+    (term.parse().unwrap(), pid.parse().unwrap())
+}
+
+async fn says(candidate: &mut Running, words: &str) {
+    while !candidate.said().await.contains(words) {}
+}
+
+async fn next_leader(watch: &mut Running) -> Value {
+    loop {
+        let state: Value = serde_json::from_str(&watch.line().await).unwrap();
+        if state["status"] == "led" {
+            return state;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_candidate_stands_by_until_the_leader_has_ended() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    let vacant = finish(with(&urls, &["leader", "cron"])).await;
+    assert_eq!(
+        (vacant.status.code(), &*text(&vacant.stdout)),
+        (Some(1), "cron has no leader\n")
+    );
+    let mut watch = Running::start(with(&urls, &["leader", "--json", "--watch", "cron"]));
+    let mut first = candidate(&urls, "first");
+    let (term, _) = term_and_pid(&mut first).await;
+    assert_eq!(next_leader(&mut watch).await["term"], term);
+    let mut second = candidate(&urls, "second");
+    says(&mut second, "standing by: cron is led by").await;
+    assert_eq!(json(&urls, &["leader", "cron"]).await["holder"]["name"], "first");
+
+    first.close_input();
+    assert_eq!(first.end().await.0, Some(7));
+    let (next, _) = term_and_pid(&mut second).await;
+    assert!(next > term);
+    assert_eq!(next_leader(&mut watch).await["term"], next);
+    for (running, code) in [(second, 143), (watch, 0)] {
+        running.signal(Signal::TERM);
+        assert_eq!(running.end().await.0, Some(code));
+    }
+}
+
+#[tokio::test]
+async fn the_command_is_ended_with_its_term_and_started_again_in_the_next() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    let mut leader = candidate(&urls, "only");
+    let (term, pid) = term_and_pid(&mut leader).await;
+    let shown = json(&urls, &["show", "cron"]).await;
+    json(
+        &urls,
+        &["break", "--owner", shown["owner"].as_str().unwrap(), "cron"],
+    )
+    .await;
+    assert_eq!(leader.event("lost").await["reason"], "gone");
+    assert!(term_and_pid(&mut leader).await.0 > term);
+    assert!(!alive(pid));
+}
+
+#[tokio::test]
+async fn a_candidate_that_starts_in_an_outage_waits_for_its_end_or_for_a_signal() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    for node in &testbed.nodes()[1..] {
+        node.stop().unwrap();
+    }
+    let (mut patient, mut ended) = (candidate(&urls, "patient"), candidate(&urls, "ended"));
+    assert_eq!(
+        finish(with(&urls, &["leader", "--json", "cron"]))
+            .await
+            .status
+            .code(),
+        Some(69)
+    );
+    says(&mut patient, "is unknown").await;
+    says(&mut ended, "is unknown").await;
+    ended.signal(Signal::TERM);
+    assert_eq!(ended.end().await.0, Some(143));
+    for node in &testbed.nodes()[1..] {
+        node.resume().unwrap();
+    }
+    term_and_pid(&mut patient).await;
+}
