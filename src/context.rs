@@ -1,8 +1,10 @@
 //! What all parts of one manager share: its runtime and clock, and what it knows of its nodes' clocks and silences.
 
+mod history;
+
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
@@ -10,7 +12,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::node::{ClientId, Node, OwnerToken};
 use crate::sys::clock::Clock;
+use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
+use history::History;
 
 #[derive(Clone)]
 pub(crate) struct Context {
@@ -23,6 +27,7 @@ pub(crate) struct Context {
     /// Until when each node counts as unresponsive, in microseconds since `began`; zero if it does not.
     unresponsive: Arc<[AtomicU64]>,
     began: Instant,
+    history: Arc<Mutex<History>>,
     owners: Owners,
     /// The number of this manager in its owner tokens.
     pub(crate) client: ClientId,
@@ -53,9 +58,14 @@ impl Context {
             advanced: (0..nodes).map(|_| AtomicU64::new(0)).collect(),
             unresponsive: (0..nodes).map(|_| AtomicU64::new(0)).collect(),
             began: Instant::now(),
+            history: Arc::default(),
             owners,
             client,
         }
+    }
+
+    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
+        lock(&self.history)
     }
 
     fn since_began(&self, moment: Instant) -> u64 {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use crate::protocol::backoff::Backoff;
+use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
 pub use crate::protocol::validity::Drift;
 use crate::protocol::validity::validity;
 use crate::sys::metrics::Label;
@@ -236,6 +237,9 @@ pub(crate) enum Wait {
 pub(crate) struct LockOptions {
     /// `None`: [`DEFAULT_TTL`], or the guard window if that is shorter.
     pub(crate) ttl: Option<Duration>,
+    /// A TTL that yields to the bounds of the other options. It replaces `ttl`.
+    pub(crate) advised_ttl: Option<Duration>,
+    pub(crate) uses_history: bool,
     pub(crate) node_budget: Option<Duration>,
     pub(crate) drift: Drift,
     pub(crate) wait: Wait,
@@ -259,6 +263,8 @@ impl Default for LockOptions {
     fn default() -> Self {
         LockOptions {
             ttl: None,
+            advised_ttl: None,
+            uses_history: false,
             node_budget: None,
             drift: Drift::default(),
             wait: Wait::Within(Duration::from_secs(10)),
@@ -295,6 +301,8 @@ pub(crate) struct LockSettings {
     pub(crate) retention: Option<Duration>,
     /// A node that may have forgotten locks of this time gives none (R2). `None`: every node does.
     pub(crate) guard: Option<Duration>,
+    /// How long after `t0` the caller's hold began. `None` while the lease's set is incomplete (C5).
+    pub(crate) held_from: Option<Duration>,
     pub(crate) label: Label,
     /// The place in the source where the request was made.
     pub(crate) location: Option<&'static Location<'static>>,
@@ -304,6 +312,7 @@ impl LockSettings {
     /// Returns the settings of a lease whose set is not complete yet (C5).
     pub(crate) fn provisional(self) -> LockSettings {
         LockSettings {
+            held_from: None,
             watchdog: false,
             max_hold: None,
             min_hold: Duration::ZERO,
@@ -333,8 +342,26 @@ impl LockOptions {
     }
 
     fn ttl(&self) -> Duration {
+        if let Some(advised) = self.advised_ttl {
+            let least = self
+                .min_hold
+                .max(self.node_budget.unwrap_or_default().saturating_mul(2));
+            let retained = self.retention.unwrap_or(Duration::MAX) / RETENTION_IN_TTLS;
+            return advised
+                .max(whole_seconds(least))
+                .min(self.longest_ttl)
+                .min(retained);
+        }
         let shorter = || DEFAULT_TTL.min(self.guard_window).max(MIN_TTL);
         self.ttl.unwrap_or_else(shorter)
+    }
+
+    /// Sets the TTL for work of this length. If no allowed TTL covers the work, sets one that is refused with the reason.
+    pub(crate) fn expect_hold(&mut self, hold: Duration) {
+        self.advised_ttl = Some(ttl_for_hold(hold));
+        if is_tight(hold, self.ttl()) {
+            self.ttl = self.advised_ttl.take();
+        }
     }
 
     pub(crate) fn settings(&self) -> Result<LockSettings, ConfigError> {
@@ -382,6 +409,7 @@ impl LockOptions {
             min_hold: self.min_hold,
             fencing: self.fencing,
             retention: self.retention(ttl)?,
+            held_from: Some(Duration::ZERO),
             guard: self.restart_guard.then_some(self.longest_ttl),
             label: self.label,
             location: self.location,

@@ -57,7 +57,9 @@ impl Acquire {
         // Boxed: a waiter has no room for an attempt while it makes none.
         let judging = self.judge(span.in_scope(claim)).boxed();
         let outcome = judging.instrument(span.clone()).await;
-        span.in_scope(|| report_attempt(&outcome, self.settings.label, began.elapsed()));
+        let took = began.elapsed();
+        self.cleanup.context().history().record_attempt(took);
+        span.in_scope(|| report_attempt(&outcome, self.settings.label, took));
         outcome
     }
 

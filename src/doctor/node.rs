@@ -9,6 +9,7 @@ use super::info::Info;
 use super::rights::{self, Need, SELECT};
 use super::settings;
 use crate::node::Fault;
+use crate::protocol::ttl::ttl_for_round_trip;
 
 /// A limit that is used up to this percentage is nearly reached.
 const NEARLY_FULL: u64 = 90;
@@ -182,8 +183,10 @@ fn fail_over(server: &ServerFacts) -> Option<Finding> {
 }
 
 fn speed(server: &ServerFacts, node: &NodeFacts, budget: Duration) -> Option<Finding> {
-    let advice = "use a longer TTL or nearer nodes, and look for slow commands (SLOWLOG)";
     let took = server.round_trip;
+    let enough = humantime::format_duration(ttl_for_round_trip(took));
+    let advice =
+        format!("use a TTL of {enough} or more, or nearer nodes, and look for slow commands (SLOWLOG)");
     let shown = |took: Duration| humantime::format_duration(Duration::from_micros(as_micros(took)));
     if took * ROOM > budget {
         let seen = format!(

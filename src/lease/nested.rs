@@ -27,7 +27,11 @@ impl Lease {
 
     /// Ends this lease's ownership. Returns whether it was the last owner; `false` for each further call.
     pub(super) fn leave(&mut self) -> bool {
-        std::mem::take(&mut self.is_owner) && self.state().owners.fetch_sub(1, SeqCst) == 1
+        let is_last = std::mem::take(&mut self.is_owner) && self.state().owners.fetch_sub(1, SeqCst) == 1;
+        if is_last {
+            self.state().record_hold();
+        }
+        is_last
     }
 
     /// Takes over the watchdog, a longer TTL and a longer minimum hold of a nested request. A longer TTL takes a round trip.

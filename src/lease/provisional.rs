@@ -27,6 +27,7 @@ impl Lease {
         state.change_settings(|own| {
             *own = LockSettings {
                 max_hold,
+                held_from: Some(earlier_by),
                 ..*settings
             }
         });

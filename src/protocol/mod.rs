@@ -12,5 +12,6 @@ pub(crate) mod memory;
 pub(crate) mod node_clock;
 pub(crate) mod quorum;
 pub(crate) mod token;
+pub(crate) mod ttl;
 pub(crate) mod validity;
 pub(crate) mod view;

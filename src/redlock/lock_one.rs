@@ -29,14 +29,14 @@ impl LockRequest<One> {
         let Some(scope) = self.scope() else {
             return self.acquire_unscoped().await;
         };
-        let acquire = self.prepare(&self.resources.0, self.options.settings()?)?;
+        let acquire = self.prepare(&self.resources.0, self.settings()?)?;
         let acquiring = Box::pin(scope.acquire(vec![acquire]));
         let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
         Ok(leases.remove(0))
     }
 
     pub(super) async fn acquire_unscoped(&self) -> Result<Lease, AcquireError> {
-        let acquire = self.prepare(&self.resources.0, self.options.settings()?)?;
+        let acquire = self.prepare(&self.resources.0, self.settings()?)?;
         let acquiring = acquire.run(self.options.wait != Wait::Try);
         self.redlock.acquires.of_one.run(acquiring).await?
     }
@@ -123,10 +123,13 @@ impl LockRequest<One> {
         let period = Period::containing(SystemTime::now(), length)
             .ok_or(AcquireError::Config(ConfigError::Period { length }))
             .map_err(RunError::Acquire)?;
-        self.options
+        let settings = self
             .settings()
             .map_err(AcquireError::Config)
             .map_err(RunError::Acquire)?;
+        // The TTL may depend on the minimum hold.
+        self.options.uses_history = false;
+        self = self.ttl(settings.ttl);
         // Not for work that turns out to be done.
         let min_hold = std::mem::take(&mut self.options.min_hold);
         let lease = self.acquire().await.map_err(RunError::Acquire)?;

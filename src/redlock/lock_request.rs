@@ -53,7 +53,28 @@ impl<R> LockRequest<R> {
     /// A crashed holder blocks the resource for this long. A shorter TTL needs more renewals, and bridges shorter pauses of
     /// this process or the network.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.options.ttl = Some(ttl);
+        (self.options.ttl, self.options.advised_ttl) = (Some(ttl), None);
+        self
+    }
+
+    /// Sets the [`ttl`](Self::ttl) for work that usually takes this long: three times as long, and two seconds. For leases with
+    /// [`watchdog(false)`](Self::watchdog), whose TTL must cover all of the work.
+    ///
+    /// The TTL is cut to the longest that the manager allows. If the work would take 80 % of that, the acquire fails with
+    /// [`ConfigError::TtlBeyondGuard`].
+    pub fn expected_hold(mut self, hold: Duration) -> Self {
+        self.options.expect_hold(hold);
+        self
+    }
+
+    /// Chooses the TTL from this manager's recent holds with the same [`label`](Self::label), as
+    /// [`expected_hold`](Self::expected_hold) does for their 99th percentile. Until there were 20, the request's own TTL is used.
+    ///
+    /// The percentile is rounded up to a power of two of milliseconds; a hold loses half of its weight with every 500 later ones.
+    /// The TTL is at least 3 s and a hundred slow attempts, and at most the longest that the manager allows. Without the watchdog, a
+    /// rare hold that is much longer than the others loses its lease.
+    pub fn ttl_from_history(mut self) -> Self {
+        self.options.uses_history = true;
         self
     }
 
@@ -127,6 +148,15 @@ impl<R> LockRequest<R> {
     pub fn counter_retention(mut self, retention: Duration) -> Self {
         self.options.retention = Some(retention);
         self
+    }
+
+    pub(super) fn settings(&self) -> Result<LockSettings, ConfigError> {
+        let mut options = self.options.clone();
+        if options.uses_history {
+            let learned = self.redlock.cleanup.context().history().ttl(options.label);
+            options.advised_ttl = learned.or(options.advised_ttl);
+        }
+        options.settings()
     }
 
     pub(super) fn scope(&self) -> Option<ScopeLeases> {

@@ -29,7 +29,7 @@ impl LockRequest<Several> {
             }
             .into());
         }
-        let settings = self.options.settings()?;
+        let settings = self.settings()?;
         let members: Result<_, _> = names.iter().map(|name| self.prepare(name, settings)).collect();
         let acquiring = match self.scope() {
             Some(scope) => Box::pin(scope.acquire(members?)),

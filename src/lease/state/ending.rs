@@ -5,9 +5,11 @@ use std::time::Duration;
 use super::{LeaseState, Phase, State};
 use crate::error::{ExtendError, LossReason, Lost};
 use crate::keys::claim::Claim;
-use crate::sys::metrics;
+use crate::options::LockSettings;
+use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
 use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
+use crate::sys::{metrics, millis};
 
 impl LeaseState {
     /// Ends the lease as lost if its deadline has passed (E3).
@@ -81,6 +83,37 @@ impl LeaseState {
             self.take_claim()
         } else {
             None
+        }
+    }
+
+    /// Records how long the owner has kept the lease, also beyond its loss. Warns once for a label if its TTL is too short for that.
+    pub(crate) fn record_hold(&self) {
+        let LockSettings {
+            ttl,
+            label,
+            watchdog,
+            held_from: Some(held_from),
+            ..
+        } = self.settings()
+        else {
+            return;
+        };
+        let now = self.now();
+        let held = now.since(self.started + held_from);
+        self.context.history().record_hold(label, held);
+        // Also by the deadline: the owner may have extended the lease by hand.
+        let was_tight =
+            || is_tight(held, ttl) && is_tight(ttl.saturating_sub(self.deadline().since(now)), ttl);
+        if !watchdog && was_tight() && self.context.history().mark_warned(label) {
+            let (resource, held_ms, ttl_ms) = (&*self.resource, millis(held), millis(ttl));
+            let advised = humantime::format_duration(whole_seconds(ttl_for_hold(held)));
+            tracing::warn!(
+                resource,
+                label,
+                held_ms,
+                ttl_ms,
+                "held for most of its TTL or longer: use the watchdog, or a TTL of {advised}"
+            );
         }
     }
 

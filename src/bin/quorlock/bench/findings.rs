@@ -148,9 +148,9 @@ fn budget(results: &Results, voting: &[&Node]) -> Option<Finding> {
     })
 }
 
-/// Adds the node budget, and the TTL with a budget of `ROOM` times `took`, in whole seconds.
+/// Adds the node budget, and the TTL that suits answers that take so long.
 fn budgeted(ttl: Duration, facts: &str, took: Duration) -> String {
-    let enough = Duration::from_secs((took * 10 * ROOM).as_secs_f64().ceil() as u64);
+    let enough = quorlock::ttl_for_round_trip(took);
     let (ttl, budget, enough) = (shown(ttl), shown(ttl / 10), shown(enough));
     format!("{facts}, and with a TTL of {ttl} a node has {budget} (a tenth). Use a TTL of {enough} or more.")
 }

@@ -1,0 +1,36 @@
+//! How long one manager's holds and attempts have taken lately.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::protocol::ttl::{Recent, ttl_for_hold, ttl_for_round_trip, whole_seconds};
+use crate::sys::metrics::Label;
+
+#[derive(Default)]
+pub(crate) struct History {
+    holds: BTreeMap<Label, Recent>,
+    /// Also those that timed out, so that a TTL that is too short for the nodes corrects itself.
+    attempts: Recent,
+    warned: BTreeSet<Label>,
+}
+
+impl History {
+    pub(crate) fn record_hold(&mut self, label: Label, held: Duration) {
+        self.holds.entry(label).or_default().record(held);
+    }
+
+    pub(crate) fn record_attempt(&mut self, took: Duration) {
+        self.attempts.record(took);
+    }
+
+    /// Returns the TTL that suits this label's holds and the nodes. `None` if too few holds are known.
+    pub(crate) fn ttl(&self, label: Label) -> Option<Duration> {
+        let for_holds = whole_seconds(ttl_for_hold(self.holds.get(&label)?.p99()?));
+        Some(for_holds.max(ttl_for_round_trip(self.attempts.p99()?)))
+    }
+
+    /// Records a warning about this label's TTL. Returns whether it is the first one.
+    pub(crate) fn mark_warned(&mut self, label: Label) -> bool {
+        self.warned.insert(label)
+    }
+}
