@@ -99,7 +99,7 @@ fn main() -> ExitCode {
     }
     let mut arguments = Arguments::from_args();
     // Two trials at a time would disturb each other, because leases are short.
-    arguments.test_threads.get_or_insert(1);
+    arguments.test_threads = Some(1);
     let trials = [
         (
             "locks_survive_what_they_are_promised_to_survive",

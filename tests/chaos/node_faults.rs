@@ -128,7 +128,17 @@ pub(crate) async fn repair(node: &TestNode, fault: Fault, undo: Undo) {
         Fault::Killed | Fault::VolumesSwapped => node.restart(Data::Keep).await.unwrap(),
         Fault::Emptied => node.restart(Data::Wipe).await.unwrap(),
         Fault::Loading => {
-            node.restart(Data::Keep).await.unwrap();
+            // On a busy machine, each of the server's short sleeps takes many times as long.
+            let hurry = async {
+                loop {
+                    tokio::time::sleep(Duration::from_micros(LOADING)).await;
+                    let _ = node.command(&["CONFIG", "SET", "key-load-delay", "0"]).await;
+                }
+            };
+            tokio::select! {
+                restarted = node.restart(Data::Keep) => restarted.unwrap(),
+                () = hurry => {}
+            }
             settings(node, "");
         }
         Fault::Stopped | Fault::CountersLost => node.resume().unwrap(),

@@ -10,7 +10,7 @@ use quorlock::{Redlock, ReleaseOutcome};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::common::{MOMENT, unguarded};
 use crate::{PATIENCE, calls, connect, eventually, testbed};
@@ -122,7 +122,7 @@ async fn a_hung_node_and_a_dead_one_do_not_stop_notifications() {
     }
 }
 
-/// Lets each manager take the lock this many times. Panics if two hold it at once.
+/// Lets each manager take the lock this many times. Panics if two hold it at once, or one waits in vain.
 async fn contend(managers: Vec<Redlock>, times: usize) {
     let held = Arc::new(AtomicBool::new(false));
     let mut lives = JoinSet::new();
@@ -130,7 +130,10 @@ async fn contend(managers: Vec<Redlock>, times: usize) {
         let held = held.clone();
         lives.spawn(async move {
             for _ in 0..times {
-                let lease = manager.lock("job").forever().acquire().await.unwrap();
+                let lease = timeout(PATIENCE, manager.lock("job").forever().acquire())
+                    .await
+                    .unwrap()
+                    .unwrap();
                 assert!(!held.swap(true, SeqCst), "two holders at once");
                 tokio::task::yield_now().await;
                 held.store(false, SeqCst);
@@ -138,17 +141,12 @@ async fn contend(managers: Vec<Redlock>, times: usize) {
             }
         });
     }
-    let all = async {
-        while let Some(life) = lives.join_next().await {
-            life.unwrap()
-        }
-    };
-    timeout(4 * PATIENCE, all).await.unwrap();
+    lives.join_all().await;
 }
 
-/// Frozen processes have announced that they wait. Each costs one slot only, because a release takes it off every list.
+/// Frozen processes have announced that they wait. `tests/scripted/turns.rs` measures what they cost.
 #[tokio::test]
-async fn stopped_processes_cost_hardly_anything() {
+async fn stopped_processes_keep_no_other_from_the_lock() {
     let testbed = testbed(3, false).await;
     let holder = connect(&testbed).await;
     // A lease that is renewed subscribes, too.
@@ -162,10 +160,7 @@ async fn stopped_processes_cost_hardly_anything() {
     all_listen(&testbed, 20).await;
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     let live = vec![holder, connect(&testbed).await, connect(&testbed).await];
-    let began = Instant::now();
     contend(live, 50).await;
-    println!("150 grants beside 20 frozen waiters: {:?}", began.elapsed());
-    assert!(began.elapsed() < PATIENCE);
 }
 
 /// Cut connections are opened again, and waiters ask about missed releases.
@@ -187,12 +182,14 @@ async fn connections_for_announcements_may_be_cut_at_any_time() {
     // How many connections are cut during one grant depends on the machine.
     let granted = async {
         contend(managers.clone(), 50).await;
-        while calls(&testbed.nodes()[0], "subscribe").await <= 10 {
+        eventually("waiters subscribe again and again", async || {
             contend(managers.clone(), 5).await;
-        }
+            calls(&testbed.nodes()[0], "subscribe").await > 10
+        })
+        .await;
     };
     tokio::select! {
-        () = async { timeout(PATIENCE, granted).await.unwrap() } => {}
+        () = granted => {}
         () = cut => {}
     }
 }

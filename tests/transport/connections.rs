@@ -171,22 +171,32 @@ async fn an_outage_is_told_once() {
 #[tokio::test]
 async fn locks_are_given_over_connections_that_are_killed_again_and_again() {
     const SERVED: usize = 30;
+    const EVERY: Duration = Duration::from_millis(50);
     let testbed = testbed(3, false).await;
     let clients = [connect(&testbed).await, connect(&testbed).await];
+    // The last token, and the client that holds the lock.
+    let state = Mutex::new((None, None));
     let killing = async {
+        let mut pause = EVERY;
         loop {
+            let before = state.lock().unwrap().0;
             for (number, node) in testbed.nodes().iter().enumerate() {
-                if clients.iter().any(|redlock| is_up(redlock, number)) {
+                if clients.iter().all(|redlock| is_up(redlock, number)) {
                     node.command(&["CLIENT", "KILL", "TYPE", "normal"]).await.unwrap();
                 }
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(pause).await;
+            // A busy machine needs longer to connect and acquire. Connections still live for less than half a second.
+            let was_granted = state.lock().unwrap().0 != before;
+            pause = if was_granted {
+                EVERY
+            } else {
+                (pause + EVERY).min(8 * EVERY)
+            };
         }
     };
     let wanted = std::env::var("QUORLOCK_GRANTS").map_or(SERVED, |text| text.parse().unwrap());
     let start = Instant::now();
-    // The last token, and the client that holds the lock.
-    let state = Mutex::new((None, None));
     let granting = async |number: usize| {
         for _ in 0..wanted / 2 {
             let lease = clients[number]
