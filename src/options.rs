@@ -196,6 +196,16 @@ pub enum ConfigError {
         /// The given value.
         timeout: Duration,
     },
+    /// The acknowledgement by replicas is out of bounds.
+    #[error(
+        "an acknowledgement by {replicas} replicas within {within:?} is out of bounds: use one or more, and 1 ms to an hour"
+    )]
+    Acknowledgement {
+        /// The given number.
+        replicas: u32,
+        /// The given time.
+        within: Duration,
+    },
     /// There are no nodes.
     #[error("no nodes are named: use three or five (one is enough for a test)")]
     NoNodes,

@@ -97,6 +97,13 @@ pub enum Fault {
          needs none"
     )]
     NoReplicas,
+    /// The node said yes, but too few of its replicas are known to have that: see
+    /// [`acknowledged_by`](crate::NodeConfig::acknowledged_by).
+    #[error("its vote does not count, because its replicas have not acknowledged it: {reason}")]
+    NotReplicated {
+        /// How many have, or why that is unknown.
+        reason: Arc<str>,
+    },
     /// The server is still loading its data.
     #[error("server is loading its data (LOADING)")]
     Loading,
@@ -180,6 +187,7 @@ impl Fault {
             Fault::ReadOnly => "read_only",
             Fault::MasterDown => "master_down",
             Fault::NoReplicas => "no_replicas",
+            Fault::NotReplicated { .. } => "not_replicated",
             Fault::Loading => "loading",
             Fault::CannotPersist => "cannot_persist",
             Fault::Busy => "busy",
@@ -216,6 +224,7 @@ impl Fault {
             self,
             Fault::Timeout { .. }
                 | Fault::ConnectionLost { .. }
+                | Fault::NotReplicated { .. }
                 | Fault::Server { .. }
                 | Fault::Protocol { .. }
         )

@@ -187,6 +187,10 @@ impl Link {
         self.serial
     }
 
+    pub(super) fn run_id(&self) -> &Arc<str> {
+        &self.process.run_id
+    }
+
     pub(super) fn peer(&self) -> Option<SocketAddr> {
         self.peer
     }

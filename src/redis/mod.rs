@@ -18,6 +18,7 @@
 //! | `memory.rs`, `record.lua` | which memory a server is |
 //! | `pipeline.rs`, `call.rs` | the queue in front of a connection, and what is in flight on it |
 //! | `script.rs`, `lock.lua` | the script: its arguments and its replies |
+//! | `replicas.rs` | votes that count once replicas have them |
 //! | `time.rs` | the node's clock, seen from here |
 //! | `fault.rs` | the servers' errors by their names |
 //! | `members.rs`, `membership.rs` | looks at all nodes, and the decisions that follow |
@@ -59,6 +60,7 @@ mod probe;
 mod reconnect;
 mod registrar;
 mod registrations;
+mod replicas;
 mod resp;
 mod script;
 mod settings;
@@ -98,6 +100,7 @@ pub(crate) use membership::Participation;
 use patience::Patience;
 use pipeline::Pipeline;
 use probe::RunIds;
+use replicas::Replicas;
 pub(crate) use settings::Settings;
 use time::ServerTime;
 
@@ -108,6 +111,8 @@ pub(crate) struct RedisNode {
     pipeline: Arc<Pipeline>,
     members: Arc<Members>,
     announcements: Announcements,
+    /// `None` if votes count without replicas.
+    replicas: Option<Replicas>,
     _stop: Arc<DropGuard>,
 }
 
@@ -163,6 +168,11 @@ impl RedisNode {
         let start = |Member { endpoint, pipeline }: Member| {
             let name = endpoint.name.clone();
             let kept = reconnect::keep_connected(endpoint.clone(), pipeline.clone(), members.clone());
+            let replicas = endpoint.node.acknowledgement.map(|wanted| {
+                let (replicas, worker) = Replicas::new(endpoint.clone(), wanted);
+                runtime.spawn(stop.clone().run_until_cancelled_owned(worker));
+                replicas
+            });
             let (announcements, heard) = Announcements::new(endpoint);
             let ended = Ended(pipeline.clone());
             runtime.spawn(stop.clone().run_until_cancelled_owned(async move {
@@ -176,6 +186,7 @@ impl RedisNode {
                 pipeline,
                 members: members.clone(),
                 announcements,
+                replicas,
                 _stop: stop_all.clone(),
             })
         };
@@ -211,7 +222,12 @@ impl Node for RedisNode {
             };
             return std::future::ready(Err(fault)).boxed();
         }
-        self.pipeline.call(request, budget)
+        let Some(replicas) = self.replicas.clone() else {
+            return self.pipeline.call(request, budget);
+        };
+        replicas
+            .confirm(self.pipeline.link(), self.pipeline.call(request, budget))
+            .boxed()
     }
 
     fn batch(&self) -> Option<Box<dyn Send + '_>> {

@@ -28,8 +28,17 @@ pub struct NodeConfig {
     name: Arc<str>,
     config: Config,
     credentials: Option<CredentialsProvider>,
+    pub(super) acknowledgement: Option<Acknowledgement>,
     #[cfg(feature = "tls")]
     tls: Option<super::tls::TlsOptions>,
+}
+
+/// How many replicas must have a vote before it counts.
+#[derive(Clone, Copy)]
+pub(super) struct Acknowledgement {
+    pub(super) replicas: u32,
+    pub(super) within: Duration,
+    pub(super) on_disk: bool,
 }
 
 impl NodeConfig {
@@ -61,6 +70,7 @@ impl NodeConfig {
             name,
             config,
             credentials: None,
+            acknowledgement: None,
             #[cfg(feature = "tls")]
             tls: None,
         }
@@ -72,8 +82,46 @@ impl NodeConfig {
         self
     }
 
-    /// Refuses a user name without a password.
+    /// Lets this node's grants and renewals count only once so many of its replicas have them
+    /// ([`WAIT`](https://redis.io/docs/latest/commands/wait/)). For a single master with a fail-over. Off by default.
+    ///
+    /// A vote that is not acknowledged `within` this time (1 ms to an hour) is [`Fault::NotReplicated`]. The node budget still limits
+    /// the whole answer. It costs one more connection, a second round trip, and one to the replicas. The user needs the right `+wait`.
+    /// [The guarantees](crate::docs::guarantees#one-master-with-replicas) say what it buys.
+    pub fn acknowledged_by(self, replicas: u32, within: Duration) -> Self {
+        NodeConfig {
+            acknowledgement: Some(Acknowledgement {
+                replicas,
+                within,
+                on_disk: false,
+            }),
+            ..self
+        }
+    }
+
+    /// As [`acknowledged_by`](Self::acknowledged_by), but the replicas must have the vote on their disks
+    /// ([`WAITAOF`](https://redis.io/docs/latest/commands/waitaof/)). Needs Redis 7.2 or Valkey, the right `+waitaof`, and replicas
+    /// with `appendonly yes` and `appendfsync always`.
+    pub fn persisted_by(self, replicas: u32, within: Duration) -> Self {
+        NodeConfig {
+            acknowledgement: Some(Acknowledgement {
+                replicas,
+                within,
+                on_disk: true,
+            }),
+            ..self
+        }
+    }
+
+    /// Refuses a user name without a password, and an acknowledgement that is out of bounds.
     pub(crate) fn check(self) -> Result<Self, ConfigError> {
+        // To a server, a limit of 0 ms is no limit.
+        let limits = Duration::from_millis(1)..=Duration::from_secs(3_600);
+        if let Some(Acknowledgement { replicas, within, .. }) = self.acknowledgement
+            && (replicas == 0 || !limits.contains(&within))
+        {
+            return Err(ConfigError::Acknowledgement { replicas, within });
+        }
         match (&self.config.username, &self.config.password, &self.credentials) {
             (Some(_), None, None) => Err(ConfigError::Url {
                 shown: self.name,

@@ -15,6 +15,7 @@ mod faults;
 mod log;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod replicas;
 mod requests;
 mod rights;
 mod silent;
