@@ -1,9 +1,9 @@
 # Start with `make demo` and `make test`. Both install missing servers.
 
 CARGO ?= cargo
-SUITE := --features cli,metrics,testbed,tls,serde,simulation
+SUITE := --features cli,metrics,testbed,tls,serde,postgres,sqlx,simulation
 # Only this package is optimised; dependencies are built as for the tests. Without the tool, which takes long to optimise.
-OPTIMISED := --features metrics,testbed,tls,serde,simulation --config profile.test.package.quorlock.opt-level=3
+OPTIMISED := --features metrics,testbed,tls,serde,postgres,sqlx,simulation --config profile.test.package.quorlock.opt-level=3
 # Most tests wait most of the time.
 THREADS = $(shell expr 2 '*' $$(nproc 2>/dev/null || echo 2))
 

@@ -24,6 +24,7 @@ mod redlock;
 mod round;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+mod sql;
 mod sys;
 #[cfg(feature = "testbed")]
 pub mod testbed;

@@ -33,7 +33,7 @@ const ROWS: [&[&str]; 11] = [
     &["error", "round", "clients"],
     &["votes", "context", "redis"],
     &["doctor"],
-    &["node", "options", "fence_gate"],
+    &["node", "options", "fence_gate", "sql"],
     &["period"],
     &["protocol", "sys"],
 ];

@@ -1,7 +1,7 @@
 //! A database that refuses stale writers. Give it tokens as leases have them, in any order, and see who gets in:
 //!
 //! ```text
-//! DATABASE_URL=postgres://me@localhost/test cargo run --example stores -- 33 34 33
+//! DATABASE_URL=postgres://me@localhost/test cargo run --features postgres --example stores -- 33 34 33
 //! ```
 //!
 //! Everything happens in temporary tables: the database is as it was afterwards. The SQL is in the files beside this one;

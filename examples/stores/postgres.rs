@@ -1,4 +1,6 @@
 //! Writes to PostgreSQL that only the newest holder of a lock can make.
+//!
+//! Copy this module with its SQL files. It needs quorlock's feature `postgres`.
 
 use std::fmt;
 
@@ -32,9 +34,7 @@ pub(crate) async fn set_status(
     invoice: i64,
     status: &str,
 ) -> Result<(), WriteError> {
-    let updated = client
-        .execute(UPDATE, &[&token.as_i64(), &invoice, &status])
-        .await?;
+    let updated = client.execute(UPDATE, &[&token, &invoice, &status]).await?;
     if updated == 0 {
         return Err(WriteError::Stale(token));
     }
@@ -47,7 +47,7 @@ pub(crate) async fn status_to_change(
     token: FencingToken,
     invoice: i64,
 ) -> Result<String, WriteError> {
-    match client.query_opt(READ, &[&token.as_i64(), &invoice]).await? {
+    match client.query_opt(READ, &[&token, &invoice]).await? {
         Some(row) => Ok(row.get(0)),
         None => Err(WriteError::Stale(token)),
     }
@@ -62,7 +62,7 @@ pub(crate) async fn record_payment(
     cents: i64,
 ) -> Result<(), WriteError> {
     let inserted = client
-        .execute(APPEND, &[&resource, &token.as_i64(), &invoice, &cents])
+        .execute(APPEND, &[&resource, &token, &invoice, &cents])
         .await?;
     if inserted == 0 {
         return Err(WriteError::Stale(token));
@@ -76,13 +76,27 @@ pub(crate) async fn begin<'a>(
     resource: &str,
     token: FencingToken,
 ) -> Result<Transaction<'a>, WriteError> {
+    begin_all(client, &[(resource, token)]).await
+}
+
+/// The same for the resources of a `lock_all`, each with its own token. One stale token refuses the whole transaction.
+pub(crate) async fn begin_all<'a>(
+    client: &'a mut Client,
+    tokens: &[(&str, FencingToken)],
+) -> Result<Transaction<'a>, WriteError> {
+    // Always in one order: a stale holder and a newer one could otherwise each wait for the other's row.
+    let mut tokens = tokens.to_vec();
+    tokens.sort_unstable();
     let transaction = client.transaction().await?;
-    let admitted = transaction
-        .query_opt(FENCE, &[&resource, &token.as_i64()])
-        .await?;
-    if admitted.is_none() {
-        transaction.rollback().await?; // the guard's row is locked by a refusal, too
-        return Err(WriteError::Stale(token));
+    for (resource, token) in tokens {
+        if transaction
+            .query_opt(FENCE, &[&resource, &token])
+            .await?
+            .is_none()
+        {
+            transaction.rollback().await?; // the guard's row is locked by a refusal, too
+            return Err(WriteError::Stale(token));
+        }
     }
     Ok(transaction)
 }

@@ -1,5 +1,5 @@
 //! Stores that check fencing tokens: `examples/stores` on real servers.
-#![cfg(feature = "testbed")]
+#![cfg(all(feature = "testbed", feature = "postgres", feature = "sqlx"))]
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 #[path = "../common/mod.rs"]
@@ -13,6 +13,9 @@ mod patterns;
 mod postgres;
 mod redis;
 mod rows;
+mod several;
+#[path = "../../examples/stores/with_sqlx.rs"]
+mod with_sqlx;
 
 use quorlock::FencingToken;
 use tokio_postgres::Client;

@@ -1,0 +1,27 @@
+//! Transactions of sqlx in which only the newest holder of each lock reads and writes.
+//!
+//! Copy this module with `fence.sql`, and the table `fences` of `schema.sql`. It needs quorlock's feature `sqlx`.
+
+use quorlock::FencingToken;
+use sqlx::{Connection, PgConnection, PgTransaction};
+
+/// Begins a transaction for one resource or several, each with its own token. It holds back other holders' until it ends.
+///
+/// Returns `None` if one of the resources has had a newer holder. Trying again does not help: this hold is over.
+pub(crate) async fn begin_all<'a>(
+    connection: &'a mut PgConnection,
+    tokens: &[(&str, FencingToken)],
+) -> sqlx::Result<Option<PgTransaction<'a>>> {
+    // Always in one order: a stale holder and a newer one could otherwise each wait for the other's row.
+    let mut tokens = tokens.to_vec();
+    tokens.sort_unstable();
+    let mut transaction = connection.begin().await?;
+    for (resource, token) in tokens {
+        let fence = sqlx::query(include_str!("fence.sql")).bind(resource).bind(token);
+        if fence.fetch_optional(&mut *transaction).await?.is_none() {
+            transaction.rollback().await?;
+            return Ok(None);
+        }
+    }
+    Ok(Some(transaction))
+}
