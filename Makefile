@@ -7,7 +7,7 @@ OPTIMISED := --features metrics,testbed,tls,serde,postgres,sqlx,simulation --con
 # Most tests wait most of the time.
 THREADS = $(shell expr 2 '*' $$(nproc 2>/dev/null || echo 2))
 
-.PHONY: help suite demo demo-fencing test stress matrix model simulate fairness ordering chaos resources mutants lint docs bench bench-quick compose-test setup setup-tests setup-bench
+.PHONY: help suite demo demo-fencing test stress matrix model simulate fairness ordering chaos elections transfers resources mutants lint docs bench bench-quick compose-test setup setup-tests setup-bench
 
 help:
 	@echo "make demo          a command under a lock on five real masters; then with two, and with three of them dead"
@@ -20,6 +20,8 @@ help:
 	@echo "make fairness      a table of how crowds of simulated processes share a lock (half a minute, and the build)"
 	@echo "make ordering      100,000 grants, and as many again, while nodes fail: tokens rise (10 minutes with the build)"
 	@echo "make chaos         every fault of servers, data, addresses, networks, clocks and clients at once (MINUTES=10, and the build)"
+	@echo "make elections     leaders and observers under the faults that locks survive (MINUTES=10, and the build)"
+	@echo "make transfers     100,000 transfers under lock_all, while nodes fail: the sum is conserved (10 minutes with the build)"
 	@echo "make resources     the memory of 100,000 leases and 10,000 waiters, and that nothing of it stays (10 minutes with the build)"
 	@echo "make mutants       whether the tests notice each deliberate fault in the code (an hour)"
 	@echo "make lint          rustfmt and clippy; licences and advisories if cargo-deny is installed"
@@ -95,6 +97,12 @@ MINUTES ?= 10
 
 chaos: setup-tests
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 30 )) $(CARGO) test $(SUITE) --test chaos -- survive
+
+elections: setup-tests
+	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(CARGO) test $(SUITE) --test chaos -- elections
+
+transfers: setup-tests
+	QUORLOCK_TRANSFERS=100000 $(CARGO) test $(OPTIMISED) --test chaos -- transfers
 
 resources: setup
 	QUORLOCK_LEASES=100000 $(CARGO) test --release --features testbed --test resources

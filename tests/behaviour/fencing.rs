@@ -22,7 +22,8 @@ pub(crate) fn behaviours() -> Vec<Behaviour> {
 }
 
 pub(crate) fn counted() -> Vec<Behaviour> {
-    behaviours![true; acquiring_is_one_call_to_each_node_from_the_first_use_on]
+    behaviours![true; a_set_is_one_call_to_each_node_however_large,
+        acquiring_is_one_call_to_each_node_from_the_first_use_on]
 }
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
@@ -228,5 +229,24 @@ async fn acquiring_is_one_call_to_each_node_from_the_first_use_on(world: &World)
         assert_eq!(unknown(world).await, before.1, "a node did not know the script");
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
         world.gone(&resource).await;
+    }
+}
+
+async fn a_set_is_one_call_to_each_node_however_large(world: &World) {
+    settled(world).await;
+    let redlock = world.redlock().await;
+    for count in [1, 2, 8, 64] {
+        let names: Vec<String> = (0..count).map(|_| world.resource("job")).collect();
+        let last = names.iter().max().unwrap();
+        // A busy machine may answer so late that a request is sent again, or counters start apart.
+        eventually("one call acquires, and one releases", async || {
+            let before = calls(world, "evalsha").await;
+            let lease = redlock.lock_all(&names).watchdog(false).acquire().await.unwrap();
+            world.spread(last).await;
+            assert_eq!(lease.release().await, ReleaseOutcome::Released);
+            world.gone(last).await;
+            difference(&calls(world, "evalsha").await, &before) == vec![2; world.live().len()]
+        })
+        .await;
     }
 }

@@ -16,6 +16,7 @@ mod extending;
 mod fencing;
 mod holders;
 mod keeping;
+mod leading;
 #[path = "../common/log.rs"]
 mod log;
 mod names;
@@ -27,8 +28,10 @@ mod polled;
 mod releasing;
 mod running;
 mod runtimes;
+mod scopes;
 mod secrets;
 mod servers;
+mod several;
 mod waiting;
 mod world;
 
@@ -54,13 +57,17 @@ fn behaviours() -> Vec<Behaviour> {
         fencing::counted(),
         holders::behaviours(),
         keeping::behaviours(),
+        leading::behaviours(),
+        leading::in_outages(),
         names::behaviours(),
         outages::behaviours(),
         periods::behaviours(),
         releasing::behaviours(),
         running::behaviours(),
         runtimes::behaviours(),
+        scopes::behaviours(),
         secrets::behaviours(),
+        several::behaviours(),
         waiting::behaviours(),
     ]
     .into_iter()

@@ -103,10 +103,10 @@ impl World {
             None => {
                 for resource in resources {
                     let key = format!("quorlock:{resource}");
-                    let keys = [key.clone(), format!("{key}#fence"), format!("{key}#done")];
-                    let [key, counter, mark] = keys.each_ref().map(String::as_bytes);
+                    let keys = ["", "#fence", "#done", "#term"].map(|suffix| format!("{key}{suffix}"));
+                    let [key, counter, mark, term] = keys.each_ref().map(String::as_bytes);
                     for url in &self.urls[..self.urls.len() - self.missing] {
-                        let _: i64 = ask(url, &[b"DEL", key, counter, mark]).await.unwrap();
+                        let _: i64 = ask(url, &[b"DEL", key, counter, mark, term]).await.unwrap();
                     }
                 }
             }

@@ -1,5 +1,7 @@
 //! The history of a trial, in a database.
 
+use quorlock::LeaseHandle;
+use quorlock::node::Reply;
 use rustix::time::{ClockId, clock_gettime};
 use tokio_postgres::{Client, Statement};
 
@@ -94,6 +96,35 @@ pub(crate) struct Won {
     pub(crate) raised: bool,
     pub(crate) start: i64,
     pub(crate) until: i64,
+}
+
+impl Won {
+    pub(crate) fn of(lease: &LeaseHandle, worker: i64, resource: i32, began: i64) -> Won {
+        // A bit for each node that gave such a reply.
+        let nodes = |is_such: fn(&Reply) -> bool| {
+            let votes = lease.votes().iter().enumerate();
+            let such = votes.filter(|(_, vote)| matches!(&vote.answer, Some(Ok(reply)) if is_such(reply)));
+            such.map(|(node, _)| 1 << node).sum()
+        };
+        let time = now();
+        let (start, until) = seen(lease).unwrap_or((time, time));
+        Won {
+            worker,
+            resource,
+            token: lease.fencing_token().unwrap().as_i64(),
+            began,
+            granters: nodes(|reply| matches!(reply, Reply::Granted { .. } | Reply::Raised { .. })),
+            raised: nodes(|reply| matches!(reply, Reply::Raised { .. })) > 0,
+            start,
+            until,
+        }
+    }
+}
+
+/// Returns a time at which the lease is held, and its deadline. `None` if it is over.
+pub(crate) fn seen(lease: &LeaseHandle) -> Option<(i64, i64)> {
+    let (time, remaining) = (now(), lease.remaining());
+    (!remaining.is_zero()).then(|| (time, time + remaining.as_nanos() as i64))
 }
 
 impl Journal {

@@ -1,7 +1,7 @@
 //! Everything that goes wrong with servers, their data and addresses, networks, clocks and clients, while several processes
 //! write under locks: no two hold one at the same time, unless clocks are set; and even then, tokens rise, a store that looks at
 //! them takes no stale write, and nothing stays locked. Two more trials do without the restart guard and lose counters: tokens
-//! rise in the order of the grants.
+//! rise in the order of the grants. `elections.rs` and `transfers.rs` have a trial each.
 //!
 //! `QUORLOCK_CHAOS_SECONDS` says how long each trial takes, `QUORLOCK_GRANTS` how many grants one without the restart guard
 //! sees, `QUORLOCK_SEED` which faults there are.
@@ -14,6 +14,7 @@ mod common;
 mod counted;
 #[cfg(feature = "metrics")]
 mod counters;
+mod elections;
 mod event;
 mod fault;
 mod history;
@@ -27,6 +28,7 @@ mod report;
 #[path = "../common/server.rs"]
 mod server;
 mod task;
+mod transfers;
 mod worker;
 mod workers;
 
@@ -47,7 +49,7 @@ use injector::Injector;
 use postgres::Database;
 use report::{Leftovers, Report};
 use server::tampered;
-use task::Task;
+use task::{Task, Workload};
 use worker::TTL;
 use workers::{INTRUDERS, PROCESSES, Workers};
 
@@ -100,22 +102,28 @@ fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     // Two trials at a time would disturb each other, because leases are short.
     arguments.test_threads = Some(1);
-    let trials = [
-        (
+    let of_locks = |name, model| test(name, move || trial(model, Workload::Locks));
+    let trials = vec![
+        of_locks(
             "locks_survive_what_they_are_promised_to_survive",
             FaultModel::Promised,
         ),
-        ("tokens_survive_anything", FaultModel::Anything),
-        ("emptied_nodes_that_stay_away_for_a_ttl", FaultModel::StayAway),
-        ("nodes_emptied_at_any_time", FaultModel::AtAnyTime),
+        of_locks("tokens_survive_anything", FaultModel::Anything),
+        of_locks("emptied_nodes_that_stay_away_for_a_ttl", FaultModel::StayAway),
+        of_locks("nodes_emptied_at_any_time", FaultModel::AtAnyTime),
+        test("elections_have_one_leader_at_a_time", || {
+            trial(FaultModel::Promised, Workload::Elections)
+        }),
+        test("transfers_conserve_the_sum", transfers::trial),
     ];
-    let trials = trials.map(|(name, model)| {
-        Trial::test(name, move || {
-            run(trial(model));
-            Ok(())
-        })
-    });
-    libtest_mimic::run(&arguments, trials.into()).exit_code()
+    libtest_mimic::run(&arguments, trials).exit_code()
+}
+
+fn test<F: Future<Output = ()>>(name: &str, work: impl FnOnce() -> F + Send + 'static) -> Trial {
+    Trial::test(name, move || {
+        run(work());
+        Ok(())
+    })
 }
 
 fn run<T>(work: impl Future<Output = T>) -> T {
@@ -123,7 +131,7 @@ fn run<T>(work: impl Future<Output = T>) -> T {
     runtime.enable_all().build().unwrap().block_on(work)
 }
 
-async fn trial(model: FaultModel) {
+async fn trial(model: FaultModel, workload: Workload) {
     let goal = Goal::of(model);
     let seed = env::var("QUORLOCK_SEED").map_or_else(|_| fastrand::u64(..), |text| text.parse().unwrap());
     println!("{model:?}: {goal:?}, QUORLOCK_SEED={seed}");
@@ -139,7 +147,11 @@ async fn trial(model: FaultModel) {
     let database = Database::create().await;
     let history = database.connect().await;
     history.batch_execute(TABLES).await.unwrap();
-    let mut workers = Workers::start(&testbed, &database, model);
+    let observers = match workload {
+        Workload::Elections => Some(elections::Observers::start(&testbed.urls()[..NODES]).await),
+        _ => None,
+    };
+    let mut workers = Workers::start(&testbed, &database, model, workload);
     let resources = resources(model.is_guarded());
     everything_works(&history, resources).await;
 
@@ -170,6 +182,16 @@ async fn trial(model: FaultModel) {
     let peace = sleep(expiry);
     everything_works(&history, resources).await;
     peace.await;
+    // Faults may have left little time for grants.
+    eventually("each lock has had enough grants to show something", async || {
+        number(
+            &history,
+            "SELECT count(*) FROM leases GROUP BY resource ORDER BY 1 LIMIT 1",
+        )
+        .await
+            > 10
+    })
+    .await;
     workers.end().await;
     let (ended, at_once) = (now(), locks(&testbed).await);
     sleep(expiry).await;
@@ -179,9 +201,14 @@ async fn trial(model: FaultModel) {
             .count(),
         finally: locks(&testbed).await.len(),
     };
+    let killed = injected.get(&fault::Fault::WorkerKilled).copied().unwrap_or(0);
     let report = Report::make(&history, model, lasted, injected, &events, left).await;
     println!("{report}");
     report.check();
+    if let Some(observers) = observers {
+        // A campaign returns no failures that could be counted or named.
+        return observers.check(&history, killed * worker::TASKS).await;
+    }
     #[cfg(feature = "metrics")]
     assert_eq!(counters::check(&history).await, PROCESSES);
     if model.is_guarded() && goal.includes_every_fault() {

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use tokio::process::{Child, Command};
 
 /// What such a process has to know, from its environment.
-#[derive(Clone)]
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Task {
     pub(crate) number: u64,
     /// URLs, separated by commas.
@@ -15,31 +15,29 @@ pub(crate) struct Task {
     pub(crate) database: String,
     /// Whether it has the restart guard on.
     pub(crate) guarded: bool,
+    pub(crate) workload: Workload,
 }
 
-const NUMBER: &str = "QUORLOCK_WORKER_NUMBER";
-const NODES: &str = "QUORLOCK_WORKER_NODES";
-const DATABASE: &str = "QUORLOCK_WORKER_DATABASE";
-const GUARDED: &str = "QUORLOCK_WORKER_GUARDED";
+/// What the processes do.
+#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) enum Workload {
+    Locks,
+    Elections,
+    Transfers,
+}
+
+const TASK: &str = "QUORLOCK_WORKER_TASK";
 
 impl Task {
     /// `None` in the process that is the test.
     pub(crate) fn from_env() -> Option<Task> {
-        Some(Task {
-            number: env::var(NUMBER).ok()?.parse().ok()?,
-            nodes: env::var(NODES).ok()?,
-            database: env::var(DATABASE).ok()?,
-            guarded: env::var(GUARDED).ok()?.parse().ok()?,
-        })
+        Some(serde_json::from_str(&env::var(TASK).ok()?).unwrap())
     }
 
     /// The process must end when its input does, and so ends with the test.
     pub(crate) fn start(&self) -> Child {
         Command::new(env::current_exe().unwrap())
-            .env(NUMBER, self.number.to_string())
-            .env(NODES, &self.nodes)
-            .env(DATABASE, &self.database)
-            .env(GUARDED, self.guarded.to_string())
+            .env(TASK, serde_json::to_string(self).unwrap())
             .stdin(Stdio::piped())
             .kill_on_drop(true)
             .spawn()

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorlock::node::{Fault, Reply};
+use quorlock::node::Fault;
 use quorlock::{AcquireError, Lease, Redlock, RedlockBuilder};
 use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, timeout};
@@ -11,18 +11,19 @@ use tokio_postgres::NoTls;
 use tokio_util::sync::CancellationToken;
 
 use crate::common::{MOMENT, PATIENCE};
-use crate::history::{Journal, Won, now, resources};
-use crate::task::Task;
+use crate::history::{Journal, Won, now, resources, seen};
+use crate::task::{Task, Workload};
 use crate::workers::INTRUDERS;
+use crate::{elections, transfers};
 
 pub(crate) const TTL: Duration = Duration::from_secs(1);
 /// The guard window. It must not be shorter than the TTL. With a shorter window, clients look at their nodes more often.
-const WINDOW: Duration = Duration::from_secs(3);
+pub(crate) const WINDOW: Duration = Duration::from_secs(3);
 /// The longest time between two looks of a client.
 pub(crate) const LOOK_PERIOD: Duration = WINDOW.checked_div(6).unwrap();
 /// How long a new memory gives no new locks.
 pub(crate) const GUARD: Duration = WINDOW.saturating_add(LOOK_PERIOD);
-const TASKS: usize = 3;
+pub(crate) const TASKS: usize = 3;
 
 /// Competes for locks until the input ends.
 pub(crate) async fn work(task: Task) -> ExitCode {
@@ -38,8 +39,17 @@ pub(crate) async fn work(task: Task) -> ExitCode {
     for _ in 0..TASKS {
         let (client, connection) = tokio_postgres::connect(&task.database, NoTls).await.unwrap();
         tokio::spawn(connection);
-        let journal = Journal::open(client).await;
-        tasks.spawn(compete(task.clone(), redlock.clone(), journal, over.clone()));
+        let (task, redlock, over) = (task.clone(), redlock.clone(), over.clone());
+        match task.workload {
+            Workload::Locks => tasks.spawn(compete(task, redlock, Journal::open(client).await, over)),
+            Workload::Elections => tasks.spawn(elections::campaign(
+                task,
+                redlock,
+                Journal::open(client).await,
+                over,
+            )),
+            Workload::Transfers => tasks.spawn(transfers::transfer(redlock, client, over)),
+        };
     }
     let _ = tokio::io::stdin().read_to_end(&mut Vec::new()).await;
     over.cancel();
@@ -85,7 +95,11 @@ pub(crate) async fn intrude(task: Task) -> ExitCode {
 fn builder(task: &Task) -> RedlockBuilder {
     Redlock::builder()
         .urls(task.nodes.split(','))
-        .ttl(TTL)
+        .ttl(if task.workload == Workload::Transfers {
+            transfers::TTL
+        } else {
+            TTL
+        })
         .guard_window(WINDOW)
         .restart_guard(task.guarded)
 }
@@ -154,7 +168,7 @@ fn faults(error: &AcquireError) -> Vec<String> {
 }
 
 /// Returns the name of an enum's variant.
-fn name_of(value: &impl std::fmt::Debug) -> String {
+pub(crate) fn name_of(value: &impl std::fmt::Debug) -> String {
     let text = format!("{value:?}");
     let name = text.split(|c: char| !c.is_alphanumeric()).next();
     name.unwrap_or_default().to_owned()
@@ -172,27 +186,9 @@ struct Work<'a> {
 }
 
 impl Work<'_> {
-    /// Returns a time at which the lease is held, and its deadline. `None` if it is over.
-    fn seen(&self) -> Option<(i64, i64)> {
-        let time = now();
-        let remaining = self.lease.remaining();
-        (!remaining.is_zero()).then(|| (time, time + remaining.as_nanos() as i64))
-    }
-
     async fn go_on(self, began: i64) {
         let token = self.lease.fencing_token().unwrap().as_i64();
-        let time = now();
-        let (start, until) = self.seen().unwrap_or((time, time));
-        let won = Won {
-            worker: self.worker,
-            resource: self.resource,
-            token,
-            began,
-            granters: self.nodes(|reply| matches!(reply, Reply::Granted { .. } | Reply::Raised { .. })),
-            raised: self.nodes(|reply| matches!(reply, Reply::Raised { .. })) > 0,
-            start,
-            until,
-        };
+        let won = Won::of(&self.lease, self.worker, self.resource, began);
         let number = self.journal.won(&won).await;
         // Some holders do not check that they still hold the lock. The store must refuse their late writes.
         let careful = fastrand::u8(..) < 192;
@@ -215,7 +211,7 @@ impl Work<'_> {
             if !self.renewed && fastrand::u8(..) < 64 {
                 let _ = self.lease.extend().await;
             }
-            match self.seen() {
+            match seen(&self.lease) {
                 Some((time, until)) => self.journal.seen(number, time, until).await,
                 None if careful => break,
                 None => {}
@@ -275,12 +271,5 @@ impl Work<'_> {
                 self.journal.ended(number, &format!("released: {outcome}")).await;
             }
         }
-    }
-
-    /// A bit for each node that gave such a reply.
-    fn nodes(&self, is_such: impl Fn(&Reply) -> bool) -> i32 {
-        let votes = self.lease.votes().iter().enumerate();
-        let such = votes.filter(|(_, vote)| matches!(&vote.answer, Some(Ok(reply)) if is_such(reply)));
-        such.map(|(node, _)| 1 << node).sum()
     }
 }

@@ -11,7 +11,7 @@ use crate::NODES;
 use crate::common::PATIENCE;
 use crate::fault::FaultModel;
 use crate::postgres::Database;
-use crate::task::Task;
+use crate::task::{Task, Workload};
 
 pub(crate) const PROCESSES: usize = 4;
 /// Processes with other lists of nodes are numbered from here.
@@ -25,7 +25,12 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    pub(crate) fn start(testbed: &Testbed, database: &Database, model: FaultModel) -> Workers {
+    pub(crate) fn start(
+        testbed: &Testbed,
+        database: &Database,
+        model: FaultModel,
+        workload: Workload,
+    ) -> Workers {
         let mut workers = Workers {
             running: Vec::new(),
             intruder: None,
@@ -34,9 +39,15 @@ impl Workers {
                 nodes: testbed.urls()[..NODES].join(","),
                 database: database.address(),
                 guarded: model.is_guarded(),
+                workload,
             },
         };
-        for _ in 0..PROCESSES {
+        let processes = if workload == Workload::Transfers {
+            3
+        } else {
+            PROCESSES
+        };
+        for _ in 0..processes {
             let worker = workers.another();
             workers.running.push(worker);
         }

@@ -6,6 +6,7 @@
 //! * I4: no lease is held beyond its deadline, and its loss is reported by then.
 //! * I5: a shutdown ends in time, and leaves neither keys nor tasks.
 //! * I6: after all faults, every lock can be acquired.
+//! * I7: without faults, a set of resources is acquired within a bound (`workload/sets.rs`).
 
 use std::collections::BTreeMap;
 

@@ -80,9 +80,8 @@ struct Inner {
     links: Vec<Link>,
     writes: BTreeMap<u64, oneshot::Sender<WriteOutcome>>,
     next_id: u64,
-    /// The acquire that is being polled, and the last owner token of each.
+    /// The acquire that is being polled, and the acquire of each owner token.
     acquire: Option<u32>,
-    owners: BTreeMap<u32, OwnerToken>,
     acquires: HashMap<OwnerToken, u32>,
     /// When a request that sets or extends a key was last sent, in microseconds.
     last_sent: HashMap<OwnerToken, i64>,
@@ -122,7 +121,6 @@ impl Connections {
                 writes: BTreeMap::new(),
                 next_id: 1,
                 acquire: None,
-                owners: BTreeMap::new(),
                 acquires: HashMap::new(),
                 last_sent: HashMap::new(),
                 leases: Vec::new(),
@@ -308,10 +306,6 @@ impl Connections {
     /// Returns the acquire that an owner token was made for.
     pub(crate) fn acquire_of(&self, owner: OwnerToken) -> Option<u32> {
         self.inner().acquires.get(&owner).copied()
-    }
-
-    pub(crate) fn owner_of(&self, acquire: u32) -> Option<OwnerToken> {
-        self.inner().owners.get(&acquire).copied()
     }
 
     pub(crate) fn last_sent(&self, owner: OwnerToken) -> i64 {

@@ -17,6 +17,7 @@ pub(crate) enum End {
 pub(crate) struct Grant {
     pub(crate) client: usize,
     pub(crate) acquire: u32,
+    pub(crate) owner: quorlock::node::OwnerToken,
     pub(crate) resource: usize,
     pub(crate) token: Option<u64>,
     /// When the acquire was called, and when it returned.

@@ -126,6 +126,8 @@ pub(crate) struct Plan {
     pub(crate) tasks: Vec<usize>,
     /// Whether a resource is used with fencing.
     pub(crate) fenced: Vec<bool>,
+    /// Whether tasks lock sets of resources.
+    pub(crate) has_sets: bool,
     pub(crate) ttl: (u64, u64),
     /// The end of faults and new acquires.
     pub(crate) until: u64,
@@ -176,6 +178,8 @@ impl Plan {
             clients,
             tasks: (0..clients).map(|_| rng.usize(1..=3)).collect(),
             fenced: (0..rng.usize(1..=3)).map(|_| rng.u8(..5) > 0).collect(),
+            // Not drawn, so that the seeds in `seeds.txt` stay the runs that they were.
+            has_sets: seed % 9 == 5,
             ttl: (shortest, longest),
             until: rng.u64(3_000..=if forgets { 12_000 } else { 9_000 }),
             guard: (rng.u8(..8) > 0).then(|| Duration::from_millis(rng.u64(2_500..=4_000))),
@@ -196,6 +200,9 @@ impl Plan {
         };
         plan.counters_keep_order = plan.memory_intact || (plan.guard.is_some() && clocks_behave);
         plan.trouble(rng);
+        if plan.has_sets {
+            plan.fenced = vec![plan.fenced[0]; rng.usize(2..=5)];
+        }
         plan
     }
 

@@ -8,7 +8,10 @@ use crate::plan::Profile;
 use crate::world::Outcome;
 
 /// What must occur now and then: otherwise, the runs prove nothing about it.
-const SOMETIMES: [&str; 28] = [
+const SOMETIMES: [&str; 31] = [
+    "set: acquired together",
+    "set: acquired one by one",
+    "set: nested",
     "contention: held",
     "takeover after a loss",
     "lost: expired",

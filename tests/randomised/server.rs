@@ -81,7 +81,7 @@ pub(crate) struct Server {
     pub(crate) inbox: VecDeque<(usize, Call)>,
     pub(crate) subscriptions: Vec<Subscription>,
     keyspace: Keyspace,
-    marks: BTreeMap<OwnerToken, Mark>,
+    marks: BTreeMap<(Arc<str>, OwnerToken), Mark>,
     kept: VecDeque<(u64, Snapshot)>,
 }
 
@@ -227,9 +227,9 @@ impl Server {
                 if let Some((_, snapshot)) = older.or(self.kept.front()) {
                     self.keyspace.restore(snapshot.clone());
                 }
-                for (_, value) in self.keyspace.strings() {
+                for (key, value) in self.keyspace.strings() {
                     let owner = OwnerToken::from_value(value);
-                    if let Some(mark) = owner.and_then(|owner| self.marks.get_mut(&owner)) {
+                    if let Some(mark) = owner.and_then(|owner| self.marks.get_mut(&(key.into(), owner))) {
                         mark.ghost = true;
                     }
                 }
@@ -243,7 +243,7 @@ impl Server {
         self.keyspace.now = self.clock.micros(now);
         self.keyspace.strings().filter_map(|(key, value)| {
             let owner = OwnerToken::from_value(value)?;
-            Some((key, owner, self.marks.get(&owner)?))
+            Some((key, owner, self.marks.get(&(key.into(), owner))?))
         })
     }
 
@@ -286,10 +286,13 @@ impl Server {
                     late: now > call.sent + call.budget,
                     ghost: false,
                 };
-                self.marks.insert(owner, mark);
+                self.marks.insert((key.clone(), owner), mark);
             }
             (Ok(Reply::Released { .. }), _) => {
-                effects.late_cleaned = self.marks.get(&owner).is_some_and(|mark| mark.late);
+                effects.late_cleaned = self
+                    .marks
+                    .get(&(key.clone(), owner))
+                    .is_some_and(|mark| mark.late);
             }
             _ => {}
         }

@@ -1,11 +1,13 @@
 //! What the clients do with locks.
 
+mod sets;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorlock::{AcquireError, Drift, ExtendError, Lease, LossReason, Redlock};
+use quorlock::{AcquireError, Drift, ExtendError, Lease, LeaseHandle, LossReason, Redlock};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -42,7 +44,10 @@ impl Workload {
             tasks.spawn(async move {
                 while this.connections.now() < this.plan.until {
                     sleep(ms(rng.u64(0..300))).await;
-                    this.use_one(&redlock, &mut rng).await;
+                    match this.plan.has_sets {
+                        true => this.use_set(&redlock, &mut rng).await,
+                        false => this.use_one(&redlock, &mut rng).await,
+                    }
                 }
             });
         }
@@ -179,7 +184,7 @@ impl Workload {
         }
     }
 
-    fn granted(&self, lease: &Lease, acquire: u32, resource: usize, began: u64) -> usize {
+    fn granted(&self, lease: &LeaseHandle, acquire: u32, resource: usize, began: u64) -> usize {
         let drift = Drift::default().over(lease.ttl());
         let mut records = self.ledger.records();
         records.tally.count("grants");
@@ -187,6 +192,7 @@ impl Workload {
         records.grants.push(Grant {
             client: self.client,
             acquire,
+            owner: lease.owner(),
             resource,
             token: lease.fencing_token().map(|token| token.get()),
             began,
@@ -199,7 +205,7 @@ impl Workload {
         });
         let grant = records.grants.len() - 1;
         drop(records);
-        self.connections.keep(grant, lease.handle());
+        self.connections.keep(grant, lease.clone());
         grant
     }
 
@@ -221,8 +227,8 @@ impl Workload {
         self.connections.let_go(grant);
     }
 
-    fn watch(&self, lease: &Lease, grant: usize) -> tokio::task::JoinHandle<()> {
-        let (lease, connections, ledger) = (lease.handle(), self.connections.clone(), self.ledger.clone());
+    fn watch(&self, lease: &LeaseHandle, grant: usize) -> tokio::task::JoinHandle<()> {
+        let (lease, connections, ledger) = (lease.clone(), self.connections.clone(), self.ledger.clone());
         tokio::spawn(async move {
             let lost = lease.lost().await;
             let mut records = ledger.records();

@@ -38,7 +38,7 @@ pub(crate) struct World {
     heap: Heap<Event>,
     clients: Vec<Client>,
     servers: Vec<Server>,
-    asked: HashSet<(OwnerToken, usize)>,
+    asked: HashSet<(Arc<str>, OwnerToken, usize)>,
     wires: Vec<Vec<Wire>>,
     store: Store,
     accepted: check::Accepted,
@@ -188,9 +188,7 @@ impl World {
                 continue;
             }
             let connections = &self.clients[client].connections;
-            let sent = connections
-                .owner_of(grant.acquire)
-                .map_or(0, |owner| connections.last_sent(owner));
+            let sent = connections.last_sent(grant.owner);
             if local >= view.deadline || view.deadline > sent + grant.believable {
                 records.violated(format!(
                     "I4: client {client} sees {grant:?} as held at {local}, last sent at {sent}"

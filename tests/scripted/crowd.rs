@@ -34,3 +34,19 @@ pub(crate) fn scattered(seed: u64, one_way: RangeInclusive<u64>, hung: Option<us
 pub(crate) fn asked(servers: &[Arc<Server>]) -> usize {
     servers.iter().map(|server| server.acquires()).sum()
 }
+
+/// Shuts the manager down. Asserts that all keys were deleted, and that none had to expire.
+pub(crate) async fn assert_nothing_left(manager: &Redlock, servers: &[Arc<Server>]) {
+    manager.shutdown().await;
+    for server in servers {
+        assert_eq!((server.keys(), server.expired()), (0, 0), "{server:?}");
+    }
+}
+
+/// Returns whether another process gets the lock now.
+pub(crate) async fn is_free(servers: &[Arc<Server>], resource: &str) -> bool {
+    match manager(servers).lock(resource).try_acquire().await {
+        Ok(lease) => lease.release().await == quorlock::ReleaseOutcome::Released,
+        Err(_) => false,
+    }
+}

@@ -15,6 +15,7 @@ mod counted;
 mod crowd;
 mod healing;
 mod jumps;
+mod leading;
 mod leftovers;
 mod lock_script;
 #[path = "../common/log.rs"]
@@ -31,7 +32,10 @@ mod own_leftovers;
 mod polled;
 mod queueing;
 mod renewing;
+mod scopes;
+mod several;
 mod splits;
 mod traces;
+mod ttls;
 mod turns;
 mod worlds;

@@ -60,7 +60,6 @@ impl Node for SimulatedNode {
         match call.request.action {
             Action::Acquire { .. } => {
                 if let Some(acquire) = inner.acquire {
-                    inner.owners.insert(acquire, owner);
                     inner.acquires.insert(owner, acquire);
                 }
                 inner.last_sent.insert(owner, local);

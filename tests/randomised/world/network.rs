@@ -35,7 +35,9 @@ impl World {
             self.rng.u32(..),
         );
         if matches!(call.request.action, Action::Acquire { .. })
-            && !self.asked.insert((call.request.owner, call.server))
+            && !self
+                .asked
+                .insert((call.request.key.clone(), call.request.owner, call.server))
         {
             self.tally("split vote: asked again");
         }
