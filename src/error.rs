@@ -166,6 +166,10 @@ pub enum AcquireError {
         /// The nodes' answers to the last attempt.
         votes: Votes,
     },
+    /// The request's [`Scope`](crate::Scope) still has a lease on the resource, and that lease is lost. A new lease would let the
+    /// old work write under a new fencing token.
+    #[error("{0}; stop its work, and drop the scope's leases on it before the scope locks it again")]
+    ScopeLost(Lost),
     /// [`Redlock::shutdown`](crate::Redlock::shutdown) was called.
     #[error("this Redlock was shut down and takes no more locks: connect a new one")]
     ShutDown,
@@ -190,8 +194,8 @@ impl AcquireError {
     /// The names of errors that come of the nodes.
     pub(crate) const OF_NODES: [&str; 3] = ["no_quorum", "other_nodes", "too_late"];
 
-    /// Returns the error's name, for logs and programs: `held`, `no_quorum`, `other_nodes`, `too_late`, `config`, `shut_down` or
-    /// `runtime_ended`.
+    /// Returns the error's name, for logs and programs: `held`, `no_quorum`, `other_nodes`, `too_late`, `config`, `scope_lost`,
+    /// `shut_down` or `runtime_ended`.
     pub fn kind(&self) -> &'static str {
         match self {
             AcquireError::Config(_) => "config",
@@ -199,6 +203,7 @@ impl AcquireError {
             AcquireError::NoQuorum { .. } => "no_quorum",
             AcquireError::OtherNodes { .. } => "other_nodes",
             AcquireError::TooLate { .. } => "too_late",
+            AcquireError::ScopeLost(_) => "scope_lost",
             AcquireError::ShutDown => "shut_down",
             AcquireError::RuntimeEnded => "runtime_ended",
         }
@@ -209,11 +214,14 @@ impl AcquireError {
         matches!(self, AcquireError::Held { .. })
     }
 
-    /// Returns whether the same call may succeed later. `false` if a setting is invalid, or the manager has ended.
+    /// Returns whether the same call may succeed later. `false` if a setting is invalid, or the manager or the scope's lease has ended.
     pub fn is_retryable(&self) -> bool {
         !matches!(
             self,
-            AcquireError::Config(_) | AcquireError::ShutDown | AcquireError::RuntimeEnded
+            AcquireError::Config(_)
+                | AcquireError::ScopeLost(_)
+                | AcquireError::ShutDown
+                | AcquireError::RuntimeEnded
         )
     }
 
@@ -224,7 +232,10 @@ impl AcquireError {
             | AcquireError::NoQuorum { attempts, waited, .. }
             | AcquireError::OtherNodes { attempts, waited, .. }
             | AcquireError::TooLate { attempts, waited, .. } => Some((*attempts, *waited)),
-            AcquireError::Config(_) | AcquireError::ShutDown | AcquireError::RuntimeEnded => None,
+            AcquireError::Config(_)
+            | AcquireError::ScopeLost(_)
+            | AcquireError::ShutDown
+            | AcquireError::RuntimeEnded => None,
         }
     }
 
@@ -236,6 +247,7 @@ impl AcquireError {
             | AcquireError::TooLate { votes, .. } => Some(votes),
             AcquireError::Config(_)
             | AcquireError::OtherNodes { .. }
+            | AcquireError::ScopeLost(_)
             | AcquireError::ShutDown
             | AcquireError::RuntimeEnded => None,
         }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::error::ExtendError;
 use crate::keys::claim::Claim;
 use crate::votes::Votes;
 
@@ -71,6 +72,14 @@ impl AttemptFailure {
             kind,
             votes: votes.clone(),
             round_trip: Duration::ZERO,
+        }
+    }
+
+    /// Returns the failure of an acquire that needed this renewal of a lease. `won` are the votes that the lease began with.
+    pub(super) fn of_renewal(error: ExtendError, won: &Votes) -> AttemptFailure {
+        match error {
+            ExtendError::NoQuorum { votes } => AttemptFailure::after(FailureKind::NoQuorum, &votes),
+            _ => AttemptFailure::after(FailureKind::TooLate, won),
         }
     }
 

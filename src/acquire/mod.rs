@@ -177,6 +177,15 @@ impl Acquire {
         Ok(lease)
     }
 
+    /// Counts a failed attempt outside of a queue. Returns when to make the next one; the error if waiting ends.
+    fn count(&mut self, failure: AttemptFailure) -> Result<Instant, AcquireError> {
+        if failure.is_held() {
+            self.contended();
+        }
+        let again = self.retry.next_attempt(failure.quorum(), fastrand::u32(..));
+        again.ok_or_else(|| self.failed(failure))
+    }
+
     /// Counts that this acquire has met a holder or another waiter, once.
     fn contended(&mut self) {
         if self.retry.mark_contended() {

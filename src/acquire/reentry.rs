@@ -7,60 +7,97 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use super::Acquire;
-use super::several::AcquireAll;
+use super::failure::AttemptFailure;
+use super::several::{AcquireAll, hand_out, too_late};
 use crate::error::AcquireError;
 use crate::lease::Lease;
 use crate::lease::state::LeaseState;
 use crate::options::ConfigError;
+use crate::sys::timer::sleep_until;
 
 /// The leases that were acquired through one scope, by resource. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ScopeLeases(watch::Sender<HashMap<Arc<str>, Weak<LeaseState>>>);
 
+/// How one pass over the members has ended.
+enum Pass {
+    Done(Vec<Lease>),
+    /// Another task has changed what the scope holds.
+    ScopeChanged,
+    /// With the number of the member.
+    Failed(usize, AttemptFailure),
+}
+
 impl ScopeLeases {
     /// Returns a lease for each member, in the order of their names. The members are as for [`AcquireAll::new`].
-    pub(crate) async fn acquire(self, members: Vec<Acquire>) -> Result<Vec<Lease>, AcquireError> {
-        let settings = members[0].settings;
+    pub(crate) async fn acquire(self, mut members: Vec<Acquire>) -> Result<Vec<Lease>, AcquireError> {
         loop {
-            let (mut held, mut missing) = (Vec::new(), Vec::new());
-            for member in &members {
-                match self.held(member) {
-                    Some(state) if settings.fencing && state.token.is_none() => {
-                        let resource = member.resource.clone();
-                        return Err(ConfigError::NestedWithoutToken { resource }.into());
-                    }
-                    Some(state) => held.push(state),
-                    None => missing.push(member.clone()),
+            match self.pass(&members).await? {
+                Pass::Done(leases) => return Ok(leases),
+                Pass::ScopeChanged => {}
+                Pass::Failed(number, failure) => {
+                    let again = members[number].count(failure)?;
+                    sleep_until(&members[number].cleanup.context().runtime, again).await;
                 }
-            }
-            let Some(mut leases) = self.acquire_missing(missing).await? else {
-                continue;
-            };
-            // Only now, so that this request has kept no lock alive while it waited (S4).
-            let Some(nested): Option<Vec<_>> = held.into_iter().map(Lease::nested).collect() else {
-                continue;
-            };
-            join_all(nested.iter().map(|lease| lease.widen(&settings))).await;
-            if nested.iter().all(|lease| lease.is_held()) {
-                leases.extend(nested);
-                leases.sort_by(|one, other| one.resource().cmp(other.resource()));
-                return Ok(leases);
             }
         }
     }
 
-    /// Acquires resources for the scope. Returns `None` if another of its tasks has acquired one of them first (S3).
-    async fn acquire_missing(&self, missing: Vec<Acquire>) -> Result<Option<Vec<Lease>>, AcquireError> {
+    async fn pass(&self, members: &[Acquire]) -> Result<Pass, AcquireError> {
+        let settings = &members[0].settings;
+        let (mut held, mut missing) = (Vec::new(), Vec::new());
+        for (number, member) in members.iter().enumerate() {
+            match self.held(member)? {
+                Some(state) => held.push((number, state)),
+                None => missing.push(number),
+            }
+        }
+        let wanted = missing.iter().map(|number| members[*number].clone());
+        let Some(mut leases) = self.gather(wanted.collect()).await? else {
+            return Ok(Pass::ScopeChanged);
+        };
+        let t0 = members[0].cleanup.context().clock.now();
+        let lengthened = join_all(held.iter().map(|(_, state)| state.lengthen(settings))).await;
+        // Nothing is awaited from here on, so this request keeps no lock alive while it waits (S4).
+        let mut nested = Vec::new();
+        for ((number, state), lengthened) in held.into_iter().zip(lengthened) {
+            match (Lease::nested(state).filter(|lease| lease.is_held()), lengthened) {
+                (Some(lease), Ok(())) => nested.push(lease),
+                (Some(lease), Err(error)) => {
+                    return Ok(Pass::Failed(
+                        number,
+                        AttemptFailure::of_renewal(error, lease.votes()),
+                    ));
+                }
+                (None, _) => return Ok(Pass::ScopeChanged),
+            }
+        }
+        if let Some((late, failure)) = too_late(&leases, settings) {
+            return Ok(Pass::Failed(missing[late], failure));
+        }
+        hand_out(&leases, settings);
+        self.remember(&leases);
+        nested.iter().for_each(|lease| lease.adopt(settings, t0));
+        leases.extend(nested);
+        leases.sort_by(|one, other| one.resource().cmp(other.resource()));
+        Ok(Pass::Done(leases))
+    }
+
+    /// Returns provisional leases; `None` if another task of the scope has acquired one of the resources first (S3).
+    async fn gather(&self, missing: Vec<Acquire>) -> Result<Option<Vec<Lease>>, AcquireError> {
         if missing.is_empty() {
             return Ok(Some(Vec::new()));
         }
         let mut changes = self.0.subscribe();
-        let has_one = || missing.iter().any(|member| self.held(member).is_some());
-        let leases = tokio::select! {
+        let lacks_all = || missing.iter().all(|member| matches!(self.held(member), Ok(None)));
+        tokio::select! {
             biased;
-            () = async { while !has_one() && changes.changed().await.is_ok() {} } => return Ok(None),
-            leases = AcquireAll::new(missing.clone()).run() => leases?,
-        };
+            () = async { while lacks_all() && changes.changed().await.is_ok() {} } => Ok(None),
+            leases = AcquireAll::new(missing.clone()).gather() => leases.map(Some),
+        }
+    }
+
+    fn remember(&self, leases: &[Lease]) {
         self.0.send_modify(|known| {
             // Before the map grows, so that a scope may live for ever.
             if known.len() + leases.len() > known.capacity() {
@@ -69,11 +106,22 @@ impl ScopeLeases {
             let states = leases.iter().map(Lease::state);
             known.extend(states.map(|state| (state.resource.clone(), Arc::downgrade(state))));
         });
-        Ok(Some(leases))
     }
 
-    fn held(&self, member: &Acquire) -> Option<Arc<LeaseState>> {
-        let state = self.0.borrow().get(&member.resource)?.upgrade();
-        state.filter(|state| state.may_nest())
+    /// Returns the lock that a member can nest in; `None` if no lease of the scope owns it.
+    fn held(&self, member: &Acquire) -> Result<Option<Arc<LeaseState>>, AcquireError> {
+        let Some(state) = self.0.borrow().get(&member.resource).and_then(Weak::upgrade) else {
+            return Ok(None);
+        };
+        // In this order: a release takes the last owner away before it ends the lease.
+        match (state.is_held(), state.owners()) {
+            (_, 0) => Ok(None),
+            (false, _) => Err(AcquireError::ScopeLost(state.loss())),
+            _ if member.settings.fencing && state.token.is_none() => Err(ConfigError::NestedWithoutToken {
+                resource: member.resource.clone(),
+            }
+            .into()),
+            _ => Ok(Some(state)),
+        }
     }
 }

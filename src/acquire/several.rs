@@ -1,15 +1,17 @@
 //! Acquires several resources, all or nothing (C).
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt, try_join_all};
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, try_join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
 use super::failure::{AttemptFailure, FailureKind};
 use super::{Acquire, log_acquired, reported};
 use crate::context::Context;
-use crate::error::{AcquireError, ExtendError};
+use crate::error::AcquireError;
 use crate::lease::Lease;
 use crate::node::{Nodes, begin_in_one_call, in_one_call};
 use crate::options::LockSettings;
@@ -63,6 +65,14 @@ impl AcquireAll {
 
     /// Acquires all locks, and logs the outcome. Returns the leases in the order of their keys.
     pub(crate) fn run(self) -> BoxFuture<'static, Result<Vec<Lease>, AcquireError>> {
+        let settings = self.settings;
+        self.gather()
+            .inspect_ok(move |leases| hand_out(leases, &settings))
+            .boxed()
+    }
+
+    /// Does the same, but leaves the leases provisional.
+    pub(super) fn gather(self) -> BoxFuture<'static, Result<Vec<Lease>, AcquireError>> {
         let names: Vec<&str> = self.members.iter().map(|member| &*member.resource).collect();
         let label = self.settings.label;
         let span = spans::acquire(&names.join(", "), label);
@@ -192,33 +202,20 @@ impl AcquireAll {
         Ok(())
     }
 
-    /// Gives the leases their settings, as if the last attempt had acquired all of them (C6). Fails if one has no time left.
+    /// Renews earlier leases that need a whole TTL from the last attempt on (C6). Fails if a lease has no time left.
     async fn complete(&self) -> Result<(), MemberFailure> {
-        let Some(last) = self.held.values().max_by_key(|lease| lease.state().started) else {
-            return Ok(());
-        };
+        let leases: Vec<&Lease> = self.held.values().collect();
         if !self.settings.watchdog || !self.settings.min_hold.is_zero() {
+            let last = latest(&leases).map(|lease| lease.owner());
             let mut renewals = Vec::new();
             for (member, lease) in &self.held {
-                if lease.owner() != last.owner() {
+                if Some(lease.owner()) != last {
                     renewals.push(renew(*member, lease));
                 }
             }
             begin_in_one_call(&self.nodes, try_join_all(renewals)).await?;
         }
-        let t0 = last.state().started;
-        for (member, lease) in &self.held {
-            if !lease.is_held() || self.context.clock.now() >= t0 + self.settings.first_validity() {
-                return Err((
-                    *member,
-                    AttemptFailure::after(FailureKind::TooLate, lease.votes()),
-                ));
-            }
-        }
-        for lease in self.held.values() {
-            lease.hand_out(&self.settings, t0);
-        }
-        Ok(())
+        too_late(&leases, &self.settings).map_or(Ok(()), Err)
     }
 
     /// Releases the leases of this member and of all later ones.
@@ -230,20 +227,42 @@ impl AcquireAll {
     fn count(&mut self, (member, failure): MemberFailure) -> Result<Instant, AcquireError> {
         let member = &mut self.members[member];
         member.retry = self.retry.clone();
-        if failure.is_held() {
-            member.contended();
-        }
-        let again = member.retry.next_attempt(failure.quorum(), fastrand::u32(..));
+        let again = member.count(failure);
         self.retry = member.retry.clone();
-        again.ok_or_else(|| member.failed(failure))
+        again
     }
 }
 
-async fn renew(member: usize, lease: &Lease) -> Result<(), MemberFailure> {
-    let failure = match lease.extend().await {
-        Ok(_) => return Ok(()),
-        Err(ExtendError::NoQuorum { votes }) => AttemptFailure::after(FailureKind::NoQuorum, &votes),
-        Err(_) => AttemptFailure::after(FailureKind::TooLate, lease.votes()),
-    };
-    Err((member, failure))
+async fn renew(member: usize, lease: &Lease) -> Result<Duration, MemberFailure> {
+    let renewed = lease.extend().await;
+    renewed.map_err(|error| (member, AttemptFailure::of_renewal(error, lease.votes())))
+}
+
+fn latest(leases: &[impl Borrow<Lease>]) -> Option<&Lease> {
+    leases
+        .iter()
+        .map(Borrow::borrow)
+        .max_by_key(|lease| lease.state().started)
+}
+
+/// Returns a provisional lease that would have no time left with these settings. `None` if all have.
+pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -> Option<MemberFailure> {
+    let last = latest(leases)?.state();
+    let is_over = last.now() >= last.started + settings.first_validity();
+    let late = leases
+        .iter()
+        .position(|lease| is_over || !lease.borrow().is_held())?;
+    Some((
+        late,
+        AttemptFailure::after(FailureKind::TooLate, leases[late].borrow().votes()),
+    ))
+}
+
+/// Gives provisional leases their settings, as if the last attempt had acquired all of them (C6).
+pub(super) fn hand_out(leases: &[Lease], settings: &LockSettings) {
+    if let Some(last) = latest(leases) {
+        leases
+            .iter()
+            .for_each(|lease| lease.hand_out(settings, last.state().started));
+    }
 }

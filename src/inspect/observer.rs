@@ -12,12 +12,15 @@ use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
 use crate::node::{Fault, Holder, KeyState, KeyValue, OwnerToken, ReleaseNotice, ReleaseSink, listen_to_all};
 use crate::options::MAX_TTL;
+use crate::protocol::quorum::quorum;
 use crate::protocol::token::FencingToken;
 
 /// Longest time between two reads: announcements may be lost, and renewals and outages are not announced.
 const POLL: Duration = Duration::from_secs(1);
 /// Shortest time between two reads: any client that may publish can forge announcements.
 const PAUSE: Duration = Duration::from_millis(2);
+/// The same for reads at an expiry: a node may report a wrong one.
+const EXPIRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The state of an [`Election`](crate::Election), as the nodes show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,8 +95,12 @@ impl Observer {
         let mut is_first = true;
         loop {
             let began = Instant::now();
-            let state = self.read().await;
-            let expiry = state.leader().map(|leader| Instant::from_std(leader.until));
+            let Some(state) = self.read_unless(&changes).await else {
+                continue;
+            };
+            let expiry = state
+                .leader()
+                .map(|leader| Instant::from_std(leader.until).max(began + EXPIRY_PAUSE));
             sender.send_if_modified(|known| std::mem::replace(known, state).differs_from(known) || is_first);
             is_first = false;
             sleep_until(began + PAUSE).await;
@@ -106,6 +113,13 @@ impl Observer {
 
     /// Reads the state. Waits for no more nodes than it takes to tell.
     pub(crate) async fn read(&self) -> ElectionState {
+        self.read_unless(&Changes::default())
+            .await
+            .unwrap_or(ElectionState::Unknown)
+    }
+
+    /// Does the same. Returns `None` if a quorum's answers do not tell, and a change is announced: the other nodes may hang.
+    async fn read_unless(&self, changes: &Changes) -> Option<ElectionState> {
         let (nodes, sent) = (self.inspector.nodes.len(), Instant::now());
         let read = |node| self.read_node(node).map(move |answer| (node, answer));
         let mut reads: FuturesUnordered<_> = (0..nodes).map(read).collect();
@@ -115,45 +129,49 @@ impl Observer {
             });
             nodes
         ];
-        while let Some((node, answer)) = reads.next().await {
+        for answered in 0..nodes {
+            let (node, answer) = tokio::select! {
+                biased;
+                read = reads.next() => read?,
+                () = changes.0.notified(), if answered >= quorum(nodes) => return None,
+            };
             answers[node] = answer;
             let lock = Inspection::new(self.resource.clone(), self.inspector.on_each_node(&answers, 0));
-            match lock.status {
-                LockStatus::Unknown => {}
-                LockStatus::Free | LockStatus::Partial => return ElectionState::Vacant,
-                LockStatus::Held => {
-                    return self
-                        .leader(&lock, sent)
-                        .await
-                        .map_or(ElectionState::Vacant, ElectionState::Led);
-                }
+            match (lock.status, lock.owner()) {
+                (LockStatus::Unknown, _) => {}
+                (LockStatus::Held, Some(owner)) => return Some(self.held_by(owner, &lock, sent).await),
+                _ => return Some(ElectionState::Vacant),
             }
         }
-        ElectionState::Unknown
+        Some(ElectionState::Unknown)
     }
 
-    /// Reads one node. A missing key is a fault if the node may have forgotten it.
+    /// Reads one node. A missing key is a fault if the node is left out: it may have forgotten the key.
     async fn read_node(&self, node: usize) -> Result<Vec<KeyState>, Fault> {
         let states = self.inspector.read(node, Arc::from([self.key.clone()])).await?;
         match self.inspector.nodes[node].left_out(self.guard) {
-            Some(fault @ Fault::Restarted { .. }) if states[0].value == KeyValue::Free => Err(fault),
+            Some(fault) if states[0].value == KeyValue::Free => Err(fault),
             _ => Ok(states),
         }
     }
 
-    /// Returns the holder of a lock as a leader; `None` if it has proclaimed no term.
-    async fn leader(&self, lock: &Inspection, sent: Instant) -> Option<Leader> {
-        let owner = lock.owner()?;
+    /// Returns the state of an election whose lock is held.
+    async fn held_by(&self, owner: OwnerToken, lock: &Inspection, sent: Instant) -> ElectionState {
         let keys = || {
             lock.states()
                 .filter(|state| state.value == KeyValue::Owner(owner))
         };
-        let term = keys().find_map(|state| state.term)?;
+        let Some(term) = keys().find_map(|state| state.term) else {
+            return ElectionState::Vacant;
+        };
+        if keys().filter_map(|state| state.term).any(|other| other != term) {
+            return ElectionState::Unknown;
+        }
         // The read has ended with the first quorum of these keys, so the earliest expiry decides.
         let remaining = keys()
             .filter_map(|state| state.remaining)
             .fold(MAX_TTL, Duration::min);
-        Some(Leader {
+        ElectionState::Led(Leader {
             holder: self.inspector.clients.find(owner).await,
             term,
             until: (sent + remaining).into_std(),

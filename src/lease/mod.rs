@@ -93,13 +93,13 @@ impl Lease {
     }
 
     /// Keeps the lock for at least this time, as [`LockRequest::min_hold`](crate::LockRequest::min_hold) does. For work that may turn
-    /// out not to be due: call this when it starts. Does nothing once the lease has ended.
+    /// out not to be due: call this when it starts. Never shortens a minimum, and does nothing once the lease has ended.
     ///
     /// # Errors
     /// [`ConfigError::MinHold`] if it is longer than the TTL.
     pub fn min_hold(&self, least: Duration) -> Result<(), ConfigError> {
         let state = &self.handle.state;
-        let ttl = state.settings().ttl;
+        let ttl = state.ttl();
         if least > ttl {
             return Err(ConfigError::MinHold { min_hold: least, ttl });
         }
@@ -114,6 +114,8 @@ impl Lease {
     /// For locks that outlive a process, such as the steps of a script. If no process goes on with it, the lock blocks the
     /// resource for the rest of the TTL.
     pub fn detach(mut self) -> Option<DetachedLease> {
+        // Its work goes on elsewhere.
+        self.mark_unused();
         if !self.leave() {
             return None;
         }
@@ -124,7 +126,7 @@ impl Lease {
             resource: state.resource.clone(),
             owner: state.owner,
             token: state.token,
-            ttl: state.settings().ttl,
+            ttl: state.ttl(),
         })
     }
 }
@@ -256,7 +258,7 @@ impl LeaseHandle {
 
     /// Returns the TTL that is set on the nodes.
     pub fn ttl(&self) -> Duration {
-        self.state.settings().ttl
+        self.state.ttl()
     }
 
     /// Returns the nodes' answers to the acquire. Nodes that it did not wait for have none.

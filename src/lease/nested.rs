@@ -3,14 +3,30 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
+use super::renew::renew;
 use super::state::LeaseState;
 use super::{Lease, LeaseHandle, watchdog};
+use crate::error::ExtendError;
 use crate::options::LockSettings;
+use crate::sys::clock::Moment;
 
 impl LeaseState {
-    /// Returns whether the lock is held, and its last owner has not begun to release it.
-    pub(crate) fn may_nest(&self) -> bool {
-        self.owners.load(SeqCst) > 0 && self.is_held()
+    /// Returns the number of leases that own the lock. It never rises from zero.
+    pub(crate) fn owners(&self) -> usize {
+        self.owners.load(SeqCst)
+    }
+
+    /// Lets the keys live as long as a nested request needs. Sends nothing unless it has a longer TTL, or a minimum hold.
+    pub(crate) async fn lengthen(self: &Arc<Self>, wanted: &LockSettings) -> Result<(), ExtendError> {
+        if wanted.ttl <= self.ttl() && wanted.min_hold.is_zero() {
+            return Ok(());
+        }
+        self.change_settings(|own| {
+            own.ttl = own.ttl.max(wanted.ttl);
+            own.validity = own.validity.max(wanted.validity);
+            own.node_budget = own.node_budget.max(wanted.node_budget);
+        });
+        renew(self).await.map(drop)
     }
 }
 
@@ -34,29 +50,14 @@ impl Lease {
         is_last
     }
 
-    /// Takes over the watchdog, a longer TTL and a longer minimum hold of a nested request. A longer TTL takes a round trip.
-    pub(crate) async fn widen(&self, wanted: &LockSettings) {
+    /// Takes over the watchdog of a request, and its minimum hold from `t0` on. The keys must live that long.
+    pub(crate) fn adopt(&self, wanted: &LockSettings, t0: Moment) {
         let state = self.state();
-        let (is_longer, starts_watchdog) = state.change_settings(|own| {
-            let is_longer = wanted.ttl > own.ttl;
-            if is_longer {
-                (own.ttl, own.validity) = (wanted.ttl, wanted.validity);
-                own.node_budget = own.node_budget.max(wanted.node_budget);
-            }
-            (
-                is_longer,
-                wanted.watchdog && !std::mem::replace(&mut own.watchdog, true),
-            )
-        });
         if !wanted.min_hold.is_zero() {
-            state.keep_for(wanted.min_hold);
+            state.keep_for(wanted.min_hold + t0.since(state.started));
         }
-        if starts_watchdog {
+        if wanted.watchdog && !state.change_settings(|own| std::mem::replace(&mut own.watchdog, true)) {
             watchdog::start(state);
-        }
-        if is_longer {
-            // A failure is logged, and the deadline shows it.
-            let _ = self.extend().await;
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use super::{Lease, watchdog};
+use super::Lease;
 use crate::options::LockSettings;
 use crate::sys::clock::Moment;
 use crate::sys::timer::sleep_until;
@@ -24,18 +24,12 @@ impl Lease {
         let state = self.state();
         let earlier_by = t0.since(state.started);
         let max_hold = settings.max_hold.map(|most| most.saturating_add(earlier_by));
-        state.change_settings(|own| {
-            *own = LockSettings {
-                max_hold,
-                held_from: Some(earlier_by),
-                ..*settings
-            }
-        });
-        if !settings.min_hold.is_zero() {
-            state.keep_for(settings.min_hold + earlier_by);
-        }
-        if settings.watchdog {
-            watchdog::start(state);
-        }
+        state.change_settings(|own| (own.max_hold, own.held_from) = (max_hold, Some(earlier_by)));
+        self.adopt(settings, t0);
+    }
+
+    /// Leaves this lease out of the history of holds: no work was done under it.
+    pub(crate) fn mark_unused(&self) {
+        self.state().change_settings(|own| own.held_from = None);
     }
 }

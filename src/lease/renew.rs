@@ -69,7 +69,7 @@ async fn renew_now(lease: &Arc<LeaseState>) -> Result<Moment, ExtendError> {
     }
     match round.tally().standing() {
         Standing::Confirmed => {
-            lease.renewed(&round, settings.validity)?;
+            lease.renewed(&round, &settings)?;
             let sent = round.t0;
             // Only now, when a quorum has just confirmed. A lease that may be lost is never brought back (E4).
             if !round.answers().all(|answer| answer == Some(&Ok(Reply::Extended))) {

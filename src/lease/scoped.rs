@@ -24,7 +24,10 @@ pub(crate) async fn run_under<W: Future>(
             output = work() => return Ok(output),
         },
     };
-    // The work has ended for this reason, and so does the lease: as lost, not as released.
-    leases[which].state.end_as(lost.reason.clone());
+    // The work has ended for this reason, and so does the lease: as lost, not as released. Other owners keep their time.
+    let state = &leases[which].state;
+    if state.owners() == 1 {
+        state.end_as(lost.reason.clone());
+    }
     Err(lost)
 }

@@ -43,8 +43,7 @@ pub(crate) struct LeaseState {
     nodes: Nodes,
     /// The number of leases that share this state (S1).
     pub(super) owners: AtomicUsize,
-    /// The TTL that the acquire asked for, and its validity.
-    pub(super) first_ttl: Duration,
+    /// The validity that the acquire asked for.
     granted_for: Duration,
     /// Grants that came late, and each node's state before it was asked.
     late_grants: (LateGrants, Vec<NodeBaseline>),
@@ -83,6 +82,8 @@ pub(crate) struct State {
     /// The deadline that the last renewal set, and how long this machine had been suspended by then.
     renewed: (Moment, Duration),
     expiries: Expiries,
+    /// The longest TTL that a quorum has confirmed.
+    ttl: Duration,
     /// The number of clock jumps that `deadline` takes into account.
     jumps: u64,
     last_failure: Option<Votes>,
@@ -122,7 +123,6 @@ impl LeaseState {
             taken,
             nodes: claim.nodes().clone(),
             owners: AtomicUsize::new(1),
-            first_ttl: settings.ttl,
             granted_for: settings.validity,
             late_grants: claim.take_late_grants(),
             claim: Mutex::new(Some(claim)),
@@ -137,6 +137,7 @@ impl LeaseState {
                 deadline,
                 renewed: (deadline, context.clock.slept()),
                 expiries,
+                ttl: settings.ttl,
                 jumps: 0,
                 last_failure: None,
                 renewals: 0,
@@ -149,6 +150,11 @@ impl LeaseState {
 
     pub(crate) fn settings(&self) -> LockSettings {
         *lock(&self.settings)
+    }
+
+    /// Returns the TTL that the nodes have confirmed. The settings may ask for a longer one already.
+    pub(super) fn ttl(&self) -> Duration {
+        self.state.borrow().ttl
     }
 
     /// Changes the settings, and brings the deadline forward to a new `max_hold`.
@@ -288,7 +294,8 @@ impl LeaseState {
     }
 
     /// A quorum has confirmed an extension.
-    pub(crate) fn renewed(&self, round: &Round, validity: Duration) -> Result<(), ExtendError> {
+    pub(crate) fn renewed(&self, round: &Round, sent_with: &LockSettings) -> Result<(), ExtendError> {
+        let LockSettings { ttl, validity, .. } = *sent_with;
         // A confirmation after the deadline does not bring back a lease that was announced as lost.
         self.expire_if_due();
         let slept = self.context.clock.slept();
@@ -303,6 +310,7 @@ impl LeaseState {
                 }
                 state.deadline = state.deadline.max(self.kept_until(&state.expiries));
                 state.renewed = (state.deadline, slept);
+                state.ttl = state.ttl.max(ttl);
                 state.renewals += 1;
                 state.last_failure = None;
             }

@@ -26,9 +26,7 @@ pub(super) fn start(lease: &Arc<LeaseState>) {
 async fn watch(lease: Arc<LeaseState>) {
     let mut changes = lease.subscribe();
     let mut jumps = lease.jumps();
-    let mut next = lease.started + lease.first_ttl / 3;
-    // By the first TTL: the nodes may not have confirmed a longer one.
-    let retry_after = lease.first_ttl / 30;
+    let mut next = lease.started + lease.ttl() / 3;
     let listens_from = lease.started + LISTENS_AFTER;
     let mut deletion: Option<DeletionWatch> = None;
     let mut renewed = lease.started;
@@ -37,7 +35,7 @@ async fn watch(lease: Arc<LeaseState>) {
     let mut latest = lease.started + lease.settings().first_validity();
     loop {
         // A nested lease may have lengthened it.
-        let ttl = lease.settings().ttl;
+        let ttl = lease.ttl();
         let is_slow = ttl / 3 > LISTENS_AFTER;
         // First, so that no change after this is missed.
         jumps.mark_unchanged();
@@ -77,7 +75,7 @@ async fn watch(lease: Arc<LeaseState>) {
                     Ok(sent) => sent + ttl / 3,
                     Err(_) => {
                         // Quickly, but not in step with the other leases of an outage (E2).
-                        lease.now() + retry_after.mul_f64(0.5 + fastrand::f64())
+                        lease.now() + (ttl / 30).mul_f64(0.5 + fastrand::f64())
                     }
                 };
             }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -89,7 +90,11 @@ impl Worker {
             };
             // This server's replicas say nothing about the votes of another server.
             votes.retain(|vote| vote.link.run_id() == link.run_id());
-            let outcome = self.acknowledge(&link).await.map_err(Arc::from);
+            let outcome = tokio::select! {
+                outcome = self.acknowledge(&link) => outcome.map_err(Arc::from),
+                // All callers have given up. Later votes must not wait behind a connection that may be dead.
+                _ = join_all(votes.iter_mut().map(|vote| vote.outcome.closed())) => Err("given up".into()),
+            };
             for vote in votes.drain(..) {
                 let _ = vote.outcome.send(outcome.clone());
             }

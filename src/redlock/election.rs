@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::Redlock;
 use super::lock_request::LockRequest;
@@ -11,6 +12,7 @@ use crate::inspect::{ElectionState, Observer};
 use crate::lease::leadership::Leadership;
 use crate::lease::scoped::run_under;
 use crate::options::{self, ConfigError};
+use crate::sys::timer::sleep_until;
 
 /// Chooses one leader among all candidates with the same name: the holder of the lock of that name.
 ///
@@ -74,6 +76,13 @@ impl Election {
                 }
                 Ok(None) | Err(_) => {}
             }
+            // The next acquire may take over the outage from another waiter, and fail without a pause of its own.
+            let pause = self.request.options.backoff.delay(u32::MAX, fastrand::u32(..));
+            sleep_until(
+                &self.request.redlock.cleanup.context().runtime,
+                Instant::now() + pause,
+            )
+            .await;
         }
     }
 

@@ -135,6 +135,7 @@ impl LockRequest<One> {
         let lease = self.acquire().await.map_err(RunError::Acquire)?;
         let once = async {
             if lease.is_done(period).await.map_err(RunError::PeriodUnknown)? {
+                lease.mark_unused();
                 return Ok(None);
             }
             lease

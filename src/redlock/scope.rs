@@ -9,8 +9,12 @@ use crate::acquire::reentry::ScopeLeases;
 /// If the scope holds a resource, a request for it gets a *nested* lease at once. The lock is released when the last of its leases
 /// ends, in any order. So tasks that share a scope do not exclude each other; different scopes do, also in one process.
 ///
-/// Nested leases share their fencing token, deadline and loss. The longest TTL, the longest minimum hold, and the watchdog of any of
-/// them hold until the release. A longer TTL takes a round trip. The label and `max_hold` stay those of the first lease.
+/// Nested leases share their fencing token, deadline and loss. While a lost one exists, requests for its resource fail with
+/// [`ScopeLost`](crate::AcquireError::ScopeLost). The longest TTL and the watchdog of any of them hold until the release. A longer
+/// TTL or a minimum hold takes a round trip; other nested requests leave the deadline as it is. The label and `max_hold` stay those
+/// of the first lease.
+///
+/// If two tasks of a scope ask for a free lock at the same moment, both get it; but one `try_acquire` may find it held.
 ///
 /// ```no_run
 /// # use quorlock::{Redlock, RunError, Scope};

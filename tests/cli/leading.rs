@@ -8,7 +8,7 @@ use crate::testbed;
 
 /// Starts a candidate. Its command prints the term and its pid, and exits with 7 at the end of its input.
 fn candidate(urls: &[String], name: &str) -> Running {
-    let script = "echo $QUORLOCK_FENCING_TOKEN $$; cat; exit 7";
+    let script = "trap '' HUP; echo $QUORLOCK_FENCING_TOKEN $$; cat; exit 7";
     Running::start(with(
         urls,
         &["lead", "--json", "--name", name, "cron", "--", "sh", "-c", script],
@@ -68,6 +68,8 @@ async fn the_command_is_ended_with_its_term_and_started_again_in_the_next() {
     let urls = testbed.urls();
     let mut leader = candidate(&urls, "only");
     let (term, pid) = term_and_pid(&mut leader).await;
+    // A reload is no reason to give up later.
+    leader.signal(Signal::HUP);
     let shown = json(&urls, &["show", "cron"]).await;
     json(
         &urls,

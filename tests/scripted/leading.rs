@@ -94,3 +94,19 @@ async fn a_stop_resigns_although_the_leadership_was_passed_on() {
     assert!(!kept.unwrap().is_leader());
     assert!(matches!(election.campaign().await, Err(AcquireError::ShutDown)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn two_campaigns_of_one_process_back_off_in_an_outage() {
+    let mut calls = 0;
+    let nodes = scripted_nodes(1, move |_, _| {
+        calls += 1;
+        assert!(calls < 1_000, "a busy loop");
+        at_once(Err(Fault::Loading))
+    });
+    let election = redlock(&nodes, Redlock::builder().ttl(ms(3_000))).election("cron");
+    timeout(ms(60_000), async {
+        tokio::join!(election.campaign(), election.campaign())
+    })
+    .await
+    .unwrap_err();
+}

@@ -84,7 +84,8 @@ async fn an_extension_counts_with_the_ttl_that_it_was_sent_with() {
     });
     let scope = redlock(&nodes, Redlock::builder().watchdog(false)).scope();
     let outer = scope.lock("x").ttl(ms(1_000)).acquire().await.unwrap();
-    let (extended, _nested) = tokio::join!(outer.extend(), scope.lock("x").ttl(ms(5_000)).acquire());
+    let (extended, nested) = tokio::join!(outer.extend(), scope.lock("x").ttl(ms(5_000)).try_acquire());
+    assert!(matches!(nested, Err(AcquireError::NoQuorum { .. })) && outer.ttl() == ms(1_000));
     assert!(extended.unwrap() < ms(1_000) && outer.remaining() < ms(1_000));
 }
 
@@ -106,7 +107,13 @@ async fn a_set_that_waits_keeps_no_lock_of_its_scope_alive() {
     let a = manager(&servers).lock("a").acquire().await.unwrap();
     let scope = manager(&servers).scope();
     let b = scope.lock("b").acquire().await.unwrap();
-    let both = tokio::spawn(scope.lock_all(["a", "b"]).acquire());
+    let both = tokio::spawn(
+        scope
+            .lock_all(["a", "b"])
+            .min_hold(ms(20_000))
+            .within(ms(5_000))
+            .acquire(),
+    );
     sleep(ms(500)).await;
     assert_eq!(b.release().await, ReleaseOutcome::Released);
     drop(a);
@@ -115,15 +122,36 @@ async fn a_set_that_waits_keeps_no_lock_of_its_scope_alive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_lease_is_not_nested_and_its_end_spares_the_next() {
+async fn work_under_a_lost_lease_gets_no_new_token_from_its_scope() {
+    let scope = manager(&servers(3)).scope();
+    let lost = scope.lock("x").watchdog(false).acquire().await.unwrap();
+    sleep(lost.ttl()).await;
+    assert_eq!(scope.lock("x").acquire().await.unwrap_err().kind(), "scope_lost");
+    let token = lost.fencing_token();
+    assert_eq!(lost.release().await, ReleaseOutcome::AlreadyGone);
+    assert!(scope.lock("x").acquire().await.unwrap().fencing_token() > token);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_work_that_is_cancelled_leaves_the_outer_lease_its_time() {
+    let scope = manager(&servers(3)).scope();
+    let outer = scope.lock("x").max_hold(ms(1_000)).acquire().await.unwrap();
+    scope.lock("x").run(|_| sleep(ms(5_000))).await.unwrap_err();
+    assert!(outer.is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_minimum_hold_counts_from_its_request() {
     let servers = servers(3);
     let scope = manager(&servers).scope();
-    let lost = scope.lock("x").watchdog(false).acquire().await.unwrap();
-    lost.lost().await;
-    let next = scope.lock("x").acquire().await.unwrap();
-    assert!(next.fencing_token() > lost.fencing_token());
-    assert_eq!(lost.release().await, ReleaseOutcome::AlreadyGone);
-    assert!(!is_free(&servers, "x").await);
+    let outer = scope.lock("x").watchdog(false).acquire().await.unwrap();
+    sleep(ms(25_000)).await;
+    drop((
+        scope.lock("x").min_hold(ms(20_000)).acquire().await.unwrap(),
+        outer,
+    ));
+    sleep(ms(19_900)).await;
+    assert_eq!(servers[0].keys(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -128,6 +128,17 @@ async fn the_replicas_of_another_server_acknowledge_nothing() {
     redlock.lock("job").try_acquire().await.unwrap_err();
 }
 
+#[tokio::test]
+async fn a_dead_connection_holds_up_no_later_vote() {
+    let testbed = pair().await;
+    let master = &testbed.nodes()[0];
+    let redlock = connect(config(master).acknowledged_by(1, Duration::from_secs(3_600))).await;
+    let _lease = redlock.lock("earlier").watchdog(false).acquire().await.unwrap();
+    master.proxy().unwrap().strand();
+    let later = redlock.lock("later").node_budget(20 * MOMENT).within(PATIENCE);
+    assert!(later.acquire().await.unwrap().is_held());
+}
+
 /// `make matrix` has servers of both kinds.
 #[tokio::test]
 async fn disks_are_waited_for_or_the_missing_command_is_named() {

@@ -44,8 +44,8 @@ Exit codes:
   the command's own, or 128+n if signal n ended it; otherwise
     2  usage error: options, URLs, durations; nothing was done
    71  the system refused a process, a pipe or a signal handler
-   78  a node may not vote, or other clients use another list of nodes
-   79  the lease was lost, and the command could not be ended, or a signal came meanwhile
+   78  at the start, a node may not vote, or other clients use another list of nodes
+   79  the lease was lost, and the command could not be ended, or was told to end before
   126  the command was found but cannot be executed, or its interpreter is missing
   127  the command was not found
   128+n  quorlock got signal n while it stood by";

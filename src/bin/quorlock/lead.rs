@@ -1,6 +1,7 @@
 //! `quorlock lead`: runs a command whenever this process leads.
 
 use quorlock::{Election, ElectionState, Leadership};
+use rustix::process::Signal;
 
 use crate::acquire::not_acquired;
 use crate::args::{Lead, Supervised};
@@ -14,6 +15,9 @@ use crate::signals::Signals;
 use crate::supervise::{Outcome, Times, start, supervise};
 use crate::variables::PERIOD;
 use crate::{command, leader, locking};
+
+/// After these, no further term is sought. HUP is not among them: services take it for "reload".
+const STOP: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
 
 pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failure> {
     let (name, job) = (&arguments.election, &arguments.job);
@@ -79,7 +83,7 @@ impl Candidate<'_> {
             };
             self.report.event(&Event::Started { pid: job.pid() });
             match supervise(&mut job, lease, self.times, signals, self.report).await {
-                Outcome::Lost { is_stopped: true } if !signals.told_to_end() => {}
+                Outcome::Lost { is_stopped: true } if !signals.has_received(&STOP) => {}
                 Outcome::Lost { .. } => return Ok(End::Code(exit::LOST)),
                 Outcome::Ended(end) => {
                     let outcome = &leadership.resign().await;

@@ -42,7 +42,8 @@ pub(crate) fn unblock() {
 pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
     suspension: Option<Suspension>,
-    told_to_end: bool,
+    /// Each signal that has come, once.
+    received: Vec<Signal>,
     unread_interrupt: Option<Signal>,
 }
 
@@ -61,7 +62,7 @@ impl Signals {
         Ok(Signals {
             streams: streams.collect::<io::Result<_>>().map_err(refused)?,
             suspension: None,
-            told_to_end: false,
+            received: Vec::new(),
             unread_interrupt: None,
         })
     }
@@ -79,7 +80,9 @@ impl Signals {
         poll_fn(|context| {
             for (signal, stream) in &mut self.streams {
                 if let Poll::Ready(Some(())) = stream.poll_recv(context) {
-                    self.told_to_end |= END.contains(signal);
+                    if !self.received.contains(signal) {
+                        self.received.push(*signal);
+                    }
                     return Poll::Ready(*signal);
                 }
             }
@@ -93,8 +96,13 @@ impl Signals {
 
     /// Returns whether a signal came that is meant to end the command.
     pub(crate) fn told_to_end(&mut self) -> bool {
+        self.has_received(&END)
+    }
+
+    /// Returns whether one of these signals has ever come.
+    pub(crate) fn has_received(&mut self, signals: &[Signal]) -> bool {
         self.read_all();
-        self.told_to_end
+        signals.iter().any(|signal| self.received.contains(signal))
     }
 
     /// Returns an INT or QUIT that came after the last one that was waited for. `None` if there is none.
