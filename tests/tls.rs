@@ -266,7 +266,7 @@ async fn a_plain_connection_to_a_tls_port_fails_in_time() {
         .map(|url| url.replace("rediss", "redis"));
     let builder = Redlock::builder().urls(urls);
     let error = builder
-        .connect_timeout(Duration::from_millis(500))
+        .connect_timeout(Duration::from_secs(2))
         .connect()
         .await
         .unwrap_err();

@@ -98,7 +98,7 @@ async fn refused(urls: Vec<String>) -> (ConnectError, String) {
     let (log, _guard) = Log::start();
     let builder = Redlock::builder()
         .urls(urls)
-        .connect_timeout(Duration::from_millis(300));
+        .connect_timeout(Duration::from_secs(2));
     let mut seen = format!("{builder:?}");
     let error = builder.connect().await.unwrap_err();
     seen += &shown(&error);

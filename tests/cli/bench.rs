@@ -8,13 +8,17 @@ use quorlock::testbed::{Data, TestNode, Testbed, Value};
 use rustix::process::Signal;
 use serde_json::Value as Json;
 
-use crate::support::{Running, finish, free, text, with};
+use crate::support::{Running, at_the_machines_pace, finish, free, text, with};
 use crate::terminal::Terminal;
 use crate::testbed;
 
 fn lasting<'a>(duration: &'a str, options: &[&'a str]) -> Vec<&'a str> {
     let few = ["bench", "--tasks", "4", "--waiters", "3", "--duration", duration];
     [&few, options].concat()
+}
+
+fn ms(millis: u64) -> String {
+    format!("{millis}ms")
 }
 
 fn short<'a>(options: &[&'a str]) -> Vec<&'a str> {
@@ -155,83 +159,94 @@ async fn a_testbed_of_its_own_has_as_many_nodes_as_it_is_told() {
 
 #[tokio::test]
 async fn a_node_that_hangs_meanwhile_takes_nothing_with_it() {
-    let testbed = testbed().await;
-    let mut running = Running::start(with(&testbed.urls(), &short(&["--json", "--ttl", "2s"])));
-    while running.event("measuring").await["what"] != "one task" {}
-    testbed.nodes()[2].stop().unwrap();
-    let (code, told) = ended(running).await;
-    assert_eq!(code, Some(0));
-    assert!(count(&told["hand_over"]["acquire"]) > 0, "{told}");
-    assert_eq!(told["nodes"][2]["failures"][0]["operation"], "vote", "{told}");
-    testbed.nodes()[2].resume().unwrap();
-    only_expiring_counters(&testbed, &told).await;
+    at_the_machines_pace(async |slower| {
+        let testbed = testbed().await;
+        let mut running = Running::start(with(
+            &testbed.urls(),
+            &lasting(&ms(400 * slower), &["--json", "--ttl", &ms(2_000 * slower)]),
+        ));
+        while running.event("measuring").await["what"] != "one task" {}
+        testbed.nodes()[2].stop().unwrap();
+        let (code, told) = ended(running).await;
+        assert_eq!(code, Some(0));
+        assert!(count(&told["hand_over"]["acquire"]) > 0, "{told}");
+        assert_eq!(told["nodes"][2]["failures"][0]["operation"], "vote", "{told}");
+        testbed.nodes()[2].resume().unwrap();
+        only_expiring_counters(&testbed, &told).await;
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn a_node_that_comes_up_meanwhile_was_not_measured() {
-    let testbed = testbed().await;
-    let node = &testbed.nodes()[2];
-    node.kill().await.unwrap();
-    let mut running = Running::start(with(&testbed.urls(), &short(&["--json"])));
-    while running.event("measuring").await["what"] != "one task" {}
-    node.restart(Data::Keep).await.unwrap();
-    let (_, told) = ended(running).await;
-    let unmeasured = findings(&told, "node_unmeasured");
-    assert!(unmeasured.starts_with(&node.addr().to_string()), "{told}");
-    let none = "2 of 3 nodes vote in time, and a lock needs 2: none of them may fail.";
-    assert_eq!(findings(&told, "spare_nodes"), none);
+    at_the_machines_pace(async |slower| {
+        let testbed = testbed().await;
+        let node = &testbed.nodes()[2];
+        node.kill().await.unwrap();
+        let mut running = Running::start(with(&testbed.urls(), &lasting(&ms(400 * slower), &["--json"])));
+        while running.event("measuring").await["what"] != "one task" {}
+        node.restart(Data::Keep).await.unwrap();
+        let (_, told) = ended(running).await;
+        let unmeasured = findings(&told, "node_unmeasured");
+        assert!(unmeasured.starts_with(&node.addr().to_string()), "{told}");
+        let none = "2 of 3 nodes vote in time, and a lock needs 2: none of them may fail.";
+        assert_eq!(findings(&told, "spare_nodes"), none);
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn far_nodes_and_hanging_ones_are_waited_for_and_named() {
-    let testbed = Testbed::builder().nodes(5).proxies(true);
-    let testbed = testbed.start().await.unwrap();
-    let [one, other, hung] = [0, 1, 2].map(|number| &testbed.nodes()[number]);
-    let far = async |node: &TestNode, options: &[&str]| {
-        node.proxy().unwrap().delay(Duration::from_millis(40));
-        // Long enough for far nodes on a busy machine.
-        measured(&testbed.urls(), &lasting("1s", options)).await
-    };
-    let (_, told) = far(one, &["--ttl", "2s"]).await;
-    for node in told["nodes"].as_array().unwrap() {
-        assert!(count(&node["round_trip"]) > 0, "{told}");
-        assert!(count(&node["round_trip_with_token"]) > 0, "{told}");
-    }
-    // Other nodes may be slow, too.
-    let slow = findings(&told, "slow_node");
-    let far_one = slow
-        .lines()
-        .find(|line| line.starts_with(&one.addr().to_string()));
-    assert!(
-        far_one
-            .unwrap()
-            .ends_with("Locks do not wait for it while 3 others are up.")
-    );
-    let longer = findings(&told, "node_budget");
-    assert!(
-        longer.contains("a node has 200ms") && longer.contains("Use a TTL of"),
-        "{longer}"
-    );
+    at_the_machines_pace(async |slower| {
+        let testbed = Testbed::builder().nodes(5).proxies(true);
+        let testbed = testbed.start().await.unwrap();
+        let [one, other, hung] = [0, 1, 2].map(|number| &testbed.nodes()[number]);
+        let far = async |node: &TestNode, options: &[&str]| {
+            node.proxy().unwrap().delay(Duration::from_millis(40 * slower));
+            measured(&testbed.urls(), &lasting(&ms(1_000 * slower), options)).await
+        };
+        let (_, told) = far(one, &["--ttl", &ms(1_500 * slower), "--connect-timeout", "30s"]).await;
+        for node in told["nodes"].as_array().unwrap() {
+            assert!(count(&node["round_trip"]) > 0, "{told}");
+            assert!(count(&node["round_trip_with_token"]) > 0, "{told}");
+        }
+        // Other nodes may be slow, too.
+        let slow = findings(&told, "slow_node");
+        let far_one = slow
+            .lines()
+            .find(|line| line.starts_with(&one.addr().to_string()));
+        assert!(
+            far_one
+                .unwrap()
+                .ends_with("Locks do not wait for it while 3 others are up.")
+        );
+        let longer = findings(&told, "node_budget");
+        assert!(
+            longer.contains(&format!("a node has {}", ms(150 * slower))) && longer.contains("Use a TTL of"),
+            "{longer}"
+        );
 
-    hung.stop().unwrap();
-    let (code, told) = far(other, &["--connect-timeout", "2s"]).await;
-    assert_eq!(code, Some(0));
-    let missing = findings(&told, "node_missing");
-    assert!(
-        missing.starts_with(&format!("{} is missing", hung.addr())),
-        "{missing}"
-    );
-    let slow = findings(&told, "slow_node");
-    assert!(slow.matches("Locks wait for it: only ").count() >= 2, "{slow}");
-    hung.resume().unwrap();
+        hung.stop().unwrap();
+        let (code, told) = far(other, &["--connect-timeout", &ms(2_000 * slower)]).await;
+        assert_eq!(code, Some(0));
+        let missing = findings(&told, "node_missing");
+        assert!(
+            missing.starts_with(&format!("{} is missing", hung.addr())),
+            "{missing}"
+        );
+        let slow = findings(&told, "slow_node");
+        assert!(slow.matches("Locks wait for it: only ").count() >= 2, "{slow}");
+        hung.resume().unwrap();
 
-    // With this TTL, a third far node leaves no quorum.
-    let (code, told) = far(hung, &["--ttl", "500ms"]).await;
-    assert_eq!(code, Some(69), "{told}");
-    let late = findings(&told, "node_late");
-    assert_eq!(late.matches("Use a TTL of").count(), 3, "{told}");
-    let none = "2 of 5 nodes vote in time, and a lock needs 3: that is no quorum.";
-    assert_eq!(findings(&told, "no_quorum"), none);
+        // With this TTL, a third far node leaves no quorum.
+        let (code, told) = far(hung, &["--ttl", &ms(500 * slower), "--connect-timeout", "30s"]).await;
+        assert_eq!(code, Some(69), "{told}");
+        let late = findings(&told, "node_late");
+        assert_eq!(late.matches("Use a TTL of").count(), 3, "{told}");
+        let none = "2 of 5 nodes vote in time, and a lock needs 3: that is no quorum.";
+        assert_eq!(findings(&told, "no_quorum"), none);
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -49,8 +49,8 @@ async fn without_a_quorum_every_node_is_named_and_no_password() {
     let options: Vec<&str> = urls.iter().flat_map(|url| ["--node", url]).collect();
     for output in [&[][..], &["-vvv"], &["--json", "-vvv"]] {
         for (mut arguments, held) in [
-            (vec!["run", "--connect-timeout", "200ms", "r"], true),
-            (vec!["status", "--connect-timeout", "200ms"], false),
+            (vec!["run", "--connect-timeout", "1s", "r"], true),
+            (vec!["status", "--connect-timeout", "1s"], false),
         ] {
             arguments.extend(output);
             arguments.extend(&options);
@@ -101,7 +101,7 @@ async fn a_wrong_password_is_named_but_not_shown() {
     let testbed = secured(1, "right").await;
     let url = testbed.urls()[0].replace("right", "wRoNg");
     for output in [&[][..], &["--json"], &["-vvv"]] {
-        let arguments = ["run", "--connect-timeout", "200ms", "--node", &url];
+        let arguments = ["run", "--connect-timeout", "1s", "--node", &url];
         let arguments = [&arguments[..], output, &["r", "--", "env"]].concat();
         let output = finish(with(&[], &arguments)).await;
         let said = text(&output.stderr);

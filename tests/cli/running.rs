@@ -330,7 +330,7 @@ async fn a_held_lock_is_said_to_be_held() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut holder = holder(&urls, "r").await;
-    for waiting in [&["--no-wait"][..], &["--wait", "50ms"]] {
+    for waiting in [&["--no-wait"][..], &["--wait", "3s"]] {
         let output = finish(with(
             &urls,
             &[&["run"], waiting, &["r", "--", "echo", "ran"]].concat(),

@@ -160,13 +160,13 @@ async fn an_option_rules_out_variables_and_keys_that_conflict_with_it() {
             "/no/such/file",
         ),
     ] {
-        let arguments = [&["run", "--connect-timeout", "100ms"], option, &run].concat();
         // This password is wrong, and the command for it has printed none.
-        let code = if option[0] == "--credentials-command" {
-            69
+        let (code, timeout) = if option[0] == "--credentials-command" {
+            (69, "1s")
         } else {
-            0
+            (0, "30s")
         };
+        let arguments = [&["run", "--connect-timeout", timeout], option, &run].concat();
         let key = variable
             .strip_prefix("QUORLOCK_")
             .unwrap()

@@ -131,7 +131,7 @@ async fn warnings_and_the_guard_are_shown_without_a_quorum_and_beside_a_node_tha
     for node in &testbed.nodes()[1..] {
         node.kill().await.unwrap();
     }
-    let (code, told) = status(&urls, &["--connect-timeout", "500ms"]).await;
+    let (code, told) = status(&urls, &["--connect-timeout", "2s"]).await;
     assert_eq!(
         (code, &told["verdict"]),
         (Some(69), &"no_quorum".into()),

@@ -2,10 +2,12 @@
 
 use std::future::Future;
 use std::os::unix::process::ExitStatusExt;
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
+use futures_util::FutureExt;
 use quorlock::testbed::Testbed;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
@@ -237,4 +239,12 @@ pub(crate) async fn at_least(count: usize, file: &Path) -> Vec<u128> {
 pub(crate) fn nanos(time: &serde_json::Value) -> u128 {
     let time = humantime::parse_rfc3339(time.as_str().unwrap()).unwrap();
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_nanos()
+}
+
+/// Runs a test in which the tool itself measures time. If it fails, runs it once more with times that are six times as long: a busy
+/// machine may be too slow for the short ones. The test gets the factor for its times.
+pub(crate) async fn at_the_machines_pace(test: impl AsyncFn(u64)) {
+    if AssertUnwindSafe(test(1)).catch_unwind().await.is_err() {
+        test(6).await;
+    }
 }

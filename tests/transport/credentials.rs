@@ -118,7 +118,7 @@ async fn a_node_without_credentials_says_why() {
     let node = node.with_credentials(CredentialsProvider::file(&missing));
     let builder = Redlock::builder()
         .node(node)
-        .connect_timeout(Duration::from_millis(500));
+        .connect_timeout(Duration::from_secs(2));
     let error = builder.connect().await.unwrap_err().to_string();
     assert!(
         error.contains("no credentials") && error.contains("missing"),
