@@ -4,7 +4,7 @@ CARGO ?= cargo
 SUITE := --features cli,metrics,testbed,tls,serde,postgres,sqlx,simulation
 # Only this package is optimised; dependencies are built as for the tests. Without the tool, which takes long to optimise.
 OPTIMISED := --features metrics,testbed,tls,serde,postgres,sqlx,simulation --config profile.test.package.quorlock.opt-level=3
-# Most tests wait most of the time.
+# Most tests wait most of the time. Suites with a number of their own keep it.
 THREADS = $(shell expr 2 '*' $$(nproc 2>/dev/null || echo 2))
 
 .PHONY: help suite demo demo-fencing test stress matrix model simulate fairness ordering chaos elections transfers resources mutants lint docs bench bench-quick compose-test setup setup-tests setup-bench
@@ -58,7 +58,7 @@ demo-fencing: setup
 	@$(CARGO) run --quiet --example stale_writer $(FEATURES)
 
 test: setup-tests
-	$(CARGO) test $(SUITE) -- --test-threads $(THREADS)
+	RUST_TEST_THREADS=$(THREADS) $(CARGO) test $(SUITE)
 
 ROUNDS ?= 10
 

@@ -154,7 +154,7 @@ fn report_attempt(outcome: &Result<Lease, AttemptFailure>, label: Label, took: D
         .record("yes", yes)
         .record("no", no)
         .record("faults", faults);
-    tracing::trace!(outcome, yes, no, faults, %votes, "attempt ended");
+    tracing::trace!(target: "quorlock::acquire", outcome, yes, no, faults, %votes, "attempt ended");
 }
 
 /// Starts the lease, and tells the waiters of this process of it.

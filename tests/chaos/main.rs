@@ -101,7 +101,7 @@ fn main() -> ExitCode {
     }
     let mut arguments = Arguments::from_args();
     // Two trials at a time would disturb each other, because leases are short.
-    arguments.test_threads = Some(1);
+    arguments.test_threads.get_or_insert(1);
     let of_locks = |name, model| test(name, move || trial(model, Workload::Locks));
     let trials = vec![
         of_locks(
