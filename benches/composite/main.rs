@@ -1,0 +1,75 @@
+//! Speed of sets of resources and of elections, on five local masters.
+//!
+//! `cargo bench --features testbed --bench composite -- [--json FILE] [--charts FOLDER]`
+
+#[path = "../common/mod.rs"]
+mod common;
+mod fail_over;
+mod sets;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use common::report::Report;
+use quorlock::testbed::Testbed;
+use quorlock::{Redlock, RedlockBuilder};
+
+type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+struct Bench {
+    urls: Vec<String>,
+    /// Each figure is the median of so many rounds. The contenders take turns.
+    rounds: usize,
+    round_length: Duration,
+}
+
+fn builder(urls: &[String]) -> RedlockBuilder {
+    Redlock::builder().urls(urls).restart_guard(false)
+}
+
+fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Outcome {
+    let words: Vec<String> = std::env::args().skip(1).collect();
+    if let [first, urls @ ..] = &words[..]
+        && first == fail_over::AS_LEADER
+    {
+        return fail_over::lead(urls).await;
+    }
+    let path = |option: &str| {
+        words
+            .iter()
+            .skip_while(|word| *word != option)
+            .nth(1)
+            .map(PathBuf::from)
+    };
+    // `cargo test` only shows that it runs.
+    let (rounds, length) = if words.iter().any(|word| word == "--bench") {
+        (5, 2_000)
+    } else {
+        (1, 100)
+    };
+    let testbed = Testbed::builder()
+        .nodes(5)
+        .arg("appendfsync", "no")
+        .start()
+        .await?;
+    let bench = Bench {
+        urls: testbed.urls(),
+        rounds,
+        round_length: Duration::from_millis(length),
+    };
+    let mut report = Report::default();
+    report.note_load("load average before");
+    sets::free(&bench, &mut report, path("--charts")).await?;
+    sets::philosophers(&bench, &mut report).await?;
+    fail_over::measure(&bench, &mut report).await?;
+    let json = report.finish();
+    if let Some(file) = path("--json") {
+        std::fs::write(file, format!("{json:#}\n"))?;
+    }
+    Ok(())
+}
