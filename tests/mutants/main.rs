@@ -71,6 +71,7 @@ impl Mutant {
     /// Makes the edits, and writes them if there is a folder for them.
     fn apply(self, into: Option<&Path>) -> Result<(), Failed> {
         let is_there = |suite: &String| {
+            let suite = suite.split(':').next().unwrap();
             let paths = [format!("tests/{suite}.rs"), format!("tests/{suite}/main.rs")];
             suite == "unit" || paths.iter().any(|path| Path::new(path).exists())
         };

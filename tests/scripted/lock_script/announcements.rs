@@ -129,3 +129,22 @@ fn without_the_right_to_publish_requests_succeed() {
     assert_eq!(script.state(), (Some(&*owner(1).value()), Some("5")));
     assert!(script.keyspace.effects.published.is_empty());
 }
+
+#[test]
+fn only_the_holder_proclaims_a_term_and_it_is_announced_once() {
+    let proclaim = Action::Proclaim {
+        term: token(7),
+        ttl: TTL,
+    };
+    assert_eq!(Script::new().ask(proclaim), Ok(Reply::Missing));
+    let mut script = Script::held("7");
+    assert_eq!(script.ask(proclaim), Ok(Reply::Announced));
+    assert_eq!(
+        lock_script::announced(&published(&mut script)),
+        Some(Announcement::Term)
+    );
+    assert_eq!(script.ask(proclaim), Ok(Reply::Announced));
+    assert!(script.keyspace.effects.published.is_empty());
+    script.command(&["SET", KEY, &owner(2).value()]);
+    assert_eq!(script.ask(proclaim), Ok(Reply::Foreign));
+}
