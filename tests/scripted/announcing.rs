@@ -278,7 +278,8 @@ async fn a_leaked_lease_of_the_same_process_is_waited_for_until_its_keys_expire(
         std::mem::forget(manager.lock("job").acquire().await.unwrap());
         let started = Instant::now();
         let waits = (0..3).map(|_| manager.lock("job").forever().acquire());
-        let (lease, _, others) = futures_util::future::select_all(waits.map(Box::pin)).await;
+        let first = futures_util::future::select_all(waits.map(Box::pin));
+        let (lease, _, others) = timeout(ms(10_000), first).await.unwrap();
         let waited = started.elapsed();
         assert!((ms(2_800)..ms(3_100)).contains(&waited), "{waited:?}");
         drop(others);
