@@ -150,9 +150,10 @@ pub enum AcquireError {
         conflict: Arc<ListConflict>,
     },
     /// A quorum granted the lock, but too late: its validity had ended by this machine's clock, or by nodes' clocks that were
-    /// put forward meanwhile. Use a longer TTL, or find out what delays this process.
+    /// put forward meanwhile. Or its `max_hold` had passed, or an earlier lease of its set had ended.
+    /// Use a longer TTL, or find out what delays this process.
     #[error(
-        "{resource:?} was granted too late to be valid, and given back ({}); use a longer TTL, or find out what delays this \
+        "{resource:?} was granted too late to be valid, and given back ({}); use a longer TTL or max_hold, or find out what delays this \
          process: {votes}",
         tries(*.attempts, *.waited)
     )]

@@ -58,7 +58,7 @@ pub use period::{DoneMark, Period};
 pub use protocol::token::{FencingToken, NotAToken};
 /// For the tool.
 #[doc(hidden)]
-pub use protocol::ttl::ttl_for_round_trip;
+pub use protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip};
 pub use redis::{Credentials, CredentialsProvider, NodeConfig, NodeList, Registrations};
 #[cfg(feature = "tls")]
 pub use redis::{TlsError, TlsOptions};

@@ -311,7 +311,7 @@ pub(crate) struct LockSettings {
     pub(crate) retention: Option<Duration>,
     /// A node that may have forgotten locks of this time gives none (R2). `None`: every node does.
     pub(crate) guard: Option<Duration>,
-    /// How long after `t0` the caller's hold began. `None` while the lease's set is incomplete (C5).
+    /// How long after `t0` the caller's hold began. `None` if no hold is recorded: the lease is provisional, unused or detached.
     pub(crate) held_from: Option<Duration>,
     pub(crate) label: Label,
     /// The place in the source where the request was made.

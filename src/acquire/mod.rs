@@ -178,7 +178,7 @@ impl Acquire {
     }
 
     /// Counts a failed attempt outside of a queue. Returns when to make the next one; the error if waiting ends.
-    fn count(&mut self, failure: AttemptFailure) -> Result<Instant, AcquireError> {
+    fn record_failure(&mut self, failure: AttemptFailure) -> Result<Instant, AcquireError> {
         if failure.is_held() {
             self.contended();
         }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::Acquire;
 use super::failure::AttemptFailure;
-use super::several::{AcquireAll, hand_out, too_late};
+use super::several::{AcquireAll, finalise, too_late};
 use crate::error::AcquireError;
 use crate::lease::Lease;
 use crate::lease::state::LeaseState;
@@ -36,7 +36,7 @@ impl ScopeLeases {
                 Pass::Done(leases) => return Ok(leases),
                 Pass::ScopeChanged => {}
                 Pass::Failed(number, failure) => {
-                    let again = members[number].count(failure)?;
+                    let again = members[number].record_failure(failure)?;
                     sleep_until(&members[number].cleanup.context().runtime, again).await;
                 }
             }
@@ -75,9 +75,9 @@ impl ScopeLeases {
         if let Some((late, failure)) = too_late(&leases, settings) {
             return Ok(Pass::Failed(missing[late], failure));
         }
-        hand_out(&leases, settings);
+        finalise(&leases, settings);
         self.remember(&leases);
-        nested.iter().for_each(|lease| lease.adopt(settings, t0));
+        nested.iter().for_each(|lease| lease.apply_request(settings, t0));
         leases.extend(nested);
         leases.sort_by(|one, other| one.resource().cmp(other.resource()));
         Ok(Pass::Done(leases))
@@ -99,7 +99,7 @@ impl ScopeLeases {
 
     fn remember(&self, leases: &[Lease]) {
         self.0.send_modify(|known| {
-            // Before the map grows, so that a scope may live for ever.
+            // Prune ended leases before the map grows, so that a long-lived scope leaks no memory.
             if known.len() + leases.len() > known.capacity() {
                 known.retain(|_, state| state.strong_count() > 0);
             }

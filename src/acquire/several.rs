@@ -67,11 +67,11 @@ impl AcquireAll {
     pub(crate) fn run(self) -> BoxFuture<'static, Result<Vec<Lease>, AcquireError>> {
         let settings = self.settings;
         self.gather()
-            .inspect_ok(move |leases| hand_out(leases, &settings))
+            .inspect_ok(move |leases| finalise(leases, &settings))
             .boxed()
     }
 
-    /// Does the same, but leaves the leases provisional.
+    /// Acquires all locks as provisional leases, and logs the outcome.
     pub(super) fn gather(self) -> BoxFuture<'static, Result<Vec<Lease>, AcquireError>> {
         let names: Vec<&str> = self.members.iter().map(|member| &*member.resource).collect();
         let label = self.settings.label;
@@ -95,7 +95,7 @@ impl AcquireAll {
                     Ok(()) => return Ok(self.held.into_values().collect()),
                     Err(failure) => {
                         self.give_back_from(0);
-                        let again = self.count(failure)?;
+                        let again = self.record_failure(failure)?;
                         sleep_until(&self.context.runtime, again).await;
                     }
                 },
@@ -117,12 +117,12 @@ impl AcquireAll {
             Some(member) => member,
             None => match self.attempt().await {
                 Ok(()) => return Ok(()),
-                Err((member, failure)) => self.count((member, failure)).map(|_| member)?,
+                Err((member, failure)) => self.record_failure((member, failure)).map(|_| member)?,
             },
         };
         self.lost_rounds += 1;
         if self.goes_in_order() {
-            // A lease behind a gap could close a circle of waiters.
+            // Holding a larger key while waiting for a smaller one could deadlock.
             let gap = self.missing().next().unwrap_or(blocked);
             self.give_back_from(gap);
             return Ok(());
@@ -202,7 +202,7 @@ impl AcquireAll {
         Ok(())
     }
 
-    /// Renews earlier leases that need a whole TTL from the last attempt on (C6). Fails if a lease has no time left.
+    /// Renews the leases of earlier attempts if the set has a minimum hold, or has no watchdog (C6). Fails if a lease has ended.
     async fn complete(&self) -> Result<(), MemberFailure> {
         let leases: Vec<&Lease> = self.held.values().collect();
         if !self.settings.watchdog || !self.settings.min_hold.is_zero() {
@@ -224,10 +224,10 @@ impl AcquireAll {
     }
 
     /// Counts a failed attempt. Returns when to make the next one; the error if waiting ends.
-    fn count(&mut self, (member, failure): MemberFailure) -> Result<Instant, AcquireError> {
+    fn record_failure(&mut self, (member, failure): MemberFailure) -> Result<Instant, AcquireError> {
         let member = &mut self.members[member];
         member.retry = self.retry.clone();
-        let again = member.count(failure);
+        let again = member.record_failure(failure);
         self.retry = member.retry.clone();
         again
     }
@@ -245,7 +245,7 @@ fn latest(leases: &[impl Borrow<Lease>]) -> Option<&Lease> {
         .max_by_key(|lease| lease.state().started)
 }
 
-/// Returns a provisional lease that would have no time left with these settings. `None` if all have.
+/// Returns the failure of the first provisional lease that these settings leave no time. `None` if all are valid.
 pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -> Option<MemberFailure> {
     let last = latest(leases)?.state();
     let is_over = last.now() >= last.started + settings.first_validity();
@@ -259,10 +259,10 @@ pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -
 }
 
 /// Gives provisional leases their settings, as if the last attempt had acquired all of them (C6).
-pub(super) fn hand_out(leases: &[Lease], settings: &LockSettings) {
+pub(super) fn finalise(leases: &[Lease], settings: &LockSettings) {
     if let Some(last) = latest(leases) {
         leases
             .iter()
-            .for_each(|lease| lease.hand_out(settings, last.state().started));
+            .for_each(|lease| lease.finalise(settings, last.state().started));
     }
 }

@@ -162,7 +162,7 @@ fn replicas(info: &Info) -> Option<Finding> {
             "it has {replicas} connected: a promoted replica lacks its master's latest locks",
             replicas = counted(replicas, "replica")
         ),
-        "disconnect them, and put no fail-over in front of the node",
+        "disconnect them, and put no fail-over in front of the node, unless it is a single master with acknowledged_by",
     ))
 }
 
@@ -177,7 +177,7 @@ fn fail_over(server: &ServerFacts) -> Option<Finding> {
         Some(_) => Some(Finding::warning(
             "watched_by_sentinel",
             "a sentinel watches it: after a fail-over it is a replica, and gives no locks",
-            "remove it from the sentinels' configuration (SENTINEL REMOVE)",
+            "remove it from the sentinels' configuration (SENTINEL REMOVE), unless it is a single master with acknowledged_by",
         )),
     }
 }

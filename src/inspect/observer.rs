@@ -19,7 +19,7 @@ use crate::protocol::token::FencingToken;
 const POLL: Duration = Duration::from_secs(1);
 /// Shortest time between two reads: any client that may publish can forge announcements.
 const PAUSE: Duration = Duration::from_millis(2);
-/// The same for reads at an expiry: a node may report a wrong one.
+/// Shortest time until a read at the leader's expiry: a node may report a wrong one.
 const EXPIRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The state of an [`Election`](crate::Election), as the nodes show it.
@@ -28,7 +28,7 @@ const EXPIRY_PAUSE: Duration = Duration::from_millis(50);
 pub enum ElectionState {
     /// The nodes were not read yet, or too few can tell: they do not answer, or may have forgotten the leader.
     Unknown,
-    /// There is no leader. A client that holds the lock without a campaign is none.
+    /// No leader has stored its term. A new leader does so just after its campaign. A plain holder of the lock is no leader.
     Vacant,
     /// There is a leader.
     Led(Leader),
@@ -92,17 +92,23 @@ impl Observer {
     async fn follow(&self, sender: &watch::Sender<ElectionState>) {
         let changes = Arc::new(Changes::default());
         let _listening = listen_to_all(&self.inspector.nodes, &self.key, changes.clone());
-        let mut is_first = true;
+        let mut published: Option<Instant> = None;
         loop {
             let began = Instant::now();
-            let Some(state) = self.read_unless(&changes).await else {
+            // Announcements that keep coming must not keep an old state alive.
+            let read = match published.is_some_and(|at| at.elapsed() < 2 * POLL) {
+                true => self.read_unless(&changes).await,
+                false => Some(self.read().await),
+            };
+            let Some(state) = read else {
+                sleep_until(began + PAUSE).await;
                 continue;
             };
+            let is_first = published.replace(Instant::now()).is_none();
             let expiry = state
                 .leader()
                 .map(|leader| Instant::from_std(leader.until).max(began + EXPIRY_PAUSE));
             sender.send_if_modified(|known| std::mem::replace(known, state).differs_from(known) || is_first);
-            is_first = false;
             sleep_until(began + PAUSE).await;
             tokio::select! {
                 () = changes.0.notified() => {}
@@ -118,7 +124,7 @@ impl Observer {
             .unwrap_or(ElectionState::Unknown)
     }
 
-    /// Does the same. Returns `None` if a quorum's answers do not tell, and a change is announced: the other nodes may hang.
+    /// Reads the state. Returns `None` if a quorum's answers do not tell, and a change is announced: the other nodes may hang.
     async fn read_unless(&self, changes: &Changes) -> Option<ElectionState> {
         let (nodes, sent) = (self.inspector.nodes.len(), Instant::now());
         let read = |node| self.read_node(node).map(move |answer| (node, answer));

@@ -4,7 +4,7 @@
 //! that renews, `deletion.rs` listens for deletions by other clients, `detached.rs` is a lease that no process has, `period.rs`
 //! marks work that is done once in a period. `multi.rs` has the leases of a set, `provisional.rs` one whose set is incomplete,
 //! `nested.rs` one with several owners. `scoped.rs` runs work under leases. `leadership.rs` is the lease of a leader.
-//! This folder knows nothing of waiting: the lock has been acquired. Rules: E, L, H5.
+//! This folder knows nothing of waiting: the lock has been acquired. Rules: E, L, H5, C5, C6, S1, S2, V2.
 
 mod deletion;
 mod detached;
@@ -45,6 +45,7 @@ use state::LeaseState;
 ///
 /// Dropping a lease releases it in the background; [`release`](Self::release) does so in the foreground and tells how
 /// that went. Either way, a later acquire through the same `Redlock` is ordered after the deletion on each node that answers.
+/// Of the nested leases of a [`Scope`](crate::Scope), only the last one releases the lock.
 /// Everything that needs no ownership is on [`LeaseHandle`], to which a lease dereferences.
 #[must_use = "dropping a lease releases the lock"]
 pub struct Lease {

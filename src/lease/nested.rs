@@ -50,8 +50,8 @@ impl Lease {
         is_last
     }
 
-    /// Takes over the watchdog of a request, and its minimum hold from `t0` on. The keys must live that long.
-    pub(crate) fn adopt(&self, wanted: &LockSettings, t0: Moment) {
+    /// Starts the watchdog if the request wants one. Applies its minimum hold from `t0`; the keys' TTL must cover that hold.
+    pub(crate) fn apply_request(&self, wanted: &LockSettings, t0: Moment) {
         let state = self.state();
         if !wanted.min_hold.is_zero() {
             state.keep_for(wanted.min_hold + t0.since(state.started));

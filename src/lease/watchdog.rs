@@ -1,4 +1,4 @@
-//! The only long-lived task of a lease: renews it (E2), and ends it at its deadline.
+//! The task that renews a lease (E2), and ends it at its deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,39 +48,41 @@ async fn watch(lease: Arc<LeaseState>) {
         next = next.checked_sub(latest.since(deadline)).unwrap_or(lease.started);
         latest = deadline;
         tokio::select! {
-            biased;
-            _ = changes.changed() => continue,
-            // The timers have stood still, or the deadline has moved (R4).
-            _ = jumps.changed() => continue,
-            // Another client says that it has deleted a key, or may have done so before this one listened: the nodes tell. Forged
-            // announcements cause a renewal a second at most.
-            () = announced(deletion.as_ref()) => {
-                next = next.min(lease.now().max(renewed + (ttl / 30).min(DOUBT)));
-                is_doubted = true;
-            }
-            // Lost at the deadline, whatever else happens (E3).
-            () = sleep_until(lease.instant(deadline)) => lease.expire_if_due(),
-            () = sleep_until(lease.instant(listens_from)), if is_slow && deletion.is_none() => {
-                deletion = Some(DeletionWatch::of(&lease));
-            }
-            () = sleep_until(lease.instant(next)), if !lease.is_capped() || is_doubted => {
-                let renewal = tokio::select! {
                     biased;
-                    _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => return,
-                    renewal = renew(&lease) => renewal,
-                };
-                (renewed, is_doubted) = (lease.now(), false);
-                next = match renewal {
-                    // From when it was sent, so that slow answers do not add up (E2).
-                    Ok(sent) => sent + ttl / 3,
-                    Err(_) => {
-                        // Quickly, but not in step with the other leases of an outage (E2).
-                        lease.now() + (ttl / 30).mul_f64(0.5 + fastrand::f64())
+                    _ = changes.changed() => continue,
+                    // The timers have stood still, or the deadline has moved (R4).
+                    _ = jumps.changed() => continue,
+                    // Another client says that it has deleted a key, or may have done so before this one listened: the nodes tell. Forged
+                    // announcements cause a renewal a second at most.
+                    () = announced(deletion.as_ref()) => {
+                        next = next.min(lease.now().max(renewed + (ttl / 30).min(DOUBT)));
+                        is_doubted = true;
                     }
-                };
-            }
-        }
+                    // Lost at the deadline, whatever else happens (E3).
+                    () = sleep_until(lease.instant(deadline)) => lease.expire_if_due(),
+                    () = sleep_until(lease.instant(listens_from)), if is_slow && deletion.is_none() => {
+                        deletion = Some(DeletionWatch::of(&lease));
+                    }
+                    () = sleep_until(lease.instant(next)), if !lease.is_capped() || is_doubted => {
+                        let renewal = tokio::select! {
+                            biased;
+                            _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => return,
+                            renewal = renew(&lease) => renewal,
+                        };
+                        (renewed, is_doubted) = (lease.now(), false);
+                        next = match renewal {
+                            // From when it was sent, so that slow answers do not add up (E2).
+                            Ok(sent) => sent + ttl / 3,
+        Err(_) => lease.now() + retry_delay(ttl),
+                        };
+                    }
+                }
     }
+}
+
+/// Returns the time from a failed renewal to the next: short, and not in step with the other leases of an outage (E2).
+pub(super) fn retry_delay(ttl: Duration) -> Duration {
+    (ttl / 30).mul_f64(0.5 + fastrand::f64())
 }
 
 /// Waits until a deletion is announced. For ever without a watch.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A TTL should be so many round trips: a node has a tenth of it, and load makes answers ten times slower.
-const ROUND_TRIPS: u32 = 100;
+pub const ROUND_TRIPS_IN_A_TTL: u32 = 100;
 /// Fewer samples say nothing about the longest ones.
 const FEWEST_SAMPLES: u32 = 20;
 /// With so many samples, all counts are halved, so that old samples fade.
@@ -20,7 +20,7 @@ pub(crate) fn ttl_for_hold(hold: Duration) -> Duration {
 
 /// Returns the shortest TTL that suits nodes with this round trip, in whole seconds.
 pub fn ttl_for_round_trip(round_trip: Duration) -> Duration {
-    whole_seconds(round_trip.saturating_mul(ROUND_TRIPS))
+    whole_seconds(round_trip.saturating_mul(ROUND_TRIPS_IN_A_TTL))
 }
 
 /// Returns whether work of this length comes near the end of a TTL, or outlasts it.

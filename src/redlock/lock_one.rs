@@ -94,6 +94,7 @@ impl LockRequest<One> {
     ///
     /// Periods are counted from 1970, in UTC: see [`Period`]. Use one length for a resource. The work is run again if it fails, if
     /// the lease is lost, or if the nodes lose the mark with their data. [`min_hold`](Self::min_hold) holds if the work is run.
+    /// It takes no part in a [`Scope`](crate::Scope), because two tasks of one scope would both do the work.
     ///
     /// ```no_run
     /// # async fn rebuild() -> std::io::Result<u32> { Ok(0) }
@@ -132,7 +133,7 @@ impl LockRequest<One> {
         self = self.ttl(settings.ttl);
         // Not for work that turns out to be done.
         let min_hold = std::mem::take(&mut self.options.min_hold);
-        let lease = self.acquire().await.map_err(RunError::Acquire)?;
+        let lease = self.acquire_unscoped().await.map_err(RunError::Acquire)?;
         let once = async {
             if lease.is_done(period).await.map_err(RunError::PeriodUnknown)? {
                 lease.mark_unused();

@@ -68,11 +68,11 @@ impl<R> LockRequest<R> {
     }
 
     /// Chooses the TTL from this manager's recent holds with the same [`label`](Self::label), as
-    /// [`expected_hold`](Self::expected_hold) does for their 99th percentile. Until there were 20, the request's own TTL is used.
+    /// [`expected_hold`](Self::expected_hold) does for their 99th percentile. With fewer than 20 holds, the request's own TTL applies.
     ///
     /// The percentile is rounded up to a power of two of milliseconds; a hold loses half of its weight with every 500 later ones.
-    /// The TTL is at least 3 s and a hundred slow attempts, and at most the longest that the manager allows. Without the watchdog, a
-    /// rare hold that is much longer than the others loses its lease.
+    /// The TTL is at least 3 s, and at least 100 times the 99th percentile of an attempt's duration. It is at most the longest that
+    /// the manager allows. Without the watchdog, a rare hold that is much longer than the others loses its lease.
     pub fn ttl_from_history(mut self) -> Self {
         self.options.uses_history = true;
         self

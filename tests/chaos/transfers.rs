@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
 
-use crate::common::PATIENCE;
+use crate::common::{PATIENCE, eventually};
 use crate::fault::FaultModel;
 use crate::history::{self, now};
 use crate::postgres::Database;
@@ -83,6 +83,7 @@ pub(crate) async fn trial() {
         .unwrap();
     let mut workers = Workers::start(&testbed, &database, FaultModel::Promised, Workload::Transfers);
     let count = || number(&store, "SELECT coalesce(max(id), 0) FROM transfers");
+    eventually("transfers begin", async || count().await > 0).await;
     let (began, mut faults) = (Instant::now(), 0);
     while count().await < wanted || faults < 4 {
         sleep(FAULT).await;

@@ -51,7 +51,12 @@ pub(crate) async fn work(task: Task) -> ExitCode {
             Workload::Transfers => tasks.spawn(transfers::transfer(redlock, client, over)),
         };
     }
-    let _ = tokio::io::stdin().read_to_end(&mut Vec::new()).await;
+    let (mut input, mut nothing) = (tokio::io::stdin(), Vec::new());
+    tokio::select! {
+        _ = input.read_to_end(&mut nothing) => {}
+        // A task has panicked. The runtime would not end while the input is being read.
+        _ = tasks.join_next() => std::process::exit(1),
+    }
     over.cancel();
     while let Some(ended) = tasks.join_next().await {
         ended.unwrap();

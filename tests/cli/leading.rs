@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Running, alive, finish, json, text, with};
+use crate::support::{Running, alive, eventually, finish, json, text, with};
 use crate::testbed;
 
 /// Starts a candidate. Its command prints the term and its pid, and exits with 7 at the end of its input.
@@ -49,7 +49,11 @@ async fn a_candidate_stands_by_until_the_leader_has_ended() {
     assert_eq!(next_leader(&mut watch).await["term"], term);
     let mut second = candidate(&urls, "second");
     says(&mut second, "standing by: cron is led by").await;
-    assert_eq!(json(&urls, &["leader", "cron"]).await["holder"]["name"], "first");
+    eventually("the leader is named", async || {
+        let shown = finish(with(&urls, &["leader", "cron"])).await;
+        shown.status.success() && text(&shown.stdout).starts_with("cron is led by first on ")
+    })
+    .await;
 
     first.close_input();
     assert_eq!(first.end().await.0, Some(7));

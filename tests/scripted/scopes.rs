@@ -187,3 +187,15 @@ async fn an_installed_scope_counts_for_its_own_manager_only() {
             .is_err()
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn two_tasks_of_a_scope_do_a_periods_work_once() {
+    let scope = manager(&servers(3)).scope();
+    let once = || {
+        scope.lock("x").run_once_per(quorlock::MAX_TTL, |_| {
+            sleep(ms(100)).map(Ok::<_, quorlock::RunError>)
+        })
+    };
+    let (one, other) = tokio::join!(once(), once());
+    assert_ne!(one.unwrap(), other.unwrap());
+}

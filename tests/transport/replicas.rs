@@ -114,8 +114,11 @@ async fn a_lease_outlives_a_fail_over_and_no_other_client_gets_its_lock() {
         lease.extend().await.is_ok()
     })
     .await;
-    let guarded = other.lock("other").try_acquire().await.unwrap_err();
-    assert!(only_fault(&guarded).gives_locks_in().is_some(), "{guarded}");
+    eventually("the restart guard refuses new locks", async || {
+        let refused = other.lock("other").try_acquire().await.unwrap_err();
+        only_fault(&refused).gives_locks_in().is_some()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -125,7 +128,8 @@ async fn the_replicas_of_another_server_acknowledge_nothing() {
     let redlock = connect(config(node).acknowledged_by(1, PATIENCE)).await;
     // Only new connections go there.
     node.proxy().unwrap().lead_to(other.nodes()[0].direct_addr());
-    redlock.lock("job").try_acquire().await.unwrap_err();
+    let refused = redlock.lock("job").try_acquire().await.unwrap_err().to_string();
+    assert!(refused.contains("another server"), "{refused}");
 }
 
 #[tokio::test]

@@ -45,7 +45,7 @@ Exit codes:
     2  usage error: options, URLs, durations; nothing was done
    71  the system refused a process, a pipe or a signal handler
    78  at the start, a node may not vote, or other clients use another list of nodes
-   79  the lease was lost, and the command could not be ended, or was told to end before
+   79  the lease was lost, and the command could not be ended, or TERM, INT or QUIT came before
   126  the command was found but cannot be executed, or its interpreter is missing
   127  the command was not found
   128+n  quorlock got signal n while it stood by";
@@ -55,7 +55,7 @@ Exit codes:
     0  there is a leader; with --watch, Ctrl-C or TERM ended it
     1  there is no leader
     2  usage error: options, URLs, the election's name
-   69  too few nodes are in reach, or remember all locks
+   69  too many nodes are out of reach, or left out by the restart guard
    71  the result could not be printed
    78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names)";
 
@@ -117,7 +117,7 @@ pub(crate) const OF_SHOW: &str = "\
 Exit codes:
     0  a quorum of nodes answered; the output says whether the lock is held
     2  usage error: options, URLs, the lock's name
-   69  too few nodes are in reach, or remember all locks
+   69  too many nodes are out of reach, or left out by the restart guard
    71  the result could not be printed
    78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names)";
 

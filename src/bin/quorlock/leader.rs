@@ -58,7 +58,7 @@ pub(crate) fn words(name: &str, state: &ElectionState) -> String {
         }
         ElectionState::Vacant => format!("{name} has no leader"),
         _ => format!(
-            "the leader of {name} is unknown: too few nodes answer and remember all locks; `quorlock status` says why"
+            "the leader of {name} is unknown: too many nodes are out of reach, or left out for now; `quorlock status` says why"
         ),
     }
 }

@@ -11,8 +11,6 @@ use humantime::format_duration as shown;
 const SLOW: u32 = 3;
 /// A slow node also takes at least this much longer. A busy processor can explain less.
 const NOTICEABLE: Duration = Duration::from_micros(500);
-/// How many times longer than the 99th percentile the node budget should be.
-const ROOM: u32 = 10;
 
 #[derive(Debug)]
 pub(crate) struct Finding {
@@ -138,7 +136,7 @@ fn budget(results: &Results, voting: &[&Node]) -> Option<Finding> {
         .filter_map(|(what, latencies)| Some((latencies.percentile(99.0)?, what)))
         .max()?;
     let facts = format!("One answer in a hundred takes {} ms or more ({what})", ms(took));
-    Some(match took * ROOM > ttl / 10 {
+    Some(match took * quorlock::ROUND_TRIPS_IN_A_TTL > ttl {
         true => advice("node_budget", budgeted(ttl, &facts, took)),
         false => finding(
             false,
