@@ -129,6 +129,17 @@ pub enum ConfigError {
         /// The guard window, or the manager's own TTL if that is longer.
         window: Duration,
     },
+    /// No TTL that is allowed covers the expected hold.
+    #[error(
+        "an expected_hold of {hold:?} takes 80 % or more of the longest TTL allowed, {ttl:?}: use the watchdog instead, or give \
+         all clients of these nodes a longer guard_window"
+    )]
+    ExpectedHold {
+        /// The given value.
+        hold: Duration,
+        /// The longest TTL that the guard window and the counter retention allow.
+        ttl: Duration,
+    },
     /// The drift is as long as the TTL.
     #[error(
         "a TTL of {ttl:?} leaves no validity, because the drift is {drift:?}: use a longer TTL, or less drift"
@@ -198,7 +209,7 @@ pub enum ConfigError {
     },
     /// The acknowledgement by replicas is out of bounds.
     #[error(
-        "an acknowledgement by {replicas} replicas within {within:?} is out of bounds: use one or more, and 1 ms to an hour"
+        "acknowledged_by({replicas}, {within:?}) is out of bounds: use one replica or more, and 1 ms to an hour"
     )]
     Acknowledgement {
         /// The given number.
@@ -247,8 +258,9 @@ pub(crate) enum Wait {
 pub(crate) struct LockOptions {
     /// `None`: [`DEFAULT_TTL`], or the guard window if that is shorter.
     pub(crate) ttl: Option<Duration>,
-    /// A TTL that yields to the bounds of the other options. It replaces `ttl`.
-    pub(crate) advised_ttl: Option<Duration>,
+    /// The longer of the TTLs from these two replaces `ttl`, within the bounds of the other options.
+    pub(crate) expected_hold: Option<Duration>,
+    pub(crate) learned_ttl: Option<Duration>,
     pub(crate) uses_history: bool,
     pub(crate) node_budget: Option<Duration>,
     pub(crate) drift: Drift,
@@ -273,7 +285,8 @@ impl Default for LockOptions {
     fn default() -> Self {
         LockOptions {
             ttl: None,
-            advised_ttl: None,
+            expected_hold: None,
+            learned_ttl: None,
             uses_history: false,
             node_budget: None,
             drift: Drift::default(),
@@ -352,7 +365,7 @@ impl LockOptions {
     }
 
     fn ttl(&self) -> Duration {
-        if let Some(advised) = self.advised_ttl {
+        if let Some(advised) = self.expected_hold.map(ttl_for_hold).max(self.learned_ttl) {
             let least = self
                 .min_hold
                 .max(self.node_budget.unwrap_or_default().saturating_mul(2));
@@ -364,14 +377,6 @@ impl LockOptions {
         }
         let shorter = || DEFAULT_TTL.min(self.guard_window).max(MIN_TTL);
         self.ttl.unwrap_or_else(shorter)
-    }
-
-    /// Sets the TTL for work of this length. If no allowed TTL covers the work, sets one that is refused with the reason.
-    pub(crate) fn expect_hold(&mut self, hold: Duration) {
-        self.advised_ttl = Some(ttl_for_hold(hold));
-        if is_tight(hold, self.ttl()) {
-            self.ttl = self.advised_ttl.take();
-        }
     }
 
     pub(crate) fn settings(&self) -> Result<LockSettings, ConfigError> {
@@ -389,6 +394,9 @@ impl LockOptions {
                 ttl,
                 window: self.longest_ttl,
             });
+        }
+        if let Some(hold) = self.expected_hold.filter(|hold| is_tight(*hold, ttl)) {
+            return Err(ConfigError::ExpectedHold { hold, ttl });
         }
         // Redis counts in milliseconds. Rounding down keeps the deadline on the safe side.
         let ttl = Duration::from_millis(ttl.as_millis() as u64);

@@ -8,7 +8,7 @@ use crate::sys::metrics::Label;
 
 #[derive(Default)]
 pub(crate) struct History {
-    holds: BTreeMap<Label, Recent>,
+    holds: BTreeMap<&'static str, Recent>,
     /// Also those that timed out, so that a TTL that is too short for the nodes corrects itself.
     attempts: Recent,
     warned: BTreeSet<Label>,
@@ -16,7 +16,10 @@ pub(crate) struct History {
 
 impl History {
     pub(crate) fn record_hold(&mut self, label: Label, held: Duration) {
-        self.holds.entry(label).or_default().record(held);
+        // Locks without a label have nothing in common.
+        if let Some(label) = label {
+            self.holds.entry(label).or_default().record(held);
+        }
     }
 
     pub(crate) fn record_attempt(&mut self, took: Duration) {
@@ -25,7 +28,7 @@ impl History {
 
     /// Returns the TTL that suits this label's holds and the nodes. `None` if too few holds are known.
     pub(crate) fn ttl(&self, label: Label) -> Option<Duration> {
-        let for_holds = whole_seconds(ttl_for_hold(self.holds.get(&label)?.p99()?));
+        let for_holds = whole_seconds(ttl_for_hold(self.holds.get(label?)?.p99()?));
         Some(for_holds.max(ttl_for_round_trip(self.attempts.p99()?)))
     }
 

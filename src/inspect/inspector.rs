@@ -9,7 +9,7 @@ use super::inspection::{Inspection, NodeInspection};
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::node::{Action, Fault, KeyState, Node, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, Request};
-use crate::round::Round;
+use crate::round::{Round, ask};
 use crate::sys::timer::timeout;
 use crate::votes::Votes;
 
@@ -92,6 +92,18 @@ impl Inspector {
                 detail: "not as many answers as keys were inspected".into(),
             }),
         }
+    }
+
+    /// Fails if the node has lost its memory since the client's last look. Only the lock script checks that, so this sends it a request
+    /// that changes nothing.
+    pub(super) async fn check_memory(&self, node: usize, key: Arc<str>) -> Result<(), Fault> {
+        let request = Request {
+            key,
+            owner: OwnerToken::from(0),
+            action: Action::Mark { set: None },
+        };
+        let asked = ask(&self.nodes, node, request, BUDGET, &self.context);
+        self.in_time(asked.call).await.map(drop)
     }
 
     pub(super) async fn in_time<T>(&self, call: BoxFuture<'static, Result<T, Fault>>) -> Result<T, Fault> {

@@ -152,13 +152,16 @@ impl Observer {
         Some(ElectionState::Unknown)
     }
 
-    /// Reads one node. A missing key is a fault if the node is left out: it may have forgotten the key.
+    /// Reads one node. A missing key is a fault if the node may have forgotten it.
     async fn read_node(&self, node: usize) -> Result<Vec<KeyState>, Fault> {
         let states = self.inspector.read(node, Arc::from([self.key.clone()])).await?;
-        match self.inspector.nodes[node].left_out(self.guard) {
-            Some(fault) if states[0].value == KeyValue::Free => Err(fault),
-            _ => Ok(states),
+        if states[0].value != KeyValue::Free {
+            return Ok(states);
         }
+        self.inspector.check_memory(node, self.key.clone()).await?;
+        self.inspector.nodes[node]
+            .left_out(self.guard)
+            .map_or(Ok(states), Err)
     }
 
     /// Returns the state of an election whose lock is held.

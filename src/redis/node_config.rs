@@ -85,9 +85,19 @@ impl NodeConfig {
     /// Lets this node's grants and renewals count only once so many of its replicas have them
     /// ([`WAIT`](https://redis.io/docs/latest/commands/wait/)). For a single master with a fail-over. Off by default.
     ///
-    /// A vote that is not acknowledged `within` this time (1 ms to an hour) is [`Fault::NotReplicated`]. The node budget still limits
-    /// the whole answer. It costs one more connection, a second round trip, and one to the replicas. The user needs the right `+wait`.
+    /// A vote that is not acknowledged `within` this time (1 ms to an hour) is [`Fault::NotReplicated`]. Keep it below the node
+    /// budget, which limits the whole answer and reports only a timeout.
+    ///
+    /// It costs one more connection, a second round trip, and one to the replicas. The user needs the right `+wait`.
     /// [The guarantees](crate::docs::guarantees#one-master-with-replicas) say what it buys.
+    ///
+    /// ```no_run
+    /// # use {quorlock::{NodeConfig, Redlock}, std::time::Duration};
+    /// # async fn example() -> Result<(), quorlock::ConnectError> {
+    /// let master = NodeConfig::from_url("redis://primary.example")?.acknowledged_by(1, Duration::from_millis(500));
+    /// let redlock = Redlock::builder().node(master).connect().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn acknowledged_by(self, replicas: u32, within: Duration) -> Self {
         NodeConfig {
             acknowledgement: Some(Acknowledgement {

@@ -17,12 +17,15 @@ use crate::sys::timer::sleep_until;
 /// Chooses one leader among all candidates with the same name: the holder of the lock of that name.
 ///
 /// ```no_run
-/// # async fn schedule_jobs(_: quorlock::FencingToken) {}
-/// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::AcquireError> {
-/// let election = redlock.election("scheduler");
+/// # use std::sync::Arc;
+/// # async fn schedule(_: &[String], _: quorlock::FencingToken) {}
+/// # fn example(redlock: quorlock::Redlock, jobs: Arc<[String]>) {
 /// // Runs in one process at a time. Cancelled when the term ends, and started again in this process's next term.
-/// election.lead_until(tokio::signal::ctrl_c(), |leadership| schedule_jobs(leadership.term())).await?;
-/// # Ok(()) }
+/// tokio::spawn(redlock.election("scheduler").lead_until(tokio::signal::ctrl_c(), move |leadership| {
+///     let jobs = jobs.clone(); // for this term
+///     async move { schedule(&jobs, leadership.term()).await }
+/// }));
+/// # }
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens before campaign, lead or observe"]
@@ -33,7 +36,8 @@ pub struct Election {
 impl Redlock {
     /// Returns the election with this name, which must be valid for a [`lock`](Self::lock).
     ///
-    /// A leader always has a watchdog and a fencing token, and no maximum hold, whatever the manager's defaults are.
+    /// A leader always has a watchdog and a fencing token, and no maximum hold, whatever the manager's defaults are. It takes no
+    /// part in a [`Scope`](crate::Scope).
     #[track_caller]
     pub fn election(&self, name: impl AsRef<str>) -> Election {
         let mut request = self.lock(name).forever().watchdog(true).fencing(true);
@@ -64,7 +68,11 @@ impl Election {
     ///
     /// # Cancel safety
     /// As [`LockRequest::acquire`].
-    pub async fn campaign(&self) -> Result<Leadership, AcquireError> {
+    pub fn campaign(&self) -> impl Future<Output = Result<Leadership, AcquireError>> + Send + use<> {
+        self.clone().win()
+    }
+
+    async fn win(self) -> Result<Leadership, AcquireError> {
         let mut has_warned = false;
         loop {
             match self.request.acquire_unscoped().await.map(Leadership::begin) {
@@ -90,17 +98,25 @@ impl Election {
     /// *before* the deadline, and campaigns again. When `work` completes, resigns and returns its output.
     ///
     /// The term lasts also if `work` drops its [`Leadership`]. If `work` resigns, it is not cancelled, and should return.
+    /// [`Redlock::shutdown`] ends a campaign, but no term: use [`lead_until`](Self::lead_until) to stop a leader.
     ///
     /// # Errors
     /// As [`campaign`](Self::campaign).
     ///
     /// # Cancel safety
     /// Dropping the future drops `work`, and resigns in the background.
-    pub async fn lead<F, W>(&self, mut work: F) -> Result<W::Output, AcquireError>
+    pub fn lead<F, W>(&self, work: F) -> impl Future<Output = Result<W::Output, AcquireError>> + use<F, W>
     where
         F: FnMut(Leadership) -> W,
         W: Future,
     {
+        self.clone().serve(work)
+    }
+
+    async fn serve<W: Future>(
+        self,
+        mut work: impl FnMut(Leadership) -> W,
+    ) -> Result<W::Output, AcquireError> {
         loop {
             let leadership = self.campaign().await?;
             // A loss is logged and counted by the lease.
@@ -121,23 +137,27 @@ impl Election {
     ///
     /// # Cancel safety
     /// As [`lead`](Self::lead).
-    pub async fn lead_until<F, W>(
+    pub fn lead_until<S, F, W>(
         &self,
-        stop: impl Future,
+        stop: S,
         work: F,
-    ) -> Result<Option<W::Output>, AcquireError>
+    ) -> impl Future<Output = Result<Option<W::Output>, AcquireError>> + use<S, F, W>
     where
+        S: Future,
         F: FnMut(Leadership) -> W,
         W: Future,
     {
-        tokio::select! {
-            biased;
-            _ = stop => Ok(None),
-            output = self.lead(work) => output.map(Some),
+        let leading = self.lead(work);
+        async move {
+            tokio::select! {
+                biased;
+                _ = stop => Ok(None),
+                output = leading => output.map(Some),
+            }
         }
     }
 
-    /// Reads from the nodes who leads now. Takes three seconds at most. The answer may be out of date when it arrives.
+    /// Reads from the nodes who leads now. Takes five seconds at most. The answer may be out of date when it arrives.
     ///
     /// # Errors
     /// [`ConfigError`] if the name or the TTL is invalid.

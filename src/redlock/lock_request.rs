@@ -53,7 +53,7 @@ impl<R> LockRequest<R> {
     /// A crashed holder blocks the resource for this long. A shorter TTL needs more renewals, and bridges shorter pauses of
     /// this process or the network.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        (self.options.ttl, self.options.advised_ttl) = (Some(ttl), None);
+        (self.options.ttl, self.options.expected_hold) = (Some(ttl), None);
         self
     }
 
@@ -61,14 +61,15 @@ impl<R> LockRequest<R> {
     /// [`watchdog(false)`](Self::watchdog), whose TTL must cover all of the work.
     ///
     /// The TTL is cut to the longest that the manager allows. If the work would take 80 % of that, the acquire fails with
-    /// [`ConfigError::TtlBeyondGuard`].
+    /// [`ConfigError::ExpectedHold`].
     pub fn expected_hold(mut self, hold: Duration) -> Self {
-        self.options.expect_hold(hold);
+        self.options.expected_hold = Some(hold);
         self
     }
 
     /// Chooses the TTL from this manager's recent holds with the same [`label`](Self::label), as
-    /// [`expected_hold`](Self::expected_hold) does for their 99th percentile. With fewer than 20 holds, the request's own TTL applies.
+    /// [`expected_hold`](Self::expected_hold) does for their 99th percentile. Without a label, or with fewer than 20 holds, the
+    /// request's own TTL applies. An `expected_hold` stays a lower bound.
     ///
     /// The percentile is rounded up to a power of two of milliseconds; a hold loses half of its weight with every 500 later ones.
     /// The TTL is at least 3 s, and at least 100 times the 99th percentile of an attempt's duration. It is at most the longest that
@@ -153,8 +154,7 @@ impl<R> LockRequest<R> {
     pub(super) fn settings(&self) -> Result<LockSettings, ConfigError> {
         let mut options = self.options.clone();
         if options.uses_history {
-            let learned = self.redlock.cleanup.context().history().ttl(options.label);
-            options.advised_ttl = learned.or(options.advised_ttl);
+            options.learned_ttl = self.redlock.cleanup.context().history().ttl(options.label);
         }
         options.settings()
     }

@@ -59,10 +59,18 @@ async fn the_next_candidate_leads_a_round_trip_after_a_resignation() {
     let servers = servers(5);
     let first = manager(&servers).election("cron").campaign().await.unwrap();
     let (term, election) = (first.term(), manager(&servers).election("cron"));
-    let next = tokio::spawn(async move { election.campaign().await.unwrap() });
+    let next = tokio::spawn(election.campaign());
     sleep(ms(5_000)).await;
     let _ = first.resign().await;
-    assert!(timeout(ms(2 * ONE_WAY + 2), next).await.unwrap().unwrap().term() > term);
+    assert!(
+        timeout(ms(2 * ONE_WAY + 2), next)
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap()
+            .term()
+            > term
+    );
 }
 
 #[tokio::test(start_paused = true)]

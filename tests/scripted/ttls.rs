@@ -32,7 +32,7 @@ async fn an_expected_hold_gets_a_ttl_that_covers_it_or_an_error() {
     let refused = request(1).expected_hold(ms(25_000)).acquire().await;
     assert!(matches!(
         refused,
-        Err(AcquireError::Config(ConfigError::TtlBeyondGuard { .. }))
+        Err(AcquireError::Config(ConfigError::ExpectedHold { .. }))
     ));
     request(1)
         .expected_hold(Duration::MAX)
@@ -55,6 +55,10 @@ async fn the_history_of_a_label_gives_a_ttl_within_bounds() {
             assert_eq!(hold(request.clone().label("one"), held).await, ms(4_000));
         }
         assert_eq!(hold(request.clone().label("one"), 0).await, ms(ttl));
+        assert!(hold(request.clone().label("one").expected_hold(ms(5_000)), 0).await >= ms(17_000));
+        for _ in 0..21 {
+            assert_eq!(hold(request.clone(), 0).await, ms(4_000));
+        }
         assert_eq!(hold(request.label("other"), 0).await, ms(4_000));
     }
 }

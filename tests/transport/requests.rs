@@ -349,3 +349,21 @@ async fn a_second_round_survives_scripts_being_flushed() {
         assert_eq!(keys(node).await, 0);
     }
 }
+
+/// The client has not looked at the nodes since, so only a request can show that their memories are gone.
+#[tokio::test]
+async fn nodes_that_were_just_flushed_do_not_show_an_election_as_vacant() {
+    let testbed = testbed(3, false).await;
+    let builder = quorlock::Redlock::builder().urls(testbed.urls());
+    let election = builder
+        .connect_timeout(PATIENCE)
+        .connect()
+        .await
+        .unwrap()
+        .election("cron");
+    let _leadership = election.campaign().await.unwrap();
+    for node in testbed.nodes() {
+        node.command(&["FLUSHALL"]).await.unwrap();
+    }
+    assert_eq!(election.state().await, Ok(quorlock::ElectionState::Unknown));
+}

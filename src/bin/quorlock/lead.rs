@@ -97,6 +97,10 @@ impl Candidate<'_> {
     /// Campaigns, and reports who leads meanwhile.
     async fn stand_by(&self) -> Result<Leadership, Failure> {
         let show = |state: &ElectionState| {
+            // A vacancy is about to be filled.
+            if *state == ElectionState::Vacant {
+                return Ok(true);
+            }
             self.say(
                 Weight::Notice,
                 &format!("standing by: {}", leader::words(self.name, state)),
