@@ -43,7 +43,15 @@ async fn half_way(
         .await
         .expect("a set that waits holds nothing at first");
     drop(a);
-    waits(&mut acquiring, 3 * TTL + ms(900)).await;
+    waits(&mut acquiring, ms(500)).await;
+    let granted = servers[0].counter("quorlock:a");
+    // Ends half way between two renewals.
+    waits(&mut acquiring, 3 * TTL).await;
+    assert_eq!(
+        servers[0].counter("quorlock:a"),
+        granted,
+        "lost, and acquired again"
+    );
     assert!(!is_free(servers, "a").await);
     (acquiring, b)
 }
