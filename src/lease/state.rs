@@ -19,6 +19,7 @@ use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
 use crate::protocol::token::FencingToken;
 use crate::round::{NodeBaseline, Outstanding, Round, may_retry};
+use crate::sys::changes::ChangeCount;
 use crate::sys::clock::{LeaseCount, Moment};
 use crate::sys::metrics::{self, GaugeGuard};
 use crate::sys::millis;
@@ -50,7 +51,6 @@ pub(crate) struct LeaseState {
     /// The keys on the nodes. Taken out when the lease ends: from then on, no extension can be sent (E2).
     claim: Mutex<Option<Claim>>,
     context: Context,
-    jumps: watch::Receiver<u64>,
     state: watch::Sender<State>,
     /// Whether the log says that renewals fail.
     pub(super) renewal_fails: AtomicBool,
@@ -126,7 +126,6 @@ impl LeaseState {
             granted_for: settings.validity,
             late_grants: claim.take_late_grants(),
             claim: Mutex::new(Some(claim)),
-            jumps: context.clock.jumps(),
             renewal_fails: AtomicBool::new(false),
             lease_count: Mutex::new(Some((
                 context.clock.count_lease(),
@@ -171,9 +170,9 @@ impl LeaseState {
         self.state.subscribe()
     }
 
-    /// Returns a receiver that changes when a clock has jumped. Deadlines and timers must then be computed anew.
-    pub(crate) fn jumps(&self) -> watch::Receiver<u64> {
-        self.jumps.clone()
+    /// Returns a count that rises when a clock has jumped. Deadlines and timers must then be computed anew.
+    pub(crate) fn jumps(&self) -> &ChangeCount {
+        self.context.clock.jumps()
     }
 
     pub(crate) fn deadline(&self) -> Moment {
@@ -215,7 +214,7 @@ impl LeaseState {
 
     /// Brings the deadline forward if nodes' clocks were put forward: keys expire earlier there.
     fn apply_clock_steps(&self) {
-        let jumps = *self.jumps.borrow();
+        let jumps = self.jumps().count();
         if self.state.borrow().jumps == jumps {
             return;
         }

@@ -25,7 +25,6 @@ pub(super) fn start(lease: &Arc<LeaseState>) {
 /// Renews the lease until it ends.
 async fn watch(lease: Arc<LeaseState>) {
     let mut changes = lease.subscribe();
-    let mut jumps = lease.jumps();
     let mut next = lease.started + lease.ttl() / 3;
     let listens_from = lease.started + LISTENS_AFTER;
     let mut deletion: Option<DeletionWatch> = None;
@@ -38,7 +37,7 @@ async fn watch(lease: Arc<LeaseState>) {
         let ttl = lease.ttl();
         let is_slow = ttl / 3 > LISTENS_AFTER;
         // First, so that no change after this is missed.
-        jumps.mark_unchanged();
+        let jumps = lease.jumps().count();
         let deadline = lease.deadline();
         if !matches!(changes.borrow_and_update().phase, Phase::Held) {
             return;
@@ -48,35 +47,35 @@ async fn watch(lease: Arc<LeaseState>) {
         next = next.checked_sub(latest.since(deadline)).unwrap_or(lease.started);
         latest = deadline;
         tokio::select! {
+            biased;
+            _ = changes.changed() => continue,
+            // The timers have stood still, or the deadline has moved (R4).
+            _ = lease.jumps().after(jumps) => continue,
+            // Another client says that it has deleted a key, or may have done so before this one listened: the nodes tell. Forged
+            // announcements cause a renewal a second at most.
+            () = announced(deletion.as_ref()) => {
+                next = next.min(lease.now().max(renewed + (ttl / 30).min(DOUBT)));
+                is_doubted = true;
+            }
+            // Lost at the deadline, whatever else happens (E3).
+            () = sleep_until(lease.instant(deadline)) => lease.expire_if_due(),
+            () = sleep_until(lease.instant(listens_from)), if is_slow && deletion.is_none() => {
+                deletion = Some(DeletionWatch::of(&lease));
+            }
+            () = sleep_until(lease.instant(next)), if !lease.is_capped() || is_doubted => {
+                let renewal = tokio::select! {
                     biased;
-                    _ = changes.changed() => continue,
-                    // The timers have stood still, or the deadline has moved (R4).
-                    _ = jumps.changed() => continue,
-                    // Another client says that it has deleted a key, or may have done so before this one listened: the nodes tell. Forged
-                    // announcements cause a renewal a second at most.
-                    () = announced(deletion.as_ref()) => {
-                        next = next.min(lease.now().max(renewed + (ttl / 30).min(DOUBT)));
-                        is_doubted = true;
-                    }
-                    // Lost at the deadline, whatever else happens (E3).
-                    () = sleep_until(lease.instant(deadline)) => lease.expire_if_due(),
-                    () = sleep_until(lease.instant(listens_from)), if is_slow && deletion.is_none() => {
-                        deletion = Some(DeletionWatch::of(&lease));
-                    }
-                    () = sleep_until(lease.instant(next)), if !lease.is_capped() || is_doubted => {
-                        let renewal = tokio::select! {
-                            biased;
-                            _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => return,
-                            renewal = renew(&lease) => renewal,
-                        };
-                        (renewed, is_doubted) = (lease.now(), false);
-                        next = match renewal {
-                            // From when it was sent, so that slow answers do not add up (E2).
-                            Ok(sent) => sent + ttl / 3,
-        Err(_) => lease.now() + retry_delay(ttl),
-                        };
-                    }
-                }
+                    _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => return,
+                    renewal = renew(&lease) => renewal,
+                };
+                (renewed, is_doubted) = (lease.now(), false);
+                next = match renewal {
+                    // From when it was sent, so that slow answers do not add up (E2).
+                    Ok(sent) => sent + ttl / 3,
+                    Err(_) => lease.now() + retry_delay(ttl),
+                };
+            }
+        }
     }
 }
 

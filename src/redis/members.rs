@@ -92,7 +92,7 @@ impl Members {
     /// Looks again and again, until dropped.
     pub(super) async fn keep(self: Arc<Self>) {
         self.gather().await;
-        let mut jumps = self.clock.jumps();
+        let mut jumps = self.clock.jumps().count();
         loop {
             let started = Instant::now();
             // After a shutdown, leases go on, and other clients must still know of this one.
@@ -110,7 +110,7 @@ impl Members {
             tokio::select! {
                 () = self.changed.notified() => {}
                 // The machine was suspended, so the last look is older than the timers show.
-                _ = jumps.changed() => {}
+                count = self.clock.jumps().after(jumps) => jumps = count,
                 () = sleep_until(started + pause) => {}
             }
         }

@@ -11,6 +11,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::changes::ChangeCount;
+
 /// Interval of checks for a suspension. After a resume, timers are corrected this late; [`Clock::now`] is right at once.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -53,7 +55,7 @@ pub(crate) struct Clock {
     /// The last result of `slept`, in milliseconds.
     last_slept: Arc<AtomicU64>,
     /// The number of clock jumps noticed. After each, deadlines must be computed anew.
-    jumps: Arc<watch::Sender<u64>>,
+    jumps: Arc<ChangeCount>,
     leases: Arc<watch::Sender<usize>>,
 }
 
@@ -62,7 +64,7 @@ impl Clock {
         Clock {
             slept,
             last_slept: Arc::default(),
-            jumps: Arc::new(watch::Sender::new(0)),
+            jumps: Arc::default(),
             leases: Arc::new(watch::Sender::new(0)),
         }
     }
@@ -94,12 +96,12 @@ impl Clock {
 
     /// Reports that a clock has jumped: a node's, or this one.
     pub(crate) fn jumped(&self) {
-        self.jumps.send_modify(|jumps| *jumps += 1);
+        self.jumps.add();
     }
 
-    /// Returns a receiver that changes when a clock has jumped.
-    pub(crate) fn jumps(&self) -> watch::Receiver<u64> {
-        self.jumps.subscribe()
+    /// Returns a count that rises when a clock has jumped.
+    pub(crate) fn jumps(&self) -> &ChangeCount {
+        &self.jumps
     }
 
     /// Counts a lease until the returned value is dropped.
@@ -133,7 +135,7 @@ impl Clock {
                 if now > before {
                     before = now;
                     let Some(jumps) = jumps.upgrade() else { return };
-                    jumps.send_modify(|jumps| *jumps += 1);
+                    jumps.add();
                 }
             }
         }
@@ -246,15 +248,14 @@ mod tests {
     async fn a_suspension_is_noticed_while_there_is_a_lease() {
         let (clock, seconds) = sleeper();
         let watching = tokio::spawn(clock.watch_for_suspension());
-        let mut jumps = clock.jumps();
         let lease = clock.count_lease();
         seconds.store(7, SeqCst);
-        jumps.changed().await.unwrap();
+        clock.jumps().after(0).await;
         drop(lease);
         sleep(Duration::from_secs(1)).await;
         seconds.store(8, SeqCst);
         sleep(Duration::from_secs(60)).await;
-        assert_eq!(*clock.jumps().borrow(), 1, "nobody is interested");
+        assert_eq!(clock.jumps().count(), 1, "nobody is interested");
         drop(clock);
         watching.await.unwrap();
     }

@@ -2,6 +2,7 @@
 //!
 //! Entry points: [`clock::Clock`], [`timer::sleep_until`], [`runtime::Runtime`]. Nothing here knows of locks or nodes.
 
+pub(crate) mod changes;
 pub(crate) mod clock;
 pub(crate) mod metrics;
 pub(crate) mod mutex;

@@ -133,8 +133,7 @@ fn once_failed() -> Result<(), Failed> {
 fn the_same_again() -> Result<(), Failed> {
     for seed in 0..36 {
         let (first, second) = (run(seed, false)?, run(seed, false)?);
-        // Where clocks are set, all leases of a client are notified at once, and the runtime wakes them in any order.
-        if first.plan.clocks_behave && first.log.hash() != second.log.hash() {
+        if first.log.hash() != second.log.hash() {
             return Err(format!("seed {seed} is a different run each time").into());
         }
     }

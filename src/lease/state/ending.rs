@@ -148,10 +148,9 @@ impl LeaseState {
     /// Waits until the lease is lost, or has no more than `lead` left. Never returns if it is released first.
     pub(crate) async fn lost_or_within(&self, lead: Duration) -> Lost {
         let mut changes = self.subscribe();
-        let mut jumps = self.jumps();
         loop {
             // First, so that no change after this is missed.
-            jumps.mark_unchanged();
+            let jumps = self.jumps().count();
             self.apply_clock_steps();
             let deadline = {
                 let state = changes.borrow_and_update();
@@ -169,7 +168,7 @@ impl LeaseState {
                 biased;
                 _ = changes.changed() => {}
                 // The timer has stood still, or the deadline has moved (R4).
-                _ = jumps.changed() => {}
+                _ = self.jumps().after(jumps) => {}
                 // By a timer, so also when no node answers (E3).
                 () = sleep_until(&self.context.runtime, self.instant(due)) => {
                     self.expire_if_due();
