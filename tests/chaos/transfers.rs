@@ -75,7 +75,11 @@ pub(crate) async fn transfer(redlock: Redlock, store: Client, over: Cancellation
 
 pub(crate) async fn trial() {
     let wanted = std::env::var("QUORLOCK_TRANSFERS").map_or(1_000, |text| text.parse().unwrap());
-    let (testbed, database) = (Testbed::start(NODES).await.unwrap(), Database::create().await);
+    // A long log would keep a restarted node away for longer and longer.
+    let testbed = Testbed::builder()
+        .nodes(NODES)
+        .arg("auto-aof-rewrite-min-size", "4mb");
+    let (testbed, database) = (testbed.start().await.unwrap(), Database::create().await);
     let store = database.connect().await;
     store
         .batch_execute(&format!("{};{TABLES}", history::TABLES))
