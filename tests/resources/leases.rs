@@ -10,15 +10,13 @@ use crate::common::connect;
 use crate::measure::Usage;
 use crate::{AT_A_TIME, acquire, nothing_is_left, testbed};
 
-/// Most memory of a lease in bytes: a third above the measured value.
-const MOST_EACH: u64 = 9_500;
 /// Renewals come every third of it.
 const TTL: Duration = Duration::from_secs(60);
 const SHORT_TTL: Duration = Duration::from_secs(12);
 const MANY: usize = 50_000;
-/// Most memory of a renewed lease while a node hangs: the subscriptions to its channel on all nodes, and one renewal, until its
-/// budget is over or the node is known to hang.
-const MOST_WAITING_EACH: u64 = 9_000;
+/// Most memory of a lease in bytes, with its subscriptions and a renewal that waits for a hung node: a third above the measured
+/// value. The parts have no bounds of their own: a lease subscribes after a second, when a slow machine is still acquiring others.
+const MOST_EACH: u64 = 23_000;
 
 pub(crate) async fn renewed(count: usize) {
     let ttl = if count < MANY { SHORT_TTL } else { TTL };
@@ -87,9 +85,8 @@ pub(crate) async fn renewed(count: usize) {
     println!("released in {:.1?}", started.elapsed());
     drop(redlock);
     nothing_is_left(&testbed, &before).await;
-    assert!(each <= MOST_EACH, "a lease takes {each} bytes");
     assert!(
-        waiting <= MOST_WAITING_EACH,
-        "while a node hangs, a lease takes another {waiting} bytes"
+        each + waiting <= MOST_EACH,
+        "a lease takes {each} + {waiting} bytes"
     );
 }

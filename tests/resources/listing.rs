@@ -17,8 +17,8 @@ use crate::testbed;
 const MOST: u64 = 8 << 20;
 /// How long other clients are watched without a list.
 const ALONE: Duration = Duration::from_secs(3);
-/// Locks that one command sets. The value is the same on all nodes.
-const BATCH: usize = 20_000;
+/// Locks that one command sets, within its time limit also on a busy machine. The value is the same on all nodes.
+const BATCH: usize = 1_000;
 const FILL: &str = "
     for i = ARGV[1] + 0, ARGV[2] - 1 do
         local owner = ('01a22951-0000-7000-8000-%012x'):format(i)

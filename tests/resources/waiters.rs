@@ -6,7 +6,7 @@ use quorlock::Backoff;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::common::unguarded;
+use crate::common::{eventually, unguarded};
 use crate::measure::{Usage, resident};
 use crate::{BUDGET, acquire, nothing_is_left, testbed};
 
@@ -23,6 +23,11 @@ pub(crate) async fn wait(waiters: usize, resources: usize) {
     let builder = unguarded(testbed.urls()).backoff(Backoff::new(pace / 2, pace * 2));
     let redlock = builder.connect().await.unwrap();
     let leases = acquire(&redlock, resources.max(1), TTL).await;
+    // The leases subscribe after a second. Their connections must not count for the waiters.
+    eventually("the leases listen", async || {
+        Usage::now(&testbed).await.connections >= 6
+    })
+    .await;
     let held = Usage::now(&testbed).await;
     println!(
         "before     {before}\nheld       {held}: {} resources",
@@ -51,7 +56,7 @@ pub(crate) async fn wait(waiters: usize, resources: usize) {
         started.elapsed()
     );
     // A slow node may have a second connection.
-    assert!(waited.connections <= 2 * held.connections);
+    assert!(waited.connections <= held.connections + 3);
     assert!(waiting.try_join_next().is_none(), "a waiter got a held lock");
 
     drop(leases);
