@@ -79,7 +79,7 @@ pub(crate) async fn begin<'a>(
     begin_all(client, &[(resource, token)]).await
 }
 
-/// The same for the resources of a `lock_all`, each with its own token. One stale token refuses the whole transaction.
+/// Begins such a transaction for the resources of a `lock_all`, each with its own token. One stale token refuses it.
 pub(crate) async fn begin_all<'a>(
     client: &'a mut Client,
     tokens: &[(&str, FencingToken)],

@@ -109,7 +109,7 @@ impl LockRequest<One> {
     /// ```
     ///
     /// # Errors
-    /// What the work returned, or as [`run`](Self::run). [`RunError::PeriodUnknown`] if the work was not started for that reason,
+    /// The work's own error, or as [`run`](Self::run). [`RunError::PeriodUnknown`] if the work was not started for that reason,
     /// [`RunError::NotMarked`] if it was done and not marked. [`ConfigError::Period`] if the length is not in whole seconds from 1 s
     /// to 365 days, [`ConfigError::MinHold`] if a minimum hold is longer than the TTL.
     ///
@@ -166,7 +166,7 @@ impl LockRequest<One> {
     /// ```
     ///
     /// # Errors
-    /// What the work returned, or as [`run`](Self::run).
+    /// The work's own error, or as [`run`](Self::run).
     ///
     /// # Cancel safety
     /// As [`run`](Self::run).

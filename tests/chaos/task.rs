@@ -18,7 +18,7 @@ pub(crate) struct Task {
     pub(crate) workload: Workload,
 }
 
-/// What the processes do.
+/// The work of the processes in a trial.
 #[derive(Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Workload {
     Locks,
