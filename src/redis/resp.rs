@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio_util::bytes::{BufMut, BytesMut};
+use tokio_util::bytes::BytesMut;
 
 use super::fault;
 use crate::node::Fault;
@@ -88,13 +88,13 @@ pub(super) fn eval(script: &str, keys: &[String], args: &[String]) -> BytesMut {
 
 /// Appends the header of a command with this many words.
 pub(super) fn head(words: usize, to: &mut BytesMut) {
-    to.put_u8(b'*');
+    to.extend_from_slice(b"*");
     digits(words as u64, to);
     to.extend_from_slice(b"\r\n");
 }
 
 pub(super) fn word(bytes: &[u8], to: &mut BytesMut) {
-    to.put_u8(b'$');
+    to.extend_from_slice(b"$");
     digits(bytes.len() as u64, to);
     to.extend_from_slice(b"\r\n");
     to.extend_from_slice(bytes);
@@ -103,16 +103,7 @@ pub(super) fn word(bytes: &[u8], to: &mut BytesMut) {
 
 /// Appends a number in as many digits as it has.
 pub(super) fn digits(number: u64, to: &mut BytesMut) {
-    let start = to.len();
-    let mut rest = number;
-    loop {
-        to.put_u8(b'0' + (rest % 10) as u8);
-        rest /= 10;
-        if rest == 0 {
-            break;
-        }
-    }
-    to[start..].reverse();
+    to.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
 /// Decodes the first reply in `bytes`. Returns it with its length; `None` if it is not complete. Fails as soon as the bytes

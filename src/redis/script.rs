@@ -336,12 +336,10 @@ fn start(fencing: Fencing, target: &Target, to: &mut BytesMut) {
 
 /// Appends a number of [`DIGITS`] digits.
 fn padded(number: u64, to: &mut BytesMut) {
+    let mut buffer = itoa::Buffer::new();
+    let text = buffer.format(number % 10_u64.pow(DIGITS as u32));
     let mut digits = [b'0'; DIGITS];
-    let mut rest = number;
-    for digit in digits.iter_mut().rev() {
-        *digit = b'0' + (rest % 10) as u8;
-        rest /= 10;
-    }
+    digits[DIGITS - text.len()..].copy_from_slice(text.as_bytes());
     to.extend_from_slice(&digits);
 }
 
