@@ -1,246 +1,26 @@
 //! All settings, and the checks of their bounds.
 
+mod error;
+mod limits;
+mod suffixes;
+
 use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::error::ConfigError;
+pub use self::limits::*;
+pub(crate) use self::suffixes::*;
 pub use crate::protocol::backoff::Backoff;
 use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
 pub use crate::protocol::validity::Drift;
 use crate::protocol::validity::validity;
 use crate::sys::metrics::Label;
 
-/// Longest resource name, in bytes of UTF-8.
-pub const MAX_RESOURCE_BYTES: usize = 1_024;
-/// Most resources in one [`lock_all`](crate::Redlock::lock_all).
-pub const MAX_RESOURCES: usize = 64;
-/// Longest key prefix, in bytes of UTF-8.
-pub const MAX_PREFIX_BYTES: usize = 256;
-/// Shortest TTL. A large drift needs a longer one.
-pub const MIN_TTL: Duration = Duration::from_millis(10);
-/// Longest TTL: 365 days.
-pub const MAX_TTL: Duration = Duration::from_secs(365 * 24 * 3_600);
-/// Longest connect timeout: an hour.
-pub const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Longest [`counter_retention`](crate::LockRequest::counter_retention), except [`Duration::MAX`]: ten times [`MAX_TTL`].
-pub const MAX_RETENTION: Duration = Duration::from_secs(3_650 * 24 * 3_600);
-/// Shortest retention in TTLs: a counter must outlive the leases that it has counted by far (F5).
-const RETENTION_IN_TTLS: u32 = 10;
-/// Shortest retention: more than the clocks that counters start from may disagree by.
-const MIN_RETENTION: Duration = Duration::from_secs(5);
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
-/// The end of a counter's key (`redis/lock.lua`).
-pub(crate) const COUNTER_SUFFIX: &str = "#fence";
-/// The end of the key of a node's record, after the prefix.
-pub(crate) const RECORD_SUFFIX: &str = "#node";
-/// The end of the key of the lists of nodes in use, after the prefix.
-pub(crate) const VIEWS_SUFFIX: &str = "#views";
-/// The end of the keys that describe clients.
-pub(crate) const CLIENT_SUFFIX: &str = "#client";
-/// The end of the key that tells until when a resource's work counts as done (`redis/lock.lua`).
-const DONE_SUFFIX: &str = "#done";
-/// The end of the key of a leader's term (`redis/lock.lua`).
-const TERM_SUFFIX: &str = "#term";
-/// The end of the keys that are written to see whether a node accepts writes.
-pub(crate) const PROBE_SUFFIX: &str = "#probe";
-/// Ends that a lock's key must not have. Version 0.1 uses the last one.
-const RESERVED: [&str; 8] = [
-    TERM_SUFFIX,
-    COUNTER_SUFFIX,
-    DONE_SUFFIX,
-    RECORD_SUFFIX,
-    VIEWS_SUFFIX,
-    CLIENT_SUFFIX,
-    PROBE_SUFFIX,
-    "#memory",
-];
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// How long nodes that have restarted give no locks, unless the TTL is longer (R2).
 const DEFAULT_GUARD_WINDOW: Duration = DEFAULT_TTL;
-/// Longest [`name`](crate::RedlockBuilder::name) of a client.
-pub const MAX_NAME_BYTES: usize = 200;
-/// Most nodes in a set.
-pub const MAX_NODES: usize = 64;
-
-/// An invalid setting. The message names the value and its bounds.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ConfigError {
-    /// The resource's name is empty.
-    #[error("the resource name is empty: name what to lock")]
-    EmptyResource,
-    /// The resource's name is too long.
-    #[error("the resource name has {bytes} bytes: use at most {MAX_RESOURCE_BYTES}")]
-    LongResource {
-        /// The given length.
-        bytes: usize,
-    },
-    /// The resource's key has a reserved end: `#fence`, `#done`, `#term`, `#node`, `#views`, `#client`, `#probe` or `#memory`.
-    #[error(
-        "the key {key:?} ends in {suffix:?}, which is reserved for {}: use another resource name",
-        reserved_for(suffix)
-    )]
-    ReservedName {
-        /// The prefix and the name.
-        key: Arc<str>,
-        /// The reserved end.
-        suffix: &'static str,
-    },
-    /// A set has no resources, or too many.
-    #[error("{resources} different resources are named: lock 1 to {MAX_RESOURCES} together")]
-    ResourceCount {
-        /// Their number, without duplicates.
-        resources: usize,
-    },
-    /// A nested request wants a fencing token, but its [`Scope`](crate::Scope) holds the lock without one.
-    #[error(
-        "this scope holds {resource:?} without a fencing token, so a nested lease has none: use the same fencing for both"
-    )]
-    NestedWithoutToken {
-        /// The requested resource.
-        resource: Arc<str>,
-    },
-    /// The key prefix is too long.
-    #[error("the key prefix has {bytes} bytes: use at most {MAX_PREFIX_BYTES}")]
-    LongPrefix {
-        /// The given length.
-        bytes: usize,
-    },
-    /// The client's name is too long.
-    #[error("the client's name has {bytes} bytes: use at most {MAX_NAME_BYTES}")]
-    LongName {
-        /// The given length.
-        bytes: usize,
-    },
-    /// The TTL is out of bounds.
-    #[error("a TTL of {ttl:?} is out of bounds: use {MIN_TTL:?} to 365 days")]
-    Ttl {
-        /// The given value.
-        ttl: Duration,
-    },
-    /// The TTL is longer than the guard window.
-    #[error(
-        "a TTL of {ttl:?} is longer than the guard window of {window:?}: if nodes lose data, or clients use different lists of \
-         nodes, another client could get the lock before it ends; give all clients of these nodes a guard_window of {ttl:?}"
-    )]
-    TtlBeyondGuard {
-        /// The given value.
-        ttl: Duration,
-        /// The guard window, or the manager's own TTL if that is longer.
-        window: Duration,
-    },
-    /// No TTL that is allowed covers the expected hold.
-    #[error(
-        "an expected_hold of {hold:?} takes 80 % or more of the longest TTL allowed, {ttl:?}: use the watchdog instead, or give \
-         all clients of these nodes a longer guard_window"
-    )]
-    ExpectedHold {
-        /// The given value.
-        hold: Duration,
-        /// The longest TTL that the guard window and the counter retention allow.
-        ttl: Duration,
-    },
-    /// The drift is as long as the TTL.
-    #[error(
-        "a TTL of {ttl:?} leaves no validity, because the drift is {drift:?}: use a longer TTL, or less drift"
-    )]
-    NoValidity {
-        /// The given value.
-        ttl: Duration,
-        /// The drift over that TTL.
-        drift: Duration,
-    },
-    /// The per-node budget is out of bounds.
-    #[error(
-        "a node budget of {budget:?} is out of bounds: use more than zero, and less than the TTL of {ttl:?}"
-    )]
-    NodeBudget {
-        /// The given value.
-        budget: Duration,
-        /// The TTL.
-        ttl: Duration,
-    },
-    /// `max_hold` is zero.
-    #[error("max_hold is zero, so no lock could be held: use a longer time")]
-    MaxHold,
-    /// The minimum hold is longer than the TTL.
-    #[error(
-        "a min_hold of {min_hold:?} is longer than the TTL of {ttl:?}, so a crash would end the lock earlier: use a TTL of at \
-         least {min_hold:?}"
-    )]
-    MinHold {
-        /// The given value.
-        min_hold: Duration,
-        /// The TTL.
-        ttl: Duration,
-    },
-    /// The length of a period is out of bounds.
-    #[error("a period of {length:?} is out of bounds: use whole seconds, from 1 s to 365 days")]
-    Period {
-        /// The given value.
-        length: Duration,
-    },
-    /// The counter retention is out of bounds.
-    #[error(
-        "a counter retention of {retention:?} is out of bounds: use at least {least:?} (ten TTLs of this length, \
-         or 5 s if that is more), and at most 3,650 days, or for ever"
-    )]
-    Retention {
-        /// The given value.
-        retention: Duration,
-        /// The shortest retention: ten TTLs, or 5 s if that is more.
-        least: Duration,
-    },
-    /// The restart guard's window is out of bounds.
-    #[error(
-        "a guard window of {window:?} is out of bounds: use at most 365 days, also if the restart guard is off"
-    )]
-    GuardWindow {
-        /// The given value.
-        window: Duration,
-    },
-    /// The connect timeout is out of bounds.
-    #[error(
-        "a connect timeout of {timeout:?} is out of bounds: use more than zero, and at most {MAX_CONNECT_TIMEOUT:?}"
-    )]
-    ConnectTimeout {
-        /// The given value.
-        timeout: Duration,
-    },
-    /// The acknowledgement by replicas is out of bounds.
-    #[error(
-        "acknowledged_by({replicas}, {within:?}) is out of bounds: use one replica or more, and 1 ms to an hour"
-    )]
-    Acknowledgement {
-        /// The given number.
-        replicas: u32,
-        /// The given time.
-        within: Duration,
-    },
-    /// There are no nodes.
-    #[error("no nodes are named: use three or five (one is enough for a test)")]
-    NoNodes,
-    /// There are too many nodes.
-    #[error("{nodes} nodes are named: use at most {MAX_NODES}")]
-    TooManyNodes {
-        /// Their number.
-        nodes: usize,
-    },
-    /// The same address is listed twice.
-    #[error("node {name} is listed twice, and would vote twice: list it once")]
-    DuplicateNode {
-        /// The address, without credentials.
-        name: Arc<str>,
-    },
-    /// A node's URL cannot be used.
-    #[error("the node URL {shown:?} cannot be used: {reason}")]
-    Url {
-        /// The URL without its credentials, or as much of it as could be understood.
-        shown: Arc<str>,
-        /// What is wrong with it.
-        reason: Arc<str>,
-    },
-}
 
 /// How long an acquire keeps trying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -444,15 +224,6 @@ impl LockOptions {
             return Err(ConfigError::Retention { retention, least });
         }
         Ok(Some(Duration::from_millis(retention.as_millis() as u64)))
-    }
-}
-
-fn reserved_for(suffix: &str) -> &'static str {
-    match suffix {
-        COUNTER_SUFFIX => "fencing counters",
-        TERM_SUFFIX => "the terms of leaders",
-        DONE_SUFFIX => "periods that are done",
-        _ => "records and checks of nodes and clients",
     }
 }
 

@@ -1,0 +1,26 @@
+//! The bounds of settings.
+
+use std::time::Duration;
+
+/// Longest resource name, in bytes of UTF-8.
+pub const MAX_RESOURCE_BYTES: usize = 1_024;
+/// Most resources in one [`lock_all`](crate::Redlock::lock_all).
+pub const MAX_RESOURCES: usize = 64;
+/// Longest key prefix, in bytes of UTF-8.
+pub const MAX_PREFIX_BYTES: usize = 256;
+/// Shortest TTL. A large drift needs a longer one.
+pub const MIN_TTL: Duration = Duration::from_millis(10);
+/// Longest TTL: 365 days.
+pub const MAX_TTL: Duration = Duration::from_secs(365 * 24 * 3_600);
+/// Longest connect timeout: an hour.
+pub const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Longest [`counter_retention`](crate::LockRequest::counter_retention), except [`Duration::MAX`]: ten times [`MAX_TTL`].
+pub const MAX_RETENTION: Duration = Duration::from_secs(3_650 * 24 * 3_600);
+/// Longest [`name`](crate::RedlockBuilder::name) of a client.
+pub const MAX_NAME_BYTES: usize = 200;
+/// Most nodes in a set.
+pub const MAX_NODES: usize = 64;
+/// Shortest retention in TTLs: a counter must outlive the leases that it has counted by far (F5).
+pub(super) const RETENTION_IN_TTLS: u32 = 10;
+/// Shortest retention: more than the clocks that counters start from may disagree by.
+pub(super) const MIN_RETENTION: Duration = Duration::from_secs(5);

@@ -1,0 +1,37 @@
+//! The ends of keys that are no locks.
+
+/// The end of a counter's key (`redis/lock.lua`).
+pub(crate) const COUNTER_SUFFIX: &str = "#fence";
+/// The end of the key of a node's record, after the prefix.
+pub(crate) const RECORD_SUFFIX: &str = "#node";
+/// The end of the key of the lists of nodes in use, after the prefix.
+pub(crate) const VIEWS_SUFFIX: &str = "#views";
+/// The end of the keys that describe clients.
+pub(crate) const CLIENT_SUFFIX: &str = "#client";
+/// The end of the key that tells until when a resource's work counts as done (`redis/lock.lua`).
+const DONE_SUFFIX: &str = "#done";
+/// The end of the key of a leader's term (`redis/lock.lua`).
+const TERM_SUFFIX: &str = "#term";
+/// The end of the keys that are written to see whether a node accepts writes.
+pub(crate) const PROBE_SUFFIX: &str = "#probe";
+/// Ends that a lock's key must not have. Version 0.1 uses the last one.
+pub(super) const RESERVED: [&str; 8] = [
+    TERM_SUFFIX,
+    COUNTER_SUFFIX,
+    DONE_SUFFIX,
+    RECORD_SUFFIX,
+    VIEWS_SUFFIX,
+    CLIENT_SUFFIX,
+    PROBE_SUFFIX,
+    "#memory",
+];
+
+/// Returns what the keys with this end are for.
+pub(super) fn reserved_for(suffix: &str) -> &'static str {
+    match suffix {
+        COUNTER_SUFFIX => "fencing counters",
+        TERM_SUFFIX => "the terms of leaders",
+        DONE_SUFFIX => "periods that are done",
+        _ => "records and checks of nodes and clients",
+    }
+}
