@@ -59,7 +59,7 @@ impl Acquire {
         }
     }
 
-    /// In a single attempt.
+    /// Acquires in a single attempt.
     async fn once(mut self) -> Result<Lease, AcquireError> {
         let failure = match self.attempt().await {
             Ok(lease) => return Ok(lease),
@@ -72,7 +72,7 @@ impl Acquire {
         Err(self.failed(failure))
     }
 
-    /// W1: one of this process at a time.
+    /// Waits for the lock. Only the first waiter of this process asks the nodes (W1).
     async fn queued(&mut self) -> Result<Lease, AcquireError> {
         let context = self.cleanup.context().clone();
         let mut ticket = self.queues.enter(self.queue_id());

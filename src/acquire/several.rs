@@ -76,10 +76,7 @@ impl AcquireAll {
         let names: Vec<&str> = self.members.iter().map(|member| &*member.resource).collect();
         let label = self.settings.label;
         let span = spans::acquire(&names.join(", "), label);
-        let log = |leases: &Vec<Lease>| {
-            let last = leases.iter().max_by_key(|lease| lease.waited());
-            last.into_iter().for_each(log_acquired);
-        };
+        let log = |leases: &Vec<Lease>| latest(leases).into_iter().for_each(log_acquired);
         reported(self.acquire(), log, label, span)
     }
 

@@ -15,11 +15,8 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) fn record_hold(&mut self, label: Label, held: Duration) {
-        // Locks without a label have nothing in common.
-        if let Some(label) = label {
-            self.holds.entry(label).or_default().record(held);
-        }
+    pub(crate) fn record_hold(&mut self, label: &'static str, held: Duration) {
+        self.holds.entry(label).or_default().record(held);
     }
 
     pub(crate) fn record_attempt(&mut self, took: Duration) {

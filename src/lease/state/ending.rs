@@ -100,7 +100,10 @@ impl LeaseState {
         };
         let now = self.now();
         let held = now.since(self.started + held_from);
-        self.context.history().record_hold(label, held);
+        // Locks without a label have nothing in common.
+        if let Some(label) = label {
+            self.context.history().record_hold(label, held);
+        }
         // Also by the deadline: the owner may have extended the lease by hand.
         let was_tight =
             || is_tight(held, ttl) && is_tight(ttl.saturating_sub(self.deadline().since(now)), ttl);
