@@ -1,9 +1,8 @@
 # Start with `make demo` and `make test`. Both install missing servers.
 
 CARGO ?= cargo
-SUITE := --features cli,metrics,testbed,tls,serde,postgres,sqlx,simulation
-# Only this package is optimised; dependencies are built as for the tests. Without the tool, which takes long to optimise.
-OPTIMISED := --features metrics,testbed,tls,serde,postgres,sqlx,simulation --config profile.test.package.quorlock.opt-level=3
+# One build for all tests. Only this package is optimised: models and simulations spend their time in it.
+SUITE := --all-features --config profile.dev.package.quorlock.opt-level=2 --config profile.dev.package.quorlock.incremental=false
 # Most tests wait most of the time. Suites with a number of their own keep it.
 THREADS = $(shell expr 2 '*' $$(nproc 2>/dev/null || echo 2))
 
@@ -73,16 +72,16 @@ MODELS ?= model identity
 
 model:
 	for model in $(MODELS); do \
-		$(CARGO) test $(OPTIMISED) --test $$model -- --nocapture --test-threads 1 --include-ignored || exit 1; \
+		$(CARGO) test $(SUITE) --test $$model -- --nocapture --test-threads 1 --include-ignored || exit 1; \
 	done
 
 SECONDS ?= 180
 
 simulate:
-	QUORLOCK_SIM_SECONDS=$(SECONDS) $(CARGO) test $(OPTIMISED) --test randomised
+	QUORLOCK_SIM_SECONDS=$(SECONDS) $(CARGO) test $(SUITE) --test randomised
 
 fairness:
-	$(CARGO) test $(OPTIMISED) --test scripted -- --ignored --nocapture figures_of_many_worlds
+	$(CARGO) test $(SUITE) --test scripted -- --ignored --nocapture figures_of_many_worlds
 
 # Each mutant takes half a minute to build, and as long to be noticed.
 mutants:
@@ -102,7 +101,7 @@ elections: setup-tests
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(CARGO) test $(SUITE) --test chaos -- elections
 
 transfers: setup-tests
-	QUORLOCK_TRANSFERS=100000 $(CARGO) test $(OPTIMISED) --test chaos -- transfers
+	QUORLOCK_TRANSFERS=100000 $(CARGO) test $(SUITE) --test chaos -- transfers
 
 resources: setup
 	QUORLOCK_LEASES=100000 $(CARGO) test --release --features testbed --test resources
