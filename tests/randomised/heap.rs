@@ -6,7 +6,8 @@ use std::collections::BinaryHeap;
 struct Entry<E> {
     /// The time, a random tie-break, and the order of insertion.
     at: (u64, u32, u64),
-    event: E,
+    /// Boxed, because events are large and a heap moves its entries often.
+    event: Box<E>,
 }
 
 impl<E> PartialEq for Entry<E> {
@@ -60,6 +61,7 @@ impl<E> Heap<E> {
             Some(client) => &mut self.own[client],
             None => &mut self.common,
         };
+        let event = Box::new(event);
         queue.push(Reverse(Entry { at, event }));
     }
 
@@ -89,6 +91,6 @@ impl<E> Heap<E> {
         let queue = queues
             .filter(|queue| !queue.is_empty())
             .min_by_key(|queue| queue.peek().map(|Reverse(entry)| entry.at))?;
-        queue.pop().map(|Reverse(Entry { at, event })| (at.0, event))
+        queue.pop().map(|Reverse(Entry { at, event })| (at.0, *event))
     }
 }
