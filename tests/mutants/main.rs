@@ -28,7 +28,7 @@ struct Mutant {
     #[serde(default)]
     also: Vec<Edit>,
     /// The test targets that must notice the fault, tried in this order until one fails. `unit` stands for the tests in `src/`.
-    #[serde(default = "simulations")]
+    /// `SUITE:FILTER` runs only the tests with the filter in their name.
     suites: Vec<String>,
 }
 
@@ -39,10 +39,6 @@ struct Edit {
     file: String,
     old: String,
     new: String,
-}
-
-fn simulations() -> Vec<String> {
-    ["randomised", "scripted"].map(Into::into).into()
 }
 
 fn main() -> ExitCode {
