@@ -237,7 +237,7 @@ pub(crate) fn key(prefix: &str, resource: &str) -> Result<Arc<str>, ConfigError>
             bytes: resource.len(),
         });
     }
-    let key: Arc<str> = format!("{prefix}{resource}").into();
+    let key: Arc<str> = [prefix, resource].concat().into();
     match RESERVED.into_iter().find(|suffix| key.ends_with(suffix)) {
         Some(suffix) => Err(ConfigError::ReservedName { key, suffix }),
         None => Ok(key),

@@ -66,7 +66,8 @@ async fn watch(lease: Arc<LeaseState>) {
                 let renewal = tokio::select! {
                     biased;
                     _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => return,
-                    renewal = renew(&lease) => renewal,
+                    // Boxed, so that the task is small: most leases end before their first renewal.
+                    renewal = Box::pin(renew(&lease)) => renewal,
                 };
                 (renewed, is_doubted) = (lease.now(), false);
                 next = match renewal {

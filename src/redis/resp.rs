@@ -197,9 +197,18 @@ impl<'a> Decoder<'a> {
 }
 
 fn number(line: &[u8]) -> Result<i64, Stop> {
-    std::str::from_utf8(line)
-        .ok()
-        .and_then(|text| text.parse().ok())
+    let (sign, digits) = match line {
+        [b'-', digits @ ..] => (-1, digits),
+        [b'+', digits @ ..] | digits => (1, digits),
+    };
+    let append = |number: i64, digit: &u8| {
+        let digit = i64::from(char::from(*digit).to_digit(10)?);
+        number.checked_mul(10)?.checked_add(sign * digit)
+    };
+    digits
+        .iter()
+        .try_fold(0, append)
+        .filter(|_| !digits.is_empty())
         .ok_or(Stop::Invalid("not a number"))
 }
 
@@ -220,6 +229,23 @@ mod tests {
 
     fn text(text: &str) -> Value {
         Value::Text(text.into())
+    }
+
+    #[test]
+    fn numbers_are_read_as_the_standard_library_reads_them() {
+        let large = [
+            i64::MAX.unsigned_abs(),
+            i64::MIN.unsigned_abs(),
+            i64::MIN.unsigned_abs() + 1,
+        ]
+        .map(|number| number.to_string());
+        for digits in [
+            "", "0", "017", "1a", " 1", "-1", "²", &large[0], &large[1], &large[2],
+        ] {
+            for text in ["", "+", "-"].map(|sign| format!("{sign}{digits}")) {
+                assert_eq!(number(text.as_bytes()).ok(), text.parse().ok(), "{text}");
+            }
+        }
     }
 
     #[test]

@@ -241,7 +241,14 @@ fn letter(kind: ReleaseKind) -> u8 {
 
 /// Appends a process: its number in 16 hexadecimal digits, its count of announcements in 8. A slot has 3 decimal digits (ms).
 fn sender(Sender { id, count }: Sender, to: &mut BytesMut) {
-    let _ = write!(to, "{:016x}{count:08x}", id.0);
+    hexadecimal::<16>(id.0, to);
+    hexadecimal::<8>(count.into(), to);
+}
+
+/// Appends a number of `N` hexadecimal digits. Each release has two, and `write!` takes several times as long.
+fn hexadecimal<const N: usize>(number: u64, to: &mut BytesMut) {
+    let digit = |place| b"0123456789abcdef"[(number >> (4 * (N - 1 - place))) as usize % 16];
+    to.extend_from_slice(&std::array::from_fn::<u8, N, _>(digit));
 }
 
 fn slot_millis(slot: Duration) -> u128 {

@@ -1,6 +1,7 @@
 //! The queues of one manager. A queue lives as long as a task uses it, and a moment longer if later waiters need it.
 
 use std::collections::HashMap;
+use std::hash::{Hash, Hasher};
 use std::panic::Location;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
@@ -31,7 +32,7 @@ type ById<T> = HashMap<QueueId, Entry<T>>;
 
 /// A key, and the settings that the nodes' answers to an attempt depend on. So one attempt answers for a whole queue, and waiters
 /// with different settings compete as different processes do.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct QueueId {
     pub(super) key: Arc<str>,
     ttl: Duration,
@@ -47,6 +48,14 @@ impl QueueId {
             node_budget: settings.node_budget,
             fencing: settings.fencing,
         }
+    }
+}
+
+/// Writes the times as one number: each acquire hashes several times, and each write has a fixed cost.
+impl Hash for QueueId {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        hasher.write_u64((self.ttl.as_nanos() + self.node_budget.as_nanos()) as u64);
+        hasher.write(self.key.as_bytes());
     }
 }
 
