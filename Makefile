@@ -1,8 +1,8 @@
 # Start with `make demo` and `make test`. Both install missing servers.
 
 CARGO ?= cargo
-# One build for all tests. Only this package is optimised: models and simulations spend their time in it.
-SUITE := --all-features --config profile.dev.package.quorlock.opt-level=2 --config profile.dev.package.quorlock.incremental=false
+# One build for all tests.
+SUITE := --all-features --config tests/build.toml
 # Most tests wait most of the time. Suites with a number of their own keep it.
 THREADS = $(shell expr 2 '*' $$(nproc 2>/dev/null || echo 2))
 
