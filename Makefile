@@ -14,7 +14,7 @@ help:
 	@echo "make test          all tests, on real servers"
 	@echo "make stress        all tests, ROUNDS=10 times, beside four busy loops: no verdict depends on the machine's speed"
 	@echo "make matrix        the tests that depend on the server, on Redis 6.2 to 8.2 and Valkey (40 minutes; SERVERS='oldest newest': some)"
-	@echo "make model         the rules of fencing tokens and node memories, in larger worlds than the tests check (10 minutes)"
+	@echo "make model         the rules of fencing tokens, node memories and changes of the set, in larger worlds than the tests check (10 minutes)"
 	@echo "make simulate      many simulated runs of clients and servers, for SECONDS=180 (and the build)"
 	@echo "make fairness      a table of how crowds of simulated processes share a lock (half a minute, and the build)"
 	@echo "make ordering      100,000 grants, and as many again, while nodes fail: tokens rise (10 minutes with the build)"
@@ -68,7 +68,7 @@ stress: setup-tests
 matrix: setup-tests
 	scripts/matrix $(SERVERS)
 
-MODELS ?= model identity
+MODELS ?= model identity reconfiguration
 
 model:
 	for model in $(MODELS); do \
