@@ -265,9 +265,16 @@ async fn on_all_nodes(
             .lock(name)
             .ttl(PATIENCE)
             .node_budget(PATIENCE / 2)
+            .within(PATIENCE)
             .acquire()
     };
-    let leases = join_all(names.iter().map(acquire)).await;
+    world.all_up(redlock).await;
+    let mut leases = Vec::new();
+    // In parts: a burst on a busy machine may delay the client until its nodes no longer count.
+    for part in Vec::from_iter(names).chunks(50) {
+        let acquired = join_all(part.iter().copied().map(acquire)).await;
+        leases.extend(acquired.into_iter().map(Result::unwrap));
+    }
     let keys: Vec<String> = names.iter().map(|name| format!("{prefix}{name}")).collect();
     let count: Vec<&[u8]> = [&b"EXISTS"[..]]
         .into_iter()
@@ -279,7 +286,7 @@ async fn on_all_nodes(
         })
         .await;
     }
-    leases.into_iter().map(Result::unwrap).collect()
+    leases
 }
 
 async fn all_locks_are_listed_once(world: &World) {

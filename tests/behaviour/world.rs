@@ -147,13 +147,18 @@ impl World {
     /// Connects a new client, and waits until all live nodes are up.
     pub(crate) async fn redlock(&self) -> Redlock {
         let redlock = self.builder().connect().await.unwrap();
+        self.all_up(&redlock).await;
+        redlock
+    }
+
+    /// Waits until the client is connected to all live nodes. Connecting returns once a quorum is up.
+    pub(crate) async fn all_up(&self, redlock: &Redlock) {
         eventually("the nodes are up", || async {
             let nodes = redlock.nodes();
             let up = |node: &NodeStatus| matches!(node.state, NodeState::Up { .. });
             nodes[..self.live().len()].iter().all(up)
         })
         .await;
-        redlock
     }
 
     /// Requests a new resource with a new client.
