@@ -1,4 +1,4 @@
-//! What all parts of one manager share: its runtime and clock, and what it knows of its nodes' clocks and silences.
+//! The state that all parts of one manager share: its runtime and clock, and what it knows of its nodes' clocks and silences.
 
 mod history;
 

@@ -19,7 +19,7 @@ pub struct Period {
     length_ms: u64,
 }
 
-/// What nodes keep of the last period that is done.
+/// The mark that nodes keep of the last period that is done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DoneMark {
     /// The end of the period, in milliseconds since 1970.

@@ -151,7 +151,7 @@ impl Round {
             .for_each(|call| self.context.mark_unresponsive(call.number, until));
     }
 
-    /// Returns whether all nodes without an answer are marked so, perhaps by another attempt.
+    /// Returns whether all nodes without an answer are marked unresponsive, perhaps by another attempt.
     pub(crate) fn only_unresponsive_are_left(&self) -> bool {
         self.outstanding
             .iter()
@@ -220,7 +220,7 @@ impl Round {
                 heard = self.next_answer() => if heard.is_none() {
                     return;
                 },
-                // The time of all nodes is kept here (A3, T3).
+                // One timer enforces the budget of all nodes (A3, T3).
                 () = &mut deadline => {
                     self.give_up();
                     return;
@@ -294,7 +294,7 @@ impl Round {
     }
 }
 
-/// Returns the fault that replaces a void vote. The node may have the key, so the fault is one that may have been executed.
+/// Returns the fault that replaces a void vote. The node may have the key, so the request counts as possibly executed.
 fn stale_vote() -> Fault {
     Fault::ConnectionLost {
         reason: "the node has lost its memory since it voted, or is another server now".into(),

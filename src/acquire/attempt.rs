@@ -68,7 +68,7 @@ impl Acquire {
         let (cleanup, settings) = (&self.cleanup, &self.settings);
         // A lost claim is dropped on return, and so cleaned up (A6).
         if split_vote::verdict(&mut claim).await != Verdict::Won {
-            // R5: by whom it was lost may still be open. If a quorum of nodes answers, this waits for no others.
+            // More answers may be needed to tell "held" from "out of reach". Those of a quorum are enough (R5).
             let round = claim.attempt();
             round.settle(|tally| tally.responsive().is_some()).await;
             let mut votes = round.votes();
@@ -89,7 +89,7 @@ impl Acquire {
             true => certify::certify(&mut claim, settings).await,
             false => (None, claim.attempt().votes()),
         };
-        // A5: checked when everything that had to be awaited has been.
+        // The deadline is checked last, after every await (A5).
         let clock = &cleanup.context().clock;
         if clock.now() >= t0 + settings.first_validity() {
             return Err(AttemptFailure::new(FailureKind::TooLate, votes, &mut claim));

@@ -38,7 +38,7 @@ pub(super) struct AttemptFailure {
 pub(super) enum FailureKind {
     Held,
     NoQuorum,
-    /// A6: a quorum may be had once the nodes have deleted what this process has left there.
+    /// A quorum is possible once the nodes have deleted this process's earlier keys (A6).
     BlockedByOwnKeys,
     TooLate,
     /// The same, by the clocks of the nodes, which were put forward meanwhile or since they were last heard of.

@@ -126,7 +126,7 @@ impl Acquire {
     }
 
     /// Asks once more when time is up, for every waiter of this queue that has no time left. Returns the failure of another waiter
-    /// if that one has asked since this one came.
+    /// if it is newer than this acquire.
     async fn final_attempt(&mut self, ticket: &Ticket<Arc<SharedFailure>>) -> Result<Lease, AcquireError> {
         let context = self.cleanup.context().clone();
         let answer = |acquire: &Self| {
@@ -155,7 +155,7 @@ impl Acquire {
         Err(self.failed(failure))
     }
 
-    /// Returns the last failure of a waiter of this queue, if this one waited already.
+    /// Returns the last failure of a waiter of this queue. `None` if there was none since this acquire began.
     fn recent_failure(&self, ticket: &Ticket<Arc<SharedFailure>>) -> Option<Arc<SharedFailure>> {
         ticket
             .shared_failure()

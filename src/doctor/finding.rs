@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// What makes a node, or the set of nodes, unfit for locks.
+/// A problem that makes a node, or the set of nodes, unfit for locks.
 ///
 /// `Display` writes one line: what was seen, and what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,9 +15,9 @@ pub struct Finding {
     pub severity: Severity,
     /// The node's name. `None` for a finding about the whole set.
     pub node: Option<Arc<str>>,
-    /// What was seen, and what follows from it.
+    /// The observation and its consequence.
     pub seen: String,
-    /// What to do about it.
+    /// The remedy.
     pub advice: String,
 }
 

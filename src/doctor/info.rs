@@ -1,4 +1,4 @@
-//! What a server says of itself in `INFO`.
+//! Reads a server's `INFO`.
 
 use std::collections::HashMap;
 

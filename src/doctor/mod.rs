@@ -1,4 +1,4 @@
-//! What makes a set of nodes unfit for locks: judges facts, and asks nothing itself.
+//! Judges from given facts whether a set of nodes is fit for locks. Sends no requests.
 //!
 //! Entry points: [`judge`] for all that `quorlock doctor` reports, [`settings`] for the warnings of each connection. `facts.rs` has
 //! what was read, `info.rs` a server's INFO; `node.rs` judges one node, `set.rs` all together, `rights.rs` the user, `faults.rs` why

@@ -14,7 +14,7 @@ pub(crate) const CHANNEL: &str = "<channel>";
 /// Needed where the nodes' database is not 0. It cannot be tried without effect.
 pub(crate) const SELECT: &str = "+select";
 
-/// What is lost without a right.
+/// The consequence of a missing right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
     /// Nothing works.

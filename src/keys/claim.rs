@@ -55,7 +55,7 @@ pub(crate) struct Claim {
     release: Option<Round>,
     /// Until when the keys stay after the release (L4). `None`: not at all.
     keep_until: Option<Instant>,
-    /// What the deletion announces, once that is decided. The inner `None` announces nothing.
+    /// The announcement of the deletion, once that is decided. The inner `None` announces nothing.
     given_up: Option<Option<ReleaseNotice>>,
     /// The span of the lease, once the lock was won.
     span: Span,

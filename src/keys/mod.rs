@@ -1,4 +1,4 @@
-//! What may stand on the nodes in this manager's name, and its removal.
+//! Tracks and deletes the keys that this manager may have set.
 //!
 //! Entry point: [`claim::Claim`], which every attempt and every lease owns. `claim/deletion.rs` releases it. When it is dropped, it
 //! hands the keys that may be left to `cleanup.rs`. `late_grants.rs` collects grants that come after the lock was won. This folder

@@ -108,7 +108,7 @@ impl Lease {
         Ok(())
     }
 
-    /// Takes the lease out of this process's hands: it is neither renewed nor released any more, and its lock stays held until
+    /// Detaches the lease from this process: it is neither renewed nor released any more, and its lock stays held until
     /// its TTL is over. Another process may [go on with it](crate::Redlock::attach). Returns `None` if the lease had ended,
     /// or if another lease of its [`Scope`](crate::Scope) still has the lock.
     ///
@@ -141,7 +141,7 @@ impl Deref for Lease {
 }
 
 impl Drop for Lease {
-    /// Releases in the background (L2). Neither blocks nor panics, also outside of a runtime.
+    /// Releases in the background. Neither blocks nor panics, also outside of a runtime.
     fn drop(&mut self) {
         if !self.leave() {
             return;
@@ -268,8 +268,8 @@ impl LeaseHandle {
     }
 
     /// Waits until the lease is lost: at the deadline at the latest, also if no node answers. Earlier if a quorum of nodes denies
-    /// the lease, which the watchdog learns with its next renewal, every third of the TTL. Of a
-    /// [break](crate::Redlock::break_lock) it learns at once, or in the first second of the lease at the end of that second. Never returns if the
+    /// the lease, which the watchdog learns with its next renewal, every third of the TTL. It notices a
+    /// [break](crate::Redlock::break_lock) at once, but no earlier than a second after the acquire. Never returns if the
     /// lease is released or dropped first.
     ///
     /// ```no_run

@@ -73,7 +73,7 @@ impl Taken {
     }
 }
 
-/// What can change about a lease.
+/// The mutable part of a lease.
 #[derive(Clone, Debug)]
 pub(crate) struct State {
     pub(crate) phase: Phase,

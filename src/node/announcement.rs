@@ -1,4 +1,4 @@
-//! What nodes announce of a lock: that it was released, and that a process waits for it.
+//! Announcements about a lock: it was released, or a process waits for it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::owner::OwnerToken;
 
-/// What is announced when a key is deleted.
+/// The announcement of a deleted key.
 ///
 /// It only ever shortens a wait, or lets another process go first for a moment. No client relies on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

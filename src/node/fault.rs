@@ -12,7 +12,7 @@ pub enum Fault {
     /// There was no connection, so nothing was sent.
     #[error("not connected: {reason}")]
     Disconnected {
-        /// What the last try to connect ran into.
+        /// Why the last try to connect failed.
         reason: Arc<str>,
     },
     /// The node answers, but may not vote. Nothing was sent.
@@ -27,7 +27,7 @@ pub enum Fault {
     /// The connection ended before the answer. The request may have been executed.
     #[error("connection lost: {reason}")]
     ConnectionLost {
-        /// What the transport said.
+        /// The transport's error.
         reason: Arc<str>,
     },
     /// The node's memory began or was restored a short while ago, so it may have forgotten locks that are still held: it gives
@@ -140,7 +140,7 @@ pub enum Fault {
     /// An answer that makes no sense.
     #[error("unintelligible answer: {detail}")]
     Protocol {
-        /// What was wrong with it.
+        /// The defect of the answer.
         detail: Arc<str>,
     },
 }
@@ -275,13 +275,13 @@ pub enum Unfit {
         "it runs no scripts ({reply}), and every request is one: do not rename or disable EVAL and EVALSHA"
     )]
     NoScripts {
-        /// What it said to one.
+        /// The server's answer to a script.
         reply: Arc<str>,
     },
     /// The probe could not be read.
     #[error("its INFO could not be read: {detail}")]
     Unreadable {
-        /// What was missing.
+        /// The missing part.
         detail: Arc<str>,
     },
 }

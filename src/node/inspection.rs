@@ -10,7 +10,7 @@ use crate::protocol::token::FencingToken;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyState {
-    /// What the key holds.
+    /// The key's content.
     pub value: KeyValue,
     /// How long until the key expires. `None` if it never does, or if there is no key.
     pub remaining: Option<Duration>,
@@ -23,7 +23,7 @@ pub struct KeyState {
     pub term: Option<FencingToken>,
 }
 
-/// What a lock's key holds on one node.
+/// The content of a lock's key on one node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum KeyValue {

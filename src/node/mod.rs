@@ -1,6 +1,6 @@
-//! The port: what a lock needs of a node, whatever is behind it.
+//! The interface between locks and nodes: requests, replies and faults. It knows nothing of Redis, quorums or leases.
 //!
-//! [`crate::Redlock::connect`] fills it with Redis and Valkey masters, a simulation with nodes of its own.
+//! Entry point: the trait `Node`. [`crate::Redlock::connect`] uses Redis and Valkey masters as nodes; a simulation has its own.
 #![cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 
 pub(crate) mod announcement;

@@ -19,11 +19,11 @@ pub struct Request {
     pub key: Arc<str>,
     /// The attempt that the lock belongs to.
     pub owner: OwnerToken,
-    /// What to do.
+    /// The operation.
     pub action: Action,
 }
 
-/// What to do with the key.
+/// An operation on a lock's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Set the key to the owner token if it is free. If the own token is there already, that counts as granted.
@@ -99,7 +99,7 @@ pub(crate) fn time_left(until: Instant) -> Option<Duration> {
     Some(until.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero())
 }
 
-/// A mark to set (L5).
+/// A mark to set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SetMark {
     /// The mark.

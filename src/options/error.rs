@@ -1,4 +1,4 @@
-//! What can be wrong with a setting.
+//! The error for an invalid setting.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -184,7 +184,7 @@ pub enum ConfigError {
     Url {
         /// The URL without its credentials, or as much of it as could be understood.
         shown: Arc<str>,
-        /// What is wrong with it.
+        /// Why it cannot be used.
         reason: Arc<str>,
     },
 }

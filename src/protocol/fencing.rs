@@ -8,7 +8,7 @@
 use super::quorum::quorum;
 use super::token::FencingToken;
 
-/// What an attempt knows of a node's counter.
+/// An attempt's knowledge of a node's counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Seen {
     /// No answer yet.
@@ -19,7 +19,7 @@ enum Seen {
     Excluded,
 }
 
-/// What to do next.
+/// The next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Ruling {
     /// Wait for more answers.

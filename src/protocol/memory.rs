@@ -93,7 +93,7 @@ pub(crate) struct Look {
     pub(crate) has_registrations: bool,
 }
 
-/// What a server is, compared with the record on it.
+/// The result of comparing a server with its record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Finding {
     /// The recorded memory. Nothing is to be written.

@@ -1,6 +1,6 @@
 //! Counts votes: whether a round is won, lost or still open (A4).
 
-/// What a node's answer means for the round.
+/// The meaning of a node's answer for the round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Vote {
     /// The node did what was asked.

@@ -1,4 +1,4 @@
-//! What was sent over a connection and awaits its reply: a call of the script with one or several requests, or a command.
+//! A call in flight on a connection: the script with one or several requests, or a command.
 
 use std::time::Duration;
 

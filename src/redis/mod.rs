@@ -1,4 +1,4 @@
-//! Redis and Valkey masters behind the port (`src/node/`). The only folder that names the client library, fred.
+//! Redis and Valkey masters as nodes (`src/node/`). The only folder that names the client library, fred.
 //!
 //! Entry point: [`RedisNode::set`]. Requests for locks, and all that belongs to their connection, go over a connection of our
 //! own. Announcements, and the lists of nodes for people, go over connections of fred. This folder knows nothing of attempts,
@@ -11,17 +11,17 @@
 //! | `address.rs`, `blocking.rs` | the addresses of a name; blocking work on threads |
 //! | `settings.rs` | what the nodes of a set have in common |
 //! | `endpoint.rs` | what the connections to one node have in common |
-//! | `reconnect.rs` | keeps a node connected |
+//! | `reconnect.rs`, `patience.rs` | keeps a node connected; how long a connection may take to open |
 //! | `connection.rs`, `resp.rs` | a connection's bytes, and their protocol |
 //! | `link.rs` | a connection that has passed the probe |
 //! | `probe.rs` | what a server must be before it may vote |
-//! | `memory.rs`, `record.lua` | which memory a server is |
+//! | `memory.rs`, `record.lua` | identifies a server's data, to notice its loss |
 //! | `pipeline.rs`, `call.rs` | the queue in front of a connection, and what is in flight on it |
 //! | `script.rs`, `lock.lua` | the script: its arguments and its replies |
 //! | `replicas.rs` | votes that count once replicas have them |
 //! | `time.rs` | the node's clock, seen from here |
 //! | `fault.rs` | the servers' errors by their names |
-//! | `members.rs`, `membership.rs` | looks at all nodes, and the decisions that follow |
+//! | `members.rs`, `membership.rs` | polls all nodes, and decides which may vote |
 //! | `registrar.rs`, `views.lua` | registers this client's list of nodes on one node |
 //! | `admission.rs` | whether a node's votes count |
 //! | `client_info.rs` | the descriptions that clients give of themselves |

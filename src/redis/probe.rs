@@ -1,4 +1,4 @@
-//! What a server must be before it may vote (R1), read from its `INFO`.
+//! Checks from a server's `INFO` whether it may vote (R1).
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

@@ -31,7 +31,7 @@ const TOO_EARLY: i64 = -5;
 /// The largest number of 16 digits. As a moment, it is in the year 2286.
 const LATEST: i64 = 9_999_999_999_999_999;
 
-/// What each call over a connection says of the memory that the connection leads to.
+/// The memory that a connection leads to, as each call names it.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) record_key: Arc<str>,

@@ -1,4 +1,4 @@
-//! What the nodes of a set have in common.
+//! The settings that the nodes of a set share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::node::LocalClient;
 const LONGEST_LOOK: Duration = Duration::from_secs(5);
 const SHORTEST_LOOK: Duration = Duration::from_millis(500);
 
-/// What the nodes of a set have in common.
+/// The settings that the nodes of a set share.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) prefix: Arc<str>,

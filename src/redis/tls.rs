@@ -210,7 +210,7 @@ pub enum TlsError {
     Pem {
         /// Which one.
         what: &'static str,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
     /// A file cannot be read.
@@ -218,13 +218,13 @@ pub enum TlsError {
     File {
         /// Which one.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
     /// The system's certificate authorities could not be read.
     #[error("the system's certificate authorities: {reason}")]
     System {
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
     /// Certificate and key do not go together, or are of a kind that is not supported.

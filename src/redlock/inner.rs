@@ -1,4 +1,4 @@
-//! What a manager, its clones and its requests share.
+//! The state that a manager, its clones and its requests share.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What operators ask and do: holders, lists of locks, locks that are broken; and leases that outlive a process.
+//! Calls for operators: inspect, list and break locks; attach leases that outlive a process.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the library counts and measures. `docs/metrics.md` describes it for users.
+//! The library's metrics. `docs/metrics.md` describes them for users.
 //!
 //! Without the feature `metrics`, all of this does nothing.
 

@@ -26,7 +26,7 @@ const LONGEST_REPEAT: Duration = Duration::from_millis(500);
 /// The longest list, and the most processes whose last announcements are remembered.
 const MOST_LISTED: usize = 256;
 
-/// What this process knows of the processes that want one lock.
+/// This process's knowledge of the processes that want one lock.
 #[derive(Debug)]
 pub(crate) struct Fairness {
     id: WaiterId,

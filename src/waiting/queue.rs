@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use tokio::sync::{Mutex as Turn, Notify};
+use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::Instant;
 
 use crate::sys::mutex::lock;
@@ -30,11 +30,11 @@ pub(super) const REMEMBERED: Duration = Duration::from_millis(300);
 /// The waiters for one key with the same settings. `T` is the last failure that they share.
 pub(super) struct Queue<T> {
     /// Held by the first waiter. Fair: it passes to the task that has waited longest.
-    pub(super) turn: Arc<Turn<()>>,
+    pub(super) turn: Arc<AsyncMutex<()>>,
     pub(super) freed: Notify,
     pub(super) shared_failure: Mutex<Option<T>>,
     /// Held by the waiter that asks for all waiters whose time is up.
-    pub(super) final_attempt: Turn<()>,
+    pub(super) final_attempt: AsyncMutex<()>,
     /// Includes the first waiter.
     pub(super) waiting: AtomicUsize,
     pub(super) fairness: Arc<Mutex<Fairness>>,
@@ -59,7 +59,7 @@ impl<T> Queue<T> {
             turn: Arc::default(),
             freed: Notify::new(),
             shared_failure: Mutex::new(None),
-            final_attempt: Turn::default(),
+            final_attempt: AsyncMutex::default(),
             waiting: AtomicUsize::new(0),
             fairness: Arc::new(Mutex::new(Fairness::new())),
             state: Mutex::default(),

@@ -109,8 +109,8 @@ impl<'a> Injector<'a> {
         room && match fault.forgetting() {
             0 => true,
             _ if self.model != FaultModel::Anything => true,
-            // F5: counters that are lost start from the clock, so those that started from a clock that was ahead have to be
-            // past, where no quorum remembers them.
+            // Lost counters start from the clock (F5). If no quorum remembers them, the clock must first pass the counters that
+            // started from a clock that was ahead.
             3.. => self.forgot.is_empty() && self.ahead.is_none_or(|ahead| ahead.elapsed() > RELEARN_TIME),
             nodes => self.forgot.len() + nodes <= AT_A_TIME,
         }

@@ -216,7 +216,7 @@ async fn trial(model: FaultModel, workload: Workload) {
     }
 }
 
-/// I6: with a quorum up, somebody gets each lock; and each process finds its way back to all nodes.
+/// Checks that each lock is granted while a quorum is up, and that each process reconnects to all nodes (I6).
 async fn everything_works(history: &Client, resources: i32) {
     let moment = number(history, "SELECT nextval('moment')").await;
     eventually("each lock is acquired", || async {

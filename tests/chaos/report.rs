@@ -196,7 +196,7 @@ async fn tokens_in_order(history: &Client, resources: i32) {
     }
 }
 
-/// I3: in the order in which the writes came about, no token is lower than one before it, and none is missing.
+/// Checks that the tokens of the writes never decrease, and that none is missing (I3).
 async fn no_stale_write(history: &Client, resources: i32) {
     let query = "SELECT value, token FROM writes WHERE resource = $1 AND value IS NOT NULL ORDER BY value";
     for resource in 0..resources {

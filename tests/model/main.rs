@@ -84,6 +84,6 @@ fn a_raise_must_check_the_owner_of_the_key() {
 }
 
 #[test]
-fn a_straggler_ahead_must_not_count() {
+fn a_late_grant_ahead_must_not_count() {
     refute(&weaker(Rules::AheadCounts), DIFFER);
 }

@@ -24,7 +24,7 @@ pub(crate) struct Grant {
     pub(crate) began: u64,
     pub(crate) returned: u64,
     /// How far after its send a request can set the deadline, in microseconds.
-    pub(crate) believable: i64,
+    pub(crate) validity_micros: i64,
     /// The last deadline seen, in microseconds.
     pub(crate) deadline: i64,
     /// The deadline was seen to become earlier.

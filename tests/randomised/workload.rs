@@ -197,7 +197,7 @@ impl Workload {
             token: lease.fencing_token().map(|token| token.get()),
             began,
             returned: now,
-            believable: lease.ttl().saturating_sub(drift).as_micros() as i64,
+            validity_micros: lease.ttl().saturating_sub(drift).as_micros() as i64,
             deadline: self.connections.moment(lease.deadline()),
             lowered: false,
             ended: None,

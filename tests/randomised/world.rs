@@ -189,7 +189,7 @@ impl World {
             }
             let connections = &self.clients[client].connections;
             let sent = connections.last_sent(grant.owner);
-            if local >= view.deadline || view.deadline > sent + grant.believable {
+            if local >= view.deadline || view.deadline > sent + grant.validity_micros {
                 records.violated(format!(
                     "I4: client {client} sees {grant:?} as held at {local}, last sent at {sent}"
                 ));

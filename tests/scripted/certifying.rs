@@ -85,7 +85,7 @@ async fn nodes_that_are_behind_are_raised_before_the_lock_is_won() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_straggler_that_agrees_spares_the_wait_for_a_hung_one() {
+async fn a_late_grant_that_agrees_spares_the_wait_for_a_hung_one() {
     let plans = vec![
         at_once(granted(7)),
         at_once(granted(3)),
@@ -99,7 +99,7 @@ async fn a_straggler_that_agrees_spares_the_wait_for_a_hung_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_straggler_that_is_ahead_is_counted_only_where_it_is_needed() {
+async fn a_late_grant_that_is_ahead_is_counted_only_where_it_is_needed() {
     // Whether the node that is behind can be raised.
     for (obeys, issued) in [(true, 7), (false, 9)] {
         let plans = vec![
@@ -234,13 +234,13 @@ async fn an_impossible_counter_is_a_fault_of_its_node_alone() {
 /// Late grants with smaller counters do not prolong the second round.
 #[tokio::test(start_paused = true)]
 async fn a_second_round_takes_a_budget_at_most() {
-    let straggler = |after| Plan::Answer(ms(after), granted(3));
+    let late_grant = |after| Plan::Answer(ms(after), granted(3));
     let plans = vec![
         at_once(granted(7)),
         at_once(granted(3)),
         at_once(granted(3)),
-        straggler(60),
-        straggler(90),
+        late_grant(60),
+        late_grant(90),
     ];
     let nodes = counting(plans, |_, _| Plan::Never);
     let started = Instant::now();
@@ -294,7 +294,7 @@ async fn a_release_makes_all_counters_equal() {
 
 /// A late grant is ahead of the issued token (F4).
 #[tokio::test(start_paused = true)]
-async fn a_straggler_that_is_ahead_is_caught_up_with_on_release() {
+async fn a_late_grant_that_is_ahead_is_caught_up_with_on_release() {
     let servers = servers([4, 4, 20], 10);
     let manager = redlock(&servers, Redlock::builder());
     let lease = manager.lock("job").acquire().await.unwrap();

@@ -40,7 +40,7 @@ async fn a_request_that_a_stopped_server_finds_later_refuses_itself() {
     assert_eq!(keys(node).await, 0);
 }
 
-/// A6: the others decide the attempt, and the stopped server grants in time what it is asked for.
+/// The other nodes decide the attempt. The stopped server then grants it within the budget (A6).
 #[tokio::test]
 async fn a_grant_of_a_stopped_server_after_the_verdict_is_deleted() {
     for fencing in [true, false] {
@@ -61,7 +61,7 @@ async fn a_grant_of_a_stopped_server_after_the_verdict_is_deleted() {
     }
 }
 
-/// A9: or it would let a key live on for which nobody cleans up any more.
+/// A late extension would keep a key alive after its clean-up has ended (A9).
 #[tokio::test]
 async fn an_extension_that_a_stopped_server_finds_later_refuses_itself() {
     let testbed = testbed(1, false).await;
@@ -305,7 +305,7 @@ async fn a_resent_acquire_is_not_sent_after_its_deletion() {
     assert!(early < 600, "{early} of 6000 rounds show nothing");
 }
 
-/// F3: servers that forget the script at any moment, in the second round too, are sent its text.
+/// A server that has forgotten the script is sent its text, also in the second round (F3).
 #[tokio::test]
 async fn a_second_round_survives_scripts_being_flushed() {
     let testbed = Testbed::builder()

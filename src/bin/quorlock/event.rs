@@ -74,7 +74,7 @@ pub(crate) enum Event<'a> {
         lease: &'a LeaseHandle,
         outcome: &'a ReleaseOutcome,
     },
-    /// What `bench` will do to the nodes.
+    /// The load that `bench` will put on the nodes.
     Plan {
         keys: &'a str,
         nodes: usize,

@@ -71,7 +71,7 @@ impl Survey {
     }
 }
 
-/// What `doctor` found, or why it could not look.
+/// The findings of `doctor`, or why it could not look.
 pub(crate) struct Findings {
     pub(crate) at: SystemTime,
     pub(crate) found: Result<CheckUp, String>,

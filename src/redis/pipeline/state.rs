@@ -19,7 +19,7 @@ pub(super) const LONG_QUEUE: usize = 1_024;
 /// Most calls in flight from the queue. More would only make the batches smaller.
 const MOST_CALLS: usize = 2;
 
-/// What a pipeline's lock protects.
+/// The state behind a pipeline's mutex.
 pub(super) struct State {
     pub(super) up: Option<(Arc<Link>, Writer)>,
     pub(super) down: Fault,
@@ -30,7 +30,7 @@ pub(super) struct State {
     pub(super) prune_at: usize,
     /// The number of callers that are still adding requests for one call.
     pub(super) open_batches: usize,
-    /// What was sent and has no reply yet, in the order in which the replies come.
+    /// The calls in flight, in the order in which the replies come.
     pub(super) in_flight: VecDeque<InFlight>,
     /// When the connection was made, or the last reply came (T4).
     pub(super) heard: Instant,

@@ -75,7 +75,7 @@ impl Workload {
         if is_scoped && set.is_held() {
             let longer = ms(self.plan.ttl.1.max(ttl));
             for grant in &grants {
-                self.ledger.records().grants[*grant].believable =
+                self.ledger.records().grants[*grant].validity_micros =
                     (longer - Drift::default().over(longer)).as_micros() as i64;
             }
             if request

@@ -1,4 +1,4 @@
-//! What is measured, with which locks, and for how long.
+//! The measurements, their locks and their durations.
 
 use std::fmt::Display;
 use std::time::Duration;
