@@ -335,7 +335,15 @@ async fn killed_nodes_forget_nothing_that_was_acknowledged() {
     })
     .await;
     all_up(&redlock).await;
-    assert!(lease.extend().await.is_ok());
+    // A node that is up votes only after the client's next look.
+    eventually("the nodes confirm the lease", async || {
+        match lease.extend().await {
+            Ok(_) => true,
+            Err(ExtendError::NoQuorum { .. }) => false,
+            Err(error) => panic!("{error}"),
+        }
+    })
+    .await;
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     testbed.shutdown().await;
 }

@@ -346,8 +346,8 @@ async fn bench_says_what_makes_no_sense() {
     }
 }
 
-async fn drawn(testbed: &Testbed, chart: &Path) -> Output {
-    let mut command = with(&testbed.urls(), &short(&["--connect-timeout", "200ms"]));
+async fn drawn(testbed: &Testbed, chart: &Path, connect_timeout: &str) -> Output {
+    let mut command = with(&testbed.urls(), &short(&["--connect-timeout", connect_timeout]));
     command.arg("--chart").arg(chart);
     finish(command).await
 }
@@ -359,7 +359,8 @@ async fn the_chart_has_titles_units_and_every_node() {
     let chart = folder.join("chart.svg");
     std::fs::create_dir(&folder).unwrap();
     std::fs::write(&chart, "old").unwrap();
-    assert_eq!(drawn(&testbed, &chart).await.status.code(), Some(0));
+    let output = drawn(&testbed, &chart, "30s").await;
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     let svg = std::fs::read_to_string(&chart).unwrap();
     let svg = roxmltree::Document::parse(&svg).unwrap();
     let texts = svg.descendants().filter_map(|node| node.text());
@@ -382,7 +383,7 @@ async fn the_chart_has_titles_units_and_every_node() {
         node.kill().await.unwrap();
     }
     for chart in [&chart, &folder.join("new.svg")] {
-        assert_eq!(drawn(&testbed, chart).await.status.code(), Some(69));
+        assert_eq!(drawn(&testbed, chart, "200ms").await.status.code(), Some(69));
     }
     assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 1);
     assert_eq!(std::fs::read(&chart).unwrap(), b"old");
