@@ -1,6 +1,6 @@
 //! Waiting for a lock: the queue of one process, and what it knows of other processes that wait.
 //!
-//! Entry points: [`Queues::enter`] returns a [`Ticket`]; [`FrontWaiter`] decides when the first waiter asks the nodes.
+//! Entry points: [`Queues::enter`] returns a `Ticket`; [`FrontWaiter`] decides when the first waiter asks the nodes.
 //! Nothing here sets or deletes a key. No lock depends on this folder to be safe. Rules: W1, W2, W4.
 
 mod fairness;

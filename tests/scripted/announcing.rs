@@ -9,7 +9,7 @@ use quorlock::simulation::lock_script::Announcement;
 use quorlock::simulation::{
     Action, OwnerToken, ReleaseKind, ReleaseNotice, Reply, Sender, Successor, Turn, WaitNotice, WaiterId,
 };
-use quorlock::{AcquireError, Lease, Redlock};
+use quorlock::{AcquireError, Backoff, Lease, Redlock};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -248,13 +248,32 @@ async fn waiters_poll_only_while_notifications_are_interrupted() {
 async fn a_release_while_nobody_listens_yet_is_not_missed() {
     for after in 0..120 {
         let servers = servers(5);
-        let (lease, waiting) = held_and_waited_for(&servers).await;
+        let lease = manager(&servers).lock("job").acquire().await.unwrap();
+        // An early poll would find the release, too.
+        let rarely = Backoff::new(ms(5_000), ms(5_000));
+        let waiter = redlock(&servers, Redlock::builder().backoff(rarely));
+        let waiting = tokio::spawn(waiter.lock("job").acquire());
         sleep(ms(after)).await;
         let _ = lease.release().await;
         let released = Instant::now();
         let _ = timeout(ms(500), waiting).await.unwrap().unwrap().unwrap();
         assert!(released.elapsed() < ms(200), "{after}: {:?}", released.elapsed());
     }
+}
+
+/// Otherwise it would not hear that the other process waits, and would not take turns with it.
+#[tokio::test(start_paused = true)]
+async fn a_process_subscribes_when_its_dropped_lease_has_notified_a_waiter() {
+    let servers = servers(5);
+    let (holder, waiter) = (manager(&servers), manager(&servers));
+    let lease = holder.lock("job").watchdog(false).acquire().await.unwrap();
+    let _waiting = tokio::spawn(waiter.lock("job").acquire());
+    sleep(ms(1_000)).await;
+    assert_eq!(servers[0].listeners(), 1);
+    drop(lease);
+    // The deletion, its answer, the subscription.
+    sleep(ms(3 * ONE_WAY + 5)).await;
+    assert_eq!(servers[0].listeners(), 2);
 }
 
 #[tokio::test(start_paused = true)]

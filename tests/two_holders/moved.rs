@@ -82,6 +82,8 @@ async fn an_address_that_leads_back_leads_to_a_server_that_has_missed_locks() {
         proxy.lead_to(server.direct_addr());
         proxy.drop_connections();
     };
+    let record = async || old.command(&["GET", "quorlock:#node"]).await.unwrap();
+    let first_record = record().await;
     new.restart(Data::Wipe).await.unwrap();
     lead_to(new);
     for client in [&first, &second] {
@@ -99,4 +101,9 @@ async fn an_address_that_leads_back_leads_to_a_server_that_has_missed_locks() {
     other.kill().await.unwrap();
     away.restart(Data::Keep).await.unwrap();
     second.contest(&lease, &holders).await;
+    // On a slow machine, the lease ends before the second client can ask. The guard must begin anew all the same.
+    eventually("the old server has a new memory", async || {
+        record().await != first_record
+    })
+    .await;
 }
