@@ -307,14 +307,18 @@ impl Claim {
         };
         let (sent, budget) = (Instant::now(), settings.node_budget);
         if let Some(won_on) = &mut self.won_on {
-            won_on.retain(|place| place.node != node);
             let connection = self.nodes[node].connection();
             let horizon = DeleteHorizon {
                 from: sent + budget + late_by(self.nodes[node].late_by()),
                 connection,
                 is_sent_twice: connection.is_some(),
             };
-            won_on.push(PossibleKey { node, horizon });
+            match won_on.iter_mut().find(|place| place.node == node) {
+                // The acquire, or an earlier heal, may still be in flight on a connection that was given up.
+                Some(place) if place.horizon.from > sent => place.horizon = place.horizon.merge(horizon),
+                Some(place) => place.horizon = horizon,
+                None => won_on.push(PossibleKey { node, horizon }),
+            }
         }
         self.expired_at = self.expired_at.max(expired_at(sent, budget, settings.ttl));
         ask(

@@ -38,6 +38,15 @@ pub(crate) struct DeleteHorizon {
 }
 
 impl DeleteHorizon {
+    /// Returns the horizon of two requests that may each set the key.
+    pub(crate) fn merge(self, other: DeleteHorizon) -> DeleteHorizon {
+        DeleteHorizon {
+            from: self.from.max(other.from),
+            connection: self.connection.filter(|_| self.connection == other.connection),
+            is_sent_twice: true,
+        }
+    }
+
     /// Returns whether a node's reply to a deletion is final: no copy of the acquire can arrive after it. `sent` is when the
     /// deletion was sent; the node cannot have executed it earlier.
     pub(crate) fn is_final(&self, reply: &Reply, node: &dyn Node, sent: Instant) -> bool {
