@@ -320,7 +320,7 @@ async fn a_process_without_waiters_unsubscribes() {
     let _ = lease.release().await;
     let lease = waiting.await.unwrap().unwrap();
     let _ = lease.release().await;
-    sleep(ms(3_000)).await;
+    sleep(ms(1_000)).await;
     assert!(servers.iter().all(|server| server.listeners() == 0));
 }
 
