@@ -146,7 +146,8 @@ async fn a_lock_overwritten_by_other_data_is_a_fault_to_its_release(world: &Worl
     let counter = format!("quorlock:{resource}#fence");
     for _ in 0..20 {
         let request = redlock.lock(resource.as_str()).ttl(TTL).node_budget(PATIENCE);
-        let lease = request.acquire().await.unwrap();
+        // A renewal between the deletion and the new data would end the lease.
+        let lease = request.watchdog(false).acquire().await.unwrap();
         world.spread(&resource).await;
         world.delete(&resource).await;
         world.tell::<i64>("RPUSH", &resource, &["data"]).await;

@@ -6,7 +6,7 @@ use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{AcquireError, ConnectError, ExtendError, LossReason, Redlock, ReleaseOutcome, Votes};
 
-use crate::common::{ask, eventually, keys};
+use crate::common::{PATIENCE, ask, eventually, keys};
 use crate::world::{Behaviour, Case, World, behaviours, cases};
 
 pub(crate) fn behaviours() -> Vec<Behaviour> {
@@ -314,11 +314,12 @@ async fn a_node_that_was_killed_rejoins_when_it_is_back() {
 
 async fn killed_nodes_forget_nothing_that_was_acknowledged() {
     let testbed = Testbed::start(3).await.unwrap();
-    // Clients look at their nodes often, so restarted nodes give locks soon.
+    // The lease must outlast the restarts.
     let builder = || {
         Redlock::builder()
             .urls(testbed.urls())
-            .guard_window(Duration::from_secs(3))
+            .ttl(4 * PATIENCE)
+            .connect_timeout(PATIENCE)
     };
     let redlock = builder().connect().await.unwrap();
     let lease = redlock.lock("kept").watchdog(false).acquire().await.unwrap();

@@ -35,12 +35,16 @@ fn seen_alive(pids: &[u32]) -> String {
 
 #[tokio::test]
 async fn a_command_that_lost_its_lease_ends_before_the_next_holder() {
+    at_the_machines_pace(async |slower| lose_to_the_next_holder(&format!("{}s", 3 * slower)).await).await;
+}
+
+async fn lose_to_the_next_holder(ttl: &str) {
     let testbed = Testbed::builder().nodes(5).proxies(true).start().await.unwrap();
     let folder = testbed.folder().to_owned();
     let script = stubborn(&folder);
     let mut running = Running::start(with(
         &testbed.urls(),
-        &["run", "--json", "--ttl", "3s", "r", "--", "sh", "-c", &script],
+        &["run", "--json", "--ttl", ttl, "r", "--", "sh", "-c", &script],
     ));
     let pids = stubborn_pids(&folder).await;
 

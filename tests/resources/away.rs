@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use quorlock::testbed::TestNode;
 use tokio::time::{sleep, timeout};
 
+use crate::common::ask;
 use crate::common::connect;
 use crate::measure::Usage;
 use crate::{acquire, nothing_is_left, testbed};
@@ -22,7 +23,6 @@ pub(crate) async fn leftovers(leases: usize) {
     let testbed = testbed(3).await;
     let before = Usage::now(&testbed).await;
     let redlock = connect(&testbed).await;
-    let own = own_keys(&testbed.nodes()[0]).await;
     let leases = acquire(&redlock, count, TTL).await;
     let held = Usage::now(&testbed).await;
     println!("before     {before}\nheld       {held}: {count} leases");
@@ -33,10 +33,8 @@ pub(crate) async fn leftovers(leases: usize) {
     drop(leases);
     // The other nodes confirm, and the watchdogs end.
     let gone = async {
-        while locks(&testbed.nodes()[0], count, &own).await + locks(&testbed.nodes()[1], count, &own).await
-            > 0
-        {
-            sleep(Duration::from_millis(50)).await;
+        while locks(&testbed.nodes()[0]).await + locks(&testbed.nodes()[1]).await > 0 {
+            sleep(Duration::from_millis(500)).await;
         }
     };
     timeout(TTL, gone)
@@ -57,7 +55,7 @@ pub(crate) async fn leftovers(leases: usize) {
 
     away.resume().unwrap();
     redlock.shutdown().await;
-    let left = locks(away, count, &own).await;
+    let left = locks(away).await;
     println!("cleaned up: {left} were left to their TTL");
     drop(redlock);
     nothing_is_left(&testbed, &before).await;
@@ -77,20 +75,8 @@ pub(crate) async fn leftovers(leases: usize) {
     );
 }
 
-/// Counts locks, without counters (one for each lease) and the node's own keys. (`KEYS` would take too long.)
-async fn locks(node: &TestNode, leases: usize, own: &[String]) -> usize {
-    let size = node.command(&["DBSIZE"]).await.unwrap().as_int().unwrap();
-    let exists: Vec<&str> = ["EXISTS"]
-        .into_iter()
-        .chain(own.iter().map(|key| &**key))
-        .collect();
-    let own = node.command(&exists).await.unwrap().as_int().unwrap();
-    usize::try_from(size - own).unwrap() - leases
-}
-
-/// Neither locks nor counters.
-async fn own_keys(node: &TestNode) -> Vec<String> {
-    let answer = node.command(&["KEYS", "quorlock:*#*"]).await.unwrap();
-    let keys = answer.as_array().unwrap().iter();
-    keys.map(|key| key.as_str().unwrap().to_owned()).collect()
+/// Counts locks: all other keys have a `#`. A slow node may have missed some acquires, so the number of counters is not known.
+async fn locks(node: &TestNode) -> usize {
+    let count = b"return redis.call('DBSIZE') - #redis.call('KEYS', '*#*')";
+    ask(&node.url(), &[b"EVAL", count, b"0"]).await.unwrap()
 }

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::common::{MOMENT, unguarded};
+use crate::common::{MOMENT, ask, unguarded};
 use crate::{PATIENCE, calls, connect, eventually, testbed};
 
 const CHANNEL: &str = "quorlock:job#free";
@@ -289,8 +289,8 @@ async fn a_flood_of_announcements_wakes_and_confuses_but_nothing_is_missed() {
         all_listen(&testbed, 1).await;
         let before = asked(&testbed).await;
         for node in &testbed.nodes()[..flooded] {
-            let done = node.command(&["EVAL", flood, "1", CHANNEL]).await.unwrap();
-            assert!(!done.is_error(), "{done:?}");
+            let flood = ["EVAL", flood, "1", CHANNEL].map(str::as_bytes);
+            ask::<()>(&node.url(), &flood).await.unwrap();
         }
         assert!(lease.is_held() && !waiting.is_finished());
         assert_eq!(lease.release().await, ReleaseOutcome::Released);

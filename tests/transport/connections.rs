@@ -251,12 +251,10 @@ async fn dropping_the_manager_closes_every_connection() {
     }
     for round in 0..3 {
         let redlock = connect(&testbed).await;
-        let lease = redlock.lock("x").acquire().await.unwrap();
-        assert_eq!(
-            clients(&testbed).await,
-            3,
-            "expected one connection per node in round {round}"
-        );
+        // A lease that is renewed subscribes, too.
+        let lease = redlock.lock("x").watchdog(false).acquire().await.unwrap();
+        let one_each = format!("there is one connection per node in round {round}");
+        eventually(&one_each, async || clients(&testbed).await == 3).await;
         // The lock is held, so a waiter subscribes.
         let other = connect(&testbed).await;
         let waiter = tokio::spawn(other.lock("x").forever().acquire());
