@@ -83,7 +83,7 @@ simulate:
 fairness:
 	$(CARGO) test $(SUITE) --test scripted -- --ignored --nocapture figures_of_many_worlds
 
-# Each mutant takes half a minute to build, and as long to be noticed.
+# Each mutant takes about half a minute, mostly to build.
 mutants:
 	scripts/mutants
 
