@@ -80,7 +80,13 @@ pub type Words = Vec<Vec<u8>>;
 /// Encodes requests as the script's `KEYS` and `ARGV`.
 pub fn arguments(memory: &Memory, exchanges: &[Exchange]) -> (Words, Words) {
     let mut call = BytesMut::new();
-    script::encode(None, &memory.0, exchanges.iter().map(Exchange::item), &mut call);
+    // With a digest, so that the text of the script is not copied.
+    script::encode(
+        Some(""),
+        &memory.0,
+        exchanges.iter().map(Exchange::item),
+        &mut call,
+    );
     // A command is encoded like a reply that is a list of strings.
     let Ok(Some((Value::List(words), _))) = resp::decode(&call) else {
         return Default::default();
