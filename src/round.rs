@@ -231,8 +231,11 @@ impl Round {
         while let Some(Some(_)) = self.next_answer().now_or_never() {}
     }
 
+    /// Stops waiting for answers. The clean-up still needs to know which requests were sent twice.
     pub(crate) fn abandon(&mut self) {
-        self.outstanding.clear();
+        for call in self.outstanding.drain(..) {
+            self.lost[call.number] |= call.lost.is_some();
+        }
     }
 
     /// Frees the memory of the answers: a lease keeps its round.

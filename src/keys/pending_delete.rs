@@ -33,7 +33,7 @@ pub(crate) struct DeleteHorizon {
     pub(crate) from: Instant,
     /// The connection that the acquire was sent over: a deletion over the same one is behind it at once. `None` if it is unknown.
     pub(crate) connection: Option<u64>,
-    /// Whether the acquire may be sent once more, over another connection (A8). If not, a deleted key cannot come back.
+    /// Whether a second request may set the key: a copy over another connection (A8), or a heal. If not, a deleted key stays away.
     pub(crate) is_sent_twice: bool,
 }
 

@@ -438,6 +438,34 @@ mod replaced {
         assert!(given_up.elapsed() >= ms(2_900), "{:?}", given_up.elapsed());
     }
 
+    /// The other nodes grant the lock, but their clocks were put forward. So the attempt is released.
+    #[tokio::test(start_paused = true)]
+    async fn a_release_reckons_with_the_first_copy_of_an_acquire_whose_second_has_no_answer() {
+        let mut first = Some(lost());
+        let resent = ScriptedNode::new(2, move |action| match action {
+            Action::Acquire { .. } => first.take().unwrap_or(Plan::Never),
+            _ => at_once(Ok(yes(action))),
+        });
+        let slow = |number| ScriptedNode::new(number, |action| Plan::Answer(ms(20), Ok(yes(action))));
+        let nodes = [slow(0), slow(1), resent.clone()];
+        let redlock = redlock(&nodes, Redlock::builder());
+        let step = async {
+            tokio::time::sleep(ms(15)).await;
+            nodes.iter().for_each(|node| node.put_forward(ms(60_000)));
+        };
+        drop(tokio::join!(
+            during(&resent, 1, redlock.lock("job").try_acquire()),
+            step
+        ));
+        redlock.shutdown().await;
+        // The first deletion has found the key of the second copy. The first copy may set it again.
+        let calls = resent.calls();
+        let deletions = calls
+            .iter()
+            .filter(|call| call.is_release() && call.owner == calls[0].owner);
+        assert!(deletions.count() > 1);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_second_deletion_that_finds_nothing_does_not_say_that_the_lock_was_gone() {
         for (second, outcome_is) in [
