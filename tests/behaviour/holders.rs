@@ -44,9 +44,18 @@ fn holder(error: &AcquireError) -> Option<Holder> {
     }
 }
 
+/// Asks until a quorum answers: on a busy machine, a node may be silent for so long that its connection is given up.
 async fn refusal(redlock: &Redlock, resource: &str) -> AcquireError {
-    let lock = redlock.lock(resource).node_budget(PATIENCE / 2).ttl(PATIENCE);
-    lock.try_acquire().await.unwrap_err()
+    let found = Cell::new(None);
+    eventually("a quorum answers", async || {
+        let lock = redlock.lock(resource).node_budget(PATIENCE / 2).ttl(PATIENCE);
+        let error = lock.try_acquire().await.unwrap_err();
+        let is_outage = matches!(error, AcquireError::NoQuorum { .. });
+        found.set(Some(error));
+        !is_outage
+    })
+    .await;
+    found.into_inner().unwrap()
 }
 
 /// Asks until the nodes have told who the holder is. Returns the text of the error, too.

@@ -76,8 +76,12 @@ async fn only_expiring_counters(testbed: &Testbed, told: &Json) {
 
 #[tokio::test]
 async fn everything_is_measured_and_nothing_is_left() {
+    at_the_machines_pace(async |slower| measure_everything(&ms(400 * slower)).await).await;
+}
+
+async fn measure_everything(duration: &str) {
     let testbed = testbed().await;
-    let (code, told) = measured(&testbed.urls(), &short(&[])).await;
+    let (code, told) = measured(&testbed.urls(), &lasting(duration, &[])).await;
     assert_eq!(code, Some(0));
     assert_eq!(told["schema_version"], 1);
     assert_eq!(told["partial"], false);

@@ -281,7 +281,9 @@ async fn other_messages_in_the_channel_are_ignored() {
 async fn a_flood_of_announcements_wakes_and_confuses_but_nothing_is_missed() {
     let flood = "for i = 1, 20000 do redis.call('PUBLISH', KEYS[1], ('f6b0f3c5e-6a0e-4f0b-9d55-%012x'):format(i)) end";
     let testbed = testbed(3, false).await;
-    let (holder, waiter) = (connect(&testbed).await, connect(&testbed).await);
+    // Reading the flood keeps the one thread of this test busy for seconds.
+    let patient = || unguarded(testbed.urls()).ttl(10 * PATIENCE).connect();
+    let (holder, waiter) = (patient().await.unwrap(), patient().await.unwrap());
     for flooded in [1, 3] {
         // A lease that is renewed subscribes, too.
         let lease = holder.lock("job").watchdog(false).acquire().await.unwrap();
