@@ -16,7 +16,7 @@ pub(crate) enum Rule {
     QuorumOfMembers,
     /// A joint view needs a quorum of its target (N3).
     QuorumOfTarget,
-    /// That quorum is certified for the token, and has not merely granted the lock (N3).
+    /// The quorum of the target is certified for the token, and has not merely granted the lock (N3).
     CertificationOfTarget,
     /// The members decide the view after a joint one, and the target does not (N4).
     MembersDecide,

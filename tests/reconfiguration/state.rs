@@ -1,4 +1,4 @@
-//! What nodes, clients and proposers know at one moment, and the steps between two moments.
+//! The state of nodes, clients and proposers, and the steps between two states.
 
 use std::fmt;
 
