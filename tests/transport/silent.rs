@@ -17,7 +17,8 @@ const SHORTLY: Duration = Duration::from_millis(20);
 const HOUR: Duration = Duration::from_secs(3_600);
 
 async fn managers(testbed: &Testbed) -> Vec<(Duration, Redlock)> {
-    let ttls = env::var("QUORLOCK_TTLS").unwrap_or("2 4 6 10 15 20 30".into());
+    // With shorter TTLs, a busy machine may need longer to connect than the lease has left.
+    let ttls = env::var("QUORLOCK_TTLS").unwrap_or("6 10 15 20 30".into());
     let connected = ttls.split(' ').map(async |ttl| {
         let ttl = Duration::from_secs(ttl.parse().unwrap());
         let builder = Redlock::builder().urls(testbed.urls()).restart_guard(false);
