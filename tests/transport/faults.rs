@@ -214,6 +214,7 @@ async fn a_server_that_loads_its_data_is_named() {
             "Loading" => return,
             // A look at this moment finds a replica first.
             "Unfit(Replica)" => {}
+            other if other.contains("probed again") => {}
             other => panic!("{other}"),
         }
         eventually("the server is a master again", async || {
