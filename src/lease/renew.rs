@@ -95,8 +95,8 @@ async fn extension(lease: &Arc<LeaseState>, settings: &LockSettings) -> Result<R
     Ok(round)
 }
 
-/// Hears nodes that the renewal did not wait for, and sets the key again where it is missing. Ends when the nodes' budget is
-/// over, or the lease has ended.
+/// Hears nodes that the renewal did not wait for, and sets the key again where it is missing. Ends when all have answered, or
+/// their budget is over, or the lease has ended.
 async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration) {
     let budget = round.budget;
     let mut changes = lease.subscribe();
@@ -114,6 +114,9 @@ async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration)
                 _ => {}
             }
         }
+        if round.is_over() && heals.is_empty() {
+            return;
+        }
         tokio::select! {
             biased;
             _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => return,
@@ -123,7 +126,6 @@ async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration)
             },
             Some(node) = round.next_answer() => known.push(node),
             () = &mut end, if !round.is_over() => round.abandon(),
-            else => return,
         }
     }
 }

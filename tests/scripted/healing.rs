@@ -181,3 +181,17 @@ async fn nothing_of_a_lease_lives_on_when_it_is_over() {
     sleep(ms(1_000)).await;
     assert!(nodes.iter().all(|node| Arc::strong_count(node) == 1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn renewals_that_a_node_answers_late_leave_no_tasks() {
+    let servers = [1, 1, 5].map(|latency| Server::new(latency as usize, move || ms(latency)));
+    let redlock = redlock(&servers, Redlock::builder());
+    let lease = redlock.lock("r").watchdog(false).acquire().await.unwrap();
+    let tasks = async || {
+        sleep(ms(100)).await;
+        tokio::runtime::Handle::current().metrics().num_alive_tasks()
+    };
+    let before = tasks().await;
+    lease.extend().await.unwrap();
+    assert_eq!(tasks().await, before);
+}
