@@ -1,30 +1,20 @@
 //! Builds a manager: its nodes and defaults.
 //!
-//! `quorum_wait.rs` waits for a quorum when it connects; `check_up.rs` gathers what the tool's doctor says.
+//! `connect.rs` connects, and `quorum_wait.rs` waits for a quorum; `check_up.rs` gathers what the tool's doctor says.
 
 pub(crate) mod check_up;
+mod connect;
 mod quorum_wait;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::context::Context;
-use crate::error::{AcquireError, ConnectError, LossReason};
-use crate::node::owner::OwnerTokens;
-use crate::node::{ClientId, Fault, LocalClient, Node};
-use crate::options::{self, Backoff, ConfigError, Drift, LockOptions, MAX_CONNECT_TIMEOUT, MAX_NODES, Wait};
-use crate::redis::{
-    NodeConfig, Participation, RedisNode, Registrations, Settings, registrations, this_process,
-};
+use crate::error::ConnectError;
+use crate::options::{self, Backoff, ConfigError, Drift, LockOptions, Wait};
+use crate::redis::{NodeConfig, Participation};
 use crate::redlock::Redlock;
-use crate::sys::clock::{self, Clock, Slept};
-use crate::sys::metrics;
-use crate::sys::runtime::Runtime;
-use quorum_wait::wait_for_quorum;
-
-/// The time to find other nodes misconfigured, once a quorum is up.
-const GRACE: Duration = Duration::from_millis(250);
+use crate::sys::clock::{self, Slept};
 
 /// Builds a [`Redlock`]. The defaults are safe.
 ///
@@ -43,6 +33,8 @@ const GRACE: Duration = Duration::from_millis(250);
 #[must_use = "nothing is connected before connect"]
 pub struct RedlockBuilder {
     nodes: Vec<Result<NodeConfig, ConfigError>>,
+    spare_nodes: Vec<Result<NodeConfig, ConfigError>>,
+    follows_changes: bool,
     prefix: String,
     connect_timeout: Duration,
     participation: Participation,
@@ -81,6 +73,8 @@ impl RedlockBuilder {
     pub(crate) fn new() -> Self {
         RedlockBuilder {
             nodes: Vec::new(),
+            spare_nodes: Vec::new(),
+            follows_changes: false,
             prefix: "quorlock:".to_owned(),
             connect_timeout: Duration::from_secs(5),
             participation: Participation::Full,
@@ -116,6 +110,22 @@ impl RedlockBuilder {
     /// Adds a node.
     pub fn node(mut self, node: NodeConfig) -> Self {
         self.nodes.push(node.check());
+        self
+    }
+
+    /// Adds a node that is not in the list. The client connects to it if a [change](crate::change) of the set names its address.
+    pub fn spare_node(mut self, node: NodeConfig) -> Self {
+        self.spare_nodes.push(node.check());
+        self
+    }
+
+    /// Sets whether the client connects to any address that a [change](crate::change) of the set names. It then uses the credentials
+    /// and TLS settings of its first node. Off by default, because any user who may write to a node could so obtain them.
+    ///
+    /// A client that lacks some of the new nodes renews its leases as long as the others are a quorum. Once the change is finished,
+    /// its acquires fail with [`AcquireError::OtherNodes`](crate::AcquireError::OtherNodes).
+    pub fn follow_changes(mut self, on: bool) -> Self {
+        self.follows_changes = on;
         self
     }
 
@@ -210,7 +220,7 @@ impl RedlockBuilder {
 
     /// Sets whether nodes that may have forgotten locks are left out: new, emptied, replaced or put back ones. On by default.
     ///
-    /// Such a node could help a second client to a lock. So it gives no locks ([`Fault::Restarted`]) until all forgotten locks
+    /// Such a node could help a second client to a lock. So it gives no locks ([`Fault::Restarted`](crate::node::Fault::Restarted)) until all forgotten locks
     /// have expired: for the [`guard_window`](Self::guard_window), and up to 5 s more. A new set of nodes gives its first locks
     /// that long after the first client has connected.
     ///
@@ -266,148 +276,6 @@ impl RedlockBuilder {
         self.participation = Participation::Alone;
         self
     }
-
-    /// Asks the nodes which clients use them, and with which lists of nodes. Registers nothing itself.
-    ///
-    /// # Errors
-    /// [`ConfigError`] if a setting or URL is invalid. Nodes that cannot be asked are in [`Registrations::faults`].
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn registrations(self) -> Result<Registrations, ConfigError> {
-        options::check_prefix(&self.prefix)?;
-        let configs = checked(self.nodes)?;
-        if let Err(unfit) = Runtime::current_with_io() {
-            let reason: Arc<str> = ConnectError::from(unfit).to_string().into();
-            let mut none = Registrations::default();
-            for config in configs {
-                let reason = reason.clone();
-                none.faults
-                    .push((config.name().clone(), Fault::Disconnected { reason }));
-            }
-            return Ok(none);
-        }
-        Ok(registrations(configs, &self.prefix, self.connect_timeout).await)
-    }
-
-    /// Connects to all nodes. Returns when a quorum is up and every node has answered, or a quarter of a second after the
-    /// quorum. Nodes that are down join when they come up.
-    ///
-    /// If a node is down, `connect` first gives other clients 2.5 s (by default) to object to this client's list of nodes, but
-    /// never waits beyond its timeout.
-    ///
-    /// # Errors
-    /// * [`ConnectError::Config`]: a setting or URL is invalid.
-    /// * [`ConnectError::Misconfigured`]: a node may not vote; it is a replica, for instance.
-    /// * [`ConnectError::NoQuorum`]: too few nodes came up in time.
-    /// * [`ConnectError::OtherNodes`]: other clients use another list of nodes.
-    /// * [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`]: there is no tokio runtime, or it lacks timers, or
-    ///   input and output. (tokio reports a lack by a panic, which is caught.)
-    ///
-    /// # Cancel safety
-    /// Dropping the future closes the connections.
-    pub async fn connect(self) -> Result<Redlock, ConnectError> {
-        match self.connect_without_quorum().await? {
-            (redlock, None) => Ok(redlock),
-            (_, Some(error)) => Err(error),
-        }
-    }
-
-    /// Connects as [`connect`](Self::connect) does, but keeps the nodes that are up if there is no quorum, or if a node may not vote.
-    /// Also returns the error that `connect` would give.
-    ///
-    /// # Errors
-    /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
-    ///
-    /// # Cancel safety
-    /// Dropping the future closes the connections.
-    #[doc(hidden)]
-    pub async fn connect_without_quorum(self) -> Result<(Redlock, Option<ConnectError>), ConnectError> {
-        self.open(GRACE).await
-    }
-
-    /// Connects as [`connect_without_quorum`](Self::connect_without_quorum) does. Once a quorum is up, the other nodes have
-    /// `grace` to answer.
-    async fn open(self, grace: Duration) -> Result<(Redlock, Option<ConnectError>), ConnectError> {
-        metrics::describe(&LossReason::KINDS, &AcquireError::OF_NODES);
-        let runtime = Runtime::current_with_io()?;
-        let timeout = self.connect_timeout;
-        if timeout.is_zero() || timeout > MAX_CONNECT_TIMEOUT {
-            return Err(ConfigError::ConnectTimeout { timeout }.into());
-        }
-        let defaults = self.defaults.of_manager();
-        let settings = defaults.settings()?;
-        options::check_prefix(&self.prefix)?;
-        options::check_name(self.name.as_deref())?;
-        let configs = checked(self.nodes)?;
-        for (number, config) in configs.iter().enumerate() {
-            if configs[..number]
-                .iter()
-                .any(|earlier| earlier.name() == config.name())
-            {
-                return Err(ConfigError::DuplicateNode {
-                    name: config.name().clone(),
-                }
-                .into());
-            }
-        }
-        let client = LocalClient {
-            id: ClientId::random(),
-            info: (!self.is_anonymous).then(|| this_process(self.name)),
-        };
-        let context = Context::new(
-            runtime,
-            Clock::new(self.slept),
-            configs.len(),
-            client.id,
-            owners(client.id),
-        );
-        let node_settings = Settings {
-            prefix: (*self.prefix).into(),
-            timeout,
-            window: defaults.guard_window,
-            longest_ttl: defaults.longest_ttl,
-            guard: settings.guard,
-            participation: self.participation,
-            client,
-        };
-        let nodes = RedisNode::set(
-            configs,
-            &node_settings,
-            &context.runtime,
-            &context.clock,
-            &context.closed,
-        );
-        let waited = wait_for_quorum(
-            &nodes,
-            timeout,
-            grace,
-            settings.guard,
-            self.participation,
-            &context.runtime,
-        )
-        .await;
-        let nodes = nodes.into_iter().map(|node| node as Arc<dyn Node>).collect();
-        let redlock = Redlock::from_parts(nodes, self.prefix, defaults, context);
-        Ok((redlock, waited.err()))
-    }
-
-    /// Uses your own implementations of [`Node`], for instance simulated ones, instead of the nodes added before.
-    ///
-    /// # Errors
-    /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
-    #[cfg(feature = "simulation")]
-    pub fn custom_nodes(self, nodes: Vec<Arc<dyn Node>>) -> Result<Redlock, ConnectError> {
-        let runtime = Runtime::current()?;
-        let defaults = self.defaults.of_manager();
-        defaults.settings()?;
-        options::check_prefix(&self.prefix)?;
-        check_count(nodes.len())?;
-        let client = ClientId::random();
-        let owners = self.owners.unwrap_or_else(|| owners(client));
-        let context = Context::new(runtime, Clock::new(self.slept), nodes.len(), client, owners);
-        Ok(Redlock::from_parts(nodes.into(), self.prefix, defaults, context))
-    }
 }
 
 impl fmt::Debug for RedlockBuilder {
@@ -418,26 +286,5 @@ impl fmt::Debug for RedlockBuilder {
             .field("connect_timeout", &self.connect_timeout)
             .field("defaults", &self.defaults)
             .finish()
-    }
-}
-
-/// Returns the source of a client's owner tokens.
-fn owners(client: ClientId) -> crate::context::Owners {
-    let tokens = OwnerTokens::new(client);
-    Arc::new(move || tokens.next())
-}
-
-/// Returns the nodes, if all are valid and there are as many as there may be.
-fn checked(nodes: Vec<Result<NodeConfig, ConfigError>>) -> Result<Vec<NodeConfig>, ConfigError> {
-    let configs = nodes.into_iter().collect::<Result<Vec<_>, _>>()?;
-    check_count(configs.len())?;
-    Ok(configs)
-}
-
-fn check_count(nodes: usize) -> Result<(), ConfigError> {
-    match nodes {
-        0 => Err(ConfigError::NoNodes),
-        1..=MAX_NODES => Ok(()),
-        _ => Err(ConfigError::TooManyNodes { nodes }),
     }
 }

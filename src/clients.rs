@@ -8,7 +8,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
 use crate::context::Context;
-use crate::node::{ClientId, ClientInfo, Holder, Nodes, OwnerToken};
+use crate::node::{ClientId, ClientInfo, Holder, OwnerToken};
 use crate::sys::mutex::lock;
 use crate::sys::timer::timeout;
 
@@ -21,7 +21,6 @@ const MOST: usize = 1_000;
 
 #[derive(Clone)]
 pub(crate) struct Clients {
-    nodes: Nodes,
     context: Context,
     known: Arc<Mutex<HashMap<ClientId, Known>>>,
 }
@@ -65,9 +64,8 @@ impl Known {
 }
 
 impl Clients {
-    pub(crate) fn new(nodes: &Nodes, context: &Context) -> Clients {
+    pub(crate) fn new(context: &Context) -> Clients {
         Clients {
-            nodes: nodes.clone(),
             context: context.clone(),
             known: Arc::default(),
         }
@@ -131,8 +129,12 @@ impl Clients {
 
     /// Asks all nodes until one tells.
     async fn ask(&self, client: ClientId) {
-        let mut answers: FuturesUnordered<_> =
-            self.nodes.iter().map(|node| node.client_info(client)).collect();
+        let mut answers: FuturesUnordered<_> = self
+            .context
+            .nodes()
+            .iter()
+            .map(|node| node.client_info(client))
+            .collect();
         let mut info = None;
         while let Some(answer) = answers.next().await {
             if let Ok(Some(told)) = answer {

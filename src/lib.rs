@@ -5,6 +5,7 @@
 
 mod acquire;
 mod builder;
+pub mod change;
 mod clients;
 mod context;
 #[cfg(doc)]

@@ -251,6 +251,26 @@ pub(crate) fn check_prefix(prefix: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Checks the number of nodes, and that each address occurs once.
+pub(crate) fn check_addresses(addresses: &[Arc<str>]) -> Result<(), ConfigError> {
+    check_count(addresses.len())?;
+    let twice = addresses
+        .iter()
+        .enumerate()
+        .find(|(at, name)| addresses[..*at].contains(name));
+    twice.map_or(Ok(()), |(_, name)| {
+        Err(ConfigError::DuplicateNode { name: name.clone() })
+    })
+}
+
+pub(crate) fn check_count(nodes: usize) -> Result<(), ConfigError> {
+    match nodes {
+        0 => Err(ConfigError::NoNodes),
+        1..=MAX_NODES => Ok(()),
+        _ => Err(ConfigError::TooManyNodes { nodes }),
+    }
+}
+
 /// Returns whether the key is no lock's: a counter's, a record's or a client's.
 pub(crate) fn is_reserved(key: &str) -> bool {
     RESERVED.iter().any(|suffix| key.ends_with(suffix))

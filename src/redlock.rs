@@ -15,9 +15,12 @@ pub(crate) mod scope;
 use std::fmt;
 use std::sync::Arc;
 
+use tokio::sync::watch;
+
 use crate::context::Context;
-use crate::node::{Fault, NodeState, Nodes};
+use crate::node::{Fault, NodeState};
 use crate::options::LockOptions;
+use crate::protocol::agreed_view::AgreedView;
 use crate::sys::running_calls::End;
 use inner::Inner;
 pub use lock_request::{LockRequest, One, Several};
@@ -51,14 +54,9 @@ pub struct NodeStatus {
 }
 
 impl Redlock {
-    pub(crate) fn from_parts(
-        nodes: Nodes,
-        prefix: String,
-        defaults: LockOptions,
-        context: Context,
-    ) -> Redlock {
+    pub(crate) fn from_parts(prefix: String, defaults: LockOptions, context: Context) -> Redlock {
         Redlock {
-            inner: Arc::new(Inner::new(nodes, prefix, defaults, context)),
+            inner: Arc::new(Inner::new(prefix, defaults, context)),
         }
     }
 
@@ -87,7 +85,8 @@ impl Redlock {
         LockRequest::new(self.inner.clone(), Several(names.collect()))
     }
 
-    /// Returns the nodes' states, in the order in which the nodes were configured.
+    /// Returns the nodes' states, in the order in which the nodes were configured. After a [change](crate::change), these are
+    /// the [members](AgreedView::members).
     pub fn nodes(&self) -> Vec<NodeStatus> {
         // The defaults were checked when the manager was made.
         let guard = self
@@ -96,12 +95,22 @@ impl Redlock {
             .settings()
             .ok()
             .and_then(|settings| settings.guard);
-        let status = |node: &Arc<dyn crate::node::Node>| NodeStatus {
-            name: node.name().clone(),
-            state: node.status(),
-            left_out: node.left_out(guard),
+        let nodes = self.inner.cleanup.context().nodes();
+        let status = |number: usize| NodeStatus {
+            name: nodes[number].name().clone(),
+            state: nodes[number].status(),
+            left_out: nodes
+                .excludes(number)
+                .then_some(Fault::NoMember)
+                .or(nodes[number].left_out(guard)),
         };
-        self.inner.nodes.iter().map(status).collect()
+        nodes.lists().members().map(status).collect()
+    }
+
+    /// Returns a receiver of the set of nodes that this manager uses. The manager learns of a [change](crate::change) with its next
+    /// request, and within five seconds if it is idle.
+    pub fn watch_nodes(&self) -> watch::Receiver<Arc<AgreedView>> {
+        self.inner.cleanup.context().set.watch()
     }
 
     /// Refuses new locks, ends running acquires with [`AcquireError::ShutDown`](crate::AcquireError::ShutDown), and waits until

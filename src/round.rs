@@ -7,6 +7,7 @@
 mod outstanding;
 mod overdue;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::node::{Answer, Fault, Node, Nodes, Reply, Request};
-use crate::protocol::quorum::{Tally, Verdict, Vote};
+use crate::protocol::quorum::{Tallies, Verdict, Vote};
 use crate::sys::clock::Moment;
 use crate::sys::metrics;
 use crate::sys::timer::sleep_until;
@@ -40,7 +41,9 @@ pub(crate) struct Round {
     answers: Vec<Option<Answer>>,
     /// The nodes that were asked once more because the first request was lost (A8).
     lost: Vec<bool>,
-    tally: Tally,
+    tally: Tallies,
+    /// The request for the joining nodes, until the members have said yes (N9).
+    deferred: Option<Box<Request>>,
     /// When the nodes were last asked, and how long the latest answer took.
     asked: Instant,
     round_trip: Duration,
@@ -91,7 +94,8 @@ impl Round {
             context: context.clone(),
             answers: vec![None; nodes.len()],
             lost: vec![false; nodes.len()],
-            tally: Tally::new(nodes.len()),
+            tally: Tallies::new(nodes.lists()),
+            deferred: None,
             asked: started,
             round_trip: Duration::ZERO,
             outstanding: Vec::with_capacity(nodes.len()),
@@ -103,6 +107,29 @@ impl Round {
         for number in 0..self.nodes.len() {
             let call = self.ask(number, request(number), self.budget);
             self.outstanding.push(call);
+        }
+    }
+
+    /// Sends the request to the members. Nodes that are joining get it once a quorum of the members has said yes. So a contender
+    /// sets no keys where a holder has yet to copy its own (N9).
+    pub(crate) fn send_to_members_first(&mut self, request: Request) {
+        let members = self.nodes.lists().members();
+        self.deferred = (members.end < self.nodes.len()).then(|| Box::new(request.clone()));
+        self.send_to(members, &request, self.budget);
+    }
+
+    fn send_to(&mut self, numbers: Range<usize>, request: &Request, budget: Duration) {
+        for number in numbers {
+            let call = self.ask(number, request.clone(), budget);
+            self.outstanding.push(call);
+        }
+    }
+
+    /// Returns the numbers of the nodes that were asked.
+    pub(crate) fn asked(&self) -> Range<usize> {
+        match self.deferred {
+            Some(_) => self.nodes.lists().members(),
+            None => 0..self.nodes.len(),
         }
     }
 
@@ -131,9 +158,20 @@ impl Round {
         let (call, answer) = take_next(&mut self.outstanding).await?;
         let number = call.number;
         self.round_trip = self.asked.elapsed();
-        self.context.mark_responsive(number);
+        self.nodes.mark_responsive(number);
         self.lost[number] |= call.lost.is_some();
         self.record(number, answer);
+        if let Some(request) = self
+            .deferred
+            .take_if(|_| self.tally.members.verdict() == Verdict::Won)
+        {
+            let joining = self.nodes.members().len()..self.nodes.len();
+            self.send_to(
+                joining,
+                &request,
+                self.budget.saturating_sub(self.started.elapsed()),
+            );
+        }
         Some(number)
     }
 
@@ -148,18 +186,22 @@ impl Round {
         let until = Instant::now() + a_while;
         self.outstanding
             .iter()
-            .for_each(|call| self.context.mark_unresponsive(call.number, until));
+            .for_each(|call| self.nodes.mark_unresponsive(call.number, until));
     }
 
     /// Returns whether all nodes without an answer are marked unresponsive, perhaps by another attempt.
     pub(crate) fn only_unresponsive_are_left(&self) -> bool {
         self.outstanding
             .iter()
-            .all(|call| self.context.is_unresponsive(call.number))
+            .all(|call| self.nodes.is_unresponsive(call.number))
     }
 
     pub(crate) fn round_trip(&self) -> Duration {
         self.round_trip
+    }
+
+    pub(crate) fn nodes(&self) -> &Nodes {
+        &self.nodes
     }
 
     pub(crate) fn context(&self) -> &Context {
@@ -202,15 +244,17 @@ impl Round {
     }
 
     fn count_again(&mut self) {
-        let mut tally = Tally::new(self.nodes.len());
-        for answer in self.answers.iter().flatten() {
-            tally.record(vote(answer));
+        let mut tally = Tallies::new(self.nodes.lists());
+        for (number, answer) in self.answers.iter().enumerate() {
+            answer
+                .iter()
+                .for_each(|answer| tally.record(number, vote(answer)));
         }
         self.tally = tally;
     }
 
     /// Waits until `settled` returns true, or the nodes' budget is over. Nodes without an answer have then failed.
-    pub(crate) async fn settle(&mut self, settled: impl Fn(&Tally) -> bool) {
+    pub(crate) async fn settle(&mut self, settled: impl Fn(&Tallies) -> bool) {
         let deadline = self.until(self.started + self.budget);
         tokio::pin!(deadline);
         while !settled(&self.tally) {
@@ -250,7 +294,8 @@ impl Round {
 
     /// Counts nodes without an answer as failed. Returns their numbers.
     pub(crate) fn give_up(&mut self) -> Vec<usize> {
-        let silent: Vec<usize> = (0..self.answers.len())
+        let silent: Vec<usize> = self
+            .asked()
             .filter(|number| self.answers[*number].is_none())
             .collect();
         for number in &silent {
@@ -261,16 +306,21 @@ impl Round {
 
     fn record(&mut self, number: usize, answer: Answer) {
         if self.answers[number].is_none() {
-            self.tally.record(vote(&answer));
+            self.tally.record(number, vote(&answer));
             if let Err(fault) = &answer {
                 metrics::fault(self.nodes[number].name(), fault.kind());
             }
+            if let Err(Fault::OtherView(view)) = &answer {
+                self.context.set.learn(view);
+            }
             self.answers[number] = Some(answer);
-            self.context.observe_clock(number, &*self.nodes[number]);
+            if self.nodes.observe_clock(number) {
+                self.context.clock.jumped();
+            }
         }
     }
 
-    pub(crate) fn tally(&self) -> &Tally {
+    pub(crate) fn tally(&self) -> &Tallies {
         &self.tally
     }
 
@@ -293,7 +343,10 @@ impl Round {
             node: node.name().clone(),
             answer: answer.clone(),
         };
-        Votes::new(self.nodes.iter().zip(&self.answers).map(vote).collect())
+        Votes::of_lists(
+            self.nodes.iter().zip(&self.answers).map(vote).collect(),
+            self.nodes.lists(),
+        )
     }
 }
 

@@ -3,14 +3,17 @@
 //!
 //! This module is not covered by semantic versioning: it changes whenever the protocol does.
 
+pub use crate::node::agreement::{Agreement, Export, StoredMark, Swap};
 pub use crate::node::announcement::{
     Announcement, Listener, Listening, ReleaseKind, ReleaseNotice, Sender, Successor, Turn, WaitNotice,
     WaiterId,
 };
 pub use crate::node::port::Node;
 pub use crate::node::request::{Action, Fencing, Request, SetMark};
+pub use crate::node::set::Connector;
 pub use crate::node::{
     ClientId, ClientInfo, Fault, KeyPage, KeyState, ListConflict, NodeState, OwnerToken, Reply, Unfit,
 };
+pub use crate::protocol::memory::MemoryId;
 #[doc(hidden)]
 pub use crate::redis::exchange as lock_script;

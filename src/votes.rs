@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use crate::node::{Fault, ListConflict, OwnerToken, Reply};
 use crate::protocol::election;
-use crate::protocol::quorum::{Vote, quorum};
+use crate::protocol::quorum::{Lists, Tallies, Vote, quorum};
 use crate::sys::millis;
 
 /// Each node's answer in one round.
 ///
 /// `Display` writes one line: the counts, then each node's fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Votes(Vec<NodeVote>);
+pub struct Votes(Box<[NodeVote]>, Lists);
 
 /// One node's answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +44,17 @@ pub(crate) fn vote(answer: &Result<Reply, Fault>) -> Vote {
 
 impl Votes {
     pub(crate) fn new(votes: Vec<NodeVote>) -> Self {
-        Votes(votes)
+        let lists = Lists::single(votes.len());
+        Votes::of_lists(votes, lists)
+    }
+
+    pub(crate) fn of_lists(votes: Vec<NodeVote>, lists: Lists) -> Self {
+        Votes(votes.into(), lists)
+    }
+
+    /// Returns the votes without those of nodes that are joining the set.
+    pub(crate) fn of_members(&self) -> &[NodeVote] {
+        &self.0[self.1.members()]
     }
 
     /// Returns the same votes after some time: less of it remains until held keys expire.
@@ -78,7 +88,13 @@ impl Votes {
                 own += 1;
             }
         }
-        own > 0 && self.yes() + self.outstanding() + own >= self.quorum()
+        let may_grant = |vote: &NodeVote| {
+            matches!(
+                vote.answer,
+                None | Some(Ok(Reply::Granted { .. }) | Err(Fault::OwnLeftover))
+            )
+        };
+        own > 0 && self.1.have_quorum(|node| may_grant(&self.0[node]))
     }
 
     /// Replaces a node's answer by a later one.
@@ -88,17 +104,21 @@ impl Votes {
 
     /// Returns whether a quorum of nodes answered, with yes or no (R5).
     pub(crate) fn responsive(&self) -> bool {
-        self.yes() + self.no() >= self.quorum()
+        let mut tally = Tallies::new(self.1);
+        for (node, vote) in self.0.iter().enumerate() {
+            tally.record(node, vote.vote().unwrap_or(Vote::Fault));
+        }
+        tally.responsive() == Some(true)
     }
 
     /// Returns whether so many nodes have failed that no quorum is left. Nodes that are left out for a while, by the restart
     /// guard for instance, have not failed (R2).
     pub(crate) fn out_of_reach(&self) -> bool {
-        let failed = |vote: &&NodeVote| {
+        let failed = |vote: &NodeVote| {
             let answer = vote.answer.as_ref();
             answer.is_some_and(|answer| matches!(answer, Err(fault) if !fault.is_temporary()))
         };
-        self.0.len() - self.0.iter().filter(failed).count() < self.quorum()
+        !self.1.have_quorum(|node| !failed(&self.0[node]))
     }
 
     pub(crate) fn any_fault(&self, is_it: impl Fn(&Fault) -> bool) -> bool {
@@ -139,9 +159,10 @@ impl Votes {
         self.count(None)
     }
 
-    /// Returns how many "yes" are needed: N/2 + 1 of the N configured nodes.
+    /// Returns how many "yes" are needed: N/2 + 1 of the N nodes. While the set is [changing](crate::change), these are the old
+    /// nodes, and a quorum of the new ones is needed, too.
     pub fn quorum(&self) -> usize {
-        quorum(self.0.len())
+        quorum(self.of_members().len())
     }
 
     /// Returns the owner token that a quorum of nodes holds. `None` if there is none.
@@ -150,7 +171,8 @@ impl Votes {
             Some(Ok(Reply::Held { holder, .. })) => holder,
             _ => None,
         };
-        election::holder(self.0.iter().filter_map(token).collect(), self.0.len())
+        let members = self.of_members();
+        election::holder(members.iter().filter_map(token).collect(), members.len())
     }
 
     /// Returns how many nodes hold a key without an expiry, which never ends by itself.
@@ -193,8 +215,11 @@ impl fmt::Display for Votes {
             (self.outstanding(), "not waited for"),
         ];
         let plural = if self.0.len() == 1 { "" } else { "s" };
-        write!(f, "{} node{plural}, quorum {}:", self.0.len(), self.quorum())?;
-        let mut separator = " ";
+        write!(f, "{} node{plural}, quorum {}", self.0.len(), self.quorum())?;
+        if self.1.is_joint() {
+            write!(f, " of the old and {} of the new", quorum(self.1.target().len()))?;
+        }
+        let mut separator = ": ";
         for (count, what) in counts.into_iter().filter(|(count, _)| *count > 0) {
             write!(f, "{separator}{count} {what}")?;
             separator = ", ";

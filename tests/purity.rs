@@ -26,7 +26,7 @@ const IMPURE: [&str; 14] = [
 /// The folders and files of `src/`, from top to bottom. Each one imports only from rows below its own.
 const ROWS: [&[&str]; 11] = [
     &["builder", "simulation"],
-    &["redlock"],
+    &["redlock", "change"],
     &["acquire"],
     &["lease", "waiting"],
     &["keys", "inspect"],

@@ -34,8 +34,8 @@ groups:
             Run `quorlock doctor` from that host. Nodes may be down, in the restart guard, or slower than a tenth of the TTL.
       - alert: QuorlockNoQuorum
         expr: >-
-          sum by (job, instance) (quorlock_node_gives_locks)
-          <= count by (job, instance) (quorlock_node_gives_locks) / 2
+          sum by (job, instance) (quorlock_node_gives_locks >= 0)
+          <= count by (job, instance) (quorlock_node_gives_locks >= 0) / 2
         for: 1m
         labels: {severity: page}
         annotations:

@@ -40,6 +40,8 @@ tests:
         values: '1x20 0x100'
       - series: 'quorlock_node_gives_locks{job="workers",instance="a:1",node="3"}'
         values: '0x100'
+      - series: 'quorlock_node_gives_locks{job="workers",instance="a:1",node="has left"}'
+        values: 'NaN+0x100'
       - series: 'quorlock_node_gives_locks{job="workers",instance="b:1",node="1"}'
         values: '1x100'
       - series: 'quorlock_node_gives_locks{job="workers",instance="b:1",node="2"}'

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use tokio::time::Instant;
 use tracing::Span;
 
@@ -10,10 +11,12 @@ use crate::keys::claim::Claim;
 use crate::keys::cleanup::Cleanup;
 use crate::lease::state::{LeaseState, Taken};
 use crate::lease::{DetachedLease, Lease};
-use crate::node::Nodes;
+use crate::node::Reply;
 use crate::options::LockSettings;
 use crate::protocol::quorum::Standing;
+use crate::round::{Round, may_retry};
 use crate::sys::spans;
+use crate::sys::timer::timeout;
 use crate::waiting::{QueueId, Queues};
 
 use super::attempt::start;
@@ -21,7 +24,6 @@ use super::failure::SharedFailure;
 
 /// A detached lease, and what it takes to go on with it.
 pub(crate) struct Attach<'a> {
-    pub(crate) nodes: &'a Nodes,
     pub(crate) cleanup: &'a Cleanup,
     pub(crate) queues: &'a Queues<Arc<SharedFailure>>,
     pub(crate) key: Arc<str>,
@@ -33,11 +35,24 @@ impl Attach<'_> {
     /// Asks the nodes to keep the lock. If a quorum confirms, the lease is held from before the request was sent (E1).
     pub(crate) async fn attach(self) -> Result<Lease, AttachError> {
         let (settings, began) = (self.settings, Instant::now());
-        // Deletes nothing if it is dropped before the lease is confirmed.
-        let mut claim = self.claim();
-        let mut round = claim.extend(&settings, settings.node_budget);
-        round.settle(|tally| tally.standing() != Standing::Pending).await;
-        round.void_stale_votes();
+        let (context, budget) = (self.cleanup.context(), settings.node_budget);
+        let (mut claim, mut round) = self.extension().await;
+        if round.tally().standing() == Standing::Unclear
+            && !round.tally().needs_copies()
+            && may_retry(&round.votes(), budget, context).await
+        {
+            (claim, round) = self.extension().await;
+        }
+        let is_valid = context.clock.now() < round.t0 + settings.first_validity();
+        if round.tally().lacks_only_target() && is_valid {
+            // The members have confirmed the lease, so it may be copied to the new nodes (N9).
+            let lacking = round
+                .asked()
+                .filter(|node| round.reply(*node) != Some(Reply::Extended));
+            let heals = join_all(lacking.map(|node| claim.heal_detached(node, &settings)));
+            timeout(&context.runtime, budget, heals).await;
+            (claim, round) = self.extension().await;
+        }
         let votes = round.votes();
         match round.tally().standing() {
             Standing::Confirmed => {}
@@ -64,6 +79,15 @@ impl Attach<'_> {
         Ok(start(state, slot))
     }
 
+    /// Sends one extension, and waits until enough nodes have answered. The claim deletes nothing if it is dropped.
+    async fn extension(&self) -> (Claim, Round) {
+        let mut claim = self.claim();
+        let mut round = claim.extend(&self.settings, self.settings.node_budget);
+        round.settle(|tally| tally.standing() != Standing::Pending).await;
+        round.void_stale_votes();
+        (claim, round)
+    }
+
     /// Deletes the keys, as a release does.
     pub(crate) async fn release(self) -> ReleaseOutcome {
         let mut claim = self.claim();
@@ -73,14 +97,7 @@ impl Attach<'_> {
 
     fn claim(&self) -> Claim {
         let DetachedLease { owner, token, .. } = *self.detached;
-        Claim::of_detached(
-            self.nodes,
-            self.cleanup,
-            self.key.clone(),
-            owner,
-            token,
-            &self.settings,
-        )
+        Claim::of_detached(self.cleanup, self.key.clone(), owner, token, &self.settings)
     }
 
     fn lost(&self, reason: LossReason) -> Lost {

@@ -36,7 +36,7 @@ impl Acquire {
             FailureKind::ClocksMoved | FailureKind::BlockedByOwnKeys => true,
             FailureKind::NoQuorum => {
                 let (limit, context) = (self.settings.node_budget, self.cleanup.context());
-                may_retry(&self.nodes, &failure.votes, limit, context).await
+                may_retry(&failure.votes, limit, context).await
             }
             FailureKind::Held | FailureKind::TooLate => false,
         }
@@ -45,15 +45,7 @@ impl Acquire {
     /// Makes one attempt under this owner token. Sends its requests when it is first polled.
     pub(super) async fn attempt_as(&self, owner: OwnerToken) -> Result<Lease, AttemptFailure> {
         let (span, began) = (spans::attempt(), Instant::now());
-        let claim = || {
-            Claim::acquire(
-                &self.nodes,
-                &self.cleanup,
-                self.key.clone(),
-                owner,
-                &self.settings,
-            )
-        };
+        let claim = || Claim::acquire(&self.cleanup, self.key.clone(), owner, &self.settings);
         // Boxed: a waiter has no room for an attempt while it makes none.
         let judging = self.judge(span.in_scope(claim)).boxed();
         let outcome = judging.instrument(span.clone()).await;
@@ -72,8 +64,9 @@ impl Acquire {
             let round = claim.attempt();
             round.settle(|tally| tally.responsive().is_some()).await;
             let mut votes = round.votes();
-            let blocked_by_own_keys =
-                votes.mark_own_leftovers(|node, owner| cleanup.delete_again(node, &self.key, owner));
+            let blocked_by_own_keys = votes.mark_own_leftovers(|node, owner| {
+                cleanup.delete_again(round.nodes(), node, &self.key, owner)
+            });
             if let Some(holder) = votes.holder() {
                 self.clients.look_up(holder);
             }

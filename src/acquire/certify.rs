@@ -28,7 +28,7 @@ pub(super) async fn certify(claim: &mut Claim, settings: &LockSettings) -> (Opti
     let acquire = claim.attempt();
     let until = acquire.started + settings.validity;
     let nodes = acquire.answers().len();
-    let mut certification = Certification::new(nodes);
+    let mut certification = Certification::new(acquire.nodes().lists());
     for (node, answer) in acquire.answers().enumerate() {
         if let Some(answer) = answer {
             learn(&mut certification, node, answer);
@@ -65,6 +65,9 @@ pub(super) async fn certify(claim: &mut Claim, settings: &LockSettings) -> (Opti
         tokio::select! {
             biased;
             Some((node, answer)) = raises.next() => {
+                if let Err(Fault::OtherView(view)) = &answer {
+                    acquire.context().set.learn(view);
+                }
                 learn(&mut certification, node, &answer);
                 raised.push((node, answer));
             }

@@ -24,7 +24,7 @@ use crate::clients::Clients;
 use crate::error::AcquireError;
 use crate::keys::cleanup::Cleanup;
 use crate::lease::Lease;
-use crate::node::{Holder, Nodes, OwnerToken};
+use crate::node::{Holder, OwnerToken};
 use crate::options::LockSettings;
 use crate::sys::metrics::{self, GaugeGuard, Label, OutcomeGuard};
 use crate::sys::{millis, spans};
@@ -35,7 +35,6 @@ use failure::{AttemptFailure, FailureKind};
 /// One acquire.
 #[derive(Clone)]
 pub(crate) struct Acquire {
-    pub(crate) nodes: Nodes,
     pub(crate) cleanup: Cleanup,
     pub(crate) queues: Queues<Arc<SharedFailure>>,
     pub(crate) clients: Clients,
@@ -98,8 +97,7 @@ impl Acquire {
             }
             self.retry.learn(shared.out_of_reach_since);
         }
-        let nodes = self.nodes.clone();
-        let mut front = FrontWaiter::new(&ticket, &nodes, &context);
+        let mut front = FrontWaiter::new(&ticket, &context);
         let has_answer = ticket.shared_failure().is_some();
         if let Some(wait) = front.wait_to_begin(has_answer, &mut self.retry) {
             waits.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));

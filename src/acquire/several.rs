@@ -13,7 +13,7 @@ use super::{Acquire, log_acquired, reported};
 use crate::context::Context;
 use crate::error::AcquireError;
 use crate::lease::Lease;
-use crate::node::{Nodes, begin_in_one_call, in_one_call};
+use crate::node::{begin_in_one_call, in_one_call};
 use crate::options::LockSettings;
 use crate::sys::spans;
 use crate::sys::timer::sleep_until;
@@ -24,7 +24,6 @@ const OPTIMISTIC_ROUNDS: u32 = 2;
 
 /// One acquire of a set of resources.
 pub(crate) struct AcquireAll {
-    nodes: Nodes,
     context: Context,
     /// In the order of their keys.
     members: Vec<Acquire>,
@@ -43,7 +42,6 @@ impl AcquireAll {
     /// Takes an acquire for each resource: one at least, in the order of their keys, all with the same settings.
     pub(crate) fn new(mut members: Vec<Acquire>) -> AcquireAll {
         let Acquire {
-            nodes,
             cleanup,
             settings,
             retry,
@@ -53,7 +51,6 @@ impl AcquireAll {
             member.settings = settings.provisional();
         }
         AcquireAll {
-            nodes,
             context: cleanup.context().clone(),
             members,
             held: BTreeMap::new(),
@@ -168,10 +165,10 @@ impl AcquireAll {
                 }
             }
         };
-        let Some(failure) = begin_in_one_call(&self.nodes, first_failure).await else {
+        let Some(failure) = begin_in_one_call(&self.context.nodes(), first_failure).await else {
             return Ok(won);
         };
-        in_one_call(&self.nodes, || drop((attempts, won)));
+        in_one_call(&self.context.nodes(), || drop((attempts, won)));
         Err(failure)
     }
 
@@ -210,14 +207,14 @@ impl AcquireAll {
                     renewals.push(renew(*member, lease));
                 }
             }
-            begin_in_one_call(&self.nodes, try_join_all(renewals)).await?;
+            begin_in_one_call(&self.context.nodes(), try_join_all(renewals)).await?;
         }
         too_late(&leases, &self.settings).map_or(Ok(()), Err)
     }
 
     /// Releases the leases of this member and of all later ones.
     fn give_back_from(&mut self, member: usize) {
-        in_one_call(&self.nodes, || drop(self.held.split_off(&member)));
+        in_one_call(&self.context.nodes(), || drop(self.held.split_off(&member)));
     }
 
     /// Counts a failed attempt. Returns when to make the next one; the error if waiting ends.

@@ -80,7 +80,13 @@ fn wins_election(claim: &Claim) -> bool {
         })) if !claim.is_deleting(node, *holder) => Ballot::Theirs(*holder),
         _ => Ballot::Nobodys,
     };
-    let ballots: Vec<_> = claim.answers().enumerate().map(ballot).collect();
+    let ballots: Vec<_> = claim
+        .nodes()
+        .lists()
+        .members()
+        .zip(claim.answers())
+        .map(ballot)
+        .collect();
     is_elected(claim.owner(), &ballots)
 }
 

@@ -1,13 +1,13 @@
 //! Gathers what makes the nodes unfit for locks, and has it judged (`src/doctor/`).
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::{RedlockBuilder, checked};
+use super::RedlockBuilder;
 use crate::doctor::{self, Endless, Finding, Lists, NodeFacts, SetFacts};
 use crate::error::ConnectError;
 use crate::inspect::Leak;
-use crate::node::NodeState;
-use crate::options;
+use crate::node::{Fault, NodeState};
 use crate::protocol::quorum::quorum;
 use crate::redis::{Registrations, examine, registrations};
 use crate::redlock::{NodeStatus, Redlock};
@@ -62,19 +62,33 @@ impl RedlockBuilder {
     #[doc(hidden)]
     pub async fn check_up(self) -> Result<CheckUp, ConnectError> {
         Runtime::current_with_io()?;
-        options::check_prefix(&self.prefix)?;
-        let configs = checked(self.nodes.clone())?;
+        let (book, _) = self.node_settings()?;
+        let configs = book.own.clone();
         let (limit, prefix): (_, Arc<str>) = (self.connect_timeout, (*self.prefix).into());
         let ttl = self.defaults.clone().of_manager().settings()?.ttl;
         // First, because connecting replaces the record of a copy.
-        let servers = examine(&configs, &prefix, limit).await;
+        let mut servers = examine(&configs, &prefix, limit).await;
         // All nodes have the whole time: each one is told of.
-        let (connected, registered) =
+        let (connected, mut registered) =
             tokio::join!(self.observe().open(limit), registrations(configs, &prefix, limit));
         let (redlock, _) = connected?;
         let writes = redlock.check_writes().await;
         let endless = endless(&redlock).await;
-        let nodes = redlock.nodes().into_iter().zip(writes).zip(servers);
+        let statuses = redlock.nodes();
+        if redlock.watch_nodes().borrow().version() > 0 {
+            // The lists of earlier views merely expire.
+            registered.lists.clear();
+            let mut examined: HashMap<_, _> = book.own_list().into_iter().zip(servers).collect();
+            let joined = statuses.iter().filter(|node| !examined.contains_key(&node.name));
+            let joined: Vec<_> = joined.filter_map(|node| book.find(&node.name)).collect();
+            let names = joined.iter().map(|config| config.name().clone());
+            examined.extend(names.zip(examine(&joined, &prefix, limit).await));
+            servers = statuses
+                .iter()
+                .map(|node| examined.remove(&node.name).unwrap_or(Err(Fault::NoMember)))
+                .collect();
+        }
+        let nodes = statuses.into_iter().zip(writes).zip(servers);
         let nodes = nodes.map(|((status, write), server)| {
             let NodeStatus {
                 name,

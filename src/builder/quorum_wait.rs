@@ -8,46 +8,59 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::ConnectError;
-use crate::node::{Fault, Node, NodeState};
+use crate::node::{Fault, Node, NodeState, Nodes};
 use crate::protocol::quorum::quorum;
-use crate::redis::{Participation, RedisNode};
+use crate::redis::{Participation, RedisNode, Settings};
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 use crate::votes::{NodeVote, Votes};
 
 /// Waits until a quorum of nodes is up, and none is known to be misconfigured.
 pub(super) async fn wait_for_quorum(
-    nodes: &[Arc<RedisNode>],
-    timeout: Duration,
+    nodes: &Nodes,
+    connected: Vec<Arc<RedisNode>>,
+    settings: &Settings,
+    started: Instant,
     grace: Duration,
-    guard: Option<Duration>,
-    participation: Participation,
     runtime: &Runtime,
 ) -> Result<(), ConnectError> {
-    let started = Instant::now();
+    let Settings {
+        timeout,
+        guard,
+        participation,
+        ..
+    } = *settings;
     let end = started + timeout;
     // A quorum that is lost again does not shorten the wait.
     let mut grace_end = None;
-    let mut watches: Vec<watch::Receiver<NodeState>> = nodes.iter().map(|node| node.watch()).collect();
+    let mut watches: Vec<watch::Receiver<NodeState>> = connected.iter().map(|node| node.watch()).collect();
+    // During a change, one list is enough: a client that knows only the new nodes waits for the end in its acquires.
+    let is_quorum = |counts: &dyn Fn(usize) -> bool| {
+        let mut lists = [nodes.lists().members(), nodes.lists().target()].into_iter();
+        lists.any(|list| list.clone().filter(|node| counts(*node)).count() >= quorum(list.len()))
+    };
     loop {
-        let states: Vec<NodeState> = watches
-            .iter_mut()
-            .map(|watch| watch.borrow_and_update().clone())
-            .collect();
-        let up = states
-            .iter()
-            .filter(|state| matches!(state, NodeState::Up { .. }))
-            .count();
+        watches.iter_mut().for_each(watch::Receiver::mark_unchanged);
+        let states: Vec<NodeState> = nodes.iter().map(|node| node.status()).collect();
+        let is_up = |node: usize| matches!(states[node], NodeState::Up { .. });
         let all_answered = !states.iter().any(|state| matches!(state, NodeState::Connecting));
-        let quorum_up = up >= quorum(nodes.len());
-        let conflict = nodes.iter().find_map(|node| match node.left_out(None) {
-            Some(Fault::OtherNodes(conflict)) if participation == Participation::Full => Some(conflict),
+        let quorum_up = is_quorum(&is_up);
+        let unknown = states.iter().find_map(|state| match state {
+            NodeState::Down(Fault::OtherNodes(conflict)) if nodes.view().target.is_none() => Some(conflict),
             _ => None,
         });
+        if let Some(conflict) = unknown.filter(|_| all_answered || Instant::now() >= end) {
+            return Err(ConnectError::OtherNodes(conflict.clone()));
+        }
+        let conflict = unknown
+            .cloned()
+            .or(nodes.iter().find_map(|node| match node.left_out(None) {
+                Some(Fault::OtherNodes(conflict)) if participation == Participation::Full => Some(conflict),
+                _ => None,
+            }));
         // Locks must be available on return, so nodes do not count while other clients may still object to the list.
-        let unsettled =
-            |node: &&Arc<RedisNode>| matches!(node.left_out(guard), Some(Fault::Unsettled { .. }));
-        let settled = up - nodes.iter().filter(unsettled).count().min(up) >= quorum(nodes.len());
+        let is_unsettled = |node: usize| matches!(nodes[node].left_out(guard), Some(Fault::Unsettled { .. }));
+        let settled = is_quorum(&|node| is_up(node) && !is_unsettled(node));
         grace_end =
             (settled && conflict.is_none()).then(|| grace_end.unwrap_or_else(|| Instant::now() + grace));
         let end = grace_end.map_or(end, |grace_end| end.min(grace_end));
@@ -65,8 +78,7 @@ pub(super) async fn wait_for_quorum(
                 _ => {}
             }
             // Waiting does not correct a wrong password.
-            let permanently_down = states.iter().filter(|state| is_permanently_down(state)).count();
-            if over || nodes.len() - permanently_down < quorum(nodes.len()) {
+            if over || !is_quorum(&|node| !is_permanently_down(&states[node])) {
                 return Err(ConnectError::NoQuorum {
                     waited: started.elapsed(),
                     votes: votes(nodes, &states),
@@ -84,12 +96,14 @@ pub(super) async fn wait_for_quorum(
 fn is_permanently_down(state: &NodeState) -> bool {
     matches!(
         state,
-        NodeState::Down(Fault::Unfit(_) | Fault::Auth { .. } | Fault::NoPermission { .. })
+        NodeState::Down(
+            Fault::Unfit(_) | Fault::OtherNodes(_) | Fault::Auth { .. } | Fault::NoPermission { .. }
+        )
     )
 }
 
-fn votes(nodes: &[Arc<RedisNode>], states: &[NodeState]) -> Votes {
-    let vote = |(node, state): (&Arc<RedisNode>, &NodeState)| NodeVote {
+fn votes(nodes: &Nodes, states: &[NodeState]) -> Votes {
+    let vote = |(node, state): (&Arc<dyn Node>, &NodeState)| NodeVote {
         node: node.name().clone(),
         answer: match state {
             NodeState::Down(fault) => Some(Err(fault.clone())),

@@ -100,10 +100,13 @@ fn memories(facts: &SetFacts) -> Vec<Finding> {
 }
 
 fn lists(facts: &SetFacts) -> Vec<Finding> {
-    let conflict = facts.nodes.iter().find_map(|node| match &node.left_out {
-        Some(Fault::OtherNodes(conflict)) => Some(conflict),
-        _ => None,
-    });
+    let conflict = facts
+        .nodes
+        .iter()
+        .find_map(|node| match node.left_out.as_ref().or(node.down.as_ref()) {
+            Some(Fault::OtherNodes(conflict)) => Some(conflict),
+            _ => None,
+        });
     let shown = |nodes: &Vec<Arc<str>>| format!("[{}]", nodes.join(", "));
     let advice = "let all clients use the same list; `quorlock members` shows who uses which";
     let mut findings = Vec::new();

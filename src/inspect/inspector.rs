@@ -16,7 +16,7 @@ use crate::votes::Votes;
 /// How long a node may take to answer.
 const BUDGET: Duration = Duration::from_secs(2);
 
-/// Reads locks from all nodes.
+/// Reads locks from the members of one view.
 #[derive(Clone)]
 pub(crate) struct Inspector {
     pub(crate) nodes: Nodes,
@@ -29,7 +29,7 @@ impl Inspector {
     pub(crate) async fn inspect(&self, resource: Arc<str>, key: Arc<str>) -> Inspection {
         let keys: Arc<[Arc<str>]> = Arc::from([key]);
         let read = |node| self.read(node, keys.clone());
-        let answers = join_all((0..self.nodes.len()).map(read)).await;
+        let answers = join_all((0..self.nodes.members().len()).map(read)).await;
         self.with_holder(Inspection::new(resource, self.on_each_node(&answers, 0)))
             .await
     }
@@ -40,24 +40,24 @@ impl Inspector {
             kind: ReleaseKind::Free,
             turn: None,
         };
-        let request = Request {
+        let request = Request::new(
             key,
             owner,
-            action: Action::Release {
+            Action::Release {
                 counter: None,
                 notice: Some(notice),
                 keep_until: None,
             },
-        };
+        );
         let mut round = Round::start(&self.nodes, &request, BUDGET, &self.context);
         round.settle(|_| false).await;
-        round.votes()
+        Votes::new(round.votes().of_members().to_vec())
     }
 
     /// Writes to each node. Returns how long that took, or why the node refuses writes, in the order of the nodes.
     pub(crate) async fn check_writes(&self) -> Vec<Result<Duration, Fault>> {
         let write = |node: &Arc<dyn Node>| self.in_time(node.check_write());
-        join_all(self.nodes.iter().map(write)).await
+        join_all(self.nodes.members().iter().map(write)).await
     }
 
     /// Returns what each node has of one key, by the key's place among those that the nodes were asked for.
@@ -97,13 +97,13 @@ impl Inspector {
     /// Fails if the node has lost its memory since the client's last look. Only the lock script checks that, so this sends it a request
     /// that changes nothing.
     pub(super) async fn check_memory(&self, node: usize, key: Arc<str>) -> Result<(), Fault> {
-        let request = Request {
-            key,
-            owner: OwnerToken::from(0),
-            action: Action::Mark { set: None },
-        };
+        let request = Request::new(key, OwnerToken::from(0), Action::Mark { set: None });
         let asked = ask(&self.nodes, node, request, BUDGET, &self.context);
-        self.in_time(asked.call).await.map(drop)
+        let answer = self.in_time(asked.call).await;
+        if let Err(Fault::OtherView(view)) = &answer {
+            self.context.set.learn(view);
+        }
+        answer.map(drop)
     }
 
     pub(super) async fn in_time<T>(&self, call: BoxFuture<'static, Result<T, Fault>>) -> Result<T, Fault> {

@@ -49,7 +49,7 @@ pub struct Locks {
 
 impl Locks {
     pub(crate) fn new(inspector: Inspector, pattern: &str, counters: bool) -> Locks {
-        let faults = vec![None; inspector.nodes.len()];
+        let faults = vec![None; inspector.nodes.members().len()];
         let pattern = format!("{}{pattern}", literal(&inspector.prefix));
         let of_counters = counters.then(|| format!("{pattern}{COUNTER_SUFFIX}"));
         Locks {
@@ -77,7 +77,7 @@ impl Locks {
                 self.ready.pop_front();
                 return Some(lock);
             }
-            if self.node == self.inspector.nodes.len() {
+            if self.node == self.inspector.nodes.members().len() {
                 return None;
             }
             match &self.page {
@@ -222,7 +222,7 @@ impl Locks {
             return Vec::new();
         }
         let keys: Arc<[Arc<str>]> = keys.into();
-        let nodes = 0..self.inspector.nodes.len();
+        let nodes = 0..self.inspector.nodes.members().len();
         // One node after the other: an acquire does not wait for a single busy node.
         let mut answers = Vec::with_capacity(nodes.len());
         for node in nodes.clone() {

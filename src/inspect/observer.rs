@@ -75,18 +75,29 @@ pub(crate) struct Observer {
 
 impl Observer {
     /// Follows the election in a task, until all receivers are dropped or the manager is closed.
-    pub(crate) fn watch(self) -> watch::Receiver<ElectionState> {
+    pub(crate) fn watch(mut self) -> watch::Receiver<ElectionState> {
         let (sender, receiver) = watch::channel(ElectionState::Unknown);
         let context = self.inspector.context.clone();
         context.runtime.spawn(async move {
             tokio::select! {
                 () = sender.closed() => {}
                 () = context.closed.cancelled() => {}
-                () = self.follow(&sender) => {}
+                () = self.follow_views(&sender) => {}
             }
             sender.send_replace(ElectionState::Unknown);
         });
         receiver
+    }
+
+    async fn follow_views(&mut self, sender: &watch::Sender<ElectionState>) {
+        loop {
+            self.inspector.nodes = self.inspector.context.nodes();
+            tokio::select! {
+                biased;
+                () = self.inspector.context.set.changed_since(&self.inspector.nodes) => {}
+                () = self.follow(sender) => {}
+            }
+        }
     }
 
     async fn follow(&self, sender: &watch::Sender<ElectionState>) {
@@ -100,7 +111,9 @@ impl Observer {
                 true => self.read_unless(&changes).await,
                 false => Some(self.read().await),
             };
-            let Some(state) = read else {
+            // A read that has met a later view says nothing.
+            let is_current = self.inspector.context.set.version() == self.inspector.nodes.version();
+            let Some(state) = read.filter(|_| is_current) else {
                 sleep_until(began + PAUSE).await;
                 continue;
             };
@@ -126,7 +139,7 @@ impl Observer {
 
     /// Reads the state. Returns `None` if a quorum's answers do not tell, and a change is announced: the other nodes may hang.
     async fn read_unless(&self, changes: &Changes) -> Option<ElectionState> {
-        let (nodes, sent) = (self.inspector.nodes.len(), Instant::now());
+        let (nodes, sent) = (self.inspector.nodes.members().len(), Instant::now());
         let read = |node| self.read_node(node).map(move |answer| (node, answer));
         let mut reads: FuturesUnordered<_> = (0..nodes).map(read).collect();
         let mut answers = vec![

@@ -1,6 +1,7 @@
 //! The keys that may stand on the nodes under one owner token, and their deletion whatever happens (A6, L1, L2).
 
 mod deletion;
+mod extension;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,7 +20,7 @@ use crate::protocol::expiry::Expiries;
 use crate::protocol::fencing;
 use crate::protocol::quorum::Vote;
 use crate::protocol::token::FencingToken;
-use crate::round::{NodeBaseline, Outstanding, Round, ask};
+use crate::round::{NodeBaseline, Round};
 use crate::sys::clock::Moment;
 use crate::votes::{NodeVote, Votes};
 
@@ -31,6 +32,7 @@ const LATE_BY: Duration = Duration::from_millis(100);
 
 /// An owner token that may stand in the lock's key on some nodes. Dropping it deletes these keys.
 pub(crate) struct Claim {
+    /// The nodes of the acquire; later those of the last extension.
     nodes: Nodes,
     cleanup: Cleanup,
     key: Arc<str>,
@@ -78,25 +80,21 @@ pub(crate) trait ReleaseObserver: Send + Sync {
 impl Claim {
     /// Sends an acquire to all nodes. The owner token must be new for this key (A1). From then on, dropping the claim cleans up.
     pub(crate) fn acquire(
-        nodes: &Nodes,
         cleanup: &Cleanup,
         key: Arc<str>,
         owner: OwnerToken,
         settings: &LockSettings,
     ) -> Claim {
+        let nodes = &cleanup.context().nodes();
         let action = Action::Acquire {
             ttl: settings.ttl,
             fencing: settings.fencing.then(|| counting(nodes, settings)),
             guard: settings.guard,
         };
-        let request = Request {
-            key: key.clone(),
-            owner,
-            action,
-        };
+        let request = Request::new(key.clone(), owner, action);
         let mut claim = Claim::unsent(nodes, cleanup, key, owner, action, settings);
         // After the claim was made, which cleans up: a user's implementation of `Node` may panic half way.
-        claim.acquire.send(|_| request.clone());
+        claim.acquire.send_to_members_first(request);
         claim
     }
 
@@ -135,13 +133,13 @@ impl Claim {
 
     /// Returns a claim on the keys of a lease that another process has detached. Deletes nothing until it is taken over.
     pub(crate) fn of_detached(
-        nodes: &Nodes,
         cleanup: &Cleanup,
         key: Arc<str>,
         owner: OwnerToken,
         token: Option<FencingToken>,
         settings: &LockSettings,
     ) -> Claim {
+        let nodes = &cleanup.context().nodes();
         let unsent = Action::Extend {
             ttl: settings.ttl,
             guarded: settings.guard.is_some(),
@@ -155,12 +153,7 @@ impl Claim {
     /// The keys are this claim's from now on, on whichever nodes they are.
     pub(crate) fn take_over(&mut self, observer: Option<Arc<dyn ReleaseObserver>>) {
         self.observer = observer;
-        let from = Instant::now();
-        let horizon = DeleteHorizon {
-            from,
-            connection: None,
-            is_sent_twice: false,
-        };
+        let horizon = DeleteHorizon::now();
         let nodes = 0..self.nodes.len();
         self.won_on = Some(nodes.map(|node| PossibleKey { node, horizon }).collect());
         if self.observer.is_none() {
@@ -210,7 +203,7 @@ impl Claim {
 
     /// Returns until when the nodes with these votes keep the key.
     pub(crate) fn expiries(&self, votes: &Votes, settings: &LockSettings) -> Expiries {
-        let mut expiries = Expiries::new(self.nodes.len());
+        let mut expiries = Expiries::new(self.nodes.lists());
         for (node, vote) in votes.iter().enumerate() {
             if vote.vote() == Some(Vote::Yes) {
                 expiries.confirm(node, settings.validity, self.acquire.before[node].advanced);
@@ -235,11 +228,7 @@ impl Claim {
     }
 
     fn request(&self, action: Action) -> Request {
-        Request {
-            key: self.key.clone(),
-            owner: self.owner,
-            action,
-        }
+        Request::new(self.key.clone(), self.owner, action)
     }
 
     /// Returns the nodes' answers to the acquire so far, in their order.
@@ -253,7 +242,7 @@ impl Claim {
 
     /// Returns whether this client is deleting a key with this owner token on the node.
     pub(crate) fn is_deleting(&self, node: usize, owner: OwnerToken) -> bool {
-        self.cleanup.is_deleting(node, &self.key, owner)
+        self.cleanup.is_deleting(&self.nodes[node], &self.key, owner)
     }
 
     /// A quorum has certified this fencing token, with these answers.
@@ -287,52 +276,6 @@ impl Claim {
     /// Keeps the keys for this time from when the acquire was sent, also if the lock is released earlier (L4).
     pub(crate) fn keep_for(&mut self, least: Duration) {
         self.keep_until = self.keep_until.max(Some(self.acquire.started + least));
-    }
-
-    /// Sends an extension to all nodes (E1), each of which has `budget` to answer.
-    pub(crate) fn extend(&mut self, settings: &LockSettings, budget: Duration) -> Round {
-        let (ttl, guarded) = (settings.ttl, settings.guard.is_some());
-        let request = self.request(Action::Extend { ttl, guarded });
-        let round = Round::start(&self.nodes, &request, budget, self.cleanup.context());
-        self.expired_at = self.expired_at.max(expired_at(round.started, budget, ttl));
-        round
-    }
-
-    /// Sets the key again on a node that has lost it (E4). Only for a lease whose extension a quorum has just confirmed. The
-    /// request is ordered before the deletion, as everything that is sent under this owner token.
-    pub(crate) fn heal(&mut self, node: usize, settings: &LockSettings) -> Outstanding {
-        let action = Action::Heal {
-            ttl: settings.ttl,
-            fencing: self.token.map(|token| (counting(&self.nodes, settings), token)),
-        };
-        let (sent, budget) = (Instant::now(), settings.node_budget);
-        if let Some(won_on) = &mut self.won_on {
-            let connection = self.nodes[node].connection();
-            let horizon = DeleteHorizon {
-                from: sent + budget + late_by(self.nodes[node].late_by()),
-                connection,
-                is_sent_twice: connection.is_some(),
-            };
-            match won_on.iter_mut().find(|place| place.node == node) {
-                // The acquire, or an earlier heal, may still be in flight on a connection that was given up.
-                Some(place) if place.horizon.from > sent => place.horizon = place.horizon.merge(horizon),
-                Some(place) => place.horizon = horizon,
-                None => won_on.push(PossibleKey { node, horizon }),
-            }
-        }
-        self.expired_at = self.expired_at.max(expired_at(sent, budget, settings.ttl));
-        ask(
-            &self.nodes,
-            node,
-            self.request(action),
-            budget,
-            self.cleanup.context(),
-        )
-    }
-
-    /// Takes in a node's answer to that.
-    pub(crate) fn healed(&mut self, node: usize, answer: &Answer) {
-        self.record_counter(node, counter(answer));
     }
 
     /// Keeps the node's counter, if it is larger than the known one: answers may come out of order (F4). Without a fencing token,

@@ -32,13 +32,13 @@ pub(crate) struct Cleanup {
     pending: TaskTracker,
     /// When every accepted key has expired, and a deletion of each was answered or timed out.
     gone_by: Arc<Mutex<Instant>>,
-    nodes: Nodes,
-    inboxes: Arc<[CleanupInbox]>,
+    inboxes: Arc<Mutex<Vec<Arc<CleanupInbox>>>>,
 }
 
 /// Where keys to delete on one node are handed in.
 #[derive(Debug)]
 struct CleanupInbox {
+    node: Arc<dyn Node>,
     inbox: mpsc::UnboundedSender<Item>,
     /// Permits for deletions that are sent at once.
     room: Arc<Semaphore>,
@@ -52,28 +52,46 @@ fn has_context() -> bool {
     !matches!(Handle::try_current(), Err(error) if error.is_thread_local_destroyed())
 }
 
+impl CleanupInbox {
+    fn start(node: &Arc<dyn Node>, runtime: &Handle) -> Arc<CleanupInbox> {
+        let (inbox, items) = mpsc::unbounded_channel();
+        let worker = CleanupWorker::new(node.clone());
+        let fails = worker.fails.clone();
+        runtime.spawn(worker.work(items));
+        Arc::new(CleanupInbox {
+            node: node.clone(),
+            inbox,
+            room: Arc::new(Semaphore::new(MOST_IN_FLIGHT)),
+            fails,
+            deleting: Deletions::default(),
+        })
+    }
+}
+
 impl Cleanup {
-    pub(crate) fn new(nodes: &Nodes, context: Context) -> Self {
-        let start = |node: &Arc<dyn Node>| {
-            let (inbox, items) = mpsc::unbounded_channel();
-            let worker = CleanupWorker::new(node.clone());
-            let fails = worker.fails.clone();
-            context.runtime.spawn(worker.work(items));
-            CleanupInbox {
-                inbox,
-                room: Arc::new(Semaphore::new(MOST_IN_FLIGHT)),
-                fails,
-                deleting: Deletions::default(),
-            }
-        };
-        let inboxes = nodes.iter().map(start).collect();
+    pub(crate) fn new(context: Context) -> Self {
+        let start = |node: &Arc<dyn Node>| CleanupInbox::start(node, &context.runtime);
         Cleanup {
+            inboxes: Arc::new(Mutex::new(context.nodes().iter().map(start).collect())),
             context,
             pending: TaskTracker::new(),
             gone_by: Arc::new(Mutex::new(Instant::now())),
-            nodes: nodes.clone(),
-            inboxes,
         }
+    }
+
+    /// Returns a node's inbox. A node that has joined gets one, and those that have left lose theirs.
+    fn inbox(&self, node: &Arc<dyn Node>) -> Arc<CleanupInbox> {
+        let mut inboxes = lock(&self.inboxes);
+        if let Some(inbox) = inboxes.iter().find(|inbox| Arc::ptr_eq(&inbox.node, node)) {
+            return inbox.clone();
+        }
+        let (nodes, inbox) = (
+            self.context.nodes(),
+            CleanupInbox::start(node, &self.context.runtime),
+        );
+        inboxes.retain(|inbox| nodes.number_of(&inbox.node).is_some());
+        inboxes.push(inbox.clone());
+        inbox
     }
 
     pub(crate) fn context(&self) -> &Context {
@@ -84,8 +102,8 @@ impl Cleanup {
     ///
     /// If a permit is free, the deletion has its place in the node's pipeline when this returns. A later acquire by the same task then
     /// does not find the key.
-    pub(crate) fn delete(&self, node: usize, mut pending: PendingDelete) {
-        let inbox = &self.inboxes[node];
+    pub(crate) fn delete(&self, nodes: &Nodes, node: usize, mut pending: PendingDelete) {
+        let inbox = self.inbox(&nodes[node]);
         {
             let mut gone_by = lock(&self.gone_by);
             let last_asked = pending.expired_at.max(pending.horizon.from).max(Instant::now());
@@ -98,7 +116,7 @@ impl Cleanup {
             room = inbox.room.clone().try_acquire_owned().ok();
         }
         if room.is_some() {
-            let ask = || self.ask(node, &pending.request);
+            let ask = || self.ask(nodes, node, &pending.request);
             // A user's implementation of `Node` may panic, and this may run because one did.
             let sent = Instant::now();
             pending.in_flight = catch_unwind(AssertUnwindSafe(ask)).ok().map(|call| (sent, call));
@@ -114,31 +132,32 @@ impl Cleanup {
     }
 
     /// Returns whether a deletion of this owner token is not confirmed by the node yet.
-    pub(crate) fn is_deleting(&self, node: usize, key: &Arc<str>, owner: OwnerToken) -> bool {
+    pub(crate) fn is_deleting(&self, node: &Arc<dyn Node>, key: &Arc<str>, owner: OwnerToken) -> bool {
         self.deletion(node, key, owner).is_some()
     }
 
     /// If the node has not confirmed the deletion of this owner token yet, sends it again at once: later requests of this manager are
     /// ordered after it. Returns whether it did.
-    pub(crate) fn delete_again(&self, node: usize, key: &Arc<str>, owner: OwnerToken) -> bool {
-        let Some(request) = self.deletion(node, key, owner) else {
+    pub(crate) fn delete_again(&self, nodes: &Nodes, node: usize, key: &Arc<str>, owner: OwnerToken) -> bool {
+        let Some(request) = self.deletion(&nodes[node], key, owner) else {
             return false;
         };
         // The reply is not needed: the next answer about the key shows the outcome.
-        self.context.in_background(BUDGET, self.ask(node, &request));
+        self.context
+            .in_background(BUDGET, self.ask(nodes, node, &request));
         true
     }
 
     /// Returns the deletion of this owner token that the node has not confirmed. `None` also while the key is meant to stay (L4).
-    fn deletion(&self, node: usize, key: &Arc<str>, owner: OwnerToken) -> Option<Arc<Request>> {
-        let request = lock(&self.inboxes[node].deleting)
+    fn deletion(&self, node: &Arc<dyn Node>, key: &Arc<str>, owner: OwnerToken) -> Option<Arc<Request>> {
+        let request = lock(&self.inbox(node).deleting)
             .get(&(key.clone(), owner))
             .cloned()?;
         request.action.keeps_for().is_none().then_some(request)
     }
 
-    fn ask(&self, node: usize, request: &Request) -> BoxFuture<'static, Answer> {
-        round::ask(&self.nodes, node, request.clone(), BUDGET, &self.context).call
+    fn ask(&self, nodes: &Nodes, node: usize, request: &Request) -> BoxFuture<'static, Answer> {
+        round::ask(nodes, node, request.clone(), BUDGET, &self.context).call
     }
 
     /// Waits until every accepted key is gone: its node has confirmed the deletion, or it has expired. Ends in time also if the

@@ -38,6 +38,15 @@ pub(crate) struct DeleteHorizon {
 }
 
 impl DeleteHorizon {
+    /// Returns the horizon of a key for which no request is in flight.
+    pub(crate) fn now() -> DeleteHorizon {
+        DeleteHorizon {
+            from: Instant::now(),
+            connection: None,
+            is_sent_twice: false,
+        }
+    }
+
     /// Returns the horizon of two requests that may each set the key.
     pub(crate) fn merge(self, other: DeleteHorizon) -> DeleteHorizon {
         DeleteHorizon {

@@ -12,6 +12,8 @@ use crate::sys::mutex::lock;
 
 /// Listens to all nodes for deletions of one lease's keys, until it is dropped.
 pub(super) struct DeletionWatch {
+    /// The version of the view whose members it listens to.
+    pub(super) version: u64,
     sink: Arc<DeletionSink>,
     _listening: Vec<Listening>,
 }
@@ -27,14 +29,16 @@ struct DeletionSink {
 impl DeletionWatch {
     /// Starts to listen. Call it within the manager's runtime.
     pub(super) fn of(lease: &LeaseState) -> DeletionWatch {
+        let nodes = lease.nodes();
         let sink = Arc::new(DeletionSink {
             owner: lease.owner,
             deletion: Notify::new(),
             subscribed: Mutex::default(),
-            quorum: quorum(lease.nodes().len()),
+            quorum: quorum(nodes.members().len()),
         });
         DeletionWatch {
-            _listening: listen_to_all(lease.nodes(), &lease.key, sink.clone()),
+            version: nodes.version(),
+            _listening: listen_to_all(&nodes, &lease.key, sink.clone()),
             sink,
         }
     }

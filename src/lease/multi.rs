@@ -42,7 +42,7 @@ impl MultiLease {
     /// If the future is dropped, the release goes on in the background.
     pub async fn release(mut self) -> ReleaseOutcome {
         let releases = join_all(self.leases.drain(..).map(Lease::release));
-        let outcomes = begin_in_one_call(self.nodes(), releases).await;
+        let outcomes = begin_in_one_call(&self.nodes(), releases).await;
         let worst = outcomes.into_iter().max_by_key(|outcome| match outcome {
             ReleaseOutcome::Released => 0,
             ReleaseOutcome::StillHeld => 1,
@@ -64,7 +64,7 @@ impl Deref for MultiLease {
 impl Drop for MultiLease {
     fn drop(&mut self) {
         if !self.leases.is_empty() {
-            in_one_call(self.handle.nodes(), || self.leases.clear());
+            in_one_call(&self.handle.nodes(), || self.leases.clear());
         }
     }
 }
@@ -143,13 +143,13 @@ impl MultiLeaseHandle {
     /// Cancel safe.
     pub async fn extend(&self) -> Result<Duration, ExtendError> {
         let extensions = join_all(self.0.iter().map(LeaseHandle::extend));
-        let outcomes = begin_in_one_call(self.nodes(), extensions).await;
+        let outcomes = begin_in_one_call(&self.nodes(), extensions).await;
         let errors = outcomes.into_iter().filter_map(Result::err);
         let worst = errors.min_by_key(|error| matches!(error, ExtendError::NoQuorum { .. }));
         worst.map_or_else(|| Ok(self.remaining()), Err)
     }
 
-    fn nodes(&self) -> &Nodes {
+    fn nodes(&self) -> Nodes {
         self.0[0].state.nodes()
     }
 }

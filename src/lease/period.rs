@@ -1,13 +1,15 @@
 //! Work that is done once in a period: asks the nodes whether it is done, and marks it (L5).
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::LeaseHandle;
+use super::renew::renew;
 use super::state::LeaseState;
 use crate::error::PeriodError;
 use crate::node::{Action, Reply, SetMark};
 use crate::period::{DoneMark, Period};
-use crate::protocol::quorum::{Verdict, quorum};
+use crate::protocol::quorum::Verdict;
 use crate::round::Round;
 use crate::sys::timer::timeout;
 
@@ -37,7 +39,7 @@ impl LeaseHandle {
             })
             .collect();
         let Some(latest) = marks.iter().flatten().max_by_key(|mark| mark.end_ms) else {
-            return match marks.len() >= quorum(round.answers().len()) {
+            return match round.tally().members.verdict() == Verdict::Won {
                 true => Ok(false),
                 false => Err(PeriodError::NoQuorum { votes: round.votes() }),
             };
@@ -64,22 +66,32 @@ impl LeaseHandle {
     }
 }
 
-async fn mark_all(lease: &LeaseState, period: Period, mark: DoneMark) -> Result<(), PeriodError> {
+async fn mark_all(lease: &Arc<LeaseState>, period: Period, mark: DoneMark) -> Result<(), PeriodError> {
     let now = SystemTime::now();
     let set = SetMark {
         mark,
         ttl: mark.ttl(now),
         latest_plausible_ms: period.latest_plausible_mark(now).end_ms,
     };
-    let votes = ask(lease, Some(set)).await.votes();
-    match votes.yes() >= votes.quorum() {
+    let round = ask(lease, Some(set)).await;
+    match round.tally().verdict() == Verdict::Won {
         true => Ok(()),
-        false => Err(PeriodError::NoQuorum { votes }),
+        false => Err(PeriodError::NoQuorum { votes: round.votes() }),
     }
 }
 
 /// Reads the mark on all nodes, or sets it.
-async fn ask(lease: &LeaseState, set: Option<SetMark>) -> Round {
+async fn ask(lease: &Arc<LeaseState>, set: Option<SetMark>) -> Round {
+    let round = ask_once(lease, set).await;
+    // New nodes take no mark until a renewal has copied the key there.
+    match round.tally().verdict() != Verdict::Won && lease.is_of_earlier_view() && renew(lease).await.is_ok()
+    {
+        true => ask_once(lease, set).await,
+        false => round,
+    }
+}
+
+async fn ask_once(lease: &LeaseState, set: Option<SetMark>) -> Round {
     let settings = &lease.settings();
     let budget = settings.node_budget.max(settings.ttl.min(BUDGET));
     let mut round = lease.ask(Action::Mark { set }, budget);

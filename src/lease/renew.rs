@@ -58,13 +58,18 @@ async fn renew_now(lease: &Arc<LeaseState>) -> Result<Moment, ExtendError> {
     // Read once: a nested lease may lengthen the TTL while this extension is in flight (S2).
     let settings = lease.settings();
     let mut round = extension(lease, &settings).await?;
-    if round.tally().standing() == Standing::Unclear {
+    if round.tally().standing() == Standing::Unclear && !round.tally().needs_copies() {
         let votes = round.votes();
         // Kept as the last failure, if the lease expires meanwhile.
         let failure = lease.not_renewed(votes.clone());
         if !lease.may_retry(&votes).await {
             return Err(failure);
         }
+        round = extension(lease, &settings).await?;
+    }
+    if round.tally().lacks_only_target() {
+        // The members have confirmed the lease, so it may be copied to the new nodes (N9).
+        Box::pin(follow_up(lease.clone(), round, settings.validity)).await;
         round = extension(lease, &settings).await?;
     }
     match round.tally().standing() {
@@ -110,7 +115,11 @@ async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration)
             match round.reply(node) {
                 Some(Reply::Extended) if !round.is_stale(node) => lease.renewed_late(node, &round, validity),
                 // A node that has failed may have the key.
-                Some(Reply::Missing) => heals.extend(lease.heal(node).map(|asked| timeout(budget, asked))),
+                Some(Reply::Missing) => heals.extend(
+                    lease
+                        .heal(round.nodes(), node)
+                        .map(|asked| timeout(budget, asked)),
+                ),
                 _ => {}
             }
         }
@@ -121,7 +130,7 @@ async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration)
             biased;
             _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => return,
             Some(healed) = heals.next() => match healed {
-                Ok((node, answer)) => lease.healed(node, &answer),
+                Ok((node, answer)) => lease.healed(&round.nodes()[node], &answer),
                 Err(_) => metrics::heal("failed"),
             },
             Some(node) = round.next_answer() => known.push(node),

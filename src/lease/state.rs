@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::error::{ExtendError, LossReason, Lost};
 use crate::keys::claim::Claim;
 use crate::keys::late_grants::LateGrants;
-use crate::node::{Action, Answer, Nodes, OwnerToken, Reply, Request};
+use crate::node::{Action, Answer, Node, Nodes, OwnerToken, Reply, Request};
 use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
 use crate::protocol::token::FencingToken;
@@ -41,13 +41,14 @@ pub(crate) struct LeaseState {
     /// `t0`: from before the acquire was sent (A5).
     pub(crate) started: Moment,
     pub(crate) taken: Taken,
-    nodes: Nodes,
     /// The number of leases that share this state (S1).
     pub(super) owners: AtomicUsize,
     /// The validity that the acquire asked for.
     granted_for: Duration,
     /// Grants that came late, and each node's state before it was asked.
     late_grants: (LateGrants, Vec<NodeBaseline>),
+    /// The version of the acquire's view, by which those are numbered.
+    first_version: u64,
     /// The keys on the nodes. Taken out when the lease ends: from then on, no extension can be sent (E2).
     claim: Mutex<Option<Claim>>,
     context: Context,
@@ -81,6 +82,8 @@ pub(crate) struct State {
     pub(crate) deadline: Moment,
     /// The deadline that the last renewal set, and how long this machine had been suspended by then.
     renewed: (Moment, Duration),
+    /// The nodes of the last confirmed round, and until when they keep the key.
+    nodes: Nodes,
     expiries: Expiries,
     /// The longest TTL that a quorum has confirmed.
     ttl: Duration,
@@ -111,7 +114,7 @@ impl LeaseState {
     ) -> Self {
         let started = claim.t0();
         let deadline = started + settings.first_validity();
-        let context = claim.context().clone();
+        let (context, nodes) = (claim.context().clone(), claim.nodes().clone());
         let lease = LeaseState {
             resource,
             key: claim.key().clone(),
@@ -121,7 +124,7 @@ impl LeaseState {
             token,
             started,
             taken,
-            nodes: claim.nodes().clone(),
+            first_version: nodes.version(),
             owners: AtomicUsize::new(1),
             granted_for: settings.validity,
             late_grants: claim.take_late_grants(),
@@ -135,6 +138,7 @@ impl LeaseState {
                 phase: Phase::Held,
                 deadline,
                 renewed: (deadline, context.clock.slept()),
+                nodes,
                 expiries,
                 ttl: settings.ttl,
                 jumps: 0,
@@ -195,8 +199,14 @@ impl LeaseState {
         !self.remaining().is_zero()
     }
 
-    pub(super) fn nodes(&self) -> &Nodes {
-        &self.nodes
+    /// Returns the nodes of the latest view.
+    pub(super) fn nodes(&self) -> Nodes {
+        self.context.nodes()
+    }
+
+    /// Returns whether the set of nodes has changed since the last confirmed round.
+    pub(super) fn is_of_earlier_view(&self) -> bool {
+        self.context.set.version() > self.state.borrow().nodes.version()
     }
 
     pub(crate) fn now(&self) -> Moment {
@@ -221,26 +231,23 @@ impl LeaseState {
         self.state.send_if_modified(|state| {
             state.jumps = jumps;
             let (late_grants, before) = &self.late_grants;
-            for node in late_grants.nodes() {
+            let is_first_view = state.nodes.version() == self.first_version;
+            for node in late_grants.nodes().into_iter().filter(|_| is_first_view) {
                 state
                     .expiries
                     .confirm(node, self.granted_for, before[node].advanced);
             }
             let before = state.deadline;
-            state.deadline = before.min(self.kept_until(&state.expiries));
+            state.deadline = before.min(self.kept_until(state));
             state.deadline < before
         });
     }
 
-    fn kept_until(&self, expiries: &Expiries) -> Moment {
-        self.started
-            + self
-                .settings()
-                .cap_at_max_hold(expiries.quorum_until(|node| self.advanced(node)))
-    }
-
-    fn advanced(&self, node: usize) -> Duration {
-        self.nodes[node].clock_advanced()
+    fn kept_until(&self, state: &State) -> Moment {
+        let until = state
+            .expiries
+            .quorum_until(|node| state.nodes[node].clock_advanced());
+        self.started + self.settings().cap_at_max_hold(until)
     }
 
     /// Returns whether `max_hold` keeps every extension from moving the deadline.
@@ -258,11 +265,10 @@ impl LeaseState {
     pub(crate) fn send_extension(&self, settings: &LockSettings) -> Result<Round, ExtendError> {
         self.expire_if_due();
         // The claim is locked while sending, so that a deletion is ordered after the extension on every node (E2).
-        let round = self
-            .claim()
-            .as_mut()
-            .filter(|_| self.is_held())
-            .map(|claim| claim.extend(settings, settings.node_budget.min(self.remaining())));
+        let round = self.claim().as_mut().filter(|_| self.is_held()).map(|claim| {
+            claim.move_to_latest_view();
+            claim.extend(settings, settings.node_budget.min(self.remaining()))
+        });
         round.ok_or_else(|| {
             self.expire_if_due();
             self.how_it_ended()
@@ -278,18 +284,14 @@ impl LeaseState {
 
     /// Sends a request under the lease's owner token to all nodes.
     pub(super) fn ask(&self, action: Action, budget: Duration) -> Round {
-        let request = Request {
-            key: self.key.clone(),
-            owner: self.owner,
-            action,
-        };
-        Round::start(&self.nodes, &request, budget, &self.context)
+        let request = Request::new(self.key.clone(), self.owner, action);
+        Round::start(&self.nodes(), &request, budget, &self.context)
     }
 
     /// Returns whether an extension that failed with these votes is worth another attempt; see [`may_retry`].
     pub(crate) async fn may_retry(&self, votes: &Votes) -> bool {
         let limit = self.settings().node_budget.min(self.remaining());
-        may_retry(&self.nodes, votes, limit, &self.context).await
+        may_retry(votes, limit, &self.context).await
     }
 
     /// A quorum has confirmed an extension.
@@ -302,12 +304,16 @@ impl LeaseState {
             // Check again under the lock: another task may have observed the expiry.
             let held = matches!(state.phase, Phase::Held) && self.context.clock.now() < state.deadline;
             if held {
+                if round.nodes().version() > state.nodes.version() {
+                    (state.nodes, state.expiries) =
+                        (round.nodes().clone(), Expiries::new(round.nodes().lists()));
+                }
                 for (node, answer) in round.answers().enumerate() {
                     if answer == Some(&Ok(Reply::Extended)) {
-                        self.confirm(&mut state.expiries, node, round, validity);
+                        self.confirm(state, node, round, validity);
                     }
                 }
-                state.deadline = state.deadline.max(self.kept_until(&state.expiries));
+                state.deadline = state.deadline.max(self.kept_until(state));
                 state.renewed = (state.deadline, slept);
                 state.ttl = state.ttl.max(ttl);
                 state.renewals += 1;
@@ -343,28 +349,31 @@ impl LeaseState {
     /// One more node has confirmed an extension after the verdict.
     pub(crate) fn renewed_late(&self, node: usize, round: &Round, validity: Duration) {
         self.state.send_if_modified(|state| {
-            self.confirm(&mut state.expiries, node, round, validity);
+            self.confirm(state, node, round, validity);
             false
         });
     }
 
-    fn confirm(&self, expiries: &mut Expiries, node: usize, round: &Round, validity: Duration) {
+    fn confirm(&self, state: &mut State, node: usize, round: &Round, validity: Duration) {
         let until = round.t0.since(self.started) + validity;
-        expiries.confirm(node, until, round.before[node].advanced);
+        if round.nodes().version() == state.nodes.version() {
+            state.expiries.confirm(node, until, round.before[node].advanced);
+        }
     }
 
-    /// Sends a request to set the key again on a node that has lost it (E4). `None` once the lease has ended.
-    pub(crate) fn heal(&self, node: usize) -> Option<Outstanding> {
+    /// Sends a request to set the key again on a node that has lost it (E4). `None` once the lease has ended, or has moved to
+    /// a later view than that of `nodes`.
+    pub(crate) fn heal(&self, nodes: &Nodes, node: usize) -> Option<Outstanding> {
         // Under the claim's lock, as extensions are.
         self.claim()
             .as_mut()
-            .filter(|_| self.is_held())
+            .filter(|claim| self.is_held() && claim.nodes().version() == nodes.version())
             .map(|claim| claim.heal(node, &self.settings()))
     }
 
     /// Takes in a node's answer to that.
-    pub(crate) fn healed(&self, node: usize, answer: &Answer) {
-        let (resource, node_name) = (&*self.resource, &**self.nodes[node].name());
+    pub(crate) fn healed(&self, node: &Arc<dyn Node>, answer: &Answer) {
+        let (resource, node_name) = (&*self.resource, &**node.name());
         let is_set = matches!(answer, Ok(Reply::Granted { .. }));
         metrics::heal(if is_set { "healed" } else { "failed" });
         match answer {

@@ -46,6 +46,7 @@ async fn watch(lease: Arc<LeaseState>) {
         // is in time while a quorum has the key.
         next = next.checked_sub(latest.since(deadline)).unwrap_or(lease.started);
         latest = deadline;
+        deletion.take_if(|deletion| deletion.version != lease.nodes().version());
         tokio::select! {
             biased;
             _ = changes.changed() => continue,

@@ -1,8 +1,10 @@
 //! Why a node gave no vote.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::protocol::agreed_view::AgreedView;
 use crate::sys::millis;
 
 /// Why a node gave no vote. A lock that is held, or a key that is missing, is no fault.
@@ -68,6 +70,13 @@ pub enum Fault {
     /// Other clients use another list of nodes, so this client takes no locks.
     #[error("another list of nodes is in use")]
     OtherNodes(Arc<ListConflict>),
+    /// The node knows of a change of the set that the request did not. It did nothing. The client moves to this view, if it is later
+    /// than its own.
+    #[error("knows the set of nodes as {0}")]
+    OtherView(Arc<AgreedView>),
+    /// The node has left the set, or has lost the data with which it was made a member. No key there counts.
+    #[error("has left the set, or has lost the data with which it was made a member")]
+    NoMember,
     /// The request reached the node after its time and was refused.
     #[error("reached the node too late, and was refused there")]
     TooLate,
@@ -147,13 +156,6 @@ pub enum Fault {
 
 /// Two clients that take different nodes for one set. Both could have a quorum, so the later one takes no locks.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "this client's list of nodes is [{}], but another list of nodes is in use: [{}], last by {user}. Two lists can give one lock \
-     to two clients. Stop all clients of one of the lists, and try again in {}; `quorlock members` shows who uses which",
-    ours.join(", "),
-    theirs.join(", "),
-    seconds(*.remaining)
-)]
 #[non_exhaustive]
 pub struct ListConflict {
     /// The addresses of this client's nodes.
@@ -164,6 +166,57 @@ pub struct ListConflict {
     pub user: Arc<str>,
     /// When the other list is forgotten, unless it is used again.
     pub remaining: Duration,
+    /// The view that the nodes have agreed on, if this client does not know some of its nodes. `user` is then empty, and `remaining`
+    /// zero. `None` if the other list is merely another client's.
+    pub agreed: Option<Arc<AgreedView>>,
+}
+
+impl ListConflict {
+    pub(crate) fn with_agreed(ours: &[Arc<str>], view: &Arc<AgreedView>) -> Arc<ListConflict> {
+        Arc::new(ListConflict {
+            ours: ours.to_vec(),
+            theirs: view.addresses(),
+            user: "".into(),
+            remaining: Duration::ZERO,
+            agreed: Some(view.clone()),
+        })
+    }
+
+    /// Returns whether a change is under way that leads to this client's nodes.
+    pub(crate) fn ends_with_change(&self) -> bool {
+        let target = self.agreed.as_ref().and_then(|view| view.target());
+        target.is_some_and(|target| target.iter().all(|address| self.ours.contains(address)))
+    }
+}
+
+impl fmt::Display for ListConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "this client's list of nodes is [{}], but ",
+            self.ours.join(", ")
+        )?;
+        match &self.agreed {
+            Some(view) if self.ends_with_change() => {
+                write!(
+                    f,
+                    "the set is still {view}. Wait until that change is finished; `quorlock members` shows it"
+                )
+            }
+            Some(view) => write!(
+                f,
+                "the set is now {view}. Give this client these nodes, or let it follow changes"
+            ),
+            None => write!(
+                f,
+                "another list of nodes is in use: [{}], last by {}. Two lists can give one lock to two clients. Stop all clients of \
+                 one of the lists, and try again in {}; `quorlock members` shows who uses which",
+                self.theirs.join(", "),
+                self.user,
+                seconds(self.remaining)
+            ),
+        }
+    }
 }
 
 impl Fault {
@@ -181,6 +234,8 @@ impl Fault {
             Fault::Unsettled { .. } => "unsettled",
             Fault::Unregistered => "unregistered",
             Fault::OtherNodes(_) => "other_list_of_nodes",
+            Fault::OtherView(_) => "other_view",
+            Fault::NoMember => "no_member",
             Fault::TooLate => "too_late",
             Fault::WrongType => "wrong_type",
             Fault::OutOfMemory => "out_of_memory",
@@ -214,7 +269,11 @@ impl Fault {
 
     /// Returns whether the node is there, and will vote once some time has passed.
     pub(crate) fn is_temporary(&self) -> bool {
-        self.gives_locks_in().is_some() || matches!(self, Fault::OwnLeftover)
+        match self {
+            Fault::OwnLeftover => true,
+            Fault::OtherNodes(conflict) => conflict.ends_with_change(),
+            _ => self.gives_locks_in().is_some(),
+        }
     }
 
     /// Returns whether the request may have been executed in spite of the fault, or may yet be. `false` is certain: the request was

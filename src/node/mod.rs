@@ -1,16 +1,20 @@
-//! The interface between locks and nodes: requests, replies and faults. It knows nothing of Redis, quorums or leases.
+//! The interface between locks and nodes: requests, replies and faults. It knows nothing of Redis or leases.
 //!
 //! Entry point: the trait `Node`. [`crate::Redlock::connect`] uses Redis and Valkey masters as nodes; a simulation has its own.
 #![cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 
+pub(crate) mod agreement;
 pub(crate) mod announcement;
 mod client;
 mod fault;
 mod inspection;
+mod nodes;
 pub(crate) mod owner;
 pub(crate) mod port;
 pub(crate) mod request;
+pub(crate) mod set;
 
+pub(crate) use agreement::{Agreement, Export, StoredMark, Swap};
 pub(crate) use announcement::{
     Announcement, LONGEST_SLOT, Listener, Listening, ReleaseKind, ReleaseNotice, ReleaseSink, Sender,
     Successor, Turn, WaitNotice, WaiterId,
@@ -19,8 +23,10 @@ pub(crate) use client::LocalClient;
 pub use client::{ClientId, ClientInfo, Holder};
 pub use fault::{Fault, ListConflict, Unfit};
 pub use inspection::{Counter, KeyPage, KeyState, KeyValue};
+pub(crate) use nodes::{Nodes, begin_in_one_call, in_one_call, listen_to_all};
 pub use owner::OwnerToken;
+pub(crate) use port::Node;
 pub use port::NodeState;
-pub(crate) use port::{Node, Nodes, begin_in_one_call, in_one_call, listen_to_all};
 pub use request::Reply;
 pub(crate) use request::{Action, Answer, Fencing, Request, SetMark, time_left};
+pub(crate) use set::{Connector, NodeSet};

@@ -1,44 +1,18 @@
 //! The port itself, which Redis and Valkey masters implement.
 
 use std::fmt;
-use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 
-use super::announcement::{Listener, Listening, ReleaseSink};
+use super::agreement::{Agreement, Export, StoredMark, Swap};
+use super::announcement::{Listener, Listening};
 use super::client::{ClientId, ClientInfo};
 use super::fault::Fault;
 use super::inspection::{KeyPage, KeyState};
 use super::request::{Reply, Request};
-
-/// The nodes of one set.
-pub(crate) type Nodes = Arc<[Arc<dyn Node>]>;
-
-/// Listens to one lock on all nodes that can announce. Called within the manager's runtime.
-pub(crate) fn listen_to_all(nodes: &Nodes, key: &Arc<str>, sink: Arc<dyn ReleaseSink>) -> Vec<Listening> {
-    let listen =
-        |(number, node): (usize, &Arc<dyn Node>)| node.listen(key, Listener::new(number, sink.clone()));
-    nodes.iter().enumerate().filter_map(listen).collect()
-}
-
-/// Runs `send`. The requests that it makes go to each node in one call (C1).
-pub(crate) fn in_one_call<T>(nodes: &Nodes, send: impl FnOnce() -> T) -> T {
-    let _batches: Vec<_> = nodes.iter().filter_map(|node| node.batch()).collect();
-    send()
-}
-
-/// Awaits `work`. The requests that it makes before it first waits go to each node in one call.
-pub(crate) async fn begin_in_one_call<W: Future>(nodes: &Nodes, work: W) -> W::Output {
-    let (mut work, mut nodes) = (pin!(work), Some(nodes));
-    poll_fn(|cx| match nodes.take() {
-        Some(nodes) => in_one_call(nodes, || work.as_mut().poll(cx)),
-        None => work.as_mut().poll(cx),
-    })
-    .await
-}
+use crate::protocol::memory::MemoryId;
 
 /// One independent vote: a single Redis or Valkey master, never a replica and never a member of a cluster.
 pub trait Node: fmt::Debug + Send + Sync + 'static {
@@ -138,6 +112,29 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
 
     /// Writes a key that expires, and deletes it, to see whether the node accepts writes now. Returns how long the write took.
     fn check_write(&self) -> BoxFuture<'static, Result<Duration, Fault>> {
+        std::future::ready(Err(cannot_inspect())).boxed()
+    }
+
+    /// Returns the memory that requests go to; `None` if the node was never reached.
+    fn memory(&self) -> Option<MemoryId> {
+        None
+    }
+
+    /// Carries out the swap, if the node still has what it expects. Returns the node's state afterwards.
+    fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
+        let _ = swap;
+        std::future::ready(Err(cannot_inspect())).boxed()
+    }
+
+    /// Reads counters and marks: the page that begins at `from`, which is zero for the first one. Fails on another memory.
+    fn export(&self, memory: MemoryId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
+        let _ = (memory, from);
+        std::future::ready(Err(cannot_inspect())).boxed()
+    }
+
+    /// Stores each mark, unless the node has one that ends as late. Fails on another memory.
+    fn import(&self, memory: MemoryId, marks: Vec<StoredMark>) -> BoxFuture<'static, Result<(), Fault>> {
+        let _ = (memory, marks);
         std::future::ready(Err(cannot_inspect())).boxed()
     }
 

@@ -9,6 +9,7 @@ use super::announcement::{ReleaseNotice, WaitNotice};
 use super::fault::Fault;
 use super::owner::OwnerToken;
 use crate::period::DoneMark;
+use crate::protocol::agreed_view::ViewId;
 use crate::protocol::token::FencingToken;
 
 /// A request to a node.
@@ -21,6 +22,27 @@ pub struct Request {
     pub owner: OwnerToken,
     /// The operation.
     pub action: Action,
+    /// The view of its round (N2), and that view's floor for tokens (N7).
+    pub(crate) view: ViewId,
+    pub(crate) floor: u64,
+}
+
+impl Request {
+    /// Returns a request without a view. The round gives it one.
+    pub(crate) fn new(key: Arc<str>, owner: OwnerToken, action: Action) -> Request {
+        Request {
+            key,
+            owner,
+            action,
+            view: ViewId::default(),
+            floor: 0,
+        }
+    }
+
+    /// Returns whether a node executes the request under any view, and with any memory.
+    pub(crate) fn is_deletion(&self) -> bool {
+        matches!(self.action, Action::Release { .. })
+    }
 }
 
 /// An operation on a lock's key.

@@ -19,7 +19,7 @@ pub const MAX_RETENTION: Duration = Duration::from_secs(3_650 * 24 * 3_600);
 /// Longest [`name`](crate::RedlockBuilder::name) of a client.
 pub const MAX_NAME_BYTES: usize = 200;
 /// Most nodes in a set.
-pub const MAX_NODES: usize = 64;
+pub const MAX_NODES: usize = crate::protocol::quorum::MOST_NODES;
 /// Shortest retention in TTLs: a counter must outlive the leases that it has counted by far (F5).
 pub(super) const RETENTION_IN_TTLS: u32 = 10;
 /// Shortest retention: more than the clocks that counters start from may disagree by.

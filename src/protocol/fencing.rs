@@ -5,11 +5,11 @@
 //! node is certified if, at one moment of this attempt, its counter was the token and it held the attempt's key. Any later
 //! quorum contains one of these nodes, which counts on from there.
 
-use super::quorum::quorum;
+use super::quorum::Lists;
 use super::token::FencingToken;
 
-/// An attempt's knowledge of a node's counter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// An attempt's knowledge of a node's counter. It only moves forward in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Seen {
     /// No answer yet.
     Nothing,
@@ -36,14 +36,16 @@ pub(crate) enum Ruling {
 /// The state of one attempt, from grants to a token.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Certification {
+    lists: Lists,
     seen: Vec<Seen>,
     token: Option<FencingToken>,
 }
 
 impl Certification {
-    pub(crate) fn new(nodes: usize) -> Self {
+    pub(crate) fn new(lists: Lists) -> Self {
         Certification {
-            seen: vec![Seen::Nothing; nodes],
+            lists,
+            seen: vec![Seen::Nothing; lists.nodes()],
             token: None,
         }
     }
@@ -64,24 +66,20 @@ impl Certification {
     }
 
     pub(crate) fn rule(&mut self) -> Ruling {
-        let need = quorum(self.seen.len());
-        let silent = self.seen.iter().filter(|seen| **seen == Seen::Nothing).count();
-        let holding = self.counters().count();
-        if holding + silent < need {
+        if !self.has_quorum(|seen| seen != Seen::Excluded) {
             return Ruling::Never;
         }
-        let Some(highest) = self.counters().max().filter(|_| holding >= need) else {
+        let is_held = self.has_quorum(|seen| matches!(seen, Seen::Counter(_)));
+        let Some(highest) = self.counters().max().filter(|_| is_held) else {
             return Ruling::Wait;
         };
         // A node ahead of the token does not count. The token grows only if there is no quorum without that node (F2).
         let token = match self.token {
-            Some(token) if self.counters().filter(|counter| *counter <= token).count() + silent >= need => {
-                token
-            }
+            Some(token) if self.has_quorum(|seen| seen <= Seen::Counter(token)) => token,
             _ => highest,
         };
         self.token = Some(token);
-        if self.counters().filter(|counter| *counter == token).count() >= need {
+        if self.has_quorum(|seen| seen == Seen::Counter(token)) {
             Ruling::Issue(token)
         } else if self.behind(token).next().is_some() {
             Ruling::Raise(token)
@@ -99,6 +97,10 @@ impl Certification {
         })
     }
 
+    fn has_quorum(&self, counts: impl Fn(Seen) -> bool) -> bool {
+        self.lists.have_quorum(|node| counts(self.seen[node]))
+    }
+
     fn counters(&self) -> impl Iterator<Item = FencingToken> {
         self.seen.iter().filter_map(|seen| match seen {
             Seen::Counter(counter) => Some(*counter),
@@ -114,7 +116,7 @@ pub(crate) fn credible(counter: FencingToken, seed: FencingToken) -> bool {
 }
 
 /// In microseconds.
-const TEN_YEARS: u64 = 10 * 365 * 24 * 3_600 * 1_000_000;
+pub(crate) const TEN_YEARS: u64 = 10 * 365 * 24 * 3_600 * 1_000_000;
 
 /// Returns the value that missing counters start from, in microseconds since 1970: the median of the known node clocks (F5).
 /// This client's clock, `own`, is added if their number is even.
@@ -137,7 +139,7 @@ mod tests {
     }
 
     fn granted(counters: &[Option<u64>]) -> Certification {
-        let mut certification = Certification::new(counters.len());
+        let mut certification = Certification::new(Lists::single(counters.len()));
         for (node, counter) in counters.iter().enumerate() {
             if let Some(counter) = counter {
                 certification.counted(node, token(*counter));
@@ -149,7 +151,7 @@ mod tests {
     #[test]
     fn equal_counters_need_no_second_round() {
         for (nodes, need) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3)] {
-            let mut certification = Certification::new(nodes);
+            let mut certification = Certification::new(Lists::single(nodes));
             for node in 0..need {
                 assert_eq!(certification.rule(), Ruling::Wait, "{node} of {nodes}");
                 certification.counted(node, token(7));
@@ -221,7 +223,7 @@ mod tests {
             let obeys: Vec<bool> = (0..3)
                 .map(|node| world / 27 / 2usize.pow(node) % 2 == 1)
                 .collect();
-            let mut certification = Certification::new(3);
+            let mut certification = Certification::new(Lists::single(3));
             let mut counters = [0; 3];
             let mut heard = grants.iter().enumerate();
             let ending = loop {

@@ -21,7 +21,8 @@ const DURABLE: &str = "+";
 
 /// The random id of a memory: 128 bits, 32 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct MemoryId(u128);
+#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
+pub struct MemoryId(u128);
 
 impl From<u128> for MemoryId {
     fn from(random: u128) -> Self {

@@ -1,5 +1,10 @@
 //! Counts votes: whether a round is won, lost or still open (A4).
 
+use std::ops::Range;
+
+/// Most nodes in one list.
+pub(crate) const MOST_NODES: usize = 64;
+
 /// The meaning of a node's answer for the round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Vote {
@@ -40,7 +45,119 @@ pub(crate) const fn quorum(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// The counted votes of one round. The caller records each node at most once.
+/// The lists of which a round needs a quorum each (N3). Nodes that are leaving have the first numbers, those that are joining the
+/// last. Unless the set is changing, both lists have all nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Lists {
+    nodes: u8,
+    leaving: u8,
+    joining: u8,
+}
+
+impl Lists {
+    pub(crate) const fn single(nodes: usize) -> Lists {
+        Lists::joint(nodes, nodes, nodes)
+    }
+
+    /// Takes the number of all nodes, and the length of each list.
+    pub(crate) const fn joint(nodes: usize, members: usize, target: usize) -> Lists {
+        Lists {
+            nodes: nodes as u8,
+            leaving: (nodes - target) as u8,
+            joining: (nodes - members) as u8,
+        }
+    }
+
+    pub(crate) const fn nodes(self) -> usize {
+        self.nodes as usize
+    }
+
+    pub(crate) const fn members(self) -> Range<usize> {
+        0..(self.nodes - self.joining) as usize
+    }
+
+    pub(crate) const fn target(self) -> Range<usize> {
+        self.leaving as usize..self.nodes()
+    }
+
+    pub(crate) const fn is_joint(self) -> bool {
+        self.leaving > 0 || self.joining > 0
+    }
+
+    /// Returns whether the nodes that `count` are a quorum of each list.
+    pub(crate) fn have_quorum(self, counts: impl Fn(usize) -> bool) -> bool {
+        let has_one =
+            |list: Range<usize>| list.clone().filter(|node| counts(*node)).count() >= quorum(list.len());
+        has_one(self.members()) && (!self.is_joint() || has_one(self.target()))
+    }
+}
+
+/// The counted votes of one round, for each of its lists. The target's votes matter once the members have said yes (N9).
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tallies {
+    lists: Lists,
+    pub(crate) members: Tally,
+    target: Tally,
+}
+
+impl Tallies {
+    pub(crate) fn new(lists: Lists) -> Tallies {
+        Tallies {
+            lists,
+            members: Tally::new(lists.members().len()),
+            target: Tally::new(lists.target().len()),
+        }
+    }
+
+    pub(crate) fn record(&mut self, node: usize, vote: Vote) {
+        if self.lists.members().contains(&node) {
+            self.members.record(vote);
+        }
+        if self.lists.target().contains(&node) {
+            self.target.record(vote);
+        }
+    }
+
+    pub(crate) fn verdict(&self) -> Verdict {
+        self.deciding().verdict()
+    }
+
+    pub(crate) fn is_contested(&self) -> bool {
+        self.deciding().is_contested()
+    }
+
+    pub(crate) fn responsive(&self) -> Option<bool> {
+        self.deciding().responsive()
+    }
+
+    /// Returns the state of a round about a held lock. The target's denials end no lease: its nodes may not have the key yet.
+    pub(crate) fn standing(&self) -> Standing {
+        match (self.members.standing(), self.target.verdict()) {
+            (Standing::Confirmed, Verdict::Pending) => Standing::Pending,
+            (Standing::Confirmed, Verdict::Lost) => Standing::Unclear,
+            (standing, _) => standing,
+        }
+    }
+
+    /// Returns whether a quorum of the members has said yes, and none of the target has.
+    pub(crate) fn lacks_only_target(&self) -> bool {
+        self.members.verdict() == Verdict::Won && self.target.verdict() != Verdict::Won
+    }
+
+    /// Returns whether that is so, and nodes of the target lack the key. Asking them again would be in vain.
+    pub(crate) fn needs_copies(&self) -> bool {
+        self.lacks_only_target() && self.target.no > 0
+    }
+
+    fn deciding(&self) -> &Tally {
+        match self.members.verdict() {
+            Verdict::Won => &self.target,
+            Verdict::Pending | Verdict::Lost => &self.members,
+        }
+    }
+}
+
+/// The counted votes of one list. The caller records each node at most once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tally {
     nodes: usize,

@@ -13,11 +13,15 @@ use super::memory::MemoryId;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'@');
 /// Stands for the id of a node that was never reached.
 const UNKNOWN: &str = "?";
+/// Stands in front of the list of a client that follows an agreed view.
+const AGREED: &str = "agreed ";
 
 /// The nodes of one client: the address of each, and its memory if known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct View {
     members: Vec<Member>,
+    /// Whether the nodes come from an agreed view (N1), instead of the client's own list.
+    pub(crate) is_agreed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +49,10 @@ impl View {
         let member = |(id, address)| Member { id, address };
         let mut members: Vec<Member> = members.into_iter().map(member).collect();
         members.sort_unstable();
-        View { members }
+        View {
+            members,
+            is_agreed: false,
+        }
     }
 
     pub(crate) fn addresses(&self) -> Vec<Arc<str>> {
@@ -63,8 +70,10 @@ impl View {
     ///
     /// Nodes with the same memory are the same, whatever their addresses. Another memory at the same address is the same node
     /// after a loss. A node that one client never reached can be any node of the other: it has never voted for that client.
+    ///
+    /// An agreed view has no conflicts: its nodes refuse clients of other lists (N2).
     pub(crate) fn compare(&self, other: &View) -> Difference {
-        if self.members.len() != other.members.len() {
+        if !self.is_agreed && self.members.len() != other.members.len() {
             return Difference::OtherNodes;
         }
         let mut ours = self.without(other);
@@ -82,7 +91,7 @@ impl View {
         });
         // Each known node that is left must be one that the other client never reached.
         let known = |members: &[&Member]| members.iter().filter(|member| member.id.is_some()).count();
-        match known(&ours) + known(&theirs) > ours.len() {
+        match !self.is_agreed && known(&ours) + known(&theirs) > ours.len() {
             true => Difference::OtherNodes,
             false => Difference::SameNodes { replaced },
         }
@@ -99,6 +108,9 @@ impl View {
 impl fmt::Display for View {
     /// Writes `id@address` of each node, separated by spaces.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_agreed {
+            f.write_str(AGREED)?;
+        }
         for (number, Member { id, address }) in self.members.iter().enumerate() {
             let separator = if number == 0 { "" } else { " " };
             let address = utf8_percent_encode(address, ESCAPED);
@@ -124,8 +136,16 @@ impl FromStr for View {
             let address = percent_decode_str(address).decode_utf8().map_err(|_| ())?;
             Ok((id, Arc::from(&*address)))
         };
-        let members = text.split(' ').map(member).collect::<Result<Vec<_>, ()>>()?;
-        Ok(View::new(members))
+        let agreed = text.strip_prefix(AGREED);
+        let members = agreed
+            .unwrap_or(text)
+            .split(' ')
+            .map(member)
+            .collect::<Result<Vec<_>, ()>>()?;
+        Ok(View {
+            is_agreed: agreed.is_some(),
+            ..View::new(members)
+        })
     }
 }
 

@@ -139,6 +139,7 @@ mod tests {
             theirs: vec!["b".into()],
             user: "somebody".into(),
             remaining: SECOND,
+            agreed: None,
         })
     }
 

@@ -168,14 +168,14 @@ mod tests {
     fn an_objection_stands_for_what_it_causes() {
         let answer = |reply, objection: Option<Fault>| {
             let (sender, mut answer) = oneshot::channel();
-            let request = Request {
-                key: "job".into(),
-                owner: OwnerToken::random(),
-                action: Action::Extend {
+            let request = Request::new(
+                "job".into(),
+                OwnerToken::random(),
+                Action::Extend {
                     ttl: Duration::from_secs(1),
                     guarded: true,
                 },
-            };
+            );
             let request = PendingRequest {
                 request,
                 latest: 0,

@@ -57,6 +57,11 @@ impl Endpoint {
         last.is_some_and(|(used, at)| used != memory && age > now.saturating_sub(at).saturating_add(period))
     }
 
+    /// Lets another node of this client lead to the same server.
+    pub(super) fn forget_server(&self) {
+        self.run_ids.remove(self.number);
+    }
+
     pub(super) fn warn_once(&self, what: String, warning: &dyn fmt::Display) {
         if lock(&self.warned).insert(what) {
             tracing::warn!(node = &*self.name, "{warning}");

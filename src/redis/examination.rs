@@ -66,7 +66,9 @@ async fn examine_one(node: &NodeConfig, prefix: &str, limit: Duration) -> Result
     let mut replies = setup.exchange(commands).await?.into_iter();
     let mut reply = || replies.next().unwrap_or(Value::Nil);
     let info = reply().as_str().map(Info::read);
-    let record: Option<Record> = reply().as_str().and_then(|record| record.parse().ok());
+    let record: Option<Record> = reply()
+        .as_str()
+        .and_then(|record| record.lines().next()?.parse().ok());
     let (delays, sentinels) = (delays(&reply()), subscribers(&reply()));
     let mut elsewhere = Vec::new();
     for other in found.into_iter().filter(|other| Some(*other) != peer) {

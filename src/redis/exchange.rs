@@ -2,6 +2,7 @@
 //!
 //! No part of the public interface.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_util::bytes::BytesMut;
@@ -12,6 +13,8 @@ use super::script::{self, Item, Target};
 pub use crate::node::announcement::Announcement;
 use crate::node::{Action, Fault, OwnerToken, Reply, Request};
 use crate::options::RECORD_SUFFIX;
+use crate::protocol::acceptor::Acceptor;
+use crate::protocol::agreed_view::AgreedView;
 use crate::protocol::memory::{Durability, MemoryId, Process, Record};
 
 const PREFIX: &str = "quorlock:";
@@ -31,6 +34,11 @@ impl Memory {
         let record: Record = record.parse().ok()?;
         Some(Memory(Target::new(PREFIX, 0, record, look_period)))
     }
+
+    /// Returns its id.
+    pub fn id(&self) -> MemoryId {
+        self.0.record.id
+    }
 }
 
 /// Returns the record of a memory that begins at `since`, in microseconds of the node's clock.
@@ -40,6 +48,11 @@ pub fn record(id: u128, since: i64) -> String {
         former_master: None,
     };
     Record::new(MemoryId::from(id), since, process, Durability::Full).to_string()
+}
+
+/// Returns the view that is installed, from the lines behind a record. `None` if there is none.
+pub fn installed_view(state: &str) -> Option<Arc<AgreedView>> {
+    Acceptor::decode(state)?.view
 }
 
 /// Returns the key of the record.
@@ -67,11 +80,7 @@ impl Exchange {
 
 /// Makes a request. Outside of this crate, there is no other way.
 pub fn request(key: &str, owner: OwnerToken, action: Action) -> Request {
-    Request {
-        key: key.into(),
-        owner,
-        action,
-    }
+    Request::new(key.into(), owner, action)
 }
 
 /// Keys or arguments of a call.

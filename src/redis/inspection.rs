@@ -71,7 +71,7 @@ fn state(entries: &[Value]) -> Option<KeyState> {
 }
 
 /// Reads the mark of a period. `None` if it is none.
-fn mark(text: &str) -> Option<DoneMark> {
+pub(super) fn mark(text: &str) -> Option<DoneMark> {
     let (end, length) = text.split_once(':')?;
     Some(DoneMark {
         end_ms: end.parse().ok()?,

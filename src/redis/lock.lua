@@ -17,9 +17,10 @@
 --   t  term      if the key is ours, store the owner token and the term; announce that if it is new        the term; TTL
 --   w  wait      announce that a process waits. The whole string is the announcement (script.rs), without an owner token
 --
--- The last entry of KEYS is the node's record. The last entry of ARGV is the record's beginning as the client knows it (34
+-- The last entry of KEYS is the node's record. The entry of ARGV beside it is the record's beginning as the client knows it (34
 -- characters), and the suffix of this database's channels. If the record begins otherwise, the node has another memory: it
--- executes releases only.
+-- executes releases only. So it does if the record ends with a view that is not the call's, and not earlier (N2); the reply is then
+-- "VIEW" and that view. The id of the call's view, if it has one, is one more entry of ARGV: a version and a nonce, 8 digits each.
 --
 -- Announcements go to the channel with the lock's name and CHANNEL behind it. That of a release has the owner token behind its
 -- first character.
@@ -100,7 +101,7 @@ local function release(key, item, keeps)
   return announce(key, item:sub(from, from) .. item:sub(2, 37) .. item:sub(from + 1))
 end
 
-local now, known
+local now, refusal
 local answer = {}
 
 for i = 1, last - 1 do
@@ -115,12 +116,17 @@ for i = 1, last - 1 do
     local time = redis.call('TIME')
     now = time[1] * 1000000 + time[2]
   end
-  if known == nil and not releases then
+  if refusal == nil and not releases then
     local record = redis.pcall('GET', KEYS[last])
-    known = type(record) == 'string' and record:sub(1, 34) == ARGV[last]:sub(1, 34)
+    refusal = (type(record) ~= 'string' or record:sub(1, 34) ~= ARGV[last]:sub(1, 34)) and OTHER_MEMORY
+    -- An "@" stands in front of a view's id.
+    if not refusal and record:byte(-17) == 64 then
+      local stored, sent = record:sub(-16), ARGV[last + 1] or '0'
+      refusal = stored ~= sent and stored:sub(1, 8) + 0 >= sent:sub(1, 8) + 0 and 'VIEW ' .. record:match('.*\n(.*)')
+    end
   end
-  if not releases and not known then
-    reply = OTHER_MEMORY
+  if refusal and not releases then
+    reply = refusal
   elseif ttl and now > item:sub(38, 53) + 0 then
     -- The request was in flight for too long (A9).
     reply = TOO_LATE

@@ -4,7 +4,7 @@
 //! A list of nodes is registered on each node that is connected, under a lease, unless another list is registered there. So
 //! two clients whose lists differ meet on any node that both reach, and the later one takes no locks.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -12,13 +12,16 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::change::ChangeScript;
 use super::endpoint::Endpoint;
 use super::link::Link;
 use super::membership::{Beginning, Decision, LookAnswer, Membership, Participation};
 use super::pipeline::Pipeline;
 use super::registrar::{Act, Registered, Registrar, Registration};
 use super::settings::Settings;
-use crate::node::{Fault, NodeState};
+use crate::node::{Fault, ListConflict, NodeSet, NodeState, Swap};
+use crate::protocol::acceptor::Acceptor;
+use crate::protocol::agreed_view::AgreedView;
 use crate::protocol::memory::MemoryId;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
@@ -31,7 +34,7 @@ const MOST_TRIES: u32 = 4;
 
 /// The nodes of one set, and the registration of this client on them.
 pub(super) struct Members {
-    nodes: Vec<Member>,
+    roster: Mutex<Arc<Roster>>,
     registrar: Registrar,
     longest_ttl: Duration,
     guard: Option<Duration>,
@@ -44,6 +47,16 @@ pub(super) struct Members {
     membership: Mutex<Membership>,
 }
 
+/// The nodes that the client is connected to under one view.
+#[derive(Default)]
+pub(super) struct Roster {
+    pub(super) nodes: Vec<Member>,
+    /// `None` if they are the client's own list.
+    pub(super) agreed: Option<Arc<AgreedView>>,
+    /// Set if the client does not know some of the members, and so takes no new locks (N13).
+    pub(super) conflict: Option<Arc<ListConflict>>,
+}
+
 #[derive(Clone)]
 pub(super) struct Member {
     pub(super) endpoint: Arc<Endpoint>,
@@ -54,20 +67,21 @@ impl Member {
     fn address(&self) -> &Arc<str> {
         &self.endpoint.name
     }
+
+    pub(super) fn change_script(&self) -> ChangeScript {
+        ChangeScript {
+            pipeline: self.pipeline.clone(),
+            prefix: self.endpoint.prefix.clone(),
+        }
+    }
 }
 
 impl Members {
-    pub(super) fn new(
-        nodes: Vec<Member>,
-        settings: &Settings,
-        period: Duration,
-        clock: Clock,
-        closed: CancellationToken,
-    ) -> Members {
-        let addresses = nodes.iter().map(|node| node.address().clone());
-        let membership = Mutex::new(Membership::new(addresses, period, settings.participation));
+    pub(super) fn new(settings: &Settings, clock: Clock, closed: CancellationToken) -> Members {
+        let period = settings.look_period();
+        let membership = Mutex::new(Membership::new(period, settings.participation));
         Members {
-            nodes,
+            roster: Mutex::default(),
             registrar: Registrar::new(&settings.prefix, settings.client.clone()),
             longest_ttl: settings.longest_ttl,
             guard: settings.guard,
@@ -80,6 +94,15 @@ impl Members {
         }
     }
 
+    pub(super) fn set_roster(&self, roster: Roster) {
+        *lock(&self.roster) = Arc::new(roster);
+        self.changed();
+    }
+
+    fn roster(&self) -> Arc<Roster> {
+        lock(&self.roster).clone()
+    }
+
     /// Starts a look at once: a node was connected, or an attempt to connect failed.
     pub(super) fn changed(&self) {
         self.changed.notify_one();
@@ -90,7 +113,7 @@ impl Members {
     }
 
     /// Looks again and again, until dropped.
-    pub(super) async fn keep(self: Arc<Self>) {
+    pub(super) async fn keep(self: Arc<Self>, set: Weak<NodeSet>) {
         self.gather().await;
         let mut jumps = self.clock.jumps().count();
         loop {
@@ -98,11 +121,11 @@ impl Members {
             // After a shutdown, leases go on, and other clients must still know of this one.
             let takes_part = !self.closed.is_cancelled() || self.clock.has_leases();
             let unsettled = match takes_part {
-                true => self.register().await,
+                true => self.register(&set).await,
                 false => None,
             };
             let measure = |node: &Member| node.pipeline.measure(self.guard);
-            self.nodes.iter().for_each(measure);
+            self.roster().nodes.iter().for_each(measure);
             // Two to four times in a period, so that one look may fail or take long.
             let pause = self.period.mul_f64(0.25 + fastrand::f64() / 4.0);
             // When the last unsettled node settles, another look is needed before it gives locks.
@@ -122,8 +145,13 @@ impl Members {
             pipeline.link().is_some() || matches!(*pipeline.status().borrow(), NodeState::Down(_))
         };
         let mut end = None;
-        while !self.nodes.iter().all(settled) {
-            if self.nodes.iter().any(|node| node.pipeline.link().is_some()) {
+        while !self.roster().nodes.iter().all(settled) {
+            if self
+                .roster()
+                .nodes
+                .iter()
+                .any(|node| node.pipeline.link().is_some())
+            {
                 end = end.or(Some(Instant::now() + GATHER));
             }
             let over = async {
@@ -141,9 +169,11 @@ impl Members {
 
     /// Registers the present list on all connected nodes, and decides whether their votes count. Returns how long it takes until
     /// the last unsettled node settles; `None` if all have.
-    async fn register(&self) -> Option<Duration> {
-        let started = self.clock.now();
-        let links: Vec<(usize, Arc<Link>)> = self
+    async fn register(&self, set: &Weak<NodeSet>) -> Option<Duration> {
+        let (started, roster) = (self.clock.now(), self.roster());
+        let addresses = roster.nodes.iter().map(|node| node.address().clone());
+        lock(&self.membership).set_nodes(addresses, roster.agreed.is_some());
+        let links: Vec<(usize, Arc<Link>)> = roster
             .nodes
             .iter()
             .enumerate()
@@ -172,8 +202,19 @@ impl Members {
             };
             let asking = asked
                 .iter()
-                .map(|(number, link)| self.ask(*number, link, &registration, was_stopped));
+                .map(|(number, link)| self.ask(&roster, *number, link, &registration, was_stopped));
             answers = Vec::from_iter(join_all(asking).await.into_iter().flatten());
+            let stored = answers
+                .iter()
+                .filter_map(|answer: &LookAnswer| Acceptor::decode(&answer.registered.acceptor)?.view);
+            if let Some(set) = set.upgrade() {
+                stored.for_each(|view| set.learn(&view));
+            }
+            // The next look begins at once, with the new nodes.
+            if !Arc::ptr_eq(&roster, &self.roster()) {
+                lock(&self.membership).abandon(was_stopped);
+                return None;
+            }
             // A node that has not answered is left for the next look.
             asked.retain(|(number, _)| answers.iter().any(|answer: &LookAnswer| answer.number == *number));
             let in_conflict = lock(&self.membership).judge(self.clock.now(), &view, &answers);
@@ -189,13 +230,41 @@ impl Members {
         let (decisions, unsettled) =
             lock(&self.membership).decide(started, self.clock.now(), &view, &connected, &answers);
         for (number, decision) in decisions {
-            let pipeline = &self.nodes[number].pipeline;
+            let pipeline = &roster.nodes[number].pipeline;
             match decision {
-                Decision::Admit(id, admission) => pipeline.admit(id, admission),
+                Decision::Admit(id, mut admission) => {
+                    admission.conflict = admission.conflict.or(roster.conflict.clone());
+                    pipeline.admit(id, admission);
+                }
                 Decision::Full => pipeline.not_admitted(&Fault::OutOfMemory),
             }
         }
+        if let Some(view) = roster.agreed.as_ref().filter(|_| registers) {
+            join_all(
+                answers
+                    .iter()
+                    .map(|answer| self.install(view, &roster.nodes[answer.number], answer)),
+            )
+            .await;
+        }
         unsettled
+    }
+
+    /// Installs the view on a node that has missed it, or has lost it (N5). After a failure, the next look tries again.
+    async fn install(&self, view: &Arc<AgreedView>, node: &Member, answer: &LookAnswer) {
+        let expected = answer.registered.acceptor.clone();
+        let Some(new) = Acceptor::decode(&expected).and_then(|acceptor| acceptor.install(view)) else {
+            return;
+        };
+        let swap = Swap {
+            memory: answer.memory,
+            expected,
+            new: new.encode(),
+        };
+        let installed = timeout(self.answer_timeout(), node.change_script().agreement(Some(swap))).await;
+        if let Ok(Err(fault)) = installed {
+            tracing::debug!(node = &**node.address(), %fault, "set of nodes not stored");
+        }
     }
 
     /// Returns whether leases may be held that other clients must know of.
@@ -211,12 +280,13 @@ impl Members {
     /// Asks one node. `None` if it gave no answer.
     async fn ask(
         &self,
+        roster: &Roster,
         number: usize,
         link: &Arc<Link>,
         registration: &Registration,
         was_stopped: bool,
     ) -> Option<LookAnswer> {
-        let node = &self.nodes[number];
+        let node = &roster.nodes[number];
         let asked = async {
             if was_stopped && !node.endpoint.addresses.still_leads_to(link.peer()).await {
                 return Err(Fault::Disconnected {

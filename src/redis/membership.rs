@@ -41,14 +41,19 @@ pub(super) struct Membership {
     period: Duration,
     participation: Participation,
     nodes: Vec<Node>,
+    /// Whether the nodes come from an agreed view.
+    is_agreed: bool,
     /// Registered lists that are no conflict with this client's, in their written form.
     compatible: HashSet<String>,
     /// A conflicting list, and when its registration ends. It counts until then, also if later looks do not meet it.
     conflict: Option<(Arc<ListConflict>, Moment)>,
     /// When the last look began.
     started: Option<Moment>,
+    /// Whether an abandoned look found that this process was stopped.
+    was_stopped: bool,
 }
 
+#[derive(Default)]
 struct Node {
     address: Arc<str>,
     /// The memory seen last.
@@ -110,29 +115,32 @@ pub(super) enum Decision {
 }
 
 impl Membership {
-    pub(super) fn new(
-        addresses: impl Iterator<Item = Arc<str>>,
-        period: Duration,
-        participation: Participation,
-    ) -> Membership {
-        let node = |address| Node {
-            address,
-            id: None,
-            admitted: None,
-            heard: None,
-            connection: None,
-            settled: None,
-            doubt: None,
-            last_registration: None,
-        };
+    pub(super) fn new(period: Duration, participation: Participation) -> Membership {
         Membership {
             period,
             participation,
-            nodes: addresses.map(node).collect(),
+            nodes: Vec::new(),
+            is_agreed: false,
             compatible: HashSet::new(),
             conflict: None,
             started: None,
+            was_stopped: false,
         }
+    }
+
+    /// Sets the nodes of the next look. Those that stay keep their state.
+    pub(super) fn set_nodes(&mut self, addresses: impl Iterator<Item = Arc<str>>, is_agreed: bool) {
+        let mut before = std::mem::take(&mut self.nodes);
+        let node = |address| match before.iter().position(|node| node.address == address) {
+            Some(at) => before.swap_remove(at),
+            None => Node {
+                address,
+                ..Node::default()
+            },
+        };
+        self.nodes = addresses.map(node).collect();
+        self.is_agreed = is_agreed;
+        self.conflict.take_if(|_| is_agreed);
     }
 
     /// Begins a look at the connected nodes, each with the memory that its connection leads to.
@@ -145,11 +153,19 @@ impl Membership {
             self.nodes[number].id = Some(id);
         }
         let last = self.started.replace(now);
+        let mut view = View::new(self.nodes.iter().map(|node| (node.id, node.address.clone())));
+        view.is_agreed = self.is_agreed;
         Beginning {
-            view: View::new(self.nodes.iter().map(|node| (node.id, node.address.clone()))),
+            view,
             is_new: self.conflict.is_some() || !self.is_admitted_anywhere(),
-            was_stopped: last.is_some_and(|last| now.since(last) > self.period),
+            was_stopped: std::mem::take(&mut self.was_stopped)
+                || last.is_some_and(|last| now.since(last) > self.period),
         }
+    }
+
+    /// Ends a look without decisions. If this process had been stopped before it, the next look must still know.
+    pub(super) fn abandon(&mut self, was_stopped: bool) {
+        self.was_stopped = was_stopped;
     }
 
     /// Returns whether the votes of any node count.
@@ -178,6 +194,7 @@ impl Membership {
                             theirs: theirs.addresses(),
                             user: client_info::readable(&other.user).into(),
                             remaining: other.remaining,
+                            agreed: None,
                         };
                         met = Some((Arc::new(conflict), until));
                     }
@@ -255,7 +272,8 @@ impl Membership {
                 .standing
                 .min(node.registered_for(answer.connection, now));
             let left = settling.saturating_sub(standing);
-            if everywhere || left.is_zero() || !registers {
+            // No client can object to an agreed view.
+            if everywhere || left.is_zero() || !registers || self.is_agreed {
                 node.settled = Some(id);
             }
             let is_settled = node.settled == Some(id);

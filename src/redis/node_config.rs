@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fred::types::config::{Config, ServerConfig};
+use fred::types::config::{Config, Server, ServerConfig};
 
 use super::credentials::CredentialsProvider;
 use super::fault;
@@ -168,6 +168,33 @@ impl NodeConfig {
         Ok(self)
     }
 
+    /// Returns the same credentials and settings for another node. `None` if `name` is no address.
+    fn at(&self, name: &str) -> Option<NodeConfig> {
+        let with_database = name
+            .rsplit_once('/')
+            .and_then(|(address, database)| Some((address, Some(database.parse().ok()?))));
+        let (address, database) = with_database.unwrap_or((name, None));
+        let server = match address.starts_with('/') {
+            true => ServerConfig::Unix { path: address.into() },
+            false => {
+                let (host, port) = address.rsplit_once(':')?;
+                ServerConfig::Centralized {
+                    server: Server::new(host.trim_matches(['[', ']']), port.parse().ok()?),
+                }
+            }
+        };
+        let config = Config {
+            server,
+            database,
+            ..self.config.clone()
+        };
+        Some(NodeConfig {
+            name: name_of(&config).filter(|written| **written == *name)?,
+            config,
+            ..self.clone()
+        })
+    }
+
     /// Returns the settings from the URL. The credentials and certificates in them may be outdated.
     pub(super) fn config(&self) -> &Config {
         &self.config
@@ -209,6 +236,32 @@ impl fmt::Debug for NodeConfig {
         f.debug_struct("NodeConfig")
             .field("name", &self.name)
             .finish_non_exhaustive()
+    }
+}
+
+/// The nodes that a client may connect to.
+#[derive(Clone)]
+pub(crate) struct AddressBook {
+    pub(crate) own: Vec<NodeConfig>,
+    pub(crate) spare: Vec<NodeConfig>,
+    /// Whether any other address is reached like the first of the own nodes.
+    pub(crate) follows: bool,
+}
+
+impl AddressBook {
+    pub(crate) fn own_list(&self) -> Vec<Arc<str>> {
+        self.own.iter().map(|config| config.name.clone()).collect()
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<NodeConfig> {
+        let known = self
+            .own
+            .iter()
+            .chain(&self.spare)
+            .find(|config| *config.name == *name);
+        known
+            .cloned()
+            .or_else(|| self.own.first().filter(|_| self.follows)?.at(name))
     }
 }
 

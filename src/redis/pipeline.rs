@@ -126,11 +126,7 @@ impl Pipeline {
 
     /// Sends one such command over the connection in use, and waits for its reply.
     pub(super) async fn ask_one(&self, command: BytesMut) -> Result<Value, Fault> {
-        let link = {
-            let state = self.state();
-            state.link().cloned().ok_or_else(|| state.down.clone())?
-        };
-        let mut replies = self.ask(&link, &[command]).await?;
+        let mut replies = self.ask(&self.connected()?, &[command]).await?;
         replies.pop().ok_or_else(ended)
     }
 
@@ -355,7 +351,7 @@ impl Pipeline {
 
     /// Records that this client could not register on the node, which is then down unless its memory was admitted before.
     pub(super) fn not_admitted(&self, fault: &Fault) {
-        if !self.state().admission.registered {
+        if !self.state().admission.registered && self.link().is_some() {
             self.set_status(NodeState::Down(fault.clone()));
         }
     }
@@ -367,6 +363,17 @@ impl Pipeline {
 
     pub(super) fn link(&self) -> Option<Arc<Link>> {
         self.state().link().cloned()
+    }
+
+    /// Returns the connection in use, or why there is none.
+    pub(super) fn connected(&self) -> Result<Arc<Link>, Fault> {
+        let state = self.state();
+        state.link().cloned().ok_or_else(|| state.down.clone())
+    }
+
+    /// Returns the memory that the last connection led to.
+    pub(super) fn memory(&self) -> Option<MemoryId> {
+        self.state().memory
     }
 
     /// Takes the connection away, if there is one. Queued requests fail with `fault`, requests in flight as lost.
@@ -382,7 +389,7 @@ impl Pipeline {
         self.set_doubted(false);
         self.set_status(NodeState::Down(fault.clone()));
         let closed = match fault {
-            Fault::Protocol { .. } => fault.clone(),
+            Fault::Protocol { .. } | Fault::NoMember => fault.clone(),
             _ => lost_for("closed before the answer"),
         };
         lost.into_iter().for_each(|pending| pending.fail(&closed));
@@ -412,8 +419,11 @@ impl Pipeline {
         refused.or_else(|| link.too_early(guard))
     }
 
-    /// Returns whether the node's votes do not count until this client has looked at it again.
+    /// Returns whether the node's votes do not count until this client has looked at it, again or for the first time.
     pub(super) fn is_overdue(&self) -> bool {
+        if *self.status.borrow() == NodeState::Connecting {
+            return true;
+        }
         let state = self.state();
         state.up.is_some() && state.admission.is_overdue(self.time.moment(Instant::now()))
     }
@@ -423,7 +433,10 @@ impl Pipeline {
     }
 
     fn set_status(&self, state: NodeState) {
-        self.meter.up(matches!(state, NodeState::Up { .. }));
+        match state {
+            NodeState::Down(Fault::NoMember) => self.meter.left(),
+            _ => self.meter.up(matches!(state, NodeState::Up { .. })),
+        }
         self.status.send_replace(state);
     }
 

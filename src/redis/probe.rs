@@ -122,6 +122,11 @@ impl RunIds {
         Ok(())
     }
 
+    /// Forgets the server of a node that has left the set.
+    pub(super) fn remove(&self, node: usize) {
+        lock(&self.0).remove(&node);
+    }
+
     /// Returns whether another server, that of another node, has this memory. Then this node has a copy, or the other one has changed
     /// since its probe. The same server under two names is no copy: it is refused, and keeps its memory.
     pub(super) fn is_taken(&self, node: usize, run_id: &Arc<str>, memory: MemoryId) -> bool {

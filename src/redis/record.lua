@@ -8,10 +8,11 @@
 
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
-local found = redis.call('GET', KEYS[1])
-if ARGV[2] and (found or '') == ARGV[1] then
+-- Further lines are about changes of the set (change.lua). They stay: a view that was decided is true for a new memory, too.
+local found, rest = (redis.call('GET', KEYS[1]) or ''):match('^(.?[^\n]*)(.*)$')
+if ARGV[2] and found == ARGV[1] then
   found = ARGV[2]
   if ARGV[3] then found = ('%s%016.0f%s'):format(ARGV[2], now, ARGV[3]) end
-  redis.call('SET', KEYS[1], found)
+  redis.call('SET', KEYS[1], found .. rest)
 end
-return { found or '', redis.call('GET', KEYS[2]) and 1 or 0, now }
+return { found, redis.call('GET', KEYS[2]) and 1 or 0, now }

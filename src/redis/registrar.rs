@@ -7,13 +7,13 @@ use super::client_info;
 use super::link::Link;
 use super::pipeline::Pipeline;
 use super::resp::{self, Value};
+use super::script::OTHER_MEMORY;
 use crate::node::{ClientId, ClientInfo, Fault, LocalClient};
 use crate::options::{CLIENT_SUFFIX, VIEWS_SUFFIX};
 use crate::protocol::memory::Record;
 use crate::protocol::view::View;
 
 const VIEWS: &str = include_str!("views.lua");
-const OTHER_MEMORY: i64 = -4;
 
 /// A request to register a list, or to read the other lists only.
 #[derive(Clone)]
@@ -50,6 +50,8 @@ pub(super) struct Registered {
     pub(super) registered_at_millis: i64,
     pub(super) now_millis: i64,
     pub(super) others: Vec<Other>,
+    /// The node's state as an acceptor, in its written form (N4).
+    pub(super) acceptor: String,
 }
 
 /// Another list in use.
@@ -139,7 +141,7 @@ pub(super) fn client_key(prefix: &str, client: ClientId) -> String {
 
 fn read(answer: Value) -> Option<Registered> {
     let Value::List(parts) = answer else { return None };
-    let [added, standing, registered_at, now, Value::List(others)] = &parts[..] else {
+    let [added, standing, registered_at, now, Value::List(others), acceptor] = &parts[..] else {
         return None;
     };
     let millis = |value: &Value| Some(Duration::from_millis(u64::try_from(value.as_i64()?).ok()?));
@@ -156,6 +158,7 @@ fn read(answer: Value) -> Option<Registered> {
     Some(Registered {
         added: added.as_i64()? == 1,
         is_full: false,
+        acceptor: acceptor.as_str()?.to_owned(),
         standing: millis(standing)?,
         registered_at_millis: registered_at.as_i64()?,
         now_millis: now.as_i64()?,

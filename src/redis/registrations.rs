@@ -19,7 +19,7 @@ use crate::node::Fault;
 use crate::options::{CLIENT_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::view::{Difference, View};
 
-const LISTS: &str = include_str!("lists.lua");
+pub(super) const LISTS: &str = include_str!("lists.lua");
 const SCAN_COUNT: i64 = 1_000;
 
 /// The lists of nodes that clients use, as far as the queried nodes know.
@@ -101,7 +101,12 @@ pub(crate) async fn registrations(
         }
     }
     let differs = |one: &Merged| lists.values().any(|other| differ(&one.views, &other.views));
-    found.has_conflict = lists.values().any(differs);
+    // Once the set has an agreed view, its nodes refuse other lists. Their registrations merely expire.
+    let is_agreed = lists
+        .values()
+        .flat_map(|list| &list.views)
+        .any(|view| view.is_agreed);
+    found.has_conflict = !is_agreed && lists.values().any(differs);
     let list = |(nodes, list): (Vec<Arc<str>>, Merged)| NodeList {
         nodes,
         remaining: list.remaining,

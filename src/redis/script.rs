@@ -14,6 +14,7 @@ use crate::node::{
 };
 use crate::options::RECORD_SUFFIX;
 use crate::period::DoneMark;
+use crate::protocol::agreed_view::AgreedView;
 use crate::protocol::memory::Record;
 use crate::protocol::token::FencingToken;
 
@@ -25,7 +26,7 @@ const DONE: i64 = 0;
 const TOO_LATE: i64 = -1;
 const MISSING: i64 = -2;
 const FOREIGN: i64 = -3;
-const OTHER_MEMORY: i64 = -4;
+pub(super) const OTHER_MEMORY: i64 = -4;
 const TOO_EARLY: i64 = -5;
 
 /// The largest number of 16 digits. As a moment, it is in the year 2286.
@@ -112,7 +113,13 @@ pub(super) fn encode<'a>(
     to: &mut BytesMut,
 ) {
     let keys = items.len() + 1;
-    resp::head(3 + 2 * keys, to);
+    // The earliest view: a request must never pass as one of a later view than its round's.
+    let voting = items.clone().filter(|item| !item.request.is_deletion());
+    let view = voting
+        .map(|item| item.request.view)
+        .min()
+        .filter(|view| view.version() > 0);
+    resp::head(3 + 2 * keys + usize::from(view.is_some()), to);
     match digest {
         Some(digest) => {
             resp::word(b"EVALSHA", to);
@@ -136,6 +143,11 @@ pub(super) fn encode<'a>(
         resp::word(&packed, to);
     }
     resp::word(target.stamp.as_bytes(), to);
+    if let Some(view) = view {
+        packed.clear();
+        padded(view.0, &mut packed);
+        resp::word(&packed, to);
+    }
 }
 
 /// Longest packed request: a heal with fencing.
@@ -169,7 +181,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         } => {
             head(b'a');
             times(to);
-            start(fencing, target, to);
+            start(fencing, item.request.floor, target, to);
             resp::digits(millis(ttl) as u64, to);
         }
         Action::Heal {
@@ -178,7 +190,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         } => {
             head(b'm');
             times(to);
-            start(fencing, target, to);
+            start(fencing, item.request.floor, target, to);
             padded(token.get(), to);
             resp::digits(millis(ttl) as u64, to);
         }
@@ -204,7 +216,8 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
                 if let Some(Turn { from, next }) = turn {
                     sender(from, to);
                     if let Some(Successor { id, slot }) = next {
-                        let _ = write!(to, "{:016x}{:03}", id.0, slot_millis(slot));
+                        hexadecimal::<16>(id.0, to);
+                        let _ = write!(to, "{:03}", slot_millis(slot));
                     }
                 }
             }
@@ -334,10 +347,11 @@ fn number(digits: &str, radix: u32) -> Option<u64> {
 }
 
 /// Appends how a counter is started: seed, oldest counter, retention.
-fn start(fencing: Fencing, target: &Target, to: &mut BytesMut) {
+fn start(fencing: Fencing, floor: u64, target: &Target, to: &mut BytesMut) {
     padded(fencing.seed.get(), to);
     // At least 2: INCR makes 1 of a missing counter, which must count as too old.
-    padded(target.record.oldest_counter().clamp(2, LATEST) as u64, to);
+    let oldest = target.record.oldest_counter().clamp(2, LATEST) as u64;
+    padded(oldest.max(floor + 1), to);
     padded(fencing.retention.map_or(0, millis).min(LATEST) as u64, to);
 }
 
@@ -402,7 +416,13 @@ fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
     };
     let needs_key = !sets && !matches!(request.action, Action::Announce(_));
     match (entry, request.action) {
-        (Value::Text(error), _) => Err(fault::from_message(&String::from_utf8_lossy(&error))),
+        (Value::Text(error), _) => {
+            let text = String::from_utf8_lossy(&error);
+            Err(match text.strip_prefix("VIEW ").and_then(AgreedView::decode) {
+                Some(view) => Fault::OtherView(view.into()),
+                None => fault::from_message(&text),
+            })
+        }
         (Value::Integer(OTHER_MEMORY), action) if !matches!(action, Action::Release { .. }) => {
             Err(Fault::OtherMemory)
         }

@@ -28,6 +28,10 @@ pub(crate) struct Settings {
 impl Settings {
     /// Returns the longest time between two looks of a client at its nodes. It is well within the guard window.
     pub(super) fn look_period(&self) -> Duration {
-        (self.window / 6).clamp(SHORTEST_LOOK, LONGEST_LOOK)
+        look_period(self.window)
     }
+}
+
+pub(crate) fn look_period(window: Duration) -> Duration {
+    (window / 6).clamp(SHORTEST_LOOK, LONGEST_LOOK)
 }

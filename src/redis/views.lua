@@ -13,7 +13,7 @@
 -- Returns -4 if the node has another memory. Otherwise returns 1 if this client's list is there now, or 0; for how many ms the
 -- oldest list has been there that this client knows; when this client last registered, or 0; the time; and a table of the other
 -- lists. Each has four entries: the list, for how many ms more it is in use, for how many ms more locks may be taken under it,
--- who confirmed it last.
+-- who confirmed it last. The last entry is the record without its first line (change.lua).
 
 local stamp, act, lease, own, who, fresh = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[4], ARGV[5], tonumber(ARGV[6])
 local record = redis.call('GET', KEYS[2])
@@ -59,4 +59,4 @@ if act == 'keep' or act == 'add' and not strange then
   redis.call('SET', KEYS[3], ('%.0f %s %s'):format(now, who, own), 'PX', ('%.0f'):format(lease))
   there = 1
 end
-return { there, now - oldest, tonumber(told), now, others }
+return { there, now - oldest, tonumber(told), now, others, record:match('\n.*') or '' }

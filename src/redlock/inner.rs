@@ -13,7 +13,6 @@ use crate::error::AcquireError;
 use crate::inspect::Inspector;
 use crate::keys::cleanup::Cleanup;
 use crate::lease::Lease;
-use crate::node::Nodes;
 use crate::options::LockOptions;
 use crate::sys::running_calls::{End, RunningCalls};
 use crate::waiting::Queues;
@@ -24,7 +23,6 @@ tokio::task_local! {
 }
 
 pub(super) struct Inner {
-    pub(super) nodes: Nodes,
     pub(super) prefix: String,
     pub(super) defaults: LockOptions,
     pub(super) cleanup: Cleanup,
@@ -48,7 +46,7 @@ impl Acquires {
 }
 
 impl Inner {
-    pub(super) fn new(nodes: Nodes, prefix: String, defaults: LockOptions, context: Context) -> Inner {
+    pub(super) fn new(prefix: String, defaults: LockOptions, context: Context) -> Inner {
         let acquires = Arc::new(Acquires {
             of_one: RunningCalls::new(),
             of_several: RunningCalls::new(),
@@ -61,11 +59,10 @@ impl Inner {
                 }
             }
         });
-        let queues = Queues::new(&nodes, &context.runtime, context.closed.clone());
-        let clients = Clients::new(&nodes, &context);
-        let cleanup = Cleanup::new(&nodes, context);
+        let queues = Queues::new(&context.set, &context.runtime, context.closed.clone());
+        let clients = Clients::new(&context);
+        let cleanup = Cleanup::new(context);
         Inner {
-            nodes,
             prefix,
             defaults,
             cleanup,
@@ -78,7 +75,7 @@ impl Inner {
 
     pub(super) fn inspector(&self) -> Inspector {
         Inspector {
-            nodes: self.nodes.clone(),
+            nodes: self.cleanup.context().nodes(),
             prefix: (*self.prefix).into(),
             clients: self.clients.clone(),
             context: self.cleanup.context().clone(),
@@ -107,7 +104,7 @@ impl Inner {
 impl fmt::Debug for Inner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Redlock")
-            .field("nodes", &self.nodes)
+            .field("nodes", &self.cleanup.context().nodes())
             .finish_non_exhaustive()
     }
 }

@@ -171,7 +171,6 @@ impl<R> LockRequest<R> {
     ) -> Result<Acquire, ConfigError> {
         let inner = &self.redlock;
         Ok(Acquire {
-            nodes: inner.nodes.clone(),
             cleanup: inner.cleanup.clone(),
             queues: inner.queues.clone(),
             clients: inner.clients.clone(),

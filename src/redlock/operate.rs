@@ -125,7 +125,6 @@ impl Redlock {
             ..inner.defaults.clone()
         };
         Ok(Attach {
-            nodes: &inner.nodes,
             cleanup: &inner.cleanup,
             queues: &inner.queues,
             key: options::key(&inner.prefix, detached.resource())?,

@@ -96,23 +96,27 @@ pub(super) async fn take_next(outstanding: &mut Vec<Outstanding>) -> Option<(Out
     .await
 }
 
-/// Sends a request to one node.
+/// Sends a request to one node, under the view of `nodes`.
 pub(crate) fn ask(
     nodes: &Nodes,
     number: usize,
-    request: Request,
+    mut request: Request,
     budget: Duration,
     context: &Context,
 ) -> Outstanding {
     let _entered = context.runtime.enter();
     let node = nodes[number].clone();
+    (request.view, request.floor) = (nodes.view().id, nodes.view().floor);
     Outstanding {
         number,
         runtime: context.runtime.clone(),
         until: Instant::now() + budget,
         connection: node.connection(),
         lost: None,
-        call: node.call(request.clone(), budget),
+        call: match nodes.excludes(number) && !request.is_deletion() {
+            true => std::future::ready(Err(Fault::NoMember)).boxed(),
+            false => node.call(request.clone(), budget),
+        },
         node,
         request,
     }

@@ -23,6 +23,10 @@ mod recorder {
         metrics::histogram!(name, labels).record(took);
     }
 
+    pub(super) fn set(name: &'static str, value: u64) {
+        metrics::gauge!(name).set(value as f64);
+    }
+
     pub(super) fn count_of_node(name: &'static str, node: &Arc<str>, reason: &'static str) {
         metrics::counter!(name, "node" => node.clone(), "reason" => reason).increment(1);
     }
@@ -34,10 +38,11 @@ mod recorder {
 
     pub(super) fn count(_: &'static str, _: Labels<'_>) {}
     pub(super) fn measure(_: &'static str, _: Duration, _: Labels<'_>) {}
+    pub(super) fn set(_: &'static str, _: u64) {}
     pub(super) fn count_of_node(_: &'static str, _: &Arc<str>, _: &'static str) {}
 }
 
-use recorder::{count, count_of_node, measure};
+use recorder::{count, count_of_node, measure, set};
 
 fn label_pair(label: Label) -> (&'static str, &'static str) {
     ("lock_label", label.unwrap_or_default())
@@ -188,6 +193,12 @@ pub(crate) fn hold_ended(label: Label, time: Duration) {
     measure("quorlock_hold_seconds", time, &[label_pair(label)]);
 }
 
+/// The client has moved to a view of this version.
+pub(crate) fn view(version: u64, is_joint: bool) {
+    set("quorlock_set_version", version);
+    set("quorlock_set_changing", is_joint.into());
+}
+
 /// A request to a node ended with a fault.
 pub(crate) fn fault(node: &Arc<str>, reason: &'static str) {
     count_of_node("quorlock_node_faults_total", node, reason);
@@ -253,6 +264,12 @@ impl NodeMeter {
         }
     }
 
+    /// The node has left the set. A series cannot be removed, and zero would raise alerts.
+    pub(crate) fn left(&self) {
+        self.handles.up.set(f64::NAN);
+        self.handles.gives_locks.set(f64::NAN);
+    }
+
     /// A request was answered.
     pub(crate) fn answered(&self, took: Duration) {
         self.handles.request.record(took);
@@ -266,6 +283,7 @@ impl NodeMeter {
     }
 
     pub(crate) fn up(&self, _: bool) {}
+    pub(crate) fn left(&self) {}
     pub(crate) fn record_look(&self, _: bool, _: Duration, _: Option<u64>) {}
     pub(crate) fn answered(&self, _: Duration) {}
 }
@@ -288,6 +306,8 @@ pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
         metrics::counter!("quorlock_acquires_total", &labels).increment(0);
     }
     metrics::counter!("quorlock_stale_writes_refused_total").increment(0);
+    metrics::gauge!("quorlock_set_version").increment(0);
+    metrics::gauge!("quorlock_set_changing").increment(0);
 
     for (name, unit, text) in [
         (
@@ -340,6 +360,16 @@ pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
         metrics::describe_counter!(name, unit, text);
     }
     for (name, unit, text) in [
+        (
+            "quorlock_set_version",
+            Count,
+            "The version of the set of nodes; 0 if it was never changed.",
+        ),
+        (
+            "quorlock_set_changing",
+            Count,
+            "1 while a change of the set of nodes is under way.",
+        ),
         ("quorlock_waiters", Count, "Acquires that wait."),
         ("quorlock_leases_held", Count, "Leases held by this process."),
         (

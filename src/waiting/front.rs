@@ -32,7 +32,8 @@ const BUDGET: Duration = Duration::from_secs(1);
 
 pub(crate) struct FrontWaiter<'a, T: Clone + Send + 'static> {
     ticket: &'a Ticket<T>,
-    nodes: &'a Nodes,
+    /// The nodes of the last attempt. Only the members matter here.
+    nodes: Nodes,
     context: &'a Context,
     /// How long the nodes took to answer last.
     round_trip: Duration,
@@ -87,27 +88,38 @@ enum Seen {
 }
 
 impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
-    pub(crate) fn new(ticket: &'a Ticket<T>, nodes: &'a Nodes, context: &'a Context) -> Self {
+    pub(crate) fn new(ticket: &'a Ticket<T>, context: &'a Context) -> Self {
+        let nodes = context.nodes();
         FrontWaiter {
             ticket,
-            nodes,
             context,
             round_trip: Duration::ZERO,
-            subscriptions: Subscriptions::none(nodes.len()),
-            seen: vec![Seen::Unknown; nodes.len()],
+            subscriptions: Subscriptions::none(nodes.members().len()),
+            seen: vec![Seen::Unknown; nodes.members().len()],
+            nodes,
             was_refused: false,
         }
     }
 
     /// Called when it asks the nodes.
     pub(crate) fn attempt_starts(&mut self) {
-        self.subscriptions = match self.ticket.releases() {
+        if self.context.set.version() != self.nodes.version() {
+            *self = FrontWaiter::new(self.ticket, self.context);
+        }
+        self.subscriptions = match self.releases() {
             Some(releases) => {
                 releases.forget();
                 releases.subscriptions()
             }
-            None => Subscriptions::none(self.nodes.len()),
+            None => Subscriptions::none(self.seen.len()),
         };
+    }
+
+    /// Returns the queue's subscriptions; `None` if there are none to these nodes.
+    fn releases(&self) -> Option<Arc<ReleaseWatch>> {
+        self.ticket
+            .releases()
+            .filter(|releases| releases.version == self.nodes.version())
     }
 
     /// Takes in a failed attempt.
@@ -158,7 +170,7 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
             reason,
             is_handed_over: false,
             random: fastrand::u32(..),
-            releases: self.ticket.releases(),
+            releases: self.releases(),
         };
         loop {
             let now = Instant::now();
@@ -173,9 +185,11 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
                 () = self.ticket.freed() => {
                     retry.reset_backoff();
                     (plan.reason, plan.is_handed_over) = (Some(Instant::now()), false);
-                    plan.releases = self.ticket.releases();
+                    plan.releases = self.releases();
                 }
                 () = plan.releases_changed() => {}
+                // The holder may release the lock on other nodes than this waiter listens to.
+                () = self.context.set.changed_since(&self.nodes) => return,
                 () = sleep_until(&self.context.runtime, wake) => {}
             }
         }
@@ -222,7 +236,7 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
         let goes_later = plan.reason.is_some() && self.ticket.gate(0).is_some_and(|gate| gate > now);
         if goes_later && plan.releases.is_none() {
             self.ticket.listen();
-            plan.releases = self.ticket.releases();
+            plan.releases = self.releases();
         }
         let has_cause = goes_later || plan.is_handed_over || self.was_refused;
         let would_hear = |releases: &Arc<ReleaseWatch>| releases.subscriptions().include_quorum();
@@ -237,14 +251,14 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
         let Some(notice) = self.ticket.next_wait_notice() else {
             return;
         };
-        let request = Request {
-            key: self.ticket.key().clone(),
-            // An announcement concerns no lease.
-            owner: OwnerToken::from(0),
-            action: Action::Announce(notice),
-        };
-        let ask = |node| ask(self.nodes, node, request.clone(), BUDGET, self.context);
-        let calls = join_all((0..self.nodes.len()).map(ask));
+        // An announcement concerns no lease.
+        let request = Request::new(
+            self.ticket.key().clone(),
+            OwnerToken::from(0),
+            Action::Announce(notice),
+        );
+        let ask = |node| ask(&self.nodes, node, request.clone(), BUDGET, self.context);
+        let calls = join_all((0..self.seen.len()).map(ask));
         self.context.in_background(BUDGET, calls);
     }
 

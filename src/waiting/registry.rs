@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::node::Nodes;
+use crate::node::NodeSet;
 use crate::options::LockSettings;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
@@ -22,7 +22,7 @@ use super::releases::ReleaseWatch;
 /// The queues of one manager. `T` is the last failure that the waiters of a queue share.
 pub(crate) struct Queues<T> {
     by_id: Arc<Mutex<ById<T>>>,
-    nodes: Nodes,
+    set: Arc<NodeSet>,
     pub(super) runtime: Runtime,
     /// Once cancelled, no queue is kept for later waiters.
     pub(super) closed: CancellationToken,
@@ -66,10 +66,10 @@ struct Entry<T> {
 }
 
 impl<T: Send + 'static> Queues<T> {
-    pub(crate) fn new(nodes: &Nodes, runtime: &Runtime, closed: CancellationToken) -> Self {
+    pub(crate) fn new(set: &Arc<NodeSet>, runtime: &Runtime, closed: CancellationToken) -> Self {
         Queues {
             by_id: Arc::default(),
-            nodes: nodes.clone(),
+            set: set.clone(),
             runtime: runtime.clone(),
             closed,
         }
@@ -127,7 +127,7 @@ impl<T> Clone for Queues<T> {
     fn clone(&self) -> Self {
         Queues {
             by_id: self.by_id.clone(),
-            nodes: self.nodes.clone(),
+            set: self.set.clone(),
             runtime: self.runtime.clone(),
             closed: self.closed.clone(),
         }
@@ -144,9 +144,13 @@ pub(super) struct QueueRef<T: Send + 'static> {
 impl<T: Send + 'static> QueueRef<T> {
     /// Starts to listen to the nodes, if the queue does not yet.
     pub(super) fn listen(&self) {
+        let (nodes, runtime) = (&self.queues.set.current(), &self.queues.runtime);
         let mut state = lock(&self.queue.state);
-        if state.releases.is_none() {
-            let Queues { nodes, runtime, .. } = &self.queues;
+        if state
+            .releases
+            .as_ref()
+            .is_none_or(|releases| releases.version < nodes.version())
+        {
             let releases = ReleaseWatch::of(&self.id.key, nodes, runtime, &self.queue.fairness);
             (state.releases, state.waited) = (Some(Arc::new(releases)), Some(Instant::now()));
         }

@@ -19,6 +19,8 @@ const REMEMBERED: usize = 8;
 
 /// Listens to all nodes for releases of one lock, until it is dropped.
 pub(crate) struct ReleaseWatch {
+    /// The version of the view whose members it listens to.
+    pub(super) version: u64,
     received: Arc<Received>,
     _listening: Vec<Listening>,
 }
@@ -76,7 +78,7 @@ impl ReleaseWatch {
     ) -> ReleaseWatch {
         let received = Arc::new(Received {
             nodes: Mutex::new(State {
-                nodes: vec![NodeState::default(); nodes.len()],
+                nodes: vec![NodeState::default(); nodes.members().len()],
                 acted_upon: Vec::new(),
             }),
             changed: Notify::new(),
@@ -84,6 +86,7 @@ impl ReleaseWatch {
         });
         let _entered = runtime.enter();
         ReleaseWatch {
+            version: nodes.version(),
             _listening: listen_to_all(nodes, key, received.clone()),
             received,
         }

@@ -151,7 +151,7 @@ mod tests {
 
     use super::*;
     use crate::keys::claim::ReleaseObserver;
-    use crate::node::{Nodes, ReleaseKind, Sender, WaiterId};
+    use crate::node::{NodeSet, Nodes, ReleaseKind, Sender, WaiterId};
     use crate::options::LockOptions;
     use crate::waiting::queue::REMEMBERED;
     use std::sync::Mutex;
@@ -161,7 +161,7 @@ mod tests {
 
     fn queues() -> Queues<u32> {
         Queues::new(
-            &Nodes::from([]),
+            &Arc::new(NodeSet::new(Nodes::initial(Vec::new()), Arc::new(Vec::new()))),
             &Runtime::current().unwrap(),
             CancellationToken::new(),
         )

@@ -1,6 +1,7 @@
 //! A client's decisions in one attempt.
 
 use crate::protocol::fencing::{Certification, Ruling};
+use crate::protocol::quorum::Lists;
 use crate::protocol::token::FencingToken;
 use crate::set::Set;
 
@@ -108,7 +109,7 @@ impl<const N: usize> Attempt<N> {
     pub(crate) fn begin(&mut self, after: u8) {
         self.acquires = Set::below(N);
         self.stage = Stage::Trying(Trying {
-            certification: Certification::new(N),
+            certification: Certification::new(Lists::single(N)),
             after,
             silent: Set::below(N),
             out: Set::default(),

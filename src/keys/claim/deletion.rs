@@ -17,13 +17,17 @@ impl Claim {
     pub(crate) async fn release(mut self) -> ReleaseOutcome {
         self.acquire.abandon();
         self.stop_acquiring();
+        self.move_to_latest_view();
         let mut round = Round::new(&self.nodes, self.release_budget, self.cleanup.context());
         self.give_up();
         round.send(|node| self.release_request(node));
         self.notify_local_waiters();
         let round = self.release.insert(round);
-        round.settle(|tally| tally.standing() != Standing::Pending).await;
-        match round.tally().standing() {
+        // Nodes that are joining may never have had the key.
+        round
+            .settle(|tally| tally.members.standing() != Standing::Pending)
+            .await;
+        match round.tally().members.standing() {
             Standing::Confirmed => ReleaseOutcome::Released,
             Standing::Refused => ReleaseOutcome::AlreadyGone,
             Standing::Unclear | Standing::Pending => ReleaseOutcome::Uncertain(round.votes()),
@@ -33,7 +37,7 @@ impl Claim {
     /// Returns where the acquire may have set the key, or may yet set it.
     pub(super) fn possible_keys(&self) -> Vec<PossibleKey> {
         let sent = self.acquire.started;
-        let numbered = self.acquire.answers().enumerate();
+        let numbered = self.acquire.asked().zip(self.acquire.answers());
         let possible = numbered.filter_map(|(node, answer)| {
             let late = sent + self.acquire.budget + late_by(self.acquire.before[node].late_by);
             let from = match answer {
@@ -90,7 +94,7 @@ impl Claim {
             // Waiters ask once, and learn when the keys expire now.
             Some(_) if self.keeps_on() => Some(abandoned),
             Some(observer) => Some(observer.notice()),
-            None => (self.possible_keys().len() >= quorum(self.nodes.len())).then_some(abandoned),
+            None => (self.possible_keys().len() >= quorum(self.nodes.members().len())).then_some(abandoned),
         });
     }
 
@@ -118,7 +122,7 @@ impl Drop for Claim {
         // A release has woken the next waiter already.
         let observer = self.observer.clone().filter(|_| release.is_none());
         // A quorum of deletions, and the one that this function holds until it ends.
-        let awaited = AtomicUsize::new(left.len().min(quorum(self.nodes.len())) + 1);
+        let awaited = AtomicUsize::new(left.len().min(quorum(self.nodes.members().len())) + 1);
         let freed = observer.map(|observer| Unsent(Arc::new(Freed { observer, awaited })));
         let sent = release.as_ref().map(|release| release.started);
         let mut in_flight = release.as_mut().map(Round::take_outstanding).unwrap_or_default();
@@ -150,7 +154,7 @@ impl Drop for Claim {
                 expired_at: self.expired_at.max(horizon.from + self.ttl),
                 horizon,
             };
-            self.cleanup.delete(node, pending);
+            self.cleanup.delete(&self.nodes, node, pending);
         }
     }
 }

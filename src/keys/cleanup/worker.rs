@@ -108,6 +108,8 @@ impl CleanupWorker {
                             early.insert(at, item);
                         }
                     }
+                    // This client has no connection to the node, and will get none. A key there expires.
+                    Err(Fault::NoMember | Fault::OtherNodes(_)) => {}
                     Err(fault) => self.failed(item, &fault),
                 },
                 item = inbox.recv(), if open => match item {

@@ -46,9 +46,11 @@ impl LeaseState {
         let slept = self.context.clock.slept().saturating_sub(slept);
         let awake = self.context.clock.now().checked_sub(slept);
         if state.deadline < undisturbed {
-            let nodes = state.expiries.shortened(|node| self.advanced(node));
+            let nodes = state
+                .expiries
+                .shortened(|node| state.nodes[node].clock_advanced());
             return LossReason::ClockPutForward {
-                nodes: nodes.map(|node| self.nodes[node].name().clone()).collect(),
+                nodes: nodes.map(|node| state.nodes[node].name().clone()).collect(),
             };
         }
         if !slept.is_zero() && awake.is_some_and(|awake| awake < state.deadline) {

@@ -13,9 +13,10 @@ struct Client {
 
 impl Client {
     fn new() -> Client {
-        let addresses = ADDRESSES.into_iter().map(Arc::from);
+        let mut membership = Membership::new(PERIOD, Participation::Full);
+        membership.set_nodes(ADDRESSES.into_iter().map(Arc::from), false);
         Client {
-            membership: Membership::new(addresses, PERIOD, Participation::Full),
+            membership,
             now: Clock::new(Arc::new(|| Duration::ZERO)).now(),
         }
     }
@@ -81,6 +82,7 @@ fn answer(number: usize) -> LookAnswer {
         registered: Registered {
             added: true,
             is_full: false,
+            acceptor: String::new(),
             standing: 60 * SECOND,
             registered_at_millis: 0,
             now_millis: 0,

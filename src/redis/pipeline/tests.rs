@@ -5,9 +5,12 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use crate::node::{Action, ClientId, Fencing, LocalClient, Node, NodeState, OwnerToken, Reply, Request};
+use crate::node::{
+    Action, ClientId, Connector, Fencing, LocalClient, Node, NodeState, OwnerToken, Reply, Request,
+};
+use crate::protocol::agreed_view::AgreedView;
 use crate::protocol::token::FencingToken;
-use crate::redis::{NodeConfig, Participation, RedisNode, Settings};
+use crate::redis::{AddressBook, NodeConfig, Participation, RedisConnector, Settings};
 use crate::sys::clock::{Clock, machine};
 use crate::testbed::Testbed;
 
@@ -31,8 +34,22 @@ async fn an_acquire_that_is_sent_again_changes_the_number_of_the_connection() {
             info: None,
         },
     };
-    let closed = CancellationToken::new();
-    let set = RedisNode::set(vec![config], &settings, &Handle::current(), &clock, &closed);
+    let book = AddressBook {
+        own: vec![config],
+        spare: Vec::new(),
+        follows: false,
+    };
+    let view = AgreedView::initial(book.own_list().into_iter());
+    let connector = RedisConnector::new(
+        book,
+        settings,
+        &Handle::current(),
+        &clock,
+        CancellationToken::new(),
+    );
+    connector.connect(&view.members(), &view.into());
+    connector.start_looks(Default::default());
+    let set = connector.connected();
     let node = &set[0];
     let is_up = |state: &NodeState| matches!(state, NodeState::Up { .. });
     node.watch().wait_for(is_up).await.unwrap();
@@ -47,11 +64,7 @@ async fn an_acquire_that_is_sent_again_changes_the_number_of_the_connection() {
             fencing: Some(fencing),
             guard: None,
         };
-        let request = Request {
-            key: key.into(),
-            owner: OwnerToken::random(),
-            action,
-        };
+        let request = Request::new(key.into(), OwnerToken::random(), action);
         let reply = node.call(request, TEST_TIMEOUT).await.unwrap();
         assert!(matches!(reply, Reply::Granted { .. }), "{reply:?}");
         node.connection() != before

@@ -1,0 +1,166 @@
+//! A proposer's nodes: reads and changes their states, and follows the views that they store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use tokio::time::Instant;
+
+use super::survey::{Reading, Survey};
+use crate::node::{Connector, Fault, Node, Swap};
+use crate::protocol::acceptor::Acceptor;
+use crate::protocol::agreed_view::AgreedView;
+use crate::sys::runtime::Runtime;
+use crate::sys::timer::{sleep_until, timeout};
+
+/// Most writes for one change of a node's state. Another process may write in between.
+const MOST_SWAPS: u32 = 4;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Times {
+    /// The guard window, with the look period.
+    pub(crate) window: Duration,
+    pub(crate) is_guarded: bool,
+    /// How long a node may take to answer, and how long a failed step is repeated.
+    pub(crate) timeout: Duration,
+}
+
+pub(crate) struct Acceptors {
+    /// The latest view that is known to be decided.
+    pub(super) view: Arc<AgreedView>,
+    pub(super) times: Times,
+    own_list: Arc<AgreedView>,
+    /// All addresses that were needed so far. Nodes that have left stay connected, to be told so.
+    addresses: Vec<Arc<str>>,
+    nodes: Vec<Arc<dyn Node>>,
+    connector: Arc<dyn Connector>,
+    runtime: Runtime,
+}
+
+impl Acceptors {
+    pub(crate) fn new(
+        own_list: Vec<Arc<str>>,
+        connector: Arc<dyn Connector>,
+        times: Times,
+        runtime: Runtime,
+    ) -> Acceptors {
+        let view = Arc::new(AgreedView::initial(own_list.iter().cloned()));
+        Acceptors {
+            nodes: connector.connect(&own_list, &view),
+            addresses: own_list,
+            own_list: view.clone(),
+            view,
+            times,
+            connector,
+            runtime,
+        }
+    }
+
+    pub(super) fn connect(&mut self, mut addresses: Vec<Arc<str>>) {
+        addresses.retain(|address| !self.addresses.contains(address));
+        if !addresses.is_empty() {
+            self.addresses.extend(addresses);
+            self.nodes = self.connector.connect(&self.addresses, &self.own_list);
+        }
+    }
+
+    /// Reads the view's nodes and the `candidates`. Moves to the latest view of this set that they store.
+    pub(super) async fn survey(&mut self, candidates: &[Arc<str>]) -> Survey {
+        loop {
+            let of_view = self.view.addresses();
+            let mut addresses = [&of_view, candidates].concat();
+            addresses.sort_unstable();
+            addresses.dedup();
+            self.connect(addresses.clone());
+            let survey = self.update(addresses, |_| None).await;
+            let stored = survey.readings.iter().filter_map(|(address, reading)| {
+                let view = reading.as_ref().ok()?.acceptor.view.clone()?;
+                (of_view.contains(address) || view.is_of_same_set(&self.view)).then_some(view)
+            });
+            let later: Vec<_> = stored.filter(|view| view.supersedes(&self.view)).collect();
+            // Of two views with one version, only that on more nodes can have a successor.
+            let rank = |view: &&Arc<AgreedView>| {
+                (
+                    view.version(),
+                    later.iter().filter(|other| other.id == view.id).count(),
+                )
+            };
+            match later.iter().max_by_key(rank) {
+                Some(view) => self.view = view.clone(),
+                None => return survey,
+            }
+        }
+    }
+
+    /// Moves to a decided view, and installs it on its nodes and on those of the view before (N5).
+    pub(super) async fn install(&mut self, view: Arc<AgreedView>) -> Survey {
+        let mut addresses = [view.addresses(), self.view.addresses()].concat();
+        addresses.sort_unstable();
+        addresses.dedup();
+        self.connect(addresses.clone());
+        self.view = view;
+        self.update(addresses, |acceptor| acceptor.install(&self.view))
+            .await
+    }
+
+    /// Applies `change` to each node's state, unless it returns `None`. Returns the states afterwards.
+    pub(super) async fn update(
+        &self,
+        addresses: Vec<Arc<str>>,
+        change: impl Fn(&Acceptor) -> Option<Acceptor>,
+    ) -> Survey {
+        let readings = join_all(addresses.iter().map(|address| self.update_one(address, &change))).await;
+        Survey {
+            view: self.view.clone(),
+            readings: addresses.into_iter().zip(readings).collect(),
+            window: self.times.window,
+            is_guarded: self.times.is_guarded,
+        }
+    }
+
+    async fn update_one(
+        &self,
+        address: &str,
+        change: &impl Fn(&Acceptor) -> Option<Acceptor>,
+    ) -> Result<Reading, Fault> {
+        let mut reading = self.read(address, None).await?;
+        for _ in 0..MOST_SWAPS {
+            let Some(new) = change(&reading.acceptor).filter(|new| *new != reading.acceptor) else {
+                break;
+            };
+            let swap = Swap {
+                memory: reading.node.memory,
+                expected: reading.node.state,
+                new: new.encode(),
+            };
+            reading = self.read(address, Some(swap)).await?;
+        }
+        Ok(reading)
+    }
+
+    async fn read(&self, address: &str, swap: Option<Swap>) -> Result<Reading, Fault> {
+        let node = self.in_time(self.node(address)?.agreement(swap)).await?;
+        let acceptor = Acceptor::decode(&node.state).ok_or_else(|| Fault::Protocol {
+            detail: "its record has a damaged list of nodes".into(),
+        })?;
+        Ok(Reading { node, acceptor })
+    }
+
+    pub(super) fn node(&self, address: &str) -> Result<&Arc<dyn Node>, Fault> {
+        let node = self.nodes.iter().find(|node| **node.name() == *address);
+        node.ok_or_else(|| Fault::Disconnected {
+            reason: "unknown to this client: give it the URL, or let it follow changes".into(),
+        })
+    }
+
+    pub(super) async fn in_time<T>(&self, call: BoxFuture<'static, Result<T, Fault>>) -> Result<T, Fault> {
+        let after = self.times.timeout;
+        timeout(&self.runtime, after, call)
+            .await
+            .unwrap_or(Err(Fault::Timeout { after }))
+    }
+
+    pub(super) async fn sleep(&self, time: Duration) {
+        sleep_until(&self.runtime, Instant::now() + time).await;
+    }
+}

@@ -1,0 +1,165 @@
+//! Whether a change can begin, and how long it takes (N8, N14).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::error::ChangeError;
+use super::survey::{Reading, Survey, quorum_of};
+use crate::node::{Fault, Unfit};
+use crate::protocol::agreed_view::{AgreedView, List, Member};
+use crate::protocol::quorum::quorum;
+
+/// A change that was found possible. Returned by [`Proposer::plan`](super::Proposer::plan).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Plan {
+    /// The present view, and the state of the old and the new nodes.
+    pub survey: Survey,
+    /// The addresses of the new list.
+    pub target: Vec<Arc<str>>,
+    /// Whether the new list is [pinned](AgreedView::is_pinned).
+    pub is_pinned: bool,
+    /// How long until the restart guard lets the change begin.
+    pub guard_wait: Duration,
+    /// How long the change then waits for earlier leases.
+    pub lease_wait: Duration,
+    /// Whether the change goes on without a quorum of the old nodes, by [force](super::Proposer::force).
+    pub needs_force: bool,
+}
+
+impl Plan {
+    pub(super) fn new(
+        survey: Survey,
+        target: Vec<Arc<str>>,
+        is_pinned: bool,
+        may_force: bool,
+    ) -> Result<Plan, ChangeError> {
+        let mut plan = Plan {
+            lease_wait: survey.longest_lease(),
+            guard_wait: Duration::ZERO,
+            needs_force: false,
+            survey,
+            target,
+            is_pinned,
+        };
+        let (survey, view) = (&plan.survey, &plan.survey.view);
+        if view.target.is_some() && !plan.is_destination_of(view) {
+            return Err(ChangeError::OtherChange(view.clone()));
+        }
+        let members_wait = match quorum_wait(&view.members, |member| survey.decider(member)) {
+            Err(_) if may_force => None,
+            wait => Some(wait?),
+        };
+        let added_wait = match view.target {
+            Some(_) => Duration::ZERO,
+            None => plan.check_nodes()?,
+        };
+        let target_wait = quorum_wait(&plan.new_list(), |member| survey.past_guard(&member.address))?;
+        plan.guard_wait = added_wait.max(target_wait).max(members_wait.unwrap_or_default());
+        plan.needs_force = members_wait.is_none();
+        Ok(plan)
+    }
+
+    /// Returns whether the set is as planned already.
+    pub fn is_done(&self) -> bool {
+        let view = &self.survey.view;
+        let is_member = |member: &Member| view.members.nodes.contains(member);
+        let admits_none = !self.is_pinned || self.new_list().nodes.iter().all(is_member);
+        view.target.is_none()
+            && self.is_destination_of(view)
+            && admits_none
+            && self.survey.proposed().is_none()
+    }
+
+    /// Returns whether the view has the planned list, or is changing to it.
+    pub(super) fn is_destination_of(&self, view: &AgreedView) -> bool {
+        view.destination().has_addresses(&self.target) && view.destination().is_pinned == self.is_pinned
+    }
+
+    /// Returns the joint view that begins the change.
+    pub(super) fn joint_view(&self) -> AgreedView {
+        let view = &self.survey.view;
+        let members = match view.is_pinned() {
+            true => view.members.clone(),
+            false => self.list(&view.members(), false),
+        };
+        view.next(members, Some(self.new_list()), view.floor, fastrand::u64(..))
+    }
+
+    fn new_list(&self) -> List {
+        self.list(&self.target, self.is_pinned)
+    }
+
+    /// Returns a list with the present memories. A node that does not answer keeps the one that the view names.
+    fn list(&self, addresses: &[Arc<str>], is_pinned: bool) -> List {
+        let member = |address: &Arc<str>| {
+            let present = self.survey.of(address).ok().map(|reading| reading.node.memory);
+            let memory = present.or_else(|| self.survey.view.members.find(address)?.memory);
+            Member {
+                address: address.clone(),
+                memory,
+            }
+        };
+        List {
+            nodes: addresses.iter().map(member).collect(),
+            is_pinned,
+        }
+    }
+
+    /// Checks that the added nodes answer, and that no node serves another list. Returns the longest guard of an added node.
+    fn check_nodes(&self) -> Result<Duration, ChangeError> {
+        let view = &self.survey.view;
+        let mut wait = Duration::ZERO;
+        for (node, reading) in self.survey.readings.clone() {
+            let is_added = view.members.find(&node).is_none();
+            let is_needed = is_added || self.is_pinned && !view.is_pinned() && self.target.contains(&node);
+            let reading = match reading {
+                Ok(reading) => reading,
+                // Either address of a server that is named twice may be the refused one.
+                Err(fault) if is_needed || matches!(fault, Fault::Unfit(Unfit::Duplicate { .. })) => {
+                    return Err(ChangeError::Unavailable { node, fault });
+                }
+                Err(_) => continue,
+            };
+            let is_foreign = |stored: &Arc<AgreedView>| !stored.is_of_same_set(view);
+            if let Some(view) = reading
+                .acceptor
+                .view
+                .clone()
+                .filter(|stored| is_added && is_foreign(stored))
+            {
+                return Err(ChangeError::OtherSet { node, view });
+            }
+            // A node with a view refuses clients that know of none.
+            let mut lists = reading
+                .node
+                .own_lists
+                .into_iter()
+                .filter(|_| reading.acceptor.view.is_none());
+            if let Some(list) = lists.find(|list| !view.members.has_addresses(list)) {
+                return Err(ChangeError::OtherList { node, list });
+            }
+            if is_added {
+                wait = wait.max(guard_left(self.survey.past_guard(&node)).unwrap_or_default());
+            }
+        }
+        Ok(wait)
+    }
+}
+
+/// Returns how long it takes until a quorum of the list takes part.
+fn quorum_wait<'a>(
+    list: &List,
+    part: impl Fn(&Member) -> Result<&'a Reading, Fault>,
+) -> Result<Duration, ChangeError> {
+    let mut waits = quorum_of(list, |member| guard_left(part(member)))?;
+    waits.sort_unstable();
+    Ok(waits[quorum(list.nodes.len()) - 1])
+}
+
+fn guard_left(part: Result<&Reading, Fault>) -> Result<Duration, Fault> {
+    part.map_or_else(
+        |fault| fault.gives_locks_in().ok_or(fault),
+        |_| Ok(Duration::ZERO),
+    )
+}

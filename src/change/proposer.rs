@@ -1,0 +1,286 @@
+//! The steps of a change: begin, finish, undo (N6, N8, N15).
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::acceptors::Acceptors;
+use super::error::ChangeError;
+use super::plan::Plan;
+use super::survey::{Survey, quorum_of};
+use super::{ballot, transfer};
+use crate::options::check_addresses;
+use crate::protocol::agreed_view::{AgreedView, List};
+
+/// The wait for leases is this much longer, for clocks that tick at different rates.
+const RATE_MARGIN: f64 = 1.02;
+
+/// Changes the set of nodes. Returned by [`RedlockBuilder::proposer`](crate::RedlockBuilder::proposer).
+///
+/// A step that lacks a quorum is repeated for the builder's connect timeout. The user needs the right `+scan`.
+///
+/// # Cancel safety
+/// Each call may be dropped, and the process may be killed. Locks go on, and any proposer can finish or undo the change.
+pub struct Proposer {
+    acceptors: Acceptors,
+    may_force: bool,
+    pins: Option<bool>,
+    on_step: Box<dyn Fn(Step) + Send + Sync>,
+}
+
+/// The progress of a change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Step {
+    /// The proposer waits this long, until nodes are past their restart guard.
+    WaitsForGuard(Duration),
+    /// This view was decided.
+    Decided(Arc<AgreedView>),
+    /// The proposer reads the old nodes' counters, and copies the marks of periods.
+    Transfers,
+    /// The proposer waits this long, until each earlier lease has ended or is on the new nodes.
+    WaitsForLeases(Duration),
+}
+
+impl Proposer {
+    pub(crate) fn new(acceptors: Acceptors) -> Proposer {
+        Proposer {
+            acceptors,
+            may_force: false,
+            pins: None,
+            on_step: Box::new(drop),
+        }
+    }
+
+    /// Sets whether the new list is [pinned](AgreedView::is_pinned). By default it is if the old one is.
+    #[must_use]
+    pub fn pin(mut self, on: bool) -> Self {
+        self.pins = Some(on);
+        self
+    }
+
+    /// Lets a change go on without a quorum of the old nodes, and in spite of [`ChangeError::ClocksBehind`]. Off by default.
+    ///
+    /// **Only for nodes that are lost for good.** If they still serve a client, or return with their data, a lock can have two
+    /// holders. Tokens rise only if the new nodes' clocks are not behind those of the lost ones. Marks of periods may be lost.
+    #[must_use]
+    pub fn force(mut self, on: bool) -> Self {
+        self.may_force = on;
+        self
+    }
+
+    /// Sets a function that is told of each step.
+    #[must_use]
+    pub fn on_step(mut self, report: impl Fn(Step) + Send + Sync + 'static) -> Self {
+        self.on_step = Box::new(report);
+        self
+    }
+
+    /// Reads the latest view, and the state of its nodes. Creates a node's record if there is none.
+    pub async fn survey(&mut self) -> Survey {
+        self.acceptors.survey(&[]).await
+    }
+
+    /// Checks a change to the nodes with these [addresses](crate::NodeConfig::name). Changes nothing, but starts the restart guard
+    /// of new nodes.
+    ///
+    /// # Errors
+    /// [`ChangeError`] if the change cannot begin. A change to the same nodes that is under way is no error.
+    pub async fn plan(
+        &mut self,
+        target: impl IntoIterator<Item: Into<Arc<str>>>,
+    ) -> Result<Plan, ChangeError> {
+        let target: Vec<Arc<str>> = target.into_iter().map(Into::into).collect();
+        check_addresses(&target)?;
+        let survey = self.acceptors.survey(&target).await;
+        let is_pinned = self.pins.unwrap_or(survey.view.destination().is_pinned);
+        Plan::new(survey, target, is_pinned, self.may_force)
+    }
+
+    /// Begins the change, unless it has begun, and finishes it. Returns the new view.
+    ///
+    /// # Errors
+    /// Those of [`begin`](Self::begin) and [`finish`](Self::finish).
+    pub async fn carry_out(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
+        let view = self.begin(plan).await?;
+        self.finish_from(view).await
+    }
+
+    /// Begins the change, unless it has begun. Returns the joint view; the last view if the change is finished already.
+    ///
+    /// # Errors
+    /// Those of [`plan`](Self::plan). [`ChangeError::OtherChange`] if another change was decided since the plan was made.
+    pub async fn begin(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
+        let mut give_up = None;
+        while let Err(error) = self.try_begin(plan).await {
+            self.pause(error, &mut give_up).await?;
+        }
+        let view = self.resume().await?;
+        match plan.is_destination_of(&view) {
+            true => Ok(view),
+            false => Err(ChangeError::OtherChange(view)),
+        }
+    }
+
+    /// Finishes the change that is under way, if there is one. Waits for earlier leases, also if another proposer has done so in
+    /// part. Returns the new view.
+    ///
+    /// # Errors
+    /// [`ChangeError::NoQuorum`], [`ChangeError::ClocksBehind`]; [`ChangeError::OtherChange`] if the change is undone meanwhile.
+    pub async fn finish(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
+        let view = self.survey().await.view;
+        match view.target {
+            Some(_) => self.finish_from(view).await,
+            None => {
+                let view = self.resume().await?;
+                self.finish_from(view).await
+            }
+        }
+    }
+
+    /// Returns to the old nodes at once, if a change is under way. Needs none of the new nodes. Returns the view afterwards.
+    ///
+    /// # Errors
+    /// [`ChangeError::NoQuorum`]; [`ChangeError::OtherChange`] if the finish was proposed before.
+    pub async fn undo(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
+        let mut view = self.survey().await.view;
+        if view.target.is_none() {
+            view = self.resume().await?;
+        }
+        self.end(&view, &view.members, view.floor).await
+    }
+
+    async fn try_begin(&mut self, plan: &Plan) -> Result<(), ChangeError> {
+        loop {
+            let survey = self.acceptors.survey(&plan.target).await;
+            if survey.view.target.is_some() || survey.view.id != plan.survey.view.id {
+                return Ok(());
+            }
+            let plan = Plan::new(survey, plan.target.clone(), plan.is_pinned, self.may_force)?;
+            if plan.is_done() {
+                return Ok(());
+            }
+            if plan.guard_wait.is_zero() {
+                return self.decide(plan.joint_view().into()).await;
+            }
+            (self.on_step)(Step::WaitsForGuard(plan.guard_wait));
+            self.acceptors.sleep(plan.guard_wait.mul_f64(RATE_MARGIN)).await;
+        }
+    }
+
+    async fn finish_from(&mut self, joint: Arc<AgreedView>) -> Result<Arc<AgreedView>, ChangeError> {
+        let (mut give_up, mut floor) = (None, joint.floor);
+        while joint.target.is_some() && self.resume().await?.id == joint.id {
+            (self.on_step)(Step::Transfers);
+            let survey = self.acceptors.install(joint.clone()).await;
+            let refuses_since = Instant::now();
+            match transfer::transfer(&self.acceptors, &survey, self.may_force).await {
+                Err(error) => self.pause(error, &mut give_up).await?,
+                Ok(largest) => {
+                    floor = largest;
+                    let wait = survey
+                        .longest_lease()
+                        .mul_f64(RATE_MARGIN)
+                        .saturating_sub(refuses_since.elapsed());
+                    (self.on_step)(Step::WaitsForLeases(wait));
+                    self.acceptors.sleep(wait).await;
+                    break;
+                }
+            }
+        }
+        self.end(&joint, joint.destination(), floor).await
+    }
+
+    /// Ends the change of `joint` with one of its lists, unless it has ended.
+    async fn end(
+        &mut self,
+        joint: &AgreedView,
+        list: &List,
+        floor: u64,
+    ) -> Result<Arc<AgreedView>, ChangeError> {
+        let mut give_up = None;
+        while let Err(error) = self.try_end(joint, list, floor).await {
+            self.pause(error, &mut give_up).await?;
+        }
+        let view = self.resume().await?;
+        // Pinned lists may differ in their memories only.
+        let is_reached = match view.is_pinned() || list.is_pinned {
+            true => view.members == *list,
+            false => view.members.has_addresses(&list.addresses()),
+        };
+        match is_reached {
+            true => Ok(view),
+            false => Err(ChangeError::OtherChange(view)),
+        }
+    }
+
+    async fn try_end(&mut self, joint: &AgreedView, list: &List, floor: u64) -> Result<(), ChangeError> {
+        let survey = self.survey().await;
+        if joint.target.is_none() || survey.view.id != joint.id {
+            return Ok(());
+        }
+        if *list != joint.members {
+            survey.check_ready(list)?;
+        }
+        self.decide(joint.next(list.clone(), None, floor, fastrand::u64(..)).into())
+            .await
+    }
+
+    /// Completes the step of a proposer that has stopped half way. Returns the latest view, once a quorum of its members stores it.
+    async fn resume(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
+        let mut give_up = None;
+        while let Err(error) = self.try_resume().await {
+            self.pause(error, &mut give_up).await?;
+        }
+        Ok(self.acceptors.view.clone())
+    }
+
+    async fn try_resume(&mut self) -> Result<(), ChangeError> {
+        if let Some(proposed) = self.survey().await.proposed() {
+            self.decide(proposed).await?;
+        }
+        let survey = self.acceptors.install(self.acceptors.view.clone()).await;
+        let stored_by =
+            |list| quorum_of(list, |member| survey.installed(survey.of(&member.address)?)).map(drop);
+        match stored_by(&survey.view.members) {
+            Err(_) if self.may_force => stored_by(survey.view.destination()),
+            outcome => outcome,
+        }
+    }
+
+    /// Has the successor of the current view decided, and installs it.
+    async fn decide(&mut self, proposal: Arc<AgreedView>) -> Result<(), ChangeError> {
+        let survey = self.acceptors.install(self.acceptors.view.clone()).await;
+        let is_lost = quorum_of(&survey.view.members, |member| survey.decider(member)).is_err();
+        let next = match is_lost && self.may_force {
+            true => survey.proposed().unwrap_or(proposal),
+            false => ballot::decide(&self.acceptors, &survey, proposal).await?,
+        };
+        self.acceptors.install(next.clone()).await;
+        (self.on_step)(Step::Decided(next));
+        Ok(())
+    }
+
+    /// Waits before a failed step is repeated. Returns the error if it is permanent, or if the step has failed for too long.
+    async fn pause(&self, error: ChangeError, give_up: &mut Option<Instant>) -> Result<(), ChangeError> {
+        let now = Instant::now();
+        if !error.is_transient() || now >= *give_up.get_or_insert(now + self.acceptors.times.timeout) {
+            return Err(error);
+        }
+        // Random, so that two proposers do not outbid each other for ever.
+        self.acceptors
+            .sleep(Duration::from_millis(fastrand::u64(50..250)))
+            .await;
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Proposer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Proposer")
+            .field("view", &self.acceptors.view)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,59 @@
+//! The data that a change of the set reads from a node, and writes to it (N).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::period::DoneMark;
+use crate::protocol::memory::MemoryId;
+
+/// A node's part in the agreement on the set of nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Agreement {
+    /// The node's memory.
+    pub memory: MemoryId,
+    /// The text that was stored last. Empty if none was.
+    pub state: String,
+    /// How long ago the memory began.
+    pub age: Duration,
+    /// The node's clock, in microseconds since 1970.
+    pub clock: u64,
+    /// No counter of an earlier memory of the node is larger.
+    pub oldest_counter: u64,
+    /// How long until all present registrations have ended. No lease that the node has confirmed so far lasts longer.
+    pub registered_for: Duration,
+    /// The addresses in each registered list whose clients know of no agreed view.
+    pub own_lists: Vec<Vec<Arc<str>>>,
+}
+
+/// A compare-and-set of [`Agreement::state`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Swap {
+    /// The memory that was read.
+    pub memory: MemoryId,
+    /// The text that was read.
+    pub expected: String,
+    /// The text to store.
+    pub new: String,
+}
+
+/// One page of the data that outlives leases.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Export {
+    /// The values of counters.
+    pub counters: Vec<u64>,
+    /// The marks of periods.
+    pub marks: Vec<StoredMark>,
+    /// Where the next page begins. `None` after the last one.
+    pub next: Option<u64>,
+}
+
+/// The mark of a period, as a node keeps it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredMark {
+    /// The mark's own key.
+    pub key: Arc<str>,
+    /// The mark.
+    pub mark: DoneMark,
+    /// How long until it expires.
+    pub ttl: Duration,
+}

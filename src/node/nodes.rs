@@ -1,0 +1,156 @@
+//! The nodes of one view. A round keeps them, so it runs under one view (N2).
+
+use std::fmt;
+use std::future::poll_fn;
+use std::ops::Deref;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::announcement::{Listener, Listening, ReleaseSink};
+use super::port::Node;
+use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::memory::MemoryId;
+use crate::protocol::quorum::Lists;
+
+/// The nodes of one view, in the order of [`Lists`]. A node's number is valid within its view only.
+#[derive(Clone)]
+pub(crate) struct Nodes(Arc<Inner>);
+
+struct Inner {
+    view: Arc<AgreedView>,
+    lists: Lists,
+    nodes: Vec<Arc<dyn Node>>,
+    voters: Vec<Voter>,
+    began: Instant,
+}
+
+#[derive(Default)]
+struct Voter {
+    /// The only memory that may vote here. `None`: any.
+    pinned: Option<MemoryId>,
+    /// How far the node's clock is known to have been put forward, in microseconds.
+    advanced: AtomicU64,
+    /// Until when the node counts as unresponsive, in microseconds since `began`; zero if it does not.
+    unresponsive: AtomicU64,
+}
+
+impl Nodes {
+    /// Returns the nodes of a client's own list.
+    pub(crate) fn initial(nodes: Vec<Arc<dyn Node>>) -> Nodes {
+        Nodes(Arc::new(Inner {
+            view: Arc::new(AgreedView::initial(nodes.iter().map(|node| node.name().clone()))),
+            lists: Lists::single(nodes.len()),
+            voters: nodes.iter().map(|_| Voter::default()).collect(),
+            nodes,
+            began: Instant::now(),
+        }))
+    }
+
+    pub(super) fn of(view: Arc<AgreedView>, node_at: impl Fn(&Arc<str>) -> Arc<dyn Node>) -> Nodes {
+        let (members, lists) = view.voters();
+        let voter = |pinned| Voter {
+            pinned,
+            ..Voter::default()
+        };
+        Nodes(Arc::new(Inner {
+            view,
+            lists,
+            nodes: members.iter().map(|member| node_at(&member.address)).collect(),
+            voters: members.iter().map(|member| voter(member.memory)).collect(),
+            began: Instant::now(),
+        }))
+    }
+
+    pub(crate) fn view(&self) -> &Arc<AgreedView> {
+        &self.0.view
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.0.view.version()
+    }
+
+    pub(crate) fn lists(&self) -> Lists {
+        self.0.lists
+    }
+
+    /// Returns the nodes without those that are joining. Each holder has a quorum of them, so waiters and observers need no others.
+    pub(crate) fn members(&self) -> &[Arc<dyn Node>] {
+        &self[self.lists().members()]
+    }
+
+    /// Returns the number of a node; `None` if it is not in this view.
+    pub(crate) fn number_of(&self, node: &Arc<dyn Node>) -> Option<usize> {
+        self.iter().position(|ours| Arc::ptr_eq(ours, node))
+    }
+
+    /// Returns whether the view is pinned to another memory than the node has (N10).
+    pub(crate) fn excludes(&self, number: usize) -> bool {
+        let is_other = |pinned| self[number].memory().is_some_and(|memory| memory != pinned);
+        self.0.voters[number].pinned.is_some_and(is_other)
+    }
+
+    /// Returns whether a node's clock was put forward since the last call, as its answers have shown.
+    pub(crate) fn observe_clock(&self, number: usize) -> bool {
+        let advanced = micros(self[number].clock_advanced());
+        self.0.voters[number].advanced.fetch_max(advanced, Relaxed) < advanced
+    }
+
+    pub(crate) fn mark_responsive(&self, number: usize) {
+        self.0.voters[number].unresponsive.store(0, Relaxed);
+    }
+
+    pub(crate) fn mark_unresponsive(&self, number: usize, until: Instant) {
+        self.0.voters[number]
+            .unresponsive
+            .store(micros(until - self.0.began), Relaxed);
+    }
+
+    pub(crate) fn is_unresponsive(&self, number: usize) -> bool {
+        micros(self.0.began.elapsed()) < self.0.voters[number].unresponsive.load(Relaxed)
+    }
+}
+
+impl Deref for Nodes {
+    type Target = [Arc<dyn Node>];
+
+    fn deref(&self) -> &Self::Target {
+        &self.0.nodes
+    }
+}
+
+impl fmt::Debug for Nodes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.nodes.fmt(f)
+    }
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Listens to one lock on all members that can announce. Called within the manager's runtime.
+pub(crate) fn listen_to_all(nodes: &Nodes, key: &Arc<str>, sink: Arc<dyn ReleaseSink>) -> Vec<Listening> {
+    let listen =
+        |(number, node): (usize, &Arc<dyn Node>)| node.listen(key, Listener::new(number, sink.clone()));
+    nodes.members().iter().enumerate().filter_map(listen).collect()
+}
+
+/// Runs `send`. The requests that it makes go to each node in one call (C1).
+pub(crate) fn in_one_call<T>(nodes: &Nodes, send: impl FnOnce() -> T) -> T {
+    let _batches: Vec<_> = nodes.iter().filter_map(|node| node.batch()).collect();
+    send()
+}
+
+/// Awaits `work`. The requests that it makes before it first waits go to each node in one call.
+pub(crate) async fn begin_in_one_call<W: Future>(nodes: &Nodes, work: W) -> W::Output {
+    let (mut work, mut nodes) = (pin!(work), Some(nodes));
+    poll_fn(|cx| match nodes.take() {
+        Some(nodes) => in_one_call(nodes, || work.as_mut().poll(cx)),
+        None => work.as_mut().poll(cx),
+    })
+    .await
+}

@@ -1,0 +1,134 @@
+//! The latest view that a client knows, with its nodes (N2, N13).
+
+use std::future::ready;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::sync::watch;
+
+use super::fault::{Fault, ListConflict};
+use super::nodes::Nodes;
+use super::port::{Node, NodeState};
+use super::request::{Answer, Request};
+use crate::protocol::agreed_view::AgreedView;
+use crate::sys::changes::ChangeCount;
+use crate::sys::metrics;
+use crate::sys::mutex::lock;
+
+/// Makes nodes from their addresses.
+pub trait Connector: Send + Sync + 'static {
+    /// Returns the nodes at `addresses`, for use under `view`, and disconnects all others. Leaves out the addresses that this client
+    /// may not connect to. An address of the last call gets the same node again.
+    fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Node>>;
+}
+
+/// The nodes of one manager.
+pub(crate) struct NodeSet {
+    current: Mutex<Nodes>,
+    /// The addresses that the client was configured with.
+    own_list: Vec<Arc<str>>,
+    connector: Arc<dyn Connector>,
+    changes: ChangeCount,
+    published: watch::Sender<Arc<AgreedView>>,
+}
+
+impl NodeSet {
+    pub(crate) fn new(nodes: Nodes, connector: Arc<dyn Connector>) -> NodeSet {
+        NodeSet {
+            own_list: nodes.view().members(),
+            published: watch::Sender::new(nodes.view().clone()),
+            current: Mutex::new(nodes),
+            connector,
+            changes: ChangeCount::default(),
+        }
+    }
+
+    pub(crate) fn current(&self) -> Nodes {
+        lock(&self.current).clone()
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        lock(&self.current).version()
+    }
+
+    /// Moves to a view that a node has installed, if it is later than the current one.
+    pub(crate) fn learn(&self, view: &Arc<AgreedView>) {
+        let mut current = lock(&self.current);
+        if !view.supersedes(current.view()) {
+            return;
+        }
+        let addresses = view.addresses();
+        let connected = self.connector.connect(&addresses, view);
+        let conflict = ListConflict::with_agreed(&self.own_list, view);
+        let unknown = |name: &Arc<str>| -> Arc<dyn Node> {
+            Arc::new(UnknownNode {
+                name: name.clone(),
+                fault: Fault::OtherNodes(conflict.clone()),
+            })
+        };
+        *current = Nodes::of(view.clone(), |address| {
+            let node = connected.iter().find(|node| node.name() == address);
+            node.cloned().unwrap_or_else(|| unknown(address))
+        });
+        drop(current);
+        // Without the lock: a user may call the manager while it borrows from its receiver.
+        self.published.send_if_modified(|known| {
+            let is_later = view.supersedes(known);
+            if is_later {
+                *known = view.clone();
+                metrics::view(view.version(), view.target.is_some());
+            }
+            is_later
+        });
+        self.changes.add();
+        tracing::info!(version = view.version(), nodes = %view, "the set of nodes has changed");
+        if connected.len() < addresses.len() {
+            tracing::warn!(%conflict, "some nodes of the set are unknown to this client");
+        }
+    }
+
+    /// Waits for a view that is later than that of `nodes`. Cancel safe.
+    pub(crate) async fn changed_since(&self, nodes: &Nodes) {
+        let mut count = self.changes.count();
+        while self.version() == nodes.version() {
+            count = self.changes.after(count).await;
+        }
+    }
+
+    pub(crate) fn watch(&self) -> watch::Receiver<Arc<AgreedView>> {
+        self.published.subscribe()
+    }
+}
+
+/// Connects to nodes that exist already.
+#[cfg(any(test, feature = "simulation"))]
+impl Connector for Vec<Arc<dyn Node>> {
+    fn connect(&self, addresses: &[Arc<str>], _: &Arc<AgreedView>) -> Vec<Arc<dyn Node>> {
+        self.iter()
+            .filter(|node| addresses.contains(node.name()))
+            .cloned()
+            .collect()
+    }
+}
+
+/// A node of the view that this client may not connect to. It counts as one that is down.
+#[derive(Debug)]
+struct UnknownNode {
+    name: Arc<str>,
+    fault: Fault,
+}
+
+impl Node for UnknownNode {
+    fn name(&self) -> &Arc<str> {
+        &self.name
+    }
+
+    fn call(&self, _: Request, _: Duration) -> BoxFuture<'static, Answer> {
+        ready(Err(self.fault.clone())).boxed()
+    }
+
+    fn status(&self) -> NodeState {
+        NodeState::Down(self.fault.clone())
+    }
+}

@@ -1,0 +1,139 @@
+//! Runs `change.lua`: the node's part in a change of the set of nodes (N).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::inspection::mark;
+use super::pipeline::Pipeline;
+use super::registrations::LISTS;
+use super::resp::{self, Value};
+use super::script::OTHER_MEMORY;
+use crate::node::{Agreement, Export, Fault, NodeState, StoredMark, Swap};
+use crate::options::{RECORD_SUFFIX, VIEWS_SUFFIX, literal};
+use crate::protocol::memory::{MemoryId, Record};
+use crate::protocol::view::View;
+
+const CHANGE: &str = include_str!("change.lua");
+
+/// The script on one node.
+pub(super) struct ChangeScript {
+    pub(super) pipeline: Arc<Pipeline>,
+    pub(super) prefix: Arc<str>,
+}
+
+impl ChangeScript {
+    pub(super) async fn agreement(self, swap: Option<Swap>) -> Result<Agreement, Fault> {
+        if self.pipeline.link().is_none() {
+            let mut status = self.pipeline.status().subscribe();
+            // The sender is in the pipeline.
+            let _ = status.wait_for(|state| *state != NodeState::Connecting).await;
+        }
+        let record = self.pipeline.connected()?.memory().clone();
+        let arguments = match swap {
+            Some(swap) if swap.memory != record.id => return Err(Fault::OtherMemory),
+            Some(swap) => vec![swap.expected, swap.new],
+            None => Vec::new(),
+        };
+        let (answer, own_lists) =
+            tokio::try_join!(self.run(record.id, "state", arguments), self.own_lists())?;
+        let [
+            state,
+            Value::Integer(clock @ 0..),
+            Value::Integer(registered_for @ 0..),
+        ] = &answer[..]
+        else {
+            return Err(nonsense());
+        };
+        Ok(Agreement {
+            memory: record.id,
+            state: state.as_str().ok_or_else(nonsense)?.to_owned(),
+            age: Duration::from_micros(clock.saturating_sub(record.since).try_into().unwrap_or(0)),
+            clock: clock.unsigned_abs(),
+            oldest_counter: record.oldest_counter().try_into().unwrap_or(0),
+            registered_for: Duration::from_millis(registered_for.unsigned_abs()),
+            own_lists,
+        })
+    }
+
+    async fn own_lists(&self) -> Result<Vec<Vec<Arc<str>>>, Fault> {
+        let command = resp::eval(LISTS, &[self.key(VIEWS_SUFFIX)], &[]);
+        let Value::List(entries) = self.pipeline.ask_one(command).await? else {
+            return Err(nonsense());
+        };
+        let views = entries
+            .iter()
+            .step_by(2)
+            .filter_map(|entry| entry.as_str()?.parse::<View>().ok());
+        Ok(views
+            .filter(|view| !view.is_agreed)
+            .map(|view| view.addresses())
+            .collect())
+    }
+
+    pub(super) async fn export(self, memory: MemoryId, from: u64) -> Result<Export, Fault> {
+        let pattern = format!("{}*#*", literal(&self.prefix));
+        let answer = self
+            .run(memory, "export", vec![from.to_string(), pattern])
+            .await?;
+        let [next, Value::List(counters), Value::List(marks)] = &answer[..] else {
+            return Err(nonsense());
+        };
+        let number = |value: &Value| value.as_str()?.parse::<u64>().ok();
+        let stored = |entries: &[Value]| {
+            Some(StoredMark {
+                key: entries[0]
+                    .as_str()
+                    .filter(|key| key.starts_with(&*self.prefix) && key.ends_with("#done"))?
+                    .into(),
+                mark: mark(entries[1].as_str()?)?,
+                ttl: Duration::from_millis(entries[2].as_i64().filter(|ttl| *ttl > 0)?.unsigned_abs()),
+            })
+        };
+        Ok(Export {
+            counters: counters.iter().filter_map(number).collect(),
+            marks: marks.chunks_exact(3).filter_map(stored).collect(),
+            next: Some(number(next).ok_or_else(nonsense)?).filter(|next| *next != 0),
+        })
+    }
+
+    pub(super) async fn import(self, memory: MemoryId, marks: Vec<StoredMark>) -> Result<(), Fault> {
+        let words = |StoredMark { key, mark, ttl }| {
+            [
+                key.to_string(),
+                format!("{}:{}", mark.end_ms, mark.length_ms),
+                ttl.as_millis().to_string(),
+            ]
+        };
+        let arguments = marks.into_iter().flat_map(words).collect();
+        self.run(memory, "import", arguments).await.map(drop)
+    }
+
+    async fn run(
+        &self,
+        memory: MemoryId,
+        operation: &str,
+        arguments: Vec<String>,
+    ) -> Result<Vec<Value>, Fault> {
+        let keys = [self.key(RECORD_SUFFIX), self.key(VIEWS_SUFFIX)];
+        let arguments = [vec![Record::stamp(memory), operation.to_owned()], arguments].concat();
+        match self
+            .pipeline
+            .ask_one(resp::eval(CHANGE, &keys, &arguments))
+            .await?
+        {
+            Value::List(answer) => Ok(answer),
+            Value::Integer(OTHER_MEMORY) => Err(Fault::OtherMemory),
+            _ => Err(nonsense()),
+        }
+    }
+
+    fn key(&self, suffix: &str) -> String {
+        format!("{}{suffix}", self.prefix)
+    }
+}
+
+fn nonsense() -> Fault {
+    Fault::Protocol {
+        detail: "not an answer about a change of the set of nodes".into(),
+    }
+}
