@@ -261,7 +261,7 @@ async fn each_command_tells_its_own_exit_codes() {
         ("leader", &[0, 1, 2, 69, 71, 78]),
         ("show", &[0, 2, 69, 71, 78]),
         ("break", &[0, 2, 69, 71, 75, 78]),
-        ("members", &[0, 2, 69, 71, 78]),
+        ("members", &[0, 2, 69, 71, 75, 78]),
         ("exporter", &[0, 2, 71]),
         ("top", &[0, 2, 71]),
         ("bench", &[0, 2, 69, 71, 78]),

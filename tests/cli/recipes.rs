@@ -28,7 +28,7 @@ fn block(language: &str, text: &str) -> String {
 }
 
 /// Runs a script in a folder, with quorlock on its path.
-fn sh(urls: &[String], folder: &TempDir, script: &str) -> Command {
+pub(crate) fn sh(urls: &[String], folder: &TempDir, script: &str) -> Command {
     let tool = Path::new(env!("CARGO_BIN_EXE_quorlock")).parent().unwrap();
     let path = std::env::var("PATH").unwrap();
     let mut command = program("sh", urls);

@@ -102,6 +102,10 @@ impl Printed {
         let document = own
             .iter()
             .find(|word| SCHEMAS.contains_key(**word) && !runs_command);
+        let is_change = own
+            .windows(2)
+            .any(|words| matches!(words, ["members", "change" | "finish" | "undo"]));
+        let document = if is_change { Some(&"change") } else { document };
         own.contains(&"--json").then(|| Printed {
             document: document.map(|name| (*name).to_owned()),
         })

@@ -1,6 +1,6 @@
 //! `quorlock break`: takes a lock away from its holder.
 
-use std::io::{BufRead, IsTerminal, Write, stderr, stdin};
+use std::io::{Write, stderr};
 
 use quorlock::node::{Fault, OwnerToken, Reply};
 use quorlock::{LockStatus, NodeVote, Redlock, Votes};
@@ -9,9 +9,9 @@ use serde_json::json;
 use crate::args::Break;
 use crate::exit::{self, Failure};
 use crate::nodes::connect;
-use crate::out;
 use crate::report::{Report, escape_control_characters};
 use crate::show::text;
+use crate::{out, question};
 
 pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, Failure> {
     let given = arguments.owner.as_deref().map(owner).transpose()?;
@@ -82,7 +82,7 @@ async fn confirmed(
             )));
         }
     };
-    if !stdin().is_terminal() || !stderr().is_terminal() {
+    if !question::is_possible() {
         return Err(Failure::usage(format!(
             "not on a terminal, so nobody can be asked: look at `quorlock show {resource}`, and give its owner with --owner"
         )));
@@ -91,24 +91,11 @@ async fn confirmed(
         "{}A holder that runs ends its work at once, or within a second if it has just begun. A holder that hangs may go on to write when it wakes up.\nBreak it? [y/N] ",
         text(&lock)
     );
-    // On a thread of its own: the connections go on meanwhile.
-    if tokio::task::spawn_blocking(move || ask(&question))
-        .await
-        .unwrap_or(false)
-    {
+    if question::ask(question).await {
         return Ok(Some(owner));
     }
     let _ = writeln!(stderr(), "not broken");
     Ok(None)
-}
-
-fn ask(question: &str) -> bool {
-    let mut out = stderr().lock();
-    let _ = out.write_all(question.as_bytes());
-    let _ = out.flush();
-    let mut answer = String::new();
-    let read = stdin().lock().read_line(&mut answer);
-    read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes")
 }
 
 /// Whether a break has deleted the lock's keys.

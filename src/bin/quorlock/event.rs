@@ -5,6 +5,7 @@ mod text;
 
 use std::time::{Duration, Instant};
 
+use quorlock::change::Step;
 use quorlock::node::Reply;
 use quorlock::{Holder, LeaseHandle, Lost, Period, PeriodError, ReleaseOutcome, Votes};
 use serde_json::Value;
@@ -88,6 +89,8 @@ pub(crate) enum Event<'a> {
         part: usize,
         parts: usize,
     },
+    /// A step of a change of the set of nodes.
+    Changing(&'a Step),
     Log {
         weight: Weight,
         text: &'a str,
@@ -122,9 +125,11 @@ impl Event<'_> {
             | Event::NotStopped { .. }
             | Event::NotMarked { .. } => Weight::Error,
             Event::Released { outcome, .. } if **outcome != ReleaseOutcome::Released => Weight::Warning,
-            Event::Waiting { .. } | Event::Done { .. } | Event::Stopped { .. } | Event::Plan { .. } => {
-                Weight::Notice
-            }
+            Event::Changing(_)
+            | Event::Waiting { .. }
+            | Event::Done { .. }
+            | Event::Stopped { .. }
+            | Event::Plan { .. } => Weight::Notice,
             Event::Acquired { .. }
             | Event::Started { .. }
             | Event::Released { .. }

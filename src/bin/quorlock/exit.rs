@@ -133,11 +133,13 @@ Exit codes:
 
 pub(crate) const OF_MEMBERS: &str = "\
 Exit codes:
-    0  all clients use the same list of nodes, or there are no clients
-    2  usage error: options, URLs, durations
-   69  no node could be asked
+    0  all clients use the same list of nodes; the action is done, or the answer was no
+    2  usage error: options, URLs, durations; no terminal to ask on, and no --yes
+   69  no node could be asked; too few nodes take part in the change
    71  the result could not be printed
-   78  more than one list of nodes is in use";
+   75  another change came first, or is under way
+   78  more than one list of nodes is in use; a new node may not vote, is of another set, or its
+       clock is behind";
 
 pub(crate) const OF_EXPORTER: &str = "\
 Exit codes:

@@ -50,6 +50,7 @@ mod nodes;
 mod orphans;
 mod out;
 mod progress;
+mod question;
 mod report;
 mod run;
 mod setting;

@@ -40,7 +40,7 @@ pub(crate) fn urls(nodes: &Nodes) -> Result<Vec<String>, Failure> {
 }
 
 /// Splits a list of URLs at commas and blanks. A comma without a URL behind it is part of a password.
-fn split(list: &str) -> Vec<String> {
+pub(crate) fn split(list: &str) -> Vec<String> {
     let mut urls: Vec<String> = Vec::new();
     for word in list.split_whitespace() {
         let mut within = false;
@@ -78,6 +78,15 @@ pub(crate) fn quorum(nodes: usize) -> usize {
 
 /// Returns a builder with the nodes and the options to connect.
 pub(crate) fn builder(nodes: &Nodes, urls: &[String]) -> Result<RedlockBuilder, Failure> {
+    Ok(configs(nodes, urls)?
+        .into_iter()
+        .fold(Redlock::builder(), RedlockBuilder::node)
+        .follow_changes(nodes.follow_changes)
+        .connect_timeout(nodes.connect_timeout))
+}
+
+/// Reads URLs, and adds the options for passwords and certificates.
+pub(crate) fn configs(nodes: &Nodes, urls: &[String]) -> Result<Vec<NodeConfig>, Failure> {
     let provider = credentials::provider(nodes);
     let configure = |url: &String| {
         let config = with_tls(nodes, NodeConfig::from_url(url).map_err(Failure::usage)?)?;
@@ -86,11 +95,7 @@ pub(crate) fn builder(nodes: &Nodes, urls: &[String]) -> Result<RedlockBuilder, 
             None => config,
         })
     };
-    let configs = urls.iter().map(configure).collect::<Result<Vec<_>, _>>()?;
-    Ok(configs
-        .into_iter()
-        .fold(Redlock::builder(), RedlockBuilder::node)
-        .connect_timeout(nodes.connect_timeout))
+    urls.iter().map(configure).collect()
 }
 
 /// As [`builder`], to look for existing locks and clients.

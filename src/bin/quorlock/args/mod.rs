@@ -1,6 +1,7 @@
 //! The command line.
 
 mod holding;
+mod members;
 mod operating;
 mod shared;
 mod shell;
@@ -13,7 +14,8 @@ use std::path::PathBuf;
 use clap::{ArgAction, Args, Parser, Subcommand};
 
 pub(crate) use holding::{Acquire, Extend, Handle, Lead, Recipient, Release, Run, Supervised};
-pub(crate) use operating::{Break, Doctor, Locks, Members, Show, Status};
+pub(crate) use members::{Members, MembersAction};
+pub(crate) use operating::{Break, Doctor, Locks, Show, Status};
 pub(crate) use shared::{Existing, Locking, Nodes};
 pub(crate) use shell::{Completions, Man};
 pub(crate) use times::{LockTimes, Wait};

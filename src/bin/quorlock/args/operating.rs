@@ -96,16 +96,3 @@ pub(crate) struct Break {
     #[command(flatten)]
     pub(crate) existing: Existing,
 }
-
-/// Show the lists of nodes in use, and their clients
-///
-/// Two different lists can both have a quorum, so clients of the later list get no locks. The list given here only says which
-/// nodes to ask; it is not registered. Listing clients needs the right +scan.
-///
-/// Exits with 0 if at most one list is in use, with 78 if there are lists of different nodes, with 69 if no node could be asked.
-#[derive(Debug, Args)]
-#[command(after_help = exit::OF_MEMBERS)]
-pub(crate) struct Members {
-    #[command(flatten)]
-    pub(crate) existing: Existing,
-}

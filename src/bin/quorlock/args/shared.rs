@@ -28,6 +28,9 @@ pub(crate) struct Nodes {
     /// line may say how long the password is valid, such as 15m; connections then authenticate again before that
     #[arg(long, value_name = "COMMAND", env = CREDENTIALS_COMMAND)]
     pub(crate) credentials_command: Option<String>,
+    /// Connect to any node that a change of the set names, with the first node's password and TLS settings
+    #[arg(long, env = "QUORLOCK_FOLLOW_CHANGES")]
+    pub(crate) follow_changes: bool,
     /// How long to wait until a quorum of nodes is connected
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_CONNECT_TIMEOUT", default_value = "5s", value_parser = duration)]
     pub(crate) connect_timeout: Duration,

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use quorlock::change::Step;
 use quorlock::{LossReason, NodeVote, ReleaseOutcome, Votes};
 use serde_json::{Value, json};
 
@@ -89,6 +90,15 @@ impl Event<'_> {
                 "event": "plan", "keys": keys, "nodes": nodes, "parts": parts, "length_ms": millis(*length),
                 "counters_expire_after_ms": counters_expire_after.map(millis),
             }),
+            Event::Changing(step) => {
+                let (step, wait_ms, version) = match step {
+                    Step::WaitsForGuard(time) => ("guard", Some(millis(*time)), None),
+                    Step::Decided(view) => ("decided", None, Some(view.version())),
+                    Step::WaitsForLeases(time) => ("leases", Some(millis(*time)), None),
+                    _ => ("transfer", None, None),
+                };
+                json!({"event": "changing", "step": step, "wait_ms": wait_ms, "version": version})
+            }
             Event::Measuring { what, part, parts } => {
                 json!({"event": "measuring", "what": what, "part": part, "parts": parts})
             }

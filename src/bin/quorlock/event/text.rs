@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use quorlock::change::Step;
 use quorlock::node::Reply;
 use quorlock::{LossReason, Lost, NodeVote, ReleaseOutcome};
 
@@ -147,6 +148,15 @@ impl Event<'_> {
                     short(*length),
                 )
             }
+            Event::Changing(step) => match step {
+                Step::WaitsForGuard(time) => format!("waiting {} for the restart guard", short(*time)),
+                Step::Decided(view) => format!("decided version {}: {view}", view.version()),
+                Step::WaitsForLeases(time) => format!(
+                    "waiting {} until earlier leases have moved or ended",
+                    short(*time)
+                ),
+                _ => "copying fencing tokens and marks of periods".to_owned(),
+            },
             Event::Measuring { what, part, parts } => format!("measuring {what} ({part} of {parts})"),
             Event::Log { weight, text } => match weight {
                 Weight::Error => format!("error: {text}"),

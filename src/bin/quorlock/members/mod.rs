@@ -1,8 +1,12 @@
-//! `quorlock members`: shows the lists of nodes in use, and their clients.
+//! `quorlock members`: shows the lists of nodes in use, and their clients. `change.rs` changes the set.
+
+mod change;
+mod set;
 
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use quorlock::change::Survey;
 use quorlock::node::Fault;
 use quorlock::{NodeList, Registrations};
 use serde_json::{Value, json};
@@ -14,11 +18,19 @@ use crate::report::Report;
 use crate::{nodes, out};
 
 pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, Failure> {
+    if let Some(action) = arguments.action {
+        return change::act(action, &arguments, report).await;
+    }
     let existing = &arguments.existing;
     let asked = nodes::urls(&existing.nodes)?.len();
-    let builder = nodes::builder_for(existing)?;
-    let found = builder.registrations().await.map_err(Failure::usage)?;
-    out::print(report, || document(&found), || text(&found, asked))?;
+    let mut proposer = change::proposer(&arguments, Vec::new(), report)?;
+    let (found, survey) = tokio::join!(nodes::builder_for(existing)?.registrations(), proposer.survey());
+    let found = found.map_err(Failure::usage)?;
+    out::print(
+        report,
+        || document(&found, &survey),
+        || text(&found, &survey, asked),
+    )?;
     Ok(code(&found, asked))
 }
 
@@ -30,7 +42,7 @@ fn code(found: &Registrations, asked: usize) -> u8 {
     }
 }
 
-fn document(found: &Registrations) -> Value {
+fn document(found: &Registrations, survey: &Survey) -> Value {
     let list = |list: &NodeList| {
         json!({
             "nodes": words(&list.nodes), "clients": words(&list.clients), "registered_on": words(&list.registered_on),
@@ -38,7 +50,10 @@ fn document(found: &Registrations) -> Value {
         })
     };
     let lists: Vec<_> = found.lists.iter().map(list).collect();
-    json!({ "lists": lists, "has_conflict": found.has_conflict, "faults": faults(&found.faults), "unlisted": faults(&found.unlisted) })
+    json!({
+        "lists": lists, "has_conflict": found.has_conflict, "faults": faults(&found.faults), "unlisted": faults(&found.unlisted),
+        "set": set::document(survey),
+    })
 }
 
 fn faults(faults: &[(Arc<str>, Fault)]) -> Vec<Value> {
@@ -52,7 +67,7 @@ fn words(list: &[Arc<str>]) -> Vec<&str> {
     list.iter().map(|word| &**word).collect()
 }
 
-fn text(found: &Registrations, asked: usize) -> String {
+fn text(found: &Registrations, survey: &Survey, asked: usize) -> String {
     let mut text = String::new();
     for list in &found.lists {
         let _ = writeln!(
@@ -80,6 +95,9 @@ fn text(found: &Registrations, asked: usize) -> String {
             "{node}: clients are not listed: {}",
             nodes::not_listed(fault)
         );
+    }
+    if !found.has_conflict && (survey.view().version() > 0 || survey.proposed().is_some()) {
+        return text + &set::text(survey);
     }
     let verdict = match found.lists.len() {
         _ if found.faults.len() == asked => "no node could be asked",

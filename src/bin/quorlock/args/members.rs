@@ -1,0 +1,69 @@
+//! The command that shows and changes the set of nodes.
+
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, ValueEnum};
+
+use super::Existing;
+use super::times::duration;
+use crate::exit;
+
+/// Show the set of nodes and its clients, or change it while locks are held
+///
+/// Without an action, shows the lists of nodes in use, and the state of a change. Two different lists can both have a quorum, so
+/// clients of the later list get no locks. The list given here is not registered.
+///
+/// `change` shows a plan, asks, and carries it out. It needs a quorum of the old nodes and of the new ones. If it is interrupted,
+/// locks go on: run it again, or `finish`, or `undo`. Listing clients and changing the set need the right +scan.
+#[derive(Debug, Args)]
+#[command(after_help = exit::OF_MEMBERS)]
+#[command(group = ArgGroup::new("changing").multiple(true).requires("action"))]
+pub(crate) struct Members {
+    /// What to do with the set
+    pub(crate) action: Option<MembersAction>,
+    #[command(flatten)]
+    pub(crate) existing: Existing,
+    /// The guard window of the clients. A change waits for the longer of this and the registered ones [default: 30s]
+    #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
+    pub(crate) guard_window: Option<Duration>,
+    /// change: the whole new list
+    #[arg(long, value_name = "URL,...", group = "changing", conflicts_with_all = ["add", "remove", "replace"])]
+    pub(crate) to: Vec<String>,
+    /// change: add these nodes
+    #[arg(long, value_name = "URL,...", group = "changing")]
+    pub(crate) add: Vec<String>,
+    /// change: remove these nodes
+    #[arg(long, value_name = "URL,...", group = "changing")]
+    pub(crate) remove: Vec<String>,
+    /// change: remove one node and add another, by their URLs
+    #[arg(long, value_name = "OLD=NEW", group = "changing")]
+    pub(crate) replace: Vec<String>,
+    /// change: keep a node that loses its data out of the set, until a change admits it again
+    #[arg(long, group = "changing")]
+    pub(crate) pin: bool,
+    /// change: let such a node return after the restart guard, as in a set that was never pinned
+    #[arg(long, group = "changing", conflicts_with = "pin")]
+    pub(crate) no_pin: bool,
+    /// change: only show the plan
+    #[arg(long, group = "changing")]
+    pub(crate) dry_run: bool,
+    /// change: stop half way, with old and new nodes in use
+    #[arg(long, group = "changing")]
+    pub(crate) no_finish: bool,
+    /// change, finish: go on without a quorum of the old nodes. Only if they are lost for good
+    #[arg(long, group = "changing")]
+    pub(crate) force: bool,
+    /// Do not ask
+    #[arg(short, long, group = "changing")]
+    pub(crate) yes: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum MembersAction {
+    /// Change the set to other nodes
+    Change,
+    /// Finish the change that is under way
+    Finish,
+    /// Return to the old nodes, if a change is under way
+    Undo,
+}

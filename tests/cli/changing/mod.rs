@@ -1,0 +1,234 @@
+//! `quorlock members change`, while clients hold locks. `recipes.rs` carries out the recipes of `docs/operating.md`.
+
+mod recipes;
+
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use quorlock::testbed::Testbed;
+use quorlock::{AcquireError, ConnectError, Lease, NodeConfig, Period, Redlock, RedlockBuilder};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tokio::process::Command;
+use tokio::time::sleep;
+
+use crate::support::{PATIENCE, Running, eventually, finish, text, with};
+
+/// The TTL and the guard window of the clients.
+const WINDOW: Duration = Duration::from_secs(10);
+/// The tool's own window is shorter, so it must find that of the clients.
+const SETTINGS: [(&str, &str); 3] = [
+    ("QUORLOCK_GUARD_WINDOW", "2s"),
+    ("QUORLOCK_TTL", "2s"),
+    ("QUORLOCK_FOLLOW_CHANGES", "true"),
+];
+
+fn builder(urls: &[String]) -> RedlockBuilder {
+    Redlock::builder()
+        .urls(urls)
+        .guard_window(WINDOW)
+        .connect_timeout(PATIENCE)
+        .within(PATIENCE)
+}
+
+fn addresses(urls: &[String]) -> Value {
+    urls.iter()
+        .map(|url| NodeConfig::from_url(url).unwrap().name().to_string())
+        .collect()
+}
+
+/// Holds the lock "r" with a client that follows changes.
+async fn hold(urls: &[String]) -> (Redlock, Lease) {
+    let redlock = builder(urls).follow_changes(true).connect().await.unwrap();
+    let lease = redlock.lock("r").acquire().await.unwrap();
+    (redlock, lease)
+}
+
+/// Checks that the lease excludes a client with this list, and that the next token is larger.
+async fn hand_over(lease: Lease, urls: &[String]) {
+    let next = builder(urls).connect().await.unwrap();
+    assert!(next.lock("r").try_acquire().await.is_err());
+    eventually("the lease is renewed", async || {
+        assert!(lease.is_held(), "{lease:?}");
+        lease.extend().await.is_ok()
+    })
+    .await;
+    let token = lease.fencing_token();
+    let _ = lease.release().await;
+    assert!(next.lock("r").acquire().await.unwrap().fencing_token() > token);
+}
+
+fn members(urls: &[String], arguments: &[&str]) -> Command {
+    let mut command = with(urls, &[&["--json", "members"], arguments].concat());
+    command.envs(SETTINGS);
+    command
+}
+
+async fn succeed(urls: &[String], arguments: &[&str]) -> Value {
+    let output = finish(members(urls, arguments)).await;
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+async fn fail(urls: &[String], arguments: &[&str], code: i32, message: &str) {
+    let output = finish(members(urls, arguments)).await;
+    let said = text(&output.stderr);
+    assert!(
+        output.status.code() == Some(code) && said.contains(message),
+        "{arguments:?}: {said}"
+    );
+}
+
+#[tokio::test]
+async fn tokens_and_marks_move_and_each_client_is_told() {
+    let testbed = crate::secured(6, "secret").await;
+    let urls = testbed.urls();
+    let (old, new) = urls.split_at(3);
+    let (follower, lease) = hold(old).await;
+    let outdated = builder(old).connect().await.unwrap();
+    let period = Period::containing(SystemTime::now(), Duration::from_secs(365 * 86_400)).unwrap();
+    let job = outdated.lock("job").acquire().await.unwrap();
+    job.mark_done(period).await.unwrap();
+    let ahead = job.fencing_token().unwrap().get() + 3_600_000_000;
+    let _ = job.release().await;
+    let others = "for n = 1, 1000 do redis.call('SET', 'quorlock:' .. n .. '#fence', n) end";
+    for node in &testbed.nodes()[1..3] {
+        node.command(&["EVAL", others, "0"]).await.unwrap();
+        node.command(&["SET", "quorlock:job#fence", &ahead.to_string()])
+            .await
+            .unwrap();
+    }
+
+    let change = ["change", "--to", &new.join(","), "--yes"];
+    fail(old, &change, 78, "ahead of the new nodes' clocks").await;
+    assert_eq!(succeed(new, &[]).await["set"]["target"], addresses(new));
+    fail(old, &["change", "--add", &new[0], "--yes"], 75, "another change").await;
+    let early = tokio::spawn(
+        builder(new)
+            .connect()
+            .await
+            .unwrap()
+            .lock("job")
+            .forever()
+            .acquire(),
+    );
+    let done = succeed(old, &[&change[..], &["--force"]].concat()).await;
+    assert!(done["plan"]["lease_wait_ms"].as_u64() > Some(5_000), "{done}");
+
+    let job = early.await.unwrap().unwrap();
+    assert!(job.fencing_token().unwrap().get() > ahead && job.is_done(period).await.unwrap());
+    assert!(matches!(
+        outdated.lock("x").try_acquire().await,
+        Err(AcquireError::OtherNodes { .. })
+    ));
+    assert!(matches!(
+        builder(old).connect().await,
+        Err(ConnectError::OtherNodes(_))
+    ));
+    let record = testbed.nodes()[3]
+        .command(&["GET", "quorlock:#node"])
+        .await
+        .unwrap();
+    assert!(!record.as_str().unwrap().contains("secret"));
+    eventually("no client is connected to an old node", async || {
+        let clients = testbed.nodes()[0].command(&["CLIENT", "LIST"]).await.unwrap();
+        clients.as_str().unwrap().lines().count() == 1
+    })
+    .await;
+    assert_eq!(follower.watch_nodes().borrow().version(), 2);
+    hand_over(lease, new).await;
+}
+
+#[tokio::test]
+async fn clients_give_an_emptied_node_the_view_and_an_incomplete_list_gets_no_locks() {
+    let testbed = Testbed::start(5).await.unwrap();
+    let urls = testbed.urls();
+    let outdated = builder(&urls[..3]).connect().await.unwrap();
+    let lease = outdated.lock("r").acquire().await.unwrap();
+    succeed(&urls[..3], &["change", "--to", &urls.join(","), "--yes"]).await;
+    eventually("three of five are not enough for new locks", async || {
+        matches!(
+            outdated.lock("x").try_acquire().await,
+            Err(AcquireError::OtherNodes { .. })
+        )
+    })
+    .await;
+    hand_over(lease, &urls).await;
+    testbed.nodes()[0].command(&["FLUSHALL"]).await.unwrap();
+    eventually("the node has the view again", async || {
+        succeed(&urls[..1], &[]).await["set"]["version"] == 2
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_change_that_cannot_be_made_says_why_and_changes_nothing() {
+    let testbed = Testbed::start(6).await.unwrap();
+    let urls = testbed.urls();
+    let old = &urls[..3];
+    let _other_list = hold(&urls[4..5]).await;
+    testbed.nodes()[5].kill().await.unwrap();
+    let twice = format!("{}/1", urls[0]);
+    for (arguments, code, message) in [
+        (&["change"][..], 2, "name the change"),
+        (&["finish", "--add", &urls[3]], 2, "only `members change`"),
+        (&["change", "--add", &urls[3]], 2, "give --yes"),
+        (&["change", "--remove", &urls[3]], 2, "is no member"),
+        (&["change", "--remove", &old.join(",")], 2, "no nodes"),
+        (&["change", "--replace", &urls[3]], 2, "two URLs"),
+        (&["change", "--add", &urls[4]], 78, "another list of addresses"),
+        (&["change", "--add", &twice], 78, "the same server"),
+        (&["change", "--add", &urls[5]], 69, "cannot be made a member"),
+    ] {
+        fail(old, arguments, code, message).await;
+    }
+    let planned = succeed(old, &["change", "--add", &urls[3], "--dry-run"]).await;
+    assert_eq!(planned["plan"]["target"], addresses(&urls[..4]));
+    let undone = succeed(old, &["undo"]).await;
+    assert_eq!(
+        (&undone["outcome"], &undone["set"]["version"]),
+        (&json!("unchanged"), &json!(0))
+    );
+}
+
+/// `QUORLOCK_KILL_EVERY` sets the seconds between two moments. A change takes twelve.
+#[tokio::test]
+async fn a_command_that_is_killed_is_finished_or_undone() {
+    let step = std::env::var("QUORLOCK_KILL_EVERY").map_or(11, |text| text.parse().unwrap());
+    let trial = async |(second, undoes): (u64, bool)| {
+        let testbed = Testbed::start(4).await.unwrap();
+        let urls = testbed.urls();
+        let (old, new) = (&urls[..3], &urls[1..]);
+        let (_redlock, lease) = hold(old).await;
+        let change = ["change", "--to", &new.join(","), "--yes"];
+        let mut running = Running::start(members(old, &change));
+        running.event("log").await;
+        sleep(Duration::from_secs(second)).await;
+        running.signal(Signal::KILL);
+        running.end().await;
+        let before = succeed(old, &[]).await["set"].take();
+        let is_too_late = before["version"] == 2 || before["version"] == 1 && before["has_proposal"] == true;
+        let (action, list) = if undoes && !is_too_late {
+            (&["undo"][..], old)
+        } else {
+            (&change[..], new)
+        };
+        let set = succeed(old, action).await["set"].take();
+        assert_eq!(
+            (&set["members"], &set["target"]),
+            (&addresses(list), &Value::Null)
+        );
+        println!(
+            "killed after {second} s at version {}; {}: version {}",
+            before["version"], action[0], set["version"]
+        );
+        hand_over(lease, list).await;
+    };
+    let trials: Vec<_> = (0..=12)
+        .step_by(step)
+        .flat_map(|second| [(second, false), (second, true)])
+        .collect();
+    for some in trials.chunks(6) {
+        join_all(some.iter().copied().map(trial)).await;
+    }
+}

@@ -1,0 +1,97 @@
+//! The commands of "Changing the nodes" in `docs/operating.md`. The nodes a to f are six servers; the set begins as a, b and c.
+
+use quorlock::testbed::{Data, Testbed};
+
+use super::{SETTINGS, addresses, hand_over, hold, succeed};
+use crate::recipes::sh;
+use crate::support::{Running, finish, text};
+
+/// Returns the block of commands behind these bold words. Nobody is asked.
+fn recipe(title: &str, urls: &[String]) -> String {
+    let (_, rest) = include_str!("../../../docs/operating.md")
+        .split_once(&format!("**{title}"))
+        .unwrap();
+    let block = rest.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
+    let script = format!(
+        "set -e{}",
+        block.replace("members change", "members change --yes")
+    );
+    ('a'..).zip(urls).fold(script, |script, (name, url)| {
+        script.replace(&format!("redis://{name}"), url)
+    })
+}
+
+/// Kills some servers, and carries the recipes out. Each must leave these members.
+async fn check(dead: &[usize], recipes: &[(&str, &[usize])]) {
+    let (testbed, folder) = (Testbed::start(6).await.unwrap(), tempfile::tempdir().unwrap());
+    let urls = testbed.urls();
+    let (redlock, mut lease) = hold(&urls[..3]).await;
+    for server in dead {
+        testbed.nodes()[*server].kill().await.unwrap();
+    }
+    let mut list = urls[..3].to_vec();
+    for (title, members) in recipes {
+        let mut command = sh(&list, &folder, &recipe(title, &urls));
+        command.envs(SETTINGS);
+        let output = finish(command).await;
+        assert!(output.status.success(), "{title}: {}", text(&output.stderr));
+        list = members.iter().map(|server| urls[*server].clone()).collect();
+        assert_eq!(succeed(&list, &[]).await["set"]["members"], addresses(&list));
+    }
+    if dead.len() > 1 {
+        assert!(!lease.is_held());
+        lease = redlock.lock("r").acquire().await.unwrap();
+    }
+    hand_over(lease, &list).await;
+}
+
+#[tokio::test]
+async fn a_node_is_replaced_dead_or_alive() {
+    let recipes = [("Replace a node", &[0, 1, 3][..])];
+    tokio::join!(check(&[2], &recipes), check(&[], &recipes));
+}
+
+#[tokio::test]
+async fn a_set_grows_and_shrinks() {
+    check(&[], &[("Grow", &[0, 1, 2, 3, 4]), ("Shrink", &[0, 1, 2])]).await;
+}
+
+#[tokio::test]
+async fn a_set_moves_to_other_machines() {
+    tokio::join!(
+        check(&[], &[("Move", &[3, 4, 5])]),
+        check(&[], &[("With clients that do not follow", &[0, 1, 3])])
+    );
+}
+
+#[tokio::test]
+async fn a_lost_majority_is_replaced_by_force() {
+    check(&[1, 2], &[("A majority is lost", &[0, 3, 4])]).await;
+}
+
+#[tokio::test]
+async fn a_pinned_set_is_upgraded_by_a_rolling_restart() {
+    let (testbed, folder) = (crate::testbed().await, tempfile::tempdir().unwrap());
+    let urls = testbed.urls();
+    let (_redlock, lease) = hold(&urls).await;
+    // In place of ssh, the script names the host and waits until this test has restarted it.
+    let ssh = "ssh() { echo \"restart $1\"; until [ -e $1 ]; do sleep 0.1; done; }";
+    let script = [
+        ssh.to_owned(),
+        recipe("Pin", &urls),
+        recipe("Upgrade Redis", &urls),
+    ]
+    .join("\n");
+    let mut command = sh(&urls, &folder, &script);
+    command.envs(SETTINGS);
+    let mut running = Running::start(command);
+    for (host, node) in ["a", "b", "c"].into_iter().zip(testbed.nodes()) {
+        while running.line().await != format!("restart {host}") {}
+        node.restart(Data::Keep).await.unwrap();
+        std::fs::write(folder.path().join(host), "").unwrap();
+    }
+    running.rest().await;
+    assert_eq!(running.end().await.0, Some(0));
+    assert_eq!(succeed(&urls, &[]).await["set"]["pinned"], true);
+    hand_over(lease, &urls).await;
+}
