@@ -7,6 +7,7 @@
 //! * I5: a shutdown ends in time, and leaves neither keys nor tasks.
 //! * I6: after all faults, every lock can be acquired.
 //! * I7: without faults, a set of resources is acquired within a bound (`workload/sets.rs`).
+//! * I8: a version has one view, and each change can be ended. Without faults, it ends no lease (`workload/changes.rs`).
 
 use std::collections::BTreeMap;
 
@@ -75,7 +76,7 @@ pub(crate) fn history(records: &mut Records, plan: &Plan, pauses: &[Vec<Pause>])
         grants.sort_by_key(|grant| grant.returned);
         exclusion(records, plan, &grants);
         takeovers(records, &grants);
-        if plan.counters_keep_order {
+        if plan.counters_keep_order && !records.change_is_forgotten {
             order(records, grants);
         }
     }
@@ -87,18 +88,19 @@ pub(crate) fn history(records: &mut Records, plan: &Plan, pauses: &[Vec<Pause>])
 
 /// Checks that leases do not overlap (I1).
 fn exclusion(records: &mut Records, plan: &Plan, grants: &[Grant]) {
+    let excludes = plan.excludes() && !records.change_is_forgotten;
     let mut last: Option<&Grant> = None;
     for grant in grants {
         if let Some(before) = last
             && (grant.returned as i64 * 1_000) < before.end()
         {
-            if plan.excludes() {
+            if excludes {
                 records.violated(format!("I1: {grant:?} overlaps with {before:?}"));
             } else {
                 records.tally.count("overlap, where allowed");
             }
         }
-        if plan.excludes() {
+        if excludes {
             records.tally.count("I1 checked");
         }
         if last.is_none_or(|before| before.end() < grant.end()) {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorlock::simulation::Node;
 use quorlock::{LeaseHandle, Redlock};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{advance, sleep_until};
@@ -106,28 +105,28 @@ impl Client {
 
     pub(crate) fn start(&self, number: usize, plan: &Arc<Plan>, ledger: &Arc<Ledger>, rng: Rng) {
         let _inside = self.runtime.enter();
-        let node = |server| {
-            Arc::new(SimulatedNode {
-                name: format!("server{server}").into(),
-                server,
-                connections: self.connections.clone(),
-            }) as Arc<dyn Node>
-        };
         let connections = self.connections.clone();
         let builder = Redlock::builder()
             .simulated_owner_tokens(|| fastrand::u128(..))
             .suspended_time(move || Duration::from_millis(connections.slept()))
             .restart_guard(plan.guard.is_some())
             .guard_window(plan.guard.unwrap_or(Duration::from_secs(30)));
-        let redlock = builder
-            .custom_nodes((0..plan.clocks.len()).map(node).collect())
-            .unwrap();
         let workload = Arc::new(Workload {
             client: number,
             connections: self.connections.clone(),
             ledger: ledger.clone(),
             plan: plan.clone(),
         });
+        let (nodes, list) = (
+            SimulatedNode::all(plan.clocks.len(), &self.connections),
+            workload.own_list(),
+        );
+        let own = nodes
+            .iter()
+            .filter(|node| list.contains(node.name()))
+            .cloned()
+            .collect();
+        let redlock = builder.custom_set(own, Arc::new(nodes)).unwrap();
         if self.phases == 0 {
             self.runtime.spawn(workload.work(redlock, rng));
         } else {

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::memory::MemoryId;
 use crate::node_clock::NodeClock;
+use crate::node_model::Keyspace;
 use crate::store::{Write, WriteOutcome};
 
 pub(crate) type Answer = Result<Reply, Fault>;
@@ -39,9 +40,20 @@ pub(crate) struct Call {
     pub(crate) sent_local: i64,
 }
 
+/// A proposer's request. Dropping it breaks the connection.
+pub(crate) struct Command {
+    pub(crate) server: usize,
+    pub(crate) run: u32,
+    pub(crate) execute: Box<dyn FnOnce(&mut Keyspace) -> Delivery + Send>,
+}
+
+/// Hands the answer to the proposer.
+pub(crate) type Delivery = Box<dyn FnOnce() + Send>;
+
 /// A message of a client to the simulation.
 pub(crate) enum Message {
     Call(Box<Call>),
+    Command(Command),
     Write(u64, Write),
     /// The client starts to listen on a server, or stops.
     Listen(usize, u64),

@@ -1,7 +1,9 @@
 //! The record of a run: grants, counts and violations.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use quorlock::change::AgreedView;
 
 /// How a lease ended that was not lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +71,10 @@ pub(crate) struct Records {
     /// Acquires whose leases were leaked, and the clients that did so.
     pub(crate) forgotten: BTreeSet<u32>,
     pub(crate) leaky: BTreeSet<usize>,
+    /// The views that were installed on any server, in the order in which that first happened.
+    pub(crate) views: Vec<Arc<AgreedView>>,
+    /// A loss of data has left a quorum of an earlier list without a trace of the change: the limit of the rules N.
+    pub(crate) change_is_forgotten: bool,
     pub(crate) violations: Vec<String>,
     acquires: u32,
 }

@@ -2,7 +2,7 @@
 //! determines the run.
 //!
 //! ```text
-//! cargo test --features testbed,simulation --test randomised     20 s, QUORLOCK_SIM_SECONDS, or QUORLOCK_SIM_SEEDS runs
+//! cargo test --features testbed,simulation --test randomised     twice 15 s, QUORLOCK_SIM_SECONDS, or QUORLOCK_SIM_SEEDS runs
 //! QUORLOCK_SIM_SEED=7 cargo test [...] --test randomised         one run, with its log
 //! make simulate SECONDS=600                                      optimised, and longer
 //! ```
@@ -44,12 +44,13 @@ use std::time::{Duration, Instant};
 
 use libtest_mimic::{Arguments, Failed, Trial};
 
+use plan::CHANGES_FROM;
 use report::Report;
 use world::{Outcome, World};
 
 /// The number of seeds, unless the environment sets a time or a number.
 const SEEDS: u64 = 20_000;
-const SECONDS: u64 = 20;
+const SECONDS: u64 = 15;
 const THREADS: u64 = 2;
 
 thread_local! {
@@ -69,7 +70,10 @@ fn main() -> ExitCode {
         None => vec![
             Trial::test("seeds_that_once_failed_do_so_no_more", once_failed),
             Trial::test("the_same_seed_is_the_same_run", the_same_again),
-            Trial::test("whatever_goes_wrong_the_invariants_hold", many),
+            Trial::test("whatever_goes_wrong_the_invariants_hold", || many(0)),
+            Trial::test("they_also_hold_while_the_set_of_nodes_changes", || {
+                many(CHANGES_FROM)
+            }),
         ],
     };
     libtest_mimic::run(&arguments, trials).exit_code()
@@ -131,7 +135,7 @@ fn once_failed() -> Result<(), Failed> {
 }
 
 fn the_same_again() -> Result<(), Failed> {
-    for seed in 0..36 {
+    for seed in (0..24).chain(CHANGES_FROM..CHANGES_FROM + 12) {
         let (first, second) = (run(seed, false)?, run(seed, false)?);
         if first.log.hash() != second.log.hash() {
             return Err(format!("seed {seed} is a different run each time").into());
@@ -140,8 +144,8 @@ fn the_same_again() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Runs seeds until the time or the number is reached.
-fn many() -> Result<(), Failed> {
+/// Runs the seeds from `base` on, until the time or the number is reached.
+fn many(base: u64) -> Result<(), Failed> {
     let seconds = number("QUORLOCK_SIM_SECONDS");
     let most = if seconds.is_some() { u64::MAX } else { SEEDS };
     let seeds = number("QUORLOCK_SIM_SEEDS").unwrap_or(most);
@@ -158,7 +162,7 @@ fn many() -> Result<(), Failed> {
                 if seed >= seeds {
                     break;
                 }
-                match check(seed) {
+                match check(base + seed) {
                     Ok(outcome) => report.add(&outcome),
                     Err(failure) => report
                         .failures
@@ -191,5 +195,5 @@ fn many() -> Result<(), Failed> {
     let mut report = Report::default();
     reports.into_iter().for_each(|other| report.merge(other));
     println!("{report}in {:.1} s", started.elapsed().as_secs_f64());
-    report.verdict().map_err(Failed::from)
+    report.verdict(base == CHANGES_FROM).map_err(Failed::from)
 }

@@ -10,6 +10,8 @@ use crate::server::{Memory, ServerClock};
 /// The servers' time at the beginning of every run, in microseconds since 1970.
 const EPOCH: i64 = 1_795_000_000_000_000;
 pub(crate) const LONGEST_TTL: u64 = 2_000;
+/// From this seed on, the set of nodes is changed during a run.
+pub(crate) const CHANGES_FROM: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Profile {
@@ -128,6 +130,11 @@ pub(crate) struct Plan {
     pub(crate) fenced: Vec<bool>,
     /// Whether tasks lock sets of resources.
     pub(crate) has_sets: bool,
+    /// How many clients also change the set of nodes, and whether they may pin it.
+    pub(crate) proposers: usize,
+    pub(crate) pins: bool,
+    /// The number of servers in the first list.
+    pub(crate) first_members: usize,
     pub(crate) ttl: (u64, u64),
     /// The end of faults and new acquires.
     pub(crate) until: u64,
@@ -151,12 +158,13 @@ impl Plan {
         let rng = &mut Rng::with_seed(seed ^ 0x9e37_79b9_7f4a_7c15);
         let profile = Profile::ALL[rng.usize(..Profile::ALL.len())];
         let calm = profile == Profile::Calm;
-        let servers = [3, 3, 3, 4, 5, 5][rng.usize(..6)];
+        let changes = seed >= CHANGES_FROM;
+        let servers = [3, 3, 3, 4, 5, 5][rng.usize(..6)] + usize::from(changes);
         let clients = rng.usize(2..=4);
         let clocks_behave = !profile.has(Profile::Clocks) || (profile == Profile::Everything && rng.bool());
         let forgets = profile.has(Profile::Crashes) && rng.u8(..3) > 0;
         // Lost counters start ahead of the old ones only if the servers' clocks agree.
-        let agree = forgets || rng.bool();
+        let agree = forgets || rng.bool() || changes && rng.bool();
         let shortest = [200, 200, 500, 1_000][rng.usize(..4)];
         let longest = rng.u64(shortest..=LONGEST_TTL);
         let short_retention = rng.u8(..4) == 0 && agree && clocks_behave;
@@ -180,6 +188,9 @@ impl Plan {
             fenced: (0..rng.usize(1..=3)).map(|_| rng.u8(..5) > 0).collect(),
             // Not drawn, so that the seeds in `seeds.txt` stay the runs that they were.
             has_sets: seed % 9 == 5,
+            proposers: 0,
+            pins: false,
+            first_members: servers,
             ttl: (shortest, longest),
             until: rng.u64(3_000..=if forgets { 12_000 } else { 9_000 }),
             guard: (rng.u8(..8) > 0).then(|| Duration::from_millis(rng.u64(2_500..=4_000))),
@@ -199,6 +210,12 @@ impl Plan {
             counters_keep_order: false,
         };
         plan.counters_keep_order = plan.memory_intact || (plan.guard.is_some() && clocks_behave);
+        if changes {
+            (plan.proposers, plan.pins) = (rng.usize(1..=2), rng.u8(..4) == 0);
+            plan.first_members = [1, 3, 3, 3, servers - 1][rng.usize(..5)];
+            // Long enough for a whole change.
+            plan.until = plan.until.max(6_000);
+        }
         plan.trouble(rng);
         if plan.has_sets {
             plan.fenced = vec![plan.fenced[0]; rng.usize(2..=5)];

@@ -42,6 +42,16 @@ const SOMETIMES: [&str; 31] = [
     "extended, which does not count yet",
 ];
 
+/// What must also occur in runs that change the set of nodes.
+const WITH_CHANGES: [&str; 6] = [
+    "change: carried out",
+    "change: finish succeeded",
+    "change: undo succeeded",
+    "change: proposer killed",
+    "change: another came first",
+    "change: earlier view refused",
+];
+
 /// In so many runs, all of that occurs.
 const MANY: u64 = 2_000;
 
@@ -73,7 +83,7 @@ impl Report {
     }
 
     /// Returns an error if a run has failed, or if something is missing after [`MANY`] runs.
-    pub(crate) fn verdict(&self) -> Result<(), String> {
+    pub(crate) fn verdict(&self, has_changes: bool) -> Result<(), String> {
         if !self.failures.is_empty() {
             return Err(self.failures.join("\n\n"));
         }
@@ -82,6 +92,7 @@ impl Report {
         }
         let missing: Vec<&str> = SOMETIMES
             .into_iter()
+            .chain(WITH_CHANGES.into_iter().filter(|_| has_changes))
             .filter(|what| !self.tally.0.contains_key(what))
             .collect();
         match missing.is_empty() {

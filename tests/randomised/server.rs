@@ -8,7 +8,7 @@ use quorlock::simulation::{Action, OwnerToken, Reply};
 
 use crate::connections::{Answer, Call, Probe};
 use crate::memory::{Durability, Finding, Look, MemoryId, Process, Record};
-use crate::node_model::{self, Keyspace, Snapshot};
+use crate::node_model::{self, Keyspace, Snapshot, change};
 use crate::plan::Plan;
 
 const ONE_SECOND: i64 = 1_000_000;
@@ -121,8 +121,9 @@ impl Server {
     }
 
     fn write_record(&mut self, record: &str) {
+        let record = format!("{record}{}", change::record(&self.keyspace).1);
         self.keyspace
-            .execute(&["SET", &lock_script::record_key(), record]);
+            .execute(&["SET", &lock_script::record_key(), &record]);
     }
 
     /// Connects a client, and makes or moves the record if necessary (M1). Returns what the client finds, and how the record was
@@ -163,10 +164,7 @@ impl Server {
             self.write_record(record);
         }
         self.register(client, plan);
-        let text = self
-            .keyspace
-            .string(&lock_script::record_key())
-            .unwrap_or_default();
+        let (text, _) = change::record(&self.keyspace);
         let probe = Probe {
             run: self.run,
             time,
@@ -194,7 +192,7 @@ impl Server {
     }
 
     fn record(&self) -> Option<Record> {
-        self.keyspace.string(&lock_script::record_key())?.parse().ok()
+        change::record(&self.keyspace).0.parse().ok()
     }
 
     /// Registers a client (M4). Only later starts of the server depend on that.
@@ -202,6 +200,11 @@ impl Server {
         let life = plan.guard.unwrap_or_default() + plan.look_period();
         let (key, life) = (format!("{REGISTRATION}{client}"), life.as_millis().to_string());
         self.keyspace.execute(&["SET", &key, "", "PX", &life]);
+    }
+
+    pub(crate) fn keyspace(&mut self, now: u64) -> &mut Keyspace {
+        self.keyspace.now = self.clock.micros(now);
+        &mut self.keyspace
     }
 
     pub(crate) fn flush(&mut self) {

@@ -1,5 +1,6 @@
 //! What the clients do with locks.
 
+mod changes;
 mod sets;
 
 use std::pin::pin;
@@ -51,6 +52,9 @@ impl Workload {
                 }
             });
         }
+        if self.client < self.plan.proposers {
+            tasks.spawn(self.clone().change_nodes(rng.fork()));
+        }
         while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended {
                 self.violated(format!("a task of client {} has panicked: {error}", self.client));
@@ -62,6 +66,9 @@ impl Workload {
 
     /// After all faults, acquires every lock (I6).
     pub(crate) async fn finish(self: Arc<Self>, redlock: Redlock) {
+        if self.client == 0 && self.plan.proposers > 0 {
+            self.end_change().await;
+        }
         for resource in 0..self.plan.fenced.len() {
             let acquire = self.ledger.records().next_acquire();
             let request = redlock.lock(name(resource)).ttl(ms(1_000)).within(ms(6_000));
@@ -75,6 +82,11 @@ impl Workload {
                     self.ended(grant, End::Released);
                     let _ = lease.release().await;
                 }
+                Err(_) if self.may_need_operator() => self
+                    .ledger
+                    .records()
+                    .tally
+                    .count("change: no locks without an operator"),
                 // A key outlives the run if its server's clock was put back.
                 Err(_) if !self.plan.clocks_behave => self
                     .ledger
@@ -123,7 +135,8 @@ impl Workload {
             .fencing(self.plan.fenced[resource])
             .counter_retention(self.plan.retention)
             .watchdog(watchdog);
-        if rng.u8(..6) == 0 {
+        let is_capped = rng.u8(..6) == 0;
+        if is_capped {
             request = request.max_hold(ms(rng.u64(ttl / 2..=ttl * 3)));
         }
         let acquire = self.ledger.records().next_acquire();
@@ -163,6 +176,18 @@ impl Workload {
                 let grant = self.granted(&lease, acquire, resource, began);
                 self.hold(lease, grant, resource, watchdog, manual && !watchdog, rng)
                     .await;
+                // With a shorter TTL, even a calm network may be too slow.
+                if calm
+                    && watchdog
+                    && !is_capped
+                    && ttl >= 500
+                    && self.ledger.records().grants[grant].lost.is_some()
+                {
+                    self.violated(format!(
+                        "I8: client {} lost grant {grant} without a fault",
+                        self.client
+                    ));
+                }
             }
             Some(Err(error)) => self.refused(&error, limit),
         }

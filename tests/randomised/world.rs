@@ -1,6 +1,7 @@
 //! One run: clients, servers and the network, event by event.
 
 mod announcements;
+mod changes;
 pub(crate) mod event;
 mod looks;
 mod network;
@@ -15,11 +16,12 @@ use quorlock::simulation::OwnerToken;
 use crate::check;
 use crate::client::Client;
 use crate::connections::Message;
+use crate::connections::node::address;
 use crate::heap::Heap;
 use crate::ledger::{Ledger, Records};
 use crate::log::Log;
 use crate::plan::{LONGEST_TTL, Plan};
-use crate::server::Server;
+use crate::server::{Memory, Server};
 use crate::store::Store;
 
 use event::Event;
@@ -165,6 +167,10 @@ impl World {
         for message in self.clients[client].take_outbox() {
             match message {
                 Message::Call(call) => self.send(client, now, *call),
+                Message::Command(command) => {
+                    let latency = self.plan.latencies[client][command.server].draw(&mut self.rng);
+                    self.push(now + latency, Event::Command(client, command));
+                }
                 Message::Write(id, write) => {
                     let most = if self.rng.u8(..20) == 0 { 300 } else { 5 };
                     let latency = self.rng.u64(1..=most);
@@ -208,7 +214,9 @@ impl World {
                 }
             }
             Event::Answered(client, ref call, ..) => self.bring(client, call.server, event),
+            Event::Command(client, command) => self.execute(client, command),
             Event::Lost { client, server, .. }
+            | Event::Executed(client, server, _)
             | Event::Looked { client, server, .. }
             | Event::Subscribed(client, server, _)
             | Event::ListenersLost(client, server)
@@ -246,6 +254,9 @@ impl World {
             Event::Trouble(trouble) => self.trouble(trouble),
             Event::Restart { server, memory } => {
                 self.servers[server].restart(self.now, memory);
+                if memory != Memory::Kept {
+                    self.check_traces();
+                }
                 self.log.note(self.now, &[2, server as u64], || {
                     format!("server {server} started, memory {memory:?}")
                 });
@@ -295,10 +306,15 @@ impl World {
             records.violated(format!("I5: client {client} is done, but has {tasks} tasks"));
         }
         for (number, server) in self.servers.iter_mut().enumerate() {
+            // Keys on a node that has left expire.
+            let may_have_left = records
+                .views
+                .iter()
+                .any(|view| view.target().is_none() && !view.members().contains(&address(number)));
             for (name, owner, mark) in server.keys(self.now) {
                 let acquire = self.clients[mark.client].connections.acquire_of(owner);
                 let forgotten = acquire.is_some_and(|acquire| records.forgotten.contains(&acquire));
-                let excused = mark.ghost || !self.plan.clocks_behave || forgotten;
+                let excused = mark.ghost || !self.plan.clocks_behave || forgotten || may_have_left;
                 if mark.client == client && !excused {
                     records.violated(format!(
                         "I5: client {client} is done, but {name} is held on server {number}"

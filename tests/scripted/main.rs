@@ -7,6 +7,7 @@ mod attempts;
 mod breaking;
 mod cancelling;
 mod certifying;
+mod changing;
 mod cleaning;
 mod contention;
 #[cfg(feature = "metrics")]

@@ -1,6 +1,7 @@
 //! A model of a node for simulations: `lock.lua` itself on a keyspace in memory. Not every suite uses all of it.
 #![allow(dead_code, unused_imports)]
 
+pub(crate) mod change;
 mod keyspace;
 mod lua;
 

@@ -7,10 +7,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
-use quorlock::simulation::{Action, Fault, Listener, Listening, Node, NodeState, Request};
+use quorlock::simulation::{
+    Action, Agreement, Export, Fault, Listener, Listening, MemoryId, Node, NodeState, Request, Swap,
+};
 use tokio::sync::oneshot;
 
-use super::{Answer, Call, Connections, Message};
+use super::{Answer, Call, Command, Connections, Delivery, Message};
+use crate::node_model::{Keyspace, change};
 
 pub(crate) struct SimulatedNode {
     pub(crate) name: Arc<str>,
@@ -21,6 +24,45 @@ pub(crate) struct SimulatedNode {
 impl fmt::Debug for SimulatedNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)
+    }
+}
+
+pub(crate) fn address(server: usize) -> Arc<str> {
+    format!("server{server}").into()
+}
+
+impl SimulatedNode {
+    pub(crate) fn all(servers: usize, connections: &Arc<Connections>) -> Vec<Arc<dyn Node>> {
+        let node = |server| -> Arc<dyn Node> {
+            Arc::new(SimulatedNode {
+                name: address(server),
+                server,
+                connections: connections.clone(),
+            })
+        };
+        (0..servers).map(node).collect()
+    }
+
+    fn command<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Keyspace) -> Result<T, Fault> + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, Fault>> {
+        let (reply, answer) = oneshot::channel();
+        if let Some((_, run)) = self.connections.memory(self.server) {
+            let execute = Box::new(|keyspace: &mut Keyspace| -> Delivery {
+                let outcome = work(keyspace);
+                Box::new(|| drop(reply.send(outcome)))
+            });
+            self.connections.send(Message::Command(Command {
+                server: self.server,
+                run,
+                execute,
+            }));
+        }
+        let reason = "simulated".into();
+        answer
+            .map(|answer| answer.unwrap_or(Err(Fault::ConnectionLost { reason })))
+            .boxed()
     }
 }
 
@@ -124,6 +166,22 @@ impl Node for SimulatedNode {
 
     fn clock_advanced(&self) -> Duration {
         Duration::from_micros(self.connections.inner().links[self.server].advanced)
+    }
+
+    fn memory(&self) -> Option<MemoryId> {
+        let inner = self.connections.inner();
+        inner.links[self.server]
+            .memory
+            .as_ref()
+            .map(|(_, memory)| memory.id())
+    }
+
+    fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
+        self.command(|keyspace| change::agreement(keyspace, swap))
+    }
+
+    fn export(&self, memory: MemoryId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
+        self.command(move |keyspace| change::export(keyspace, memory, from))
     }
 
     fn status(&self) -> NodeState {

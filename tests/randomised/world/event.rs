@@ -2,16 +2,18 @@
 
 use quorlock::simulation::lock_script::Announcement;
 
-use crate::connections::{Answer, Call};
+use crate::connections::{Answer, Call, Command, Delivery};
 use crate::memory::MemoryId;
 use crate::plan::Trouble;
 use crate::server::Memory;
 use crate::store::{Write, WriteOutcome};
 
-#[derive(Debug)]
 pub(crate) enum Event {
     Arrive(usize, Call),
     Answered(usize, Call, Answer, Option<i64>),
+    Command(usize, Command),
+    /// By client and server.
+    Executed(usize, usize, Delivery),
     Lost {
         client: usize,
         server: usize,
@@ -90,6 +92,8 @@ impl Event {
         match self {
             Event::Arrive(client, _)
             | Event::Answered(client, ..)
+            | Event::Command(client, _)
+            | Event::Executed(client, ..)
             | Event::Doubt(client, _)
             | Event::Subscribe(client, ..)
             | Event::Subscribed(client, ..)

@@ -15,7 +15,8 @@ const SHORTEST_PATIENCE: u64 = 50;
 const LONGEST_PATIENCE: u64 = 500;
 /// How long an attempt to connect takes that is not answered.
 const CONNECT_TIMEOUT: u64 = 500;
-#[derive(Debug, Default)]
+
+#[derive(Default)]
 pub(super) struct Wire {
     pub(super) there: Tail,
     pub(super) back: Tail,
@@ -84,6 +85,7 @@ impl World {
                 }
                 (Err(Fault::Restarted { .. }), _) => records.tally.count("guard refused"),
                 (Err(Fault::OtherMemory), _) => records.tally.count("refused by another memory"),
+                (Err(Fault::OtherView(_)), _) => records.tally.count("change: earlier view refused"),
                 (Err(Fault::TooLate), _) => records.tally.count("late SET refused"),
                 (Ok(Reply::Raised { .. }), _) => records.tally.count("second round: raised"),
                 (Ok(Reply::Released { .. }), _) => {
@@ -143,6 +145,7 @@ impl World {
                     self.give_up(client, server, call.connection);
                 }
             }
+            Event::Executed(_, _, deliver) => deliver(),
             Event::Looked {
                 connection,
                 found,

@@ -60,6 +60,7 @@ impl World {
                 if self.servers[server].up {
                     self.servers[server].flush();
                     self.tally("flushed");
+                    self.check_traces();
                 }
             }
             Trouble::Step { server, by } => self.servers[server].clock.base += by * 1_000,

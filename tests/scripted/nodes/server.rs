@@ -129,6 +129,25 @@ impl Server {
         state.keyspace.restore(state.empty.clone());
     }
 
+    /// Deletes everything. Another memory begins, which clients know at once.
+    pub(crate) fn begin_anew(&self) {
+        let (record, state) = (
+            lock_script::record(fastrand::u128(..), micros()),
+            &mut *self.state(),
+        );
+        state.keyspace.restore(Snapshot::default());
+        state
+            .keyspace
+            .execute(&["SET", &lock_script::record_key(), &record]);
+        state.memory = Memory::of(&record, Duration::ZERO).unwrap();
+    }
+
+    pub(crate) fn with_keyspace<T>(&self, work: impl FnOnce(&mut Keyspace) -> T) -> T {
+        let keyspace = &mut self.state().keyspace;
+        keyspace.now = micros();
+        work(keyspace)
+    }
+
     pub(crate) fn raised(&self) -> usize {
         self.state().raised
     }

@@ -1,0 +1,68 @@
+//! A node's part in a change of the set, without marks of periods. The suites on real servers run `change.lua` itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorlock::change::AgreedView;
+use quorlock::simulation::lock_script::{installed_view, record_key};
+use quorlock::simulation::{Agreement, Export, Fault, MemoryId, Swap};
+
+use super::Keyspace;
+
+/// Returns the record's first line, and the lines behind it.
+pub(crate) fn record(keyspace: &Keyspace) -> (&str, &str) {
+    let record = keyspace.string(&record_key()).unwrap_or_default();
+    record.split_at(record.find('\n').unwrap_or(record.len()))
+}
+
+pub(crate) fn memory(keyspace: &Keyspace) -> Option<MemoryId> {
+    record(keyspace).0.split(' ').nth(1)?.parse().ok()
+}
+
+pub(crate) fn view(keyspace: &Keyspace) -> Option<Arc<AgreedView>> {
+    installed_view(record(keyspace).1)
+}
+
+pub(crate) fn check(keyspace: &Keyspace, expected: MemoryId) -> Result<(), Fault> {
+    (memory(keyspace) == Some(expected))
+        .then_some(())
+        .ok_or(Fault::OtherMemory)
+}
+
+pub(crate) fn agreement(keyspace: &mut Keyspace, swap: Option<Swap>) -> Result<Agreement, Fault> {
+    if let Some(swap) = swap.filter(|swap| swap.expected == record(keyspace).1) {
+        check(keyspace, swap.memory)?;
+        let new = format!("{}{}", record(keyspace).0, swap.new);
+        keyspace.execute(&["SET", &record_key(), &new]);
+    }
+    let memory = memory(keyspace).ok_or(Fault::OtherMemory)?;
+    let since: i64 = record(keyspace).0.split(' ').nth(2).unwrap().parse().unwrap();
+    Ok(Agreement {
+        memory,
+        state: record(keyspace).1.to_owned(),
+        age: Duration::from_micros((keyspace.now - since).max(0) as u64),
+        clock: keyspace.now as u64,
+        oldest_counter: (since + 1_000_001).max(0) as u64,
+        registered_for: Duration::ZERO,
+        own_lists: Vec::new(),
+    })
+}
+
+/// Returns one counter in each page.
+pub(crate) fn export(keyspace: &Keyspace, memory: MemoryId, from: u64) -> Result<Export, Fault> {
+    check(keyspace, memory)?;
+    // As with SCAN, a key's place does not depend on other keys.
+    let place = |key: &str| {
+        key.bytes()
+            .fold(0, |place: u64, byte| place.wrapping_mul(31) ^ u64::from(byte))
+    };
+    let counters = keyspace
+        .strings()
+        .filter(|(key, _)| key.ends_with("#fence") && place(key) >= from);
+    let first = counters.min_by_key(|(key, _)| place(key));
+    Ok(Export {
+        counters: Vec::from_iter(first.map(|(_, counter)| counter.parse().unwrap())),
+        marks: Vec::new(),
+        next: first.map(|(key, _)| place(key) + 1),
+    })
+}
