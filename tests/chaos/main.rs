@@ -1,12 +1,13 @@
 //! Everything that goes wrong with servers, their data and addresses, networks, clocks and clients, while several processes
 //! write under locks: no two hold one at the same time, unless clocks are set; and even then, tokens rise, a store that looks at
 //! them takes no stale write, and nothing stays locked. Two more trials do without the restart guard and lose counters: tokens
-//! rise in the order of the grants. `elections.rs` and `transfers.rs` have a trial each.
+//! rise in the order of the grants. `changes.rs`, `elections.rs` and `transfers.rs` have a trial each.
 //!
 //! `QUORLOCK_CHAOS_SECONDS` says how long each trial takes, `QUORLOCK_GRANTS` how many grants one without the restart guard
 //! sees, `QUORLOCK_SEED` which faults there are.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod changes;
 #[path = "../common/mod.rs"]
 mod common;
 #[cfg(feature = "metrics")]
@@ -95,6 +96,7 @@ impl Goal {
 fn main() -> ExitCode {
     if let Some(task) = Task::from_env() {
         return match task.number {
+            _ if task.workload == Workload::Changes => run(changes::work(task)),
             ..INTRUDERS => run(worker::work(task)),
             _ => run(worker::intrude(task)),
         };
@@ -115,6 +117,7 @@ fn main() -> ExitCode {
             trial(FaultModel::Promised, Workload::Elections)
         }),
         test("transfers_conserve_the_sum", transfers::trial),
+        test("changes_of_the_set_end_no_lease", changes::trial),
     ];
     libtest_mimic::run(&arguments, trials).exit_code()
 }

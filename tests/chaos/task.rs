@@ -24,6 +24,7 @@ pub(crate) enum Workload {
     Locks,
     Elections,
     Transfers,
+    Changes,
 }
 
 const TASK: &str = "QUORLOCK_WORKER_TASK";

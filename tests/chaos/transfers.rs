@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use quorlock::Redlock;
-use quorlock::testbed::{Data, Testbed};
+use quorlock::testbed::{Data, TestNode, Testbed};
 use tokio::time::sleep;
 use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
@@ -23,13 +23,13 @@ const ACCOUNTS: i32 = 64;
 /// How long a node is away, and how long all are there afterwards.
 const FAULT: Duration = Duration::from_secs(1);
 
-const TABLES: &str = "
+pub(crate) const TABLES: &str = "
     CREATE TABLE accounts (id INT PRIMARY KEY, balance BIGINT NOT NULL);
     INSERT INTO accounts SELECT id, 0 FROM generate_series(0, 63) id;
     CREATE TABLE transfers (id BIGSERIAL PRIMARY KEY, accounts INT[], tokens BIGINT[], asked BIGINT, start BIGINT, ended BIGINT)";
 const READ: &str = "SELECT balance FROM accounts WHERE id = ANY($1) ORDER BY id";
 const WRITE: &str = "UPDATE accounts SET balance = new FROM unnest($1::INT[], $2::BIGINT[]) AS t(account, new) WHERE id = account";
-const RECORD: &str = "INSERT INTO transfers VALUES (DEFAULT, $1, $2, $3, $4, $5)";
+pub(crate) const RECORD: &str = "INSERT INTO transfers VALUES (DEFAULT, $1, $2, $3, $4, $5)";
 /// Each hold of an account, beside the one before it.
 const HOLDS: &str = "
     SELECT start <= lag(ended) OVER earlier AS is_overlap, token <= lag(token) OVER earlier AS is_fall
@@ -92,15 +92,7 @@ pub(crate) async fn trial() {
     while count().await < wanted || faults < 4 {
         sleep(FAULT).await;
         let node = fastrand::choice(testbed.nodes()).unwrap();
-        if faults % 2 == 0 {
-            node.kill().await.unwrap();
-            sleep(FAULT).await;
-            node.restart(Data::Keep).await.unwrap();
-        } else {
-            node.stop().unwrap();
-            sleep(FAULT).await;
-            node.resume().unwrap();
-        }
+        interrupt(node, faults % 2 == 0).await;
         workers.assert_all_run();
         faults += 1;
         if faults % 10 == 0 {
@@ -108,24 +100,42 @@ pub(crate) async fn trial() {
         }
     }
     workers.end().await;
-    let wait = async |share| {
-        let query =
-            format!("SELECT percentile_disc({share}) WITHIN GROUP (ORDER BY start - asked) FROM transfers");
-        Duration::from_nanos(number(&store, &query).await as u64)
-    };
-    let (median, longest) = (wait(0.5).await, wait(1.0).await);
-    println!(
-        "{} transfers, {faults} faults; median wait {median:.1?}, longest {longest:.1?}",
-        count().await
-    );
     assert_eq!(
         number(&store, "SELECT sum(balance)::BIGINT FROM accounts").await,
         0
     );
+    check_holds(&store, faults).await;
+}
+
+/// Kills or stops a node, and brings it back with its data.
+pub(crate) async fn interrupt(node: &TestNode, kills: bool) {
+    if kills {
+        node.kill().await.unwrap();
+        sleep(FAULT).await;
+        node.restart(Data::Keep).await.unwrap();
+    } else {
+        node.stop().unwrap();
+        sleep(FAULT).await;
+        node.resume().unwrap();
+    }
+}
+
+/// Prints the waits. Checks that no holds overlap, and that tokens rise.
+pub(crate) async fn check_holds(store: &Client, faults: u32) {
+    let wait = async |share| {
+        let query =
+            format!("SELECT percentile_disc({share}) WITHIN GROUP (ORDER BY start - asked) FROM transfers");
+        Duration::from_nanos(number(store, &query).await as u64)
+    };
+    let (median, longest) = (wait(0.5).await, wait(1.0).await);
+    println!(
+        "{} holds, {faults} faults; median wait {median:.1?}, longest {longest:.1?}",
+        number(store, "SELECT count(*) FROM transfers").await
+    );
     for wrong in ["is_overlap", "is_fall"] {
         assert_eq!(
             number(
-                &store,
+                store,
                 &format!("SELECT count(*) FROM ({HOLDS}) holds WHERE {wrong}")
             )
             .await,

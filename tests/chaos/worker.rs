@@ -48,6 +48,7 @@ pub(crate) async fn work(task: Task) -> ExitCode {
                 Journal::open(client).await,
                 over,
             )),
+            Workload::Changes => unreachable!("these workers are in changes.rs"),
             Workload::Transfers => tasks.spawn(transfers::transfer(redlock, client, over)),
         };
     }

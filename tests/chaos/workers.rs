@@ -42,10 +42,10 @@ impl Workers {
                 workload,
             },
         };
-        let processes = if workload == Workload::Transfers {
-            3
-        } else {
-            PROCESSES
+        let processes = match workload {
+            Workload::Transfers => 3,
+            Workload::Changes => 8,
+            _ => PROCESSES,
         };
         for _ in 0..processes {
             let worker = workers.another();
