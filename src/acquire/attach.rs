@@ -44,7 +44,10 @@ impl Attach<'_> {
             (claim, round) = self.extension().await;
         }
         let is_valid = context.clock.now() < round.t0 + settings.first_validity();
-        if round.tally().lacks_only_target() && is_valid {
+        if round.nodes().lists().is_joint()
+            && round.tally().members.standing() == Standing::Confirmed
+            && is_valid
+        {
             // The members have confirmed the lease, so it may be copied to the new nodes (N9).
             let lacking = round
                 .asked()

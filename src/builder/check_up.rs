@@ -85,7 +85,11 @@ impl RedlockBuilder {
             examined.extend(names.zip(examine(&joined, &prefix, limit).await));
             servers = statuses
                 .iter()
-                .map(|node| examined.remove(&node.name).unwrap_or(Err(Fault::NoMember)))
+                .map(|node| {
+                    examined.remove(&node.name).unwrap_or(Err(Fault::Disconnected {
+                        reason: "unknown to this client".into(),
+                    }))
+                })
                 .collect();
         }
         let nodes = statuses.into_iter().zip(writes).zip(servers);

@@ -173,7 +173,9 @@ impl Proposer {
     async fn finish_from(&mut self, joint: Arc<AgreedView>) -> Result<Arc<AgreedView>, ChangeError> {
         let (mut give_up, mut floor) = (None, joint.floor);
         while joint.target.is_some() && self.resume().await?.id == joint.id {
-            (self.on_step)(Step::Transfers);
+            if give_up.is_none() {
+                (self.on_step)(Step::Transfers);
+            }
             let survey = self.acceptors.install(joint.clone()).await;
             let refuses_since = Instant::now();
             match transfer::transfer(&self.acceptors, &survey, self.may_force).await {

@@ -113,7 +113,8 @@ impl Inspection {
     }
 
     /// Returns the number that the counters of fencing tokens have reached on a quorum of nodes. While the lock is held, that is
-    /// its holder's token, unless another attempt is being counted. `None` if no quorum of nodes has a counter.
+    /// its holder's token, unless another attempt is being counted, or the lease has moved to new nodes.
+    /// `None` if no quorum of nodes has a counter.
     pub fn counter(&self) -> Option<u64> {
         let mut counters: Vec<u64> = self.states().filter_map(|state| state.counter?.value).collect();
         counters.sort_unstable_by(|a, b| b.cmp(a));

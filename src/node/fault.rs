@@ -68,7 +68,7 @@ pub enum Fault {
     #[error("this client's list of nodes is not registered there yet: its vote does not count")]
     Unregistered,
     /// Other clients use another list of nodes, so this client takes no locks.
-    #[error("another list of nodes is in use")]
+    #[error("{}", if .0.agreed.is_some() { "the set has nodes that this client was not given" } else { "another list of nodes is in use" })]
     OtherNodes(Arc<ListConflict>),
     /// The node knows of a change of the set that the request did not. It did nothing. The client moves to this view, if it is later
     /// than its own.
@@ -205,7 +205,7 @@ impl fmt::Display for ListConflict {
             }
             Some(view) => write!(
                 f,
-                "the set is now {view}. Give this client these nodes, or let it follow changes"
+                "the set is now {view}. Give this client these nodes, or let it follow changes (follow_changes, --follow-changes)"
             ),
             None => write!(
                 f,

@@ -8,6 +8,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use tokio::sync::watch;
 
 use super::fault::{Fault, ListConflict};
+use super::inspection::{KeyPage, KeyState};
 use super::nodes::Nodes;
 use super::port::{Node, NodeState};
 use super::request::{Answer, Request};
@@ -84,7 +85,7 @@ impl NodeSet {
         self.changes.add();
         tracing::info!(version = view.version(), nodes = %view, "the set of nodes has changed");
         if connected.len() < addresses.len() {
-            tracing::warn!(%conflict, "some nodes of the set are unknown to this client");
+            tracing::warn!("some nodes of the set are unknown to this client: {conflict}");
         }
     }
 
@@ -125,6 +126,14 @@ impl Node for UnknownNode {
     }
 
     fn call(&self, _: Request, _: Duration) -> BoxFuture<'static, Answer> {
+        ready(Err(self.fault.clone())).boxed()
+    }
+
+    fn inspect(&self, _: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
+        ready(Err(self.fault.clone())).boxed()
+    }
+
+    fn scan(&self, _: &str, _: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
         ready(Err(self.fault.clone())).boxed()
     }
 

@@ -8,6 +8,7 @@ use quorlock::{ConnectError, NodeStatus, Redlock};
 use serde_json::{Value, json};
 
 use crate::args::Status;
+use crate::event::{Event, Weight};
 use crate::exit::{self, Failure};
 use crate::format::{millis, short};
 use crate::report::Report;
@@ -123,6 +124,16 @@ pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Fai
         .await
         .map_err(|error| nodes::not_connected(&error))?;
     let lines = lines(&redlock).await;
+    let view = redlock.watch_nodes().borrow().clone();
+    if view.target().is_some() {
+        let text = &format!(
+            "the set is {view}: locks also need a quorum of the new nodes, which `quorlock members` shows"
+        );
+        report.event(&Event::Log {
+            weight: Weight::Warning,
+            text,
+        });
+    }
     let verdict = Verdict::of(&lines);
     out::print(report, || document(&lines, &verdict), || text(&lines, &verdict))?;
     Ok(match error {

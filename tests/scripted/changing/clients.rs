@@ -31,32 +31,36 @@ async fn a_lease_moves_to_the_new_nodes_and_is_handed_over_there() {
 
 #[tokio::test(start_paused = true)]
 async fn the_first_call_under_a_joint_view_succeeds() {
-    let network = Network::new();
-    let take = async |name| {
-        network
-            .follower()
-            .lock(name)
-            .watchdog(false)
-            .try_acquire()
+    for target in [&NEW[..], &[0, 1, 3]] {
+        let network = Network::new();
+        let take = async |name| {
+            network
+                .follower()
+                .lock(name)
+                .watchdog(false)
+                .try_acquire()
+                .await
+                .unwrap()
+        };
+        let (extended, marked, detached) = (
+            take("extended").await,
+            take("marked").await,
+            take("detached").await.detach().unwrap(),
+        );
+        network.begin(target).await.unwrap();
+        extended.extend().await.unwrap();
+        marked
+            .mark_done(Period::containing(SystemTime::now(), Duration::from_secs(3_600)).unwrap())
             .await
-            .unwrap()
-    };
-    let (extended, marked, detached) = (
-        take("extended").await,
-        take("marked").await,
-        take("detached").await.detach().unwrap(),
-    );
-    network.begin(&NEW).await.unwrap();
-    extended.extend().await.unwrap();
-    marked
-        .mark_done(Period::containing(SystemTime::now(), Duration::from_secs(3_600)).unwrap())
-        .await
-        .unwrap();
-    let _held = (
-        network.follower().attach(&detached).await.unwrap(),
-        take("new").await,
-    );
-    assert!(network.servers.iter().all(|server| server.keys() == 4));
+            .unwrap();
+        let _held = (
+            network.follower().attach(&detached).await.unwrap(),
+            take("new").await,
+        );
+        marked.extend().await.unwrap();
+        sleep(ms(10)).await;
+        assert!(target.iter().all(|server| network.servers[*server].keys() == 4));
+    }
 }
 
 #[tokio::test(start_paused = true)]

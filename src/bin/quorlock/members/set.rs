@@ -94,5 +94,7 @@ fn nodes(survey: &Survey, target: Option<&[Arc<str>]>) -> String {
         };
         escape_control_characters(&format!("  {role}{}: {state}", node.address)) + "\n"
     };
-    survey.nodes().into_iter().map(line).collect()
+    let mut lines: Vec<String> = survey.nodes().into_iter().map(line).collect();
+    lines.sort_unstable();
+    lines.concat()
 }
