@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::time::timeout;
 use tracing::{Instrument, Span};
 
 use super::state::{LeaseState, Phase};
@@ -16,6 +15,7 @@ use crate::options::LockSettings;
 use crate::protocol::quorum::Standing;
 use crate::round::Round;
 use crate::sys::clock::Moment;
+use crate::sys::timer::timeout;
 use crate::sys::{metrics, millis, spans};
 
 /// Renews a lease. Returns the moment before the extension was sent, from which the new TTL counts (E1).
@@ -118,7 +118,7 @@ async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration)
                 Some(Reply::Missing) => heals.extend(
                     lease
                         .heal(round.nodes(), node)
-                        .map(|asked| timeout(budget, asked)),
+                        .map(|asked| timeout(lease.runtime(), budget, asked)),
                 ),
                 _ => {}
             }
@@ -130,8 +130,8 @@ async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration)
             biased;
             _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => return,
             Some(healed) = heals.next() => match healed {
-                Ok((node, answer)) => lease.healed(&round.nodes()[node], &answer),
-                Err(_) => metrics::heal("failed"),
+                Some((node, answer)) => lease.healed(&round.nodes()[node], &answer),
+                None => metrics::heal("failed"),
             },
             Some(node) = round.next_answer() => known.push(node),
             () = &mut end, if !round.is_over() => round.abandon(),

@@ -50,17 +50,26 @@ pub(crate) async fn work(task: Task) -> ExitCode {
             let (start, token) = (now(), i64::from(lease.fencing_token().unwrap()));
             sleep(Duration::from_millis(fastrand::u64(..200))).await;
             let ended = now();
-            assert!(lease.is_held() && own.is_held(), "{lease:?} {own:?}");
+            for held in [&lease, &own] {
+                assert!(
+                    held.is_held(),
+                    "{}, in a turn of {} ms",
+                    held.lost().await,
+                    (ended - asked) / 1_000_000
+                );
+            }
             let _ = lease.release().await;
             store
                 .execute(RECORD, &[&vec![lock], &vec![token], &asked, &start, &ended])
                 .await
                 .unwrap();
             // A lease that is never released must exclude others, too.
-            assert!(redlock.lock(own.resource()).try_acquire().await.is_err());
+            let second = redlock.lock(own.resource()).try_acquire().await;
+            assert!(second.is_err() || !own.is_held(), "two holders");
         }
     };
     join_all((0..2).map(compete)).await;
+    assert!(own.is_held(), "{}", own.lost().await);
     ExitCode::SUCCESS
 }
 

@@ -232,3 +232,22 @@ async fn a_command_that_is_killed_is_finished_or_undone() {
         join_all(some.iter().copied().map(trial)).await;
     }
 }
+
+#[tokio::test]
+async fn a_lease_is_copied_from_a_runtime_without_timers() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let urls = testbed.urls();
+    let redlock = builder(&urls[..1])
+        .guard_window(3 * WINDOW)
+        .follow_changes(true)
+        .connect()
+        .await
+        .unwrap();
+    let lease = redlock.lock("r").watchdog(false).acquire().await.unwrap();
+    succeed(&urls[..1], &["change", "--to", &urls[1], "--no-finish", "--yes"]).await;
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    tokio::task::spawn_blocking(move || runtime.block_on(lease.extend()))
+        .await
+        .unwrap()
+        .unwrap();
+}

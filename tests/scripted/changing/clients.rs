@@ -128,9 +128,8 @@ async fn tokens_rise_across_a_change() {
         };
         let mut last = token().await + 7_900_000;
         for server in &network.servers[1..3] {
-            server.set_counter("quorlock:a", 1);
+            ('a'..='z').for_each(|name| server.set_counter(&format!("quorlock:{name}"), 1));
             server.set_counter("quorlock:r", last);
-            server.set_counter("quorlock:z", 1);
         }
         network.begin(&NEW).await.unwrap();
         let mut proposer = network.without(&[1]).proposer();
