@@ -34,7 +34,7 @@ pub(crate) fn behaviours() -> Vec<Behaviour> {
 }
 
 async fn named(world: &World, name: &str) -> Redlock {
-    world.builder().name(name).connect().await.unwrap()
+    world.connect(world.builder().name(name)).await
 }
 
 fn holder(error: &AcquireError) -> Option<Holder> {
@@ -112,7 +112,7 @@ async fn a_nested_acquire_is_held_by_this_process(world: &World) {
 
 async fn an_anonymous_client_is_not_named(world: &World) {
     let resource = world.resource("job");
-    let hidden = world.builder().anonymous().connect().await.unwrap();
+    let hidden = world.connect(world.builder().anonymous()).await;
     let lease = hidden.lock(&resource).ttl(world.ttl()).acquire().await.unwrap();
     world.spread(&resource).await;
     let lock = world.redlock().await.inspect(&resource).await.unwrap();
@@ -301,8 +301,8 @@ async fn on_all_nodes(
 async fn all_locks_are_listed_once(world: &World) {
     // A prefix that is a pattern, too.
     let builder = || world.builder().key_prefix("list[1]*:");
-    let holds = builder().name("holds").connect().await.unwrap();
-    let looks = builder().connect().await.unwrap();
+    let holds = world.connect(builder().name("holds")).await;
+    let looks = world.connect(builder()).await;
     // More than two pages.
     let names: BTreeSet<String> = (0..600).map(|number| format!("job/{number}")).collect();
     let leases = on_all_nodes(world, &holds, "list[1]*:", &names).await;
@@ -330,10 +330,10 @@ async fn all_locks_are_listed_once(world: &World) {
 /// A dropped call loses no lock.
 async fn a_list_goes_on_after_a_dropped_call(world: &World) {
     let builder = || world.builder().key_prefix("dropped:");
-    let holds = builder().name("holds").connect().await.unwrap();
+    let holds = world.connect(builder().name("holds")).await;
     let names = (0..20).map(|number| number.to_string()).collect();
     let leases = on_all_nodes(world, &holds, "dropped:", &names).await;
-    let looks = builder().connect().await.unwrap();
+    let looks = world.connect(builder()).await;
     let mut locks = looks.locks("*");
     let (mut found, mut polls) = (BTreeSet::new(), 1);
     loop {

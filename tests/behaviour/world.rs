@@ -146,7 +146,12 @@ impl World {
 
     /// Connects a new client, and waits until all live nodes are up.
     pub(crate) async fn redlock(&self) -> Redlock {
-        let redlock = self.builder().connect().await.unwrap();
+        self.connect(self.builder()).await
+    }
+
+    /// Does the same with other settings.
+    pub(crate) async fn connect(&self, builder: RedlockBuilder) -> Redlock {
+        let redlock = builder.connect().await.unwrap();
         self.all_up(&redlock).await;
         redlock
     }

@@ -66,9 +66,6 @@ impl Workload {
 
     /// After all faults, acquires every lock (I6).
     pub(crate) async fn finish(self: Arc<Self>, redlock: Redlock) {
-        if self.client == 0 && self.plan.proposers > 0 {
-            self.end_change().await;
-        }
         for resource in 0..self.plan.fenced.len() {
             let acquire = self.ledger.records().next_acquire();
             let request = redlock.lock(name(resource)).ttl(ms(1_000)).within(ms(6_000));
@@ -99,6 +96,10 @@ impl Workload {
                     name(resource)
                 )),
             }
+        }
+        // So the first client has met the change half way, and the others meet its end.
+        if self.client == 0 && self.plan.proposers > 0 {
+            self.end_change().await;
         }
         self.shut_down(redlock).await;
     }

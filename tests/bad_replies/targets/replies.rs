@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorlock::simulation::Fault;
+use quorlock::simulation::{Fault, NodeState};
 use quorlock::testbed::Testbed;
 use quorlock::{ConnectError, Redlock, ReleaseOutcome};
 use tokio::runtime::Runtime;
@@ -184,6 +184,11 @@ async fn used(
             return None;
         }
     };
+    // Connecting returns with any quorum, and the lying node may be a part of that.
+    let is_missing = |node| !plan.lies(node) && !matches!(redlock.nodes()[node].state, NodeState::Up { .. });
+    while honest_quorum && (0..3).any(is_missing) {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     let lock = redlock.lock(LOCK).ttl(ttl).node_budget(budget);
     let acquired = lock.within(ttl).acquire().await;
     let mut token = None;
