@@ -84,7 +84,10 @@ impl Workload {
             ended => ended,
         };
         match ended {
-            Ok(view) if view.target().is_none() => self.ledger.records().tally.count("I8 checked"),
+            // A finish completes the undo of a proposer that was killed.
+            Ok(view) | Err(ChangeError::OtherChange(view)) if view.target().is_none() => {
+                self.ledger.records().tally.count("I8 checked")
+            }
             Err(_) if self.ledger.records().tally.0.contains_key("memory began") => self
                 .ledger
                 .records()
