@@ -79,11 +79,14 @@ impl Workload {
                     self.ended(grant, End::Released);
                     let _ = lease.release().await;
                 }
-                Err(_) if self.may_need_operator() => self
-                    .ledger
-                    .records()
-                    .tally
-                    .count("change: no locks without an operator"),
+                // Waiting for the other locks, too, would take longer than a run may.
+                Err(_) if self.may_need_operator() => {
+                    self.ledger
+                        .records()
+                        .tally
+                        .count("change: no locks without an operator");
+                    break;
+                }
                 // A key outlives the run if its server's clock was put back.
                 Err(_) if !self.plan.clocks_behave => self
                     .ledger
