@@ -42,7 +42,7 @@ const SOMETIMES: [&str; 31] = [
     "extended, which does not count yet",
 ];
 
-/// What must also occur in runs that change the set of nodes.
+/// Events that must also occur in runs that change the set of nodes.
 const WITH_CHANGES: [&str; 6] = [
     "change: carried out",
     "change: finish succeeded",

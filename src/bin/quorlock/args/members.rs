@@ -19,7 +19,7 @@ use crate::exit;
 #[command(after_help = exit::OF_MEMBERS)]
 #[command(group = ArgGroup::new("changing").multiple(true).requires("action"))]
 pub(crate) struct Members {
-    /// What to do with the set
+    /// The action on the set
     pub(crate) action: Option<MembersAction>,
     #[command(flatten)]
     pub(crate) existing: Existing,
