@@ -56,22 +56,25 @@ impl Acceptors {
         }
     }
 
-    pub(super) fn connect(&mut self, mut addresses: Vec<Arc<str>>) {
-        addresses.retain(|address| !self.addresses.contains(address));
-        if !addresses.is_empty() {
-            self.addresses.extend(addresses);
+    /// Connects to the view's nodes and to `others`. Returns their addresses, each once.
+    fn connect_with(&mut self, others: &[Arc<str>]) -> Vec<Arc<str>> {
+        let mut addresses = [&self.view.addresses(), others].concat();
+        addresses.sort_unstable();
+        addresses.dedup();
+        let mut new = addresses.clone();
+        new.retain(|address| !self.addresses.contains(address));
+        if !new.is_empty() {
+            self.addresses.extend(new);
             self.nodes = self.connector.connect(&self.addresses, &self.own_list);
         }
+        addresses
     }
 
     /// Reads the view's nodes and the `candidates`. Moves to the latest view of this set that they store.
     pub(super) async fn survey(&mut self, candidates: &[Arc<str>]) -> Survey {
         loop {
             let of_view = self.view.addresses();
-            let mut addresses = [&of_view, candidates].concat();
-            addresses.sort_unstable();
-            addresses.dedup();
-            self.connect(addresses.clone());
+            let addresses = self.connect_with(candidates);
             let survey = self.update(addresses, |_| None).await;
             let stored = survey.readings.iter().filter_map(|(address, reading)| {
                 let view = reading.as_ref().ok()?.acceptor.view.clone()?;
@@ -94,10 +97,7 @@ impl Acceptors {
 
     /// Moves to a decided view, and installs it on its nodes and on those of the view before (N5).
     pub(super) async fn install(&mut self, view: Arc<AgreedView>) -> Survey {
-        let mut addresses = [view.addresses(), self.view.addresses()].concat();
-        addresses.sort_unstable();
-        addresses.dedup();
-        self.connect(addresses.clone());
+        let addresses = self.connect_with(&view.addresses());
         self.view = view;
         self.update(addresses, |acceptor| acceptor.install(&self.view))
             .await

@@ -130,14 +130,8 @@ impl Proposer {
     /// # Errors
     /// [`ChangeError::NoQuorum`], [`ChangeError::ClocksBehind`]; [`ChangeError::OtherChange`] if the change is undone meanwhile.
     pub async fn finish(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
-        let view = self.survey().await.view;
-        match view.target {
-            Some(_) => self.finish_from(view).await,
-            None => {
-                let view = self.resume().await?;
-                self.finish_from(view).await
-            }
-        }
+        let view = self.view_to_end().await?;
+        self.finish_from(view).await
     }
 
     /// Returns to the old nodes at once, if a change is under way. Needs none of the new nodes. Returns the view afterwards.
@@ -145,11 +139,17 @@ impl Proposer {
     /// # Errors
     /// [`ChangeError::NoQuorum`]; [`ChangeError::OtherChange`] if the finish was proposed before.
     pub async fn undo(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
-        let mut view = self.survey().await.view;
-        if view.target.is_none() {
-            view = self.resume().await?;
-        }
+        let view = self.view_to_end().await?;
         self.end(&view, &view.members, view.floor).await
+    }
+
+    /// Returns the latest view. Completes a begin that was only proposed.
+    async fn view_to_end(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
+        let view = self.survey().await.view;
+        match view.target {
+            Some(_) => Ok(view),
+            None => self.resume().await,
+        }
     }
 
     async fn try_begin(&mut self, plan: &Plan) -> Result<(), ChangeError> {

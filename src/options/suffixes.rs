@@ -9,7 +9,7 @@ pub(crate) const VIEWS_SUFFIX: &str = "#views";
 /// The end of the keys that describe clients.
 pub(crate) const CLIENT_SUFFIX: &str = "#client";
 /// The end of the key that tells until when a resource's work counts as done (`redis/lock.lua`).
-const DONE_SUFFIX: &str = "#done";
+pub(crate) const DONE_SUFFIX: &str = "#done";
 /// The end of the key of a leader's term (`redis/lock.lua`).
 const TERM_SUFFIX: &str = "#term";
 /// The end of the keys that are written to see whether a node accepts writes.

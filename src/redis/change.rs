@@ -9,7 +9,7 @@ use super::registrations::LISTS;
 use super::resp::{self, Value};
 use super::script::OTHER_MEMORY;
 use crate::node::{Agreement, Export, Fault, NodeState, StoredMark, Swap};
-use crate::options::{RECORD_SUFFIX, VIEWS_SUFFIX, literal};
+use crate::options::{DONE_SUFFIX, RECORD_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::memory::{MemoryId, Record};
 use crate::protocol::view::View;
 
@@ -83,7 +83,7 @@ impl ChangeScript {
             Some(StoredMark {
                 key: entries[0]
                     .as_str()
-                    .filter(|key| key.starts_with(&*self.prefix) && key.ends_with("#done"))?
+                    .filter(|key| key.starts_with(&*self.prefix) && key.ends_with(DONE_SUFFIX))?
                     .into(),
                 mark: mark(entries[1].as_str()?)?,
                 ttl: Duration::from_millis(entries[2].as_i64().filter(|ttl| *ttl > 0)?.unsigned_abs()),
