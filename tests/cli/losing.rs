@@ -167,6 +167,7 @@ async fn killed_it_does_not_leave_the_command_without_a_lock() {
     let folder = testbed.folder().to_owned();
     let arguments = [
         "run",
+        "--json",
         "--kill-after",
         "100ms",
         "r",
@@ -176,6 +177,7 @@ async fn killed_it_does_not_leave_the_command_without_a_lock() {
         &stubborn(&folder),
     ];
     let mut running = Running::start(with(&testbed.urls(), &arguments));
+    running.event("started").await;
     let pids = stubborn_pids(&folder).await;
     running.child.kill().await.unwrap();
     eventually("all processes of the command are gone", || async {
@@ -186,32 +188,36 @@ async fn killed_it_does_not_leave_the_command_without_a_lock() {
 
 #[tokio::test]
 async fn stopped_it_does_not_leave_the_command_without_a_lock() {
-    let testbed = testbed().await;
-    let folder = testbed.folder().to_owned();
-    let arguments = [
-        "run",
-        "--json",
-        "--ttl",
-        "1s",
-        "r",
-        "--",
-        "sh",
-        "-c",
-        &stubborn(&folder),
-    ];
-    let mut running = Running::start(with(&testbed.urls(), &arguments));
-    let pids = stubborn_pids(&folder).await;
-    running.signal(Signal::STOP);
-    let check = seen_alive(&pids);
-    let other = finish(with(
-        &testbed.urls(),
-        &["run", "--wait", "forever", "r", "--", "sh", "-c", &check],
-    ))
+    at_the_machines_pace(async |slower| {
+        let testbed = testbed().await;
+        let folder = testbed.folder().to_owned();
+        let arguments = [
+            "run",
+            "--json",
+            "--ttl",
+            &format!("{slower}s"),
+            "r",
+            "--",
+            "sh",
+            "-c",
+            &stubborn(&folder),
+        ];
+        let mut running = Running::start(with(&testbed.urls(), &arguments));
+        running.event("started").await;
+        let pids = stubborn_pids(&folder).await;
+        running.signal(Signal::STOP);
+        let check = seen_alive(&pids);
+        let other = finish(with(
+            &testbed.urls(),
+            &["run", "--wait", "forever", "r", "--", "sh", "-c", &check],
+        ))
+        .await;
+        assert_eq!(text(&other.stdout), "");
+        running.signal(Signal::CONT);
+        assert_eq!(running.event("lost").await["reason"], "paused");
+        assert_eq!(running.end().await.0, Some(79));
+    })
     .await;
-    assert_eq!(text(&other.stdout), "");
-    running.signal(Signal::CONT);
-    assert_eq!(running.event("lost").await["reason"], "paused");
-    assert_eq!(running.end().await.0, Some(79));
 }
 
 #[tokio::test]

@@ -7,8 +7,8 @@
 //!
 //! The guard must not signal another program's group that has got the same number. After the command's own end, this process
 //! dismisses the guard before it reaps the command. After a loss, it does so when it finds the group gone. If this process has
-//! ended, the guard checks every few milliseconds that the group still exists. For some microseconds between the command's start
-//! and the first order, the command has no guard.
+//! ended, the guard checks every few milliseconds that the group still exists. Between the command's start and the first orders,
+//! the command has no guard: for microseconds, or on a busy machine until this process is scheduled again.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, Write, stdin, stdout};

@@ -121,7 +121,10 @@ pub(crate) async fn start(
         environment.extend([(NODES, None), (CREDENTIALS_COMMAND, None)]);
     }
     still_held(lease, times).await?;
-    Job::start(&job.command, &environment, job.signal, guard).await
+    let job = Job::start(&job.command, &environment, job.signal, guard).await?;
+    // At once: without times, the guard does not act if this process is stopped.
+    schedule(&job, times, Instant::from_std(lease.deadline()));
+    Ok(job)
 }
 
 /// Fails if the lease has no time left for a command: this process may have been stopped.
