@@ -131,7 +131,7 @@ pub enum Fault {
     /// The user lacks a permission (ACL).
     #[error("no permission (NOPERM): the user needs {needs}")]
     NoPermission {
-        /// The permissions that a lock needs.
+        /// The permissions that the operation needs.
         needs: &'static str,
     },
     /// A cluster member, and its cluster is down.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::fault;
 use super::inspection::mark;
 use super::pipeline::Pipeline;
 use super::registrations::LISTS;
@@ -74,7 +75,8 @@ impl ChangeScript {
         let pattern = format!("{}*#*", literal(&self.prefix));
         let answer = self
             .run(memory, "export", vec![from.to_string(), pattern])
-            .await?;
+            .await
+            .map_err(fault::of_scan)?;
         let [next, Value::List(counters), Value::List(marks)] = &answer[..] else {
             return Err(nonsense());
         };

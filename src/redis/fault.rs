@@ -11,6 +11,14 @@ const LONGEST_MESSAGE: usize = 200;
 /// The rights that a restricted user needs, as the README prints them.
 const NEEDS: &str = "resetchannels ~<prefix>* &<prefix>* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr +incrby +pexpire +persist +pttl +publish +subscribe +unsubscribe +ping +client|id +client|setname";
 
+/// Names the right that listing keys needs, in place of those of a lock.
+pub(super) fn of_scan(fault: Fault) -> Fault {
+    match fault {
+        Fault::NoPermission { .. } => Fault::NoPermission { needs: "+scan" },
+        other => other,
+    }
+}
+
 /// Returns the fault for an error of the socket.
 pub(super) fn from_io(error: &io::Error) -> Fault {
     // The system's text ends in "(os error 104)".

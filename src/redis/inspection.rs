@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use super::fault;
 use super::pipeline::Pipeline;
 use super::resp::{self, Value};
 use crate::node::{Counter, Fault, KeyPage, KeyState, KeyValue, OwnerToken};
@@ -29,7 +30,7 @@ pub(super) async fn inspect(pipeline: &Pipeline, keys: &[Arc<str>]) -> Result<Ve
 pub(super) async fn scan(pipeline: &Pipeline, pattern: &str, from: u64) -> Result<KeyPage, Fault> {
     let from = from.to_string();
     let command = resp::command(&["SCAN", &from, "MATCH", pattern, "COUNT", PAGE]);
-    let Value::List(answer) = pipeline.ask_one(command).await? else {
+    let Value::List(answer) = pipeline.ask_one(command).await.map_err(fault::of_scan)? else {
         return Err(nonsense());
     };
     let [cursor, Value::List(keys)] = &answer[..] else {

@@ -170,7 +170,11 @@ async fn clients(client: &Client, prefix: &str) -> Result<Vec<(View, String)>, F
             Value::from_static_str("COUNT"),
             Value::Integer(SCAN_COUNT),
         ];
-        let answer: Value = client.custom(command("SCAN"), args).await.map_err(refusal)?;
+        let answer: Value = client
+            .custom(command("SCAN"), args)
+            .await
+            .map_err(refusal)
+            .map_err(fault::of_scan)?;
         let (next, keys): (String, Vec<String>) = answer.convert().map_err(refusal)?;
         for key in keys {
             let get = client.custom(command("GET"), vec![Value::from(key)]);

@@ -10,7 +10,7 @@ use crate::args::Locks;
 use crate::event::{Event, Weight};
 use crate::exit::{self, Failure};
 use crate::format::counted;
-use crate::nodes::{look, not_listed, quorum};
+use crate::nodes::{look, quorum};
 use crate::report::{Report, escape_control_characters};
 use crate::{holder, nodes, out};
 
@@ -56,7 +56,7 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
     }
     let faults: Vec<String> = locks
         .faults()
-        .map(|(node, fault)| format!("{node}: {}", not_listed(fault)))
+        .map(|(node, fault)| format!("{node}: {fault}"))
         .collect();
     let mut forgetful = nodes::forgetful(&redlock);
     forgetful.retain(|(node, _)| locks.faults().all(|(faulty, _)| faulty != node));

@@ -209,14 +209,6 @@ pub(crate) fn warn_of_forgetful(forgetful: &[(Arc<str>, Fault)], report: &Report
     });
 }
 
-/// Returns why a node did not list its keys.
-pub(crate) fn not_listed(fault: &Fault) -> String {
-    match fault {
-        Fault::NoPermission { .. } => "the user needs +scan".to_owned(),
-        other => other.to_string(),
-    }
-}
-
 /// Waits until no key is left on the nodes, `limit` at most.
 pub(crate) async fn clean_up(redlock: &Redlock, limit: Duration) {
     if timeout(limit, redlock.shutdown()).await.is_err() {

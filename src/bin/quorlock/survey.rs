@@ -188,7 +188,7 @@ impl Surveyor {
         }
         let faults = list.faults();
         found.unread = faults
-            .map(|(node, fault)| (node.clone(), format!("not read: {}", nodes::not_listed(fault))))
+            .map(|(node, fault)| (node.clone(), format!("not read: {fault}")))
             .collect();
         for (node, fault) in nodes::forgetful(&self.redlock) {
             let why = || format!("may have forgotten locks: {fault}");

@@ -90,11 +90,7 @@ fn text(found: &Registrations, survey: &Survey, asked: usize) -> String {
         let _ = writeln!(text, "{node}: {fault}");
     }
     for (node, fault) in &found.unlisted {
-        let _ = writeln!(
-            text,
-            "{node}: clients are not listed: {}",
-            nodes::not_listed(fault)
-        );
+        let _ = writeln!(text, "{node}: clients are not listed: {fault}");
     }
     if !found.has_conflict && (survey.view().version() > 0 || survey.proposed().is_some()) {
         return text + &set::text(survey);
