@@ -9,7 +9,7 @@ use crate::error::ConnectError;
 use crate::inspect::Leak;
 use crate::node::{Fault, NodeState};
 use crate::protocol::quorum::quorum;
-use crate::redis::{Registrations, examine, registrations};
+use crate::redis::{examine, registrations};
 use crate::redlock::{NodeStatus, Redlock};
 use crate::sys::runtime::Runtime;
 
@@ -75,7 +75,8 @@ impl RedlockBuilder {
         let writes = redlock.check_writes().await;
         let endless = endless(&redlock).await;
         let statuses = redlock.nodes();
-        if redlock.watch_nodes().borrow().version() > 0 {
+        let view = redlock.watch_nodes().borrow().clone();
+        if view.version() > 0 {
             // The lists of earlier views merely expire.
             registered.lists.clear();
             let mut examined: HashMap<_, _> = book.own_list().into_iter().zip(servers).collect();
@@ -115,7 +116,11 @@ impl RedlockBuilder {
             nodes: nodes.collect(),
             ttl,
             prefix,
-            lists: lists(registered),
+            lists: Lists {
+                in_use: registered.lists.into_iter().map(|list| list.nodes).collect(),
+                target: view.target(),
+                faults: registered.faults,
+            },
             endless,
         };
         let checked = |node: &NodeFacts| CheckedNode {
@@ -127,13 +132,6 @@ impl RedlockBuilder {
             nodes: facts.nodes.iter().map(checked).collect(),
             findings: doctor::judge(&facts),
         })
-    }
-}
-
-fn lists(found: Registrations) -> Lists {
-    Lists {
-        in_use: found.lists.into_iter().map(|list| list.nodes).collect(),
-        faults: found.faults,
     }
 }
 

@@ -24,6 +24,8 @@ pub(crate) struct SetFacts {
 #[derive(Debug, Default)]
 pub(crate) struct Lists {
     pub(crate) in_use: Vec<Vec<Arc<str>>>,
+    /// The new list, while a change is under way.
+    pub(crate) target: Option<Vec<Arc<str>>>,
     /// Nodes that could not be asked for them, and why.
     pub(crate) faults: Vec<(Arc<str>, Fault)>,
 }

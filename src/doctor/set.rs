@@ -15,12 +15,25 @@ const MOST_NAMES: usize = 3;
 
 /// Returns the findings about the set.
 pub(super) fn judge(facts: &SetFacts) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = number(facts.nodes.len()).into_iter().collect();
+    let target = facts.lists.target.as_deref();
+    let mut findings = Vec::from_iter(number(target.map_or(facts.nodes.len(), <[_]>::len)));
+    findings.extend(target.map(unfinished_change));
     findings.extend(hosts(facts));
     findings.extend(memories(facts));
     findings.extend(lists(facts));
     findings.extend(endless(facts));
     findings
+}
+
+fn unfinished_change(target: &[Arc<str>]) -> Finding {
+    Finding::warning(
+        "unfinished_change",
+        format!(
+            "the set is changing to [{}]: locks need a quorum of the old and of the new nodes",
+            target.join(", ")
+        ),
+        "unless the change is still running, end it with `quorlock members finish` or `quorlock members undo`",
+    )
 }
 
 fn number(nodes: usize) -> Option<Finding> {
