@@ -80,15 +80,7 @@ impl Acceptors {
                 let view = reading.as_ref().ok()?.acceptor.view.clone()?;
                 (of_view.contains(address) || view.is_of_same_set(&self.view)).then_some(view)
             });
-            let later: Vec<_> = stored.filter(|view| view.supersedes(&self.view)).collect();
-            // Of two views with one version, only that on more nodes can have a successor.
-            let rank = |view: &&Arc<AgreedView>| {
-                (
-                    view.version(),
-                    later.iter().filter(|other| other.id == view.id).count(),
-                )
-            };
-            match later.iter().max_by_key(rank) {
+            match self.view.view_to_follow(&Vec::from_iter(stored)) {
                 Some(view) => self.view = view.clone(),
                 None => return survey,
             }

@@ -96,7 +96,7 @@ impl Proposer {
         check_addresses(&target)?;
         let survey = self.acceptors.survey(&target).await;
         let is_pinned = self.pins.unwrap_or(survey.view.destination().is_pinned);
-        Plan::new(survey, target, is_pinned, self.may_force)
+        Plan::new(survey, target, is_pinned, self.may_force())
     }
 
     /// Begins the change, unless it has begun, and finishes it. Returns the new view.
@@ -158,7 +158,7 @@ impl Proposer {
             if survey.view.target.is_some() || survey.view.id != plan.survey.view.id {
                 return Ok(());
             }
-            let plan = Plan::new(survey, plan.target.clone(), plan.is_pinned, self.may_force)?;
+            let plan = Plan::new(survey, plan.target.clone(), plan.is_pinned, self.may_force())?;
             if plan.is_done() {
                 return Ok(());
             }
@@ -178,7 +178,7 @@ impl Proposer {
             }
             let survey = self.acceptors.install(joint.clone()).await;
             let refuses_since = Instant::now();
-            match transfer::transfer(&self.acceptors, &survey, self.may_force).await {
+            match transfer::transfer(&self.acceptors, &survey, self.may_force()).await {
                 Err(error) => self.pause(error, &mut give_up).await?,
                 Ok(largest) => {
                     floor = largest;
@@ -247,7 +247,7 @@ impl Proposer {
         let stored_by =
             |list| quorum_of(list, |member| survey.installed(survey.of(&member.address)?)).map(drop);
         match stored_by(&survey.view.members) {
-            Err(_) if self.may_force => stored_by(survey.view.destination()),
+            Err(_) if self.may_force() => stored_by(survey.view.destination()),
             outcome => outcome,
         }
     }
@@ -256,13 +256,19 @@ impl Proposer {
     async fn decide(&mut self, proposal: Arc<AgreedView>) -> Result<(), ChangeError> {
         let survey = self.acceptors.install(self.acceptors.view.clone()).await;
         let is_lost = quorum_of(&survey.view.members, |member| survey.decider(member)).is_err();
-        let next = match is_lost && self.may_force {
+        let next = match is_lost && self.may_force() {
             true => survey.proposed().unwrap_or(proposal),
             false => ballot::decide(&self.acceptors, &survey, proposal).await?,
         };
         self.acceptors.install(next.clone()).await;
         (self.on_step)(Step::Decided(next));
         Ok(())
+    }
+
+    /// A member that this client may not connect to is not known to be lost.
+    fn may_force(&self) -> bool {
+        let members = self.acceptors.view.members();
+        self.may_force && members.iter().all(|address| self.acceptors.node(address).is_ok())
     }
 
     /// Waits before a failed step is repeated. Returns the error if it is permanent, or if the step has failed for too long.

@@ -55,10 +55,15 @@ impl NodeSet {
 
     /// Moves to a view that a node has installed, if it is later than the current one.
     pub(crate) fn learn(&self, view: &Arc<AgreedView>) {
+        self.learn_from(std::slice::from_ref(view));
+    }
+
+    /// Moves to the latest of the views that different nodes have installed, if it is later than the current one.
+    pub(crate) fn learn_from(&self, stored: &[Arc<AgreedView>]) {
         let mut current = lock(&self.current);
-        if !view.supersedes(current.view()) {
+        let Some(view) = current.view().view_to_follow(stored) else {
             return;
-        }
+        };
         let addresses = view.addresses();
         let connected = self.connector.connect(&addresses, view);
         let conflict = ListConflict::with_agreed(&self.own_list, view);
@@ -75,7 +80,7 @@ impl NodeSet {
         drop(current);
         // Without the lock: a user may call the manager while it borrows from its receiver.
         self.published.send_if_modified(|known| {
-            let is_later = view.supersedes(known);
+            let is_later = view.version() > known.version();
             if is_later {
                 *known = view.clone();
                 metrics::view(view.version(), view.target.is_some());

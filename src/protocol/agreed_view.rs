@@ -6,7 +6,7 @@ use std::sync::Arc;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::memory::MemoryId;
-use super::quorum::{Lists, MOST_NODES};
+use super::quorum::{Lists, MOST_NODES, quorum};
 use super::token::FencingToken;
 
 /// The characters that are escaped in a written address.
@@ -142,6 +142,22 @@ impl AgreedView {
         };
         self.version() > other.version()
             && (self.is_of_same_set(other) || other.version() == 0 && shares_node())
+    }
+
+    /// Returns the view to move to, of those that different nodes store. `None` if there is none.
+    ///
+    /// If a quorum of a client's own list stores views of one set, the client follows that set, wherever it has moved.
+    pub(crate) fn view_to_follow<'a>(&self, stored: &'a [Arc<AgreedView>]) -> Option<&'a Arc<AgreedView>> {
+        let is_on_quorum = |view: &AgreedView| {
+            let of_set = stored.iter().filter(|other| other.is_of_same_set(view));
+            self.version() == 0 && of_set.count() >= quorum(self.members.nodes.len())
+        };
+        let copies = |view: &AgreedView| stored.iter().filter(|other| other.id == view.id).count();
+        let later = stored
+            .iter()
+            .filter(|view| view.supersedes(self) || is_on_quorum(view));
+        // Of two views with one version, only that on more nodes can have a successor.
+        later.max_by_key(|view| (is_on_quorum(view), view.version(), copies(view)))
     }
 
     /// Returns a proposal for the next version.
@@ -289,5 +305,17 @@ pub(super) mod tests {
         assert!(later(joint("b|a", "d")).supersedes(&ours));
         assert!(!joint("a|b", "d").supersedes(&ours) && !later(joint("x", "y")).supersedes(&ours));
         assert_eq!(later(ours).floor, 7);
+    }
+
+    #[test]
+    fn a_list_follows_a_set_that_a_quorum_of_it_has_left() {
+        let [moved, other] = [joint("x", "y"), joint("z", "y")].map(Arc::new);
+        let stored = [other, moved.clone(), moved.clone()];
+        assert_eq!(initial("a|b|c").view_to_follow(&stored), Some(&moved));
+        assert_eq!(initial("a|b|c").view_to_follow(&stored[..2]), None);
+        assert_eq!(joint("a|b|c", "d").view_to_follow(&stored), None);
+        let reused = joint("z", "c").next(initial("c").members, None, 0, 0);
+        let stored = [moved.clone(), moved.clone(), reused.into()];
+        assert_eq!(initial("a|b|c").view_to_follow(&stored), Some(&moved));
     }
 }

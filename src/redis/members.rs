@@ -208,7 +208,7 @@ impl Members {
                 .iter()
                 .filter_map(|answer: &LookAnswer| Acceptor::decode(&answer.registered.acceptor)?.view);
             if let Some(set) = set.upgrade() {
-                stored.for_each(|view| set.learn(&view));
+                set.learn_from(&Vec::from_iter(stored));
             }
             // The next look begins at once, with the new nodes.
             if !Arc::ptr_eq(&roster, &self.roster()) {

@@ -162,3 +162,13 @@ async fn a_node_of_another_set_is_not_added() {
         Err(ChangeError::OtherSet { .. })
     ));
 }
+
+#[tokio::test(start_paused = true)]
+async fn members_that_the_proposer_may_not_ask_are_not_replaced_by_force() {
+    let network = Network::new();
+    network.change(&NEW).await.unwrap();
+    let known = Arc::new(network.nodes()[..3].to_vec());
+    let outdated = builder().custom_proposer(addresses(&OLD), known).unwrap();
+    let error = carry_out(outdated.force(true), &OLD).await.unwrap_err();
+    assert!(error.to_string().contains("unknown to this client"), "{error}");
+}
