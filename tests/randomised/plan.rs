@@ -160,7 +160,10 @@ impl Plan {
         let calm = profile == Profile::Calm;
         let changes = seed >= CHANGES_FROM;
         let servers = [3, 3, 3, 4, 5, 5][rng.usize(..6)] + usize::from(changes);
-        let clients = rng.usize(2..=4);
+        // With few tasks, a run is cheap, and clients learn of a view late.
+        let is_small = changes && seed % 5 != 2;
+        let (most_clients, most_tasks) = if is_small { (3, 1) } else { (4, 3) };
+        let clients = rng.usize(2..=most_clients);
         let clocks_behave = !profile.has(Profile::Clocks) || (profile == Profile::Everything && rng.bool());
         let forgets = profile.has(Profile::Crashes) && rng.u8(..3) > 0;
         // Lost counters start ahead of the old ones only if the servers' clocks agree.
@@ -184,7 +187,7 @@ impl Plan {
         let mut plan = Plan {
             profile,
             clients,
-            tasks: (0..clients).map(|_| rng.usize(1..=3)).collect(),
+            tasks: (0..clients).map(|_| rng.usize(1..=most_tasks)).collect(),
             fenced: (0..rng.usize(1..=3)).map(|_| rng.u8(..5) > 0).collect(),
             // Not drawn, so that the seeds in `seeds.txt` stay the runs that they were.
             has_sets: seed % 9 == 5,
@@ -214,7 +217,7 @@ impl Plan {
             (plan.proposers, plan.pins) = (rng.usize(1..=2), rng.u8(..4) == 0);
             plan.first_members = [1, 3, 3, 3, servers - 1][rng.usize(..5)];
             // Long enough for a whole change.
-            plan.until = plan.until.max(6_000);
+            plan.until = if is_small { 6_000 } else { plan.until.max(6_000) };
         }
         plan.trouble(rng);
         if plan.has_sets {
