@@ -284,3 +284,22 @@ fn the_same_address_with_and_without_tls_is_listed_twice() {
         "{error:?}"
     );
 }
+
+#[tokio::test]
+async fn a_client_follows_a_change_with_its_certificates() {
+    let servers = Encrypted::start(false).await;
+    let tls = TlsOptions::new().ca_pem(servers.authority.pem());
+    let node = |number: usize| {
+        NodeConfig::from_url(&servers.urls()[number])
+            .unwrap()
+            .with_tls(&tls)
+            .unwrap()
+    };
+    let builder = || Redlock::builder().node(node(0)).follow_changes(true);
+    let mut proposer = builder().guard_window(Duration::from_secs(1)).proposer().unwrap();
+    let plan = proposer.plan([node(1).name().clone()]).await.unwrap();
+    proposer.carry_out(&plan).await.unwrap();
+    let redlock = builder().connect().await.unwrap();
+    servers.testbed.nodes()[0].kill().await.unwrap();
+    works(&redlock).await;
+}

@@ -19,10 +19,9 @@ pub(crate) fn cases() -> Vec<Case> {
 
 /// Returns the README's rights without `missing`. tests/transport/rights.rs tests all of them.
 fn without(missing: &[&str]) -> Vec<&'static str> {
-    let readme = include_str!("../../README.md");
-    let mut lines = readme.lines().map(str::trim);
-    let rights = lines.find(|line| line.starts_with("resetchannels ")).unwrap();
-    let rights = rights.split(' ').filter(|right| right.starts_with('+'));
+    let rights = crate::common::recommended_rights()
+        .into_iter()
+        .filter(|right| right.starts_with('+'));
     rights.filter(|right| !missing.contains(right)).collect()
 }
 

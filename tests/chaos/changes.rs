@@ -11,7 +11,7 @@ use quorlock::testbed::Testbed;
 use quorlock::{Redlock, RedlockBuilder};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{PATIENCE, eventually};
+use crate::common::{PATIENCE, acquire_on_all, eventually};
 use crate::fault::FaultModel;
 use crate::history::now;
 use crate::number;
@@ -38,11 +38,7 @@ pub(crate) async fn work(task: Task) -> ExitCode {
     let redlock = builder(task.nodes.split(',').take(3)).connect().await.unwrap();
     let store = postgres::connect(&task.database.parse().unwrap()).await;
     let input = std::thread::spawn(|| stdin().lines().count());
-    let own = redlock
-        .lock(format!("own:{}", task.number))
-        .acquire()
-        .await
-        .unwrap();
+    let own = acquire_on_all(&redlock, &format!("own:{}", task.number)).await;
     let compete = async |_| {
         while !input.is_finished() {
             let (lock, asked) = (fastrand::i32(0..LOCKS), now());
@@ -94,7 +90,9 @@ pub(crate) async fn trial() {
                 let give_up = Instant::now() + PATIENCE;
                 let plan = loop {
                     match proposer.plan(target.to_vec()).await {
-                        Err(ChangeError::Unavailable { .. }) if Instant::now() < give_up => {
+                        Err(ChangeError::Unavailable { .. } | ChangeError::NoQuorum { .. })
+                            if Instant::now() < give_up =>
+                        {
                             sleep(CALM / 10).await
                         }
                         plan => break plan.unwrap(),

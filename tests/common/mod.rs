@@ -4,8 +4,9 @@
 use std::future::Future;
 use std::time::Duration;
 
+use quorlock::node::NodeState;
 use quorlock::testbed::{TestNode, Testbed};
-use quorlock::{Redlock, RedlockBuilder};
+use quorlock::{Lease, NodeStatus, Redlock, RedlockBuilder};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, FromRedisValue};
 use tokio::time::{Instant, sleep};
@@ -82,4 +83,18 @@ pub(crate) fn unguarded<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> Red
 /// Connects to all nodes of a testbed that was just started.
 pub(crate) async fn connect(testbed: &Testbed) -> Redlock {
     unguarded(testbed.urls()).connect().await.unwrap()
+}
+
+/// Returns the rights that the README recommends, as words of `ACL SETUSER`.
+pub(crate) fn recommended_rights() -> Vec<&'static str> {
+    let mut lines = include_str!("../../README.md").lines().map(str::trim);
+    let rights = lines.find(|line| line.starts_with("resetchannels ")).unwrap();
+    rights.split(' ').collect()
+}
+
+/// Acquires a lock once all nodes give locks. A lease on a bare quorum may not survive the loss of a node.
+pub(crate) async fn acquire_on_all(redlock: &Redlock, resource: &str) -> Lease {
+    let votes = |node: &NodeStatus| matches!(node.state, NodeState::Up { .. }) && node.left_out.is_none();
+    eventually("all nodes give locks", async || redlock.nodes().iter().all(votes)).await;
+    redlock.lock(resource).acquire().await.unwrap()
 }

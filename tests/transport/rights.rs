@@ -75,14 +75,8 @@ async fn a_forbidden_key_does_not_affect_other_locks() {
 async fn the_rights_in_the_readme_are_enough() {
     let testbed = testbed(1, false).await;
     let node = &testbed.nodes()[0];
-    let readme = include_str!("../../README.md");
-    let rights = readme
-        .lines()
-        .map(str::trim)
-        .find(|line| line.starts_with("resetchannels "))
-        .unwrap();
     let mut command = vec!["ACL", "SETUSER", "app", "on", ">pw"];
-    command.extend(rights.split(' '));
+    command.extend(crate::common::recommended_rights());
     let answer = node.command(&command).await.unwrap();
     assert_eq!(answer.as_str(), Some("OK"), "{command:?}");
     let url = format!("redis://app:pw@{}", node.addr());

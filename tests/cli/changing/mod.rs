@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::sleep;
 
+use crate::common::acquire_on_all;
 use crate::support::{PATIENCE, Running, eventually, finish, text, with};
 
 /// The TTL and the guard window of the clients.
@@ -40,14 +41,20 @@ fn addresses(urls: &[String]) -> Value {
 /// Holds the lock "r" with a client that follows changes.
 async fn hold(urls: &[String]) -> (Redlock, Lease) {
     let redlock = builder(urls).follow_changes(true).connect().await.unwrap();
-    let lease = redlock.lock("r").acquire().await.unwrap();
+    let lease = acquire_on_all(&redlock, "r").await;
     (redlock, lease)
 }
 
 /// Checks that the lease excludes a client with this list, and that the next token is larger.
 async fn hand_over(lease: Lease, urls: &[String]) {
     let next = builder(urls).connect().await.unwrap();
-    assert!(next.lock("r").try_acquire().await.is_err());
+    eventually("the lock is found held", async || {
+        matches!(
+            next.lock("r").try_acquire().await.unwrap_err(),
+            AcquireError::Held { .. }
+        )
+    })
+    .await;
     eventually("the lease is renewed", async || {
         assert!(lease.is_held(), "{lease:?}");
         lease.extend().await.is_ok()
@@ -56,6 +63,16 @@ async fn hand_over(lease: Lease, urls: &[String]) {
     let token = lease.fencing_token();
     let _ = lease.release().await;
     assert!(next.lock("r").acquire().await.unwrap().fencing_token() > token);
+}
+
+async fn gets_no_locks(outdated: &Redlock) {
+    eventually("the client knows that its list is outdated", async || {
+        matches!(
+            outdated.lock("x").try_acquire().await,
+            Err(AcquireError::OtherNodes { .. })
+        )
+    })
+    .await;
 }
 
 fn members(urls: &[String], arguments: &[&str]) -> Command {
@@ -103,6 +120,8 @@ async fn tokens_and_marks_move_and_each_client_is_told() {
     fail(old, &change, 78, "ahead of the new nodes' clocks").await;
     assert_eq!(succeed(new, &[]).await["set"]["target"], addresses(new));
     fail(old, &["change", "--add", &new[0], "--yes"], 75, "another change").await;
+    let doctor = finish(with(new, &["doctor", "--follow-changes"])).await;
+    assert!(text(&doctor.stdout).contains("[unfinished_change]"), "{doctor:?}");
     let early = tokio::spawn(
         builder(new)
             .connect()
@@ -117,10 +136,7 @@ async fn tokens_and_marks_move_and_each_client_is_told() {
 
     let job = early.await.unwrap().unwrap();
     assert!(job.fencing_token().unwrap().get() > ahead && job.is_done(period).await.unwrap());
-    assert!(matches!(
-        outdated.lock("x").try_acquire().await,
-        Err(AcquireError::OtherNodes { .. })
-    ));
+    gets_no_locks(&outdated).await;
     assert!(matches!(
         builder(old).connect().await,
         Err(ConnectError::OtherNodes(_))
@@ -135,7 +151,10 @@ async fn tokens_and_marks_move_and_each_client_is_told() {
         clients.as_str().unwrap().lines().count() == 1
     })
     .await;
-    assert_eq!(follower.watch_nodes().borrow().version(), 2);
+    eventually("the view is published", async || {
+        follower.watch_nodes().borrow().version() == 2
+    })
+    .await;
     hand_over(lease, new).await;
 }
 
@@ -144,15 +163,9 @@ async fn clients_give_an_emptied_node_the_view_and_an_incomplete_list_gets_no_lo
     let testbed = Testbed::start(5).await.unwrap();
     let urls = testbed.urls();
     let outdated = builder(&urls[..3]).connect().await.unwrap();
-    let lease = outdated.lock("r").acquire().await.unwrap();
+    let lease = acquire_on_all(&outdated, "r").await;
     succeed(&urls[..3], &["change", "--to", &urls.join(","), "--yes"]).await;
-    eventually("three of five are not enough for new locks", async || {
-        matches!(
-            outdated.lock("x").try_acquire().await,
-            Err(AcquireError::OtherNodes { .. })
-        )
-    })
-    .await;
+    gets_no_locks(&outdated).await;
     hand_over(lease, &urls).await;
     testbed.nodes()[0].command(&["FLUSHALL"]).await.unwrap();
     eventually("the node has the view again", async || {
@@ -250,4 +263,50 @@ async fn a_lease_is_copied_from_a_runtime_without_timers() {
         .await
         .unwrap()
         .unwrap();
+}
+
+#[tokio::test]
+async fn a_client_with_any_earlier_list_finds_the_set() {
+    let testbed = Testbed::start(5).await.unwrap();
+    let urls = testbed.urls();
+    let (first, second, last) = (&urls[..1], &urls[1..4], &urls[4..]);
+    for (old, new) in [(first, second), (second, last)] {
+        succeed(old, &["change", "--to", &new.join(","), "--yes"]).await;
+    }
+    for earlier in [first, second] {
+        assert_eq!(succeed(earlier, &[]).await["set"]["members"], addresses(last));
+        let (_redlock, lease) = hold(earlier).await;
+        hand_over(lease, last).await;
+    }
+}
+
+#[tokio::test]
+async fn a_finish_needs_only_scan_beside_the_rights_of_a_lock() {
+    let testbed = Testbed::builder()
+        .nodes(2)
+        .unix_sockets(true)
+        .start()
+        .await
+        .unwrap();
+    let allow = async |rights: &[&str]| {
+        for node in testbed.nodes() {
+            node.command(&[&["ACL", "SETUSER", "default"], rights].concat())
+                .await
+                .unwrap();
+        }
+    };
+    allow(
+        &[
+            vec!["-@all", "+acl", "resetkeys"],
+            crate::common::recommended_rights(),
+        ]
+        .concat(),
+    )
+    .await;
+    let urls = Vec::from_iter(testbed.nodes().iter().map(|node| node.unix_url().unwrap()));
+    let (_redlock, lease) = hold(&urls[..1]).await;
+    fail(&urls[..1], &["change", "--to", &urls[1], "--yes"], 69, "+scan").await;
+    allow(&["+scan"]).await;
+    succeed(&urls[..1], &["finish"]).await;
+    hand_over(lease, &urls[1..]).await;
 }

@@ -70,12 +70,7 @@ async fn missing_rights_are_named() {
 #[tokio::test]
 async fn with_the_recommended_rights_nothing_is_wrong() {
     let testbed = recommended().await;
-    let readme = include_str!("../../../README.md");
-    let rights = readme
-        .lines()
-        .map(str::trim)
-        .find(|line| line.starts_with("resetchannels "));
-    let rights: Vec<&str> = rights.unwrap().split(' ').collect();
+    let rights = crate::common::recommended_rights();
     let urls = user(&testbed, &rights, &[]).await;
     let unchecked: Vec<String> = (0..5).map(|node| format!("{node} not_checked")).collect();
     let expected: Vec<&str> = unchecked
