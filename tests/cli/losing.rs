@@ -230,7 +230,7 @@ async fn a_stderr_that_nobody_reads_holds_up_nothing() {
     // Longer than a TTL.
     let mut command = with(
         &testbed.urls(),
-        &["run", "-vv", "--ttl", "2s", "r", "--", "sleep", "3"],
+        &["run", "-vv", "--ttl", "6s", "r", "--", "sleep", "7"],
     );
     let mut child = command.stderr(writer).spawn().unwrap();
     let status = tokio::time::timeout(PATIENCE, child.wait())

@@ -18,7 +18,7 @@ async fn nodes_that_have_just_started_are_said_to_be_waited_for() {
         said.contains("may have forgotten locks") && said.contains("--wait"),
         "{said}"
     );
-    let short = ["--ttl", "1s", "--guard-window", "1s", "--wait", "30s"];
+    let short = ["--ttl", "5s", "--guard-window", "5s", "--wait", "30s"];
     let waiting = [&["run"], &short[..], &["r", "--", "true"]].concat();
     assert_eq!(finish(with(&urls, &waiting)).await.status.code(), Some(0));
     let at_once = ["run", "-v", "--no-wait", "--no-restart-guard", "r", "--", "true"];

@@ -22,7 +22,14 @@ async fn a_counter_that_has_expired_starts_ahead_of_where_it_was() {
         .lock("job")
         .ttl(Duration::from_millis(500))
         .node_budget(Duration::from_millis(400))
+        .within(common::PATIENCE)
         .counter_retention(Duration::from_secs(5));
+    // On a busy machine, so short a lease may end before its release.
+    let grant = async |request| {
+        let (lease, token) = crate::lease(request).await;
+        let _ = lease.release().await;
+        token
+    };
     let before = grant(&request).await;
     eventually("the counters have expired", || async {
         counters(&testbed).await == 0

@@ -35,10 +35,7 @@ async fn a_longer_retention_lengthens_the_life_of_the_counter_and_no_shorter_one
     let short = Duration::from_secs(60);
     let mut longest = 0;
     for retention in [short, HOUR, short, Duration::MAX, HOUR] {
-        let lock = redlock
-            .lock("job")
-            .ttl(Duration::from_secs(1))
-            .counter_retention(retention);
+        let lock = redlock.lock("job").ttl(short / 10).counter_retention(retention);
         let lease = lock.acquire().await.unwrap();
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
         let left = left(node).await.unwrap_or(u64::MAX);
