@@ -14,7 +14,7 @@
 //!     .spare_node(NodeConfig::from_url("redis://d")?)
 //!     .proposer()?;
 //! let plan = proposer.plan(["a:6379", "b:6379", "d:6379"]).await?;
-//! println!("takes about {:?}", plan.guard_wait + plan.lease_wait);
+//! println!("takes about {:?}", plan.guard_wait.max(plan.leftover_wait) + plan.lease_wait);
 //! proposer.carry_out(&plan).await?;
 //! # Ok(()) }
 //! ```

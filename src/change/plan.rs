@@ -21,6 +21,8 @@ pub struct Plan {
     pub is_pinned: bool,
     /// How long until the restart guard lets the change begin.
     pub guard_wait: Duration,
+    /// How long an added node may still have keys from its last time in the set. The change begins after both waits, which overlap.
+    pub leftover_wait: Duration,
     /// How long the change then waits for earlier leases.
     pub lease_wait: Duration,
     /// Whether the change goes on without a quorum of the old nodes, by [force](super::Proposer::force).
@@ -37,6 +39,7 @@ impl Plan {
         let mut plan = Plan {
             lease_wait: survey.longest_lease(),
             guard_wait: Duration::ZERO,
+            leftover_wait: survey.longest_leftover(),
             needs_force: false,
             survey,
             target,

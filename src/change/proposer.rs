@@ -34,6 +34,8 @@ pub struct Proposer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Step {
+    /// The proposer waits this long, until old keys have expired on nodes that join again.
+    WaitsForLeftovers(Duration),
     /// The proposer waits this long, until nodes are past their restart guard.
     WaitsForGuard(Duration),
     /// This view was decided.
@@ -113,6 +115,11 @@ impl Proposer {
     /// # Errors
     /// Those of [`plan`](Self::plan). [`ChangeError::OtherChange`] if another change was decided since the plan was made.
     pub async fn begin(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
+        // Only once: a client with an outdated list may keep registering there.
+        if !plan.leftover_wait.is_zero() {
+            (self.on_step)(Step::WaitsForLeftovers(plan.leftover_wait));
+            self.acceptors.sleep(plan.leftover_wait).await;
+        }
         let mut give_up = None;
         while let Err(error) = self.try_begin(plan).await {
             self.pause(error, &mut give_up).await?;
@@ -128,7 +135,7 @@ impl Proposer {
     /// part. Returns the new view.
     ///
     /// # Errors
-    /// [`ChangeError::NoQuorum`], [`ChangeError::ClocksBehind`]; [`ChangeError::OtherChange`] if the change is undone meanwhile.
+    /// [`ChangeError::NoQuorum`], [`ChangeError::ClocksBehind`]; [`ChangeError::OtherChange`] if a change is begun or undone meanwhile.
     pub async fn finish(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.view_to_end().await?;
         self.finish_from(view).await
@@ -137,7 +144,7 @@ impl Proposer {
     /// Returns to the old nodes at once, if a change is under way. Needs none of the new nodes. Returns the view afterwards.
     ///
     /// # Errors
-    /// [`ChangeError::NoQuorum`]; [`ChangeError::OtherChange`] if the finish was proposed before.
+    /// [`ChangeError::NoQuorum`]; [`ChangeError::OtherChange`] if the finish was proposed before, or a change is begun meanwhile.
     pub async fn undo(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.view_to_end().await?;
         self.end(&view, &view.members, view.floor).await
@@ -212,7 +219,8 @@ impl Proposer {
             true => view.members == *list,
             false => view.members.has_addresses(&list.addresses()),
         };
-        match is_reached {
+        let has_missed_change = joint.target.is_none() && view.target.is_some();
+        match is_reached && !has_missed_change {
             true => Ok(view),
             false => Err(ChangeError::OtherChange(view)),
         }

@@ -99,6 +99,17 @@ impl Survey {
         registered.fold(self.window, Duration::max).min(2 * MAX_TTL)
     }
 
+    /// Returns how long nodes outside the view may keep keys of locks, which no release deletes (N9).
+    pub(super) fn longest_leftover(&self) -> Duration {
+        let of_view = self.view.addresses();
+        let outside = self
+            .readings
+            .iter()
+            .filter(|(address, _)| !of_view.contains(address));
+        let registered = outside.filter_map(|(_, reading)| Some(reading.as_ref().ok()?.node.registered_for));
+        registered.max().unwrap_or_default().min(2 * MAX_TTL)
+    }
+
     /// Returns the answer of a node that the restart guard does not leave out.
     pub(super) fn past_guard(&self, address: &str) -> Result<&Reading, Fault> {
         let reading = self.of(address)?;

@@ -247,7 +247,7 @@ async fn a_command_that_is_killed_is_finished_or_undone() {
 }
 
 #[tokio::test]
-async fn a_lease_is_copied_from_a_runtime_without_timers() {
+async fn a_lease_is_copied_without_timers_and_a_second_change_waits_for_the_copy() {
     let testbed = Testbed::start(2).await.unwrap();
     let urls = testbed.urls();
     let redlock = builder(&urls[..1])
@@ -263,6 +263,9 @@ async fn a_lease_is_copied_from_a_runtime_without_timers() {
         .await
         .unwrap()
         .unwrap();
+    succeed(&urls[..1], &["undo"]).await;
+    let again = succeed(&urls[..1], &["change", "--to", &urls[1], "--dry-run"]).await;
+    assert!(again["plan"]["leftover_wait_ms"].as_u64() > Some(0), "{again}");
 }
 
 #[tokio::test]

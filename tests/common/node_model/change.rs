@@ -7,7 +7,7 @@ use quorlock::change::AgreedView;
 use quorlock::simulation::lock_script::{installed_view, record_key};
 use quorlock::simulation::{Agreement, Export, Fault, MemoryId, Swap};
 
-use super::Keyspace;
+use super::{Keyspace, Resp};
 
 /// Returns the record's first line, and the lines behind it.
 pub(crate) fn record(keyspace: &Keyspace) -> (&str, &str) {
@@ -43,12 +43,27 @@ pub(crate) fn agreement(keyspace: &mut Keyspace, swap: Option<Swap>) -> Result<A
         age: Duration::from_micros((keyspace.now - since).max(0) as u64),
         clock: keyspace.now as u64,
         oldest_counter: (since + 1_000_001).max(0) as u64,
-        registered_for: Duration::ZERO,
+        registered_for: registered_for(keyspace),
         own_lists: Vec::new(),
     })
 }
 
 /// Returns one counter in each page.
+/// Clients of the model do not register. This is the least that registrations would last: as long as the keys of locks.
+fn registered_for(keyspace: &mut Keyspace) -> Duration {
+    // During a change, the proposer's own window must suffice.
+    if view(keyspace).is_none_or(|view| view.target().is_some()) {
+        return Duration::ZERO;
+    }
+    let locks = keyspace.strings().filter(|(key, _)| !key.contains('#'));
+    let locks = Vec::from_iter(locks.map(|(key, _)| key.to_owned()));
+    let left = |key: &String| match keyspace.execute(&["PTTL", key]) {
+        Resp::Integer(left @ 0..) => left as u64,
+        _ => 0,
+    };
+    Duration::from_millis(locks.iter().map(left).max().unwrap_or(0))
+}
+
 pub(crate) fn export(keyspace: &Keyspace, memory: MemoryId, from: u64) -> Result<Export, Fault> {
     check(keyspace, memory)?;
     // As with SCAN, a key's place does not depend on other keys.

@@ -6,6 +6,7 @@ use super::World;
 use super::event::Event;
 use crate::connections::Command;
 use crate::connections::node::address;
+use crate::ledger::Records;
 use crate::node_model::change;
 
 impl World {
@@ -30,6 +31,14 @@ impl World {
             });
             let mut records = self.ledger.records();
             if let Some(view) = change::view(keyspace).filter(|view| !records.views.contains(view)) {
+                // A proposer with a later list has found no view on a quorum of it.
+                let first_list = Vec::from_iter((0..self.plan.first_members).map(address));
+                if view.version() == 1
+                    && view.members() != first_list
+                    && records.tally.0.contains_key("memory began")
+                {
+                    forget_change(&mut records);
+                }
                 if records
                     .views
                     .iter()
@@ -67,8 +76,14 @@ impl World {
                     .filter(|(address, version)| members.contains(address) && *version < joint.version());
                 2 * unaware.count() > members.len()
             });
-        if is_forgotten && !std::mem::replace(&mut records.change_is_forgotten, true) {
-            records.tally.count("change: forgotten, so I1 and I2 not checked");
+        if is_forgotten {
+            forget_change(&mut records);
         }
+    }
+}
+
+fn forget_change(records: &mut Records) {
+    if !std::mem::replace(&mut records.change_is_forgotten, true) {
+        records.tally.count("change: forgotten, so I1 and I2 not checked");
     }
 }

@@ -162,3 +162,17 @@ async fn a_pinned_set_leaves_an_emptied_node_out_until_a_change_admits_it() {
         assert!(lease.is_held());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn keys_that_an_undone_change_has_left_end_no_lease() {
+    let network = Network::new();
+    let client = network.follower();
+    network.begin(&NEW).await.unwrap();
+    let first = client.lock("r").acquire().await.unwrap();
+    network.proposer().undo().await.unwrap();
+    first.extend().await.unwrap();
+    assert_eq!(first.release().await, ReleaseOutcome::Released);
+    let second = client.lock("r").ttl(TTL / 6).acquire().await.unwrap();
+    network.change(&NEW).await.unwrap();
+    assert!(second.is_held());
+}

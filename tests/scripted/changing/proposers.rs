@@ -172,3 +172,16 @@ async fn members_that_the_proposer_may_not_ask_are_not_replaced_by_force() {
     let error = carry_out(outdated.force(true), &OLD).await.unwrap_err();
     assert!(error.to_string().contains("unknown to this client"), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_finish_that_learns_of_a_change_late_reports_no_success() {
+    for delay in 0..40 {
+        let network = Network::new();
+        let finish = async {
+            sleep(ms(delay)).await;
+            network.proposer().finish().await
+        };
+        let (_, finished) = tokio::join!(network.begin(&NEW), finish);
+        assert_eq!(finished.ok().and_then(|view| view.target()), None);
+    }
+}

@@ -92,6 +92,7 @@ impl Event<'_> {
             }),
             Event::Changing(step) => {
                 let (step, wait_ms, version) = match step {
+                    Step::WaitsForLeftovers(time) => ("leftovers", Some(millis(*time)), None),
                     Step::WaitsForGuard(time) => ("guard", Some(millis(*time)), None),
                     Step::Decided(view) => ("decided", None, Some(view.version())),
                     Step::WaitsForLeases(time) => ("leases", Some(millis(*time)), None),

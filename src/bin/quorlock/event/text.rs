@@ -149,6 +149,9 @@ impl Event<'_> {
                 )
             }
             Event::Changing(step) => match step {
+                Step::WaitsForLeftovers(time) => {
+                    format!("waiting {} for old keys on nodes that join again", short(*time))
+                }
                 Step::WaitsForGuard(time) => format!("waiting {} for the restart guard", short(*time)),
                 Step::Decided(view) => format!("decided version {}: {view}", view.version()),
                 Step::WaitsForLeases(time) => format!(

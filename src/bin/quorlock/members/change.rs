@@ -94,6 +94,7 @@ pub(super) fn proposer(
     let on_step = move |step: Step| {
         report.event(&Event::Changing(&step));
         report.progress(match step {
+            Step::WaitsForLeftovers(_) => Some((0, 3, "old keys")),
             Step::WaitsForGuard(_) => Some((0, 3, "restart guard")),
             Step::Transfers => Some((1, 3, "tokens")),
             Step::WaitsForLeases(_) => Some((2, 3, "leases")),

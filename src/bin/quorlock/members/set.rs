@@ -48,7 +48,8 @@ pub(super) fn text(survey: &Survey) -> String {
 pub(super) fn plan_document(plan: &Plan) -> Value {
     json!({
         "target": words(&plan.target), "pinned": plan.is_pinned, "needs_force": plan.needs_force,
-        "guard_wait_ms": millis(plan.guard_wait), "lease_wait_ms": millis(plan.lease_wait),
+        "guard_wait_ms": millis(plan.guard_wait), "leftover_wait_ms": millis(plan.leftover_wait),
+        "lease_wait_ms": millis(plan.lease_wait),
     })
 }
 
@@ -66,8 +67,8 @@ pub(super) fn plan_text(plan: &Plan) -> String {
     text += &nodes(&plan.survey, Some(&plan.target));
     let _ = writeln!(
         text,
-        "waits {} for the restart guard, then about {} for leases",
-        short(plan.guard_wait),
+        "waits {} for the restart guard and old keys, then about {} for leases",
+        short(plan.guard_wait.max(plan.leftover_wait)),
         short(plan.lease_wait)
     );
     if plan.target.iter().any(|address| !members.contains(address)) {
