@@ -135,7 +135,7 @@ impl Proposer {
     /// part. Returns the new view.
     ///
     /// # Errors
-    /// [`ChangeError::NoQuorum`], [`ChangeError::ClocksBehind`]; [`ChangeError::OtherChange`] if a change is begun or undone meanwhile.
+    /// [`ChangeError::NoQuorum`], [`ChangeError::ClocksBehind`]; [`ChangeError::OtherChange`] if the change is undone meanwhile.
     pub async fn finish(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.view_to_end().await?;
         self.finish_from(view).await
@@ -144,7 +144,7 @@ impl Proposer {
     /// Returns to the old nodes at once, if a change is under way. Needs none of the new nodes. Returns the view afterwards.
     ///
     /// # Errors
-    /// [`ChangeError::NoQuorum`]; [`ChangeError::OtherChange`] if the finish was proposed before, or a change is begun meanwhile.
+    /// [`ChangeError::NoQuorum`]; [`ChangeError::OtherChange`] if the finish was proposed before.
     pub async fn undo(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.view_to_end().await?;
         self.end(&view, &view.members, view.floor).await
@@ -209,6 +209,10 @@ impl Proposer {
         list: &List,
         floor: u64,
     ) -> Result<Arc<AgreedView>, ChangeError> {
+        // Another survey might find a change that has begun since, and return it unfinished.
+        if joint.target.is_none() {
+            return Ok(joint.clone().into());
+        }
         let mut give_up = None;
         while let Err(error) = self.try_end(joint, list, floor).await {
             self.pause(error, &mut give_up).await?;
@@ -219,8 +223,7 @@ impl Proposer {
             true => view.members == *list,
             false => view.members.has_addresses(&list.addresses()),
         };
-        let has_missed_change = joint.target.is_none() && view.target.is_some();
-        match is_reached && !has_missed_change {
+        match is_reached {
             true => Ok(view),
             false => Err(ChangeError::OtherChange(view)),
         }
@@ -228,7 +231,7 @@ impl Proposer {
 
     async fn try_end(&mut self, joint: &AgreedView, list: &List, floor: u64) -> Result<(), ChangeError> {
         let survey = self.survey().await;
-        if joint.target.is_none() || survey.view.id != joint.id {
+        if survey.view.id != joint.id {
             return Ok(());
         }
         if *list != joint.members {

@@ -174,7 +174,7 @@ async fn members_that_the_proposer_may_not_ask_are_not_replaced_by_force() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_finish_that_learns_of_a_change_late_reports_no_success() {
+async fn a_finish_beside_a_begin_returns_no_joint_view() {
     for delay in 0..40 {
         let network = Network::new();
         let finish = async {
