@@ -107,7 +107,9 @@ impl Claim {
         action: Action,
         settings: &LockSettings,
     ) -> Claim {
-        let acquire = Round::new(nodes, settings.node_budget, cleanup.context());
+        // Nodes that are joining are asked after the members.
+        let round_trips = if nodes.members().len() < nodes.len() { 2 } else { 1 };
+        let acquire = Round::new(nodes, round_trips * settings.node_budget, cleanup.context());
         Claim {
             nodes: nodes.clone(),
             cleanup: cleanup.clone(),
@@ -115,7 +117,7 @@ impl Claim {
             owner,
             ttl: settings.ttl,
             release_budget: settings.node_budget.max(settings.ttl.min(RELEASE_BUDGET)),
-            expired_at: expired_at(acquire.started, settings.node_budget, settings.ttl),
+            expired_at: expired_at(acquire.started, acquire.budget, settings.ttl),
             acquire,
             action,
             won_on: None,
