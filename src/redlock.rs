@@ -117,7 +117,7 @@ impl Redlock {
     /// leftovers on nodes are gone.
     ///
     /// Acquires end even if their futures are kept and not polled. Leftovers come from dropped leases, lost attempts and
-    /// cancelled calls. They are deleted, or expire: after the longest TTL in use, a node budget and a second at most.
+    /// cancelled calls. They are deleted, or expire: after the longest TTL in use, two node budgets and a second at most.
     ///
     /// Leases that are held stay held; release them first. Call this before the runtime ends: deletions end with it.
     ///

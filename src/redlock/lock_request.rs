@@ -80,6 +80,8 @@ impl<R> LockRequest<R> {
     }
 
     /// Sets how long one node may take to answer. Default a tenth of the TTL.
+    ///
+    /// While nodes are [joining](crate::change), an attempt makes two round trips, and may take two budgets.
     pub fn node_budget(mut self, budget: Duration) -> Self {
         self.options.node_budget = Some(budget);
         self
