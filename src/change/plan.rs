@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::error::ChangeError;
 use super::survey::{Reading, Survey, quorum_of};
 use crate::node::{Fault, Unfit};
@@ -21,12 +23,13 @@ pub struct Plan {
     pub is_pinned: bool,
     /// How long until the restart guard lets the change begin.
     pub guard_wait: Duration,
-    /// How long an added node may still have keys from its last time in the set. The change begins after both waits, which overlap.
+    /// How long an added node may still have keys from its last time in the set. This wait and `guard_wait` run side by side.
     pub leftover_wait: Duration,
     /// How long the change then waits for earlier leases.
     pub lease_wait: Duration,
     /// Whether the change goes on without a quorum of the old nodes, by [force](super::Proposer::force).
     pub needs_force: bool,
+    pub(super) made_at: Instant,
 }
 
 impl Plan {
@@ -41,6 +44,7 @@ impl Plan {
             guard_wait: Duration::ZERO,
             leftover_wait: survey.longest_leftover(),
             needs_force: false,
+            made_at: Instant::now(),
             survey,
             target,
             is_pinned,

@@ -115,10 +115,11 @@ impl Proposer {
     /// # Errors
     /// Those of [`plan`](Self::plan). [`ChangeError::OtherChange`] if another change was decided since the plan was made.
     pub async fn begin(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
-        // Only once: a client with an outdated list may keep registering there.
-        if !plan.leftover_wait.is_zero() {
-            (self.on_step)(Step::WaitsForLeftovers(plan.leftover_wait));
-            self.acceptors.sleep(plan.leftover_wait).await;
+        // Not measured again: a client with an outdated list may keep registering on an added node.
+        let left = plan.leftover_wait.saturating_sub(plan.made_at.elapsed());
+        if !left.is_zero() {
+            (self.on_step)(Step::WaitsForLeftovers(left));
+            self.acceptors.sleep(left).await;
         }
         let mut give_up = None;
         while let Err(error) = self.try_begin(plan).await {
@@ -132,7 +133,7 @@ impl Proposer {
     }
 
     /// Finishes the change that is under way, if there is one. Waits for earlier leases, also if another proposer has done so in
-    /// part. Returns the new view.
+    /// part. Returns the latest view, which is joint if the next change has begun since.
     ///
     /// # Errors
     /// [`ChangeError::NoQuorum`], [`ChangeError::ClocksBehind`]; [`ChangeError::OtherChange`] if the change is undone meanwhile.

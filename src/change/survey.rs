@@ -99,7 +99,7 @@ impl Survey {
         registered.fold(self.window, Duration::max).min(2 * MAX_TTL)
     }
 
-    /// Returns how long nodes outside the view may keep keys of locks, which no release deletes (N9).
+    /// Returns how long nodes outside the view may keep keys of locks. Releases do not reach these nodes (N9).
     pub(super) fn longest_leftover(&self) -> Duration {
         let of_view = self.view.addresses();
         let outside = self

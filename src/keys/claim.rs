@@ -109,7 +109,8 @@ impl Claim {
     ) -> Claim {
         // Nodes that are joining are asked after the members.
         let round_trips = if nodes.members().len() < nodes.len() { 2 } else { 1 };
-        let acquire = Round::new(nodes, round_trips * settings.node_budget, cleanup.context());
+        let budget = (round_trips * settings.node_budget).min(settings.ttl);
+        let acquire = Round::new(nodes, budget, cleanup.context());
         Claim {
             nodes: nodes.clone(),
             cleanup: cleanup.clone(),

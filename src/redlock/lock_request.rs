@@ -81,7 +81,8 @@ impl<R> LockRequest<R> {
 
     /// Sets how long one node may take to answer. Default a tenth of the TTL.
     ///
-    /// While nodes are [joining](crate::change), an attempt makes two round trips, and may take two budgets.
+    /// While nodes are [joining](crate::change), an attempt makes two round trips, and may take two budgets. A wait may then
+    /// end up to three budgets after its limit.
     pub fn node_budget(mut self, budget: Duration) -> Self {
         self.options.node_budget = Some(budget);
         self
