@@ -71,8 +71,14 @@ local function lengthen(counter, f, item, now)
   end
 end
 
--- Raises a counter by adding, which keeps its expiry. Adds also 0, so that a replica refuses.
+-- Raises a counter, and moves its expiry by as much: it must not start anew before the clocks are well past it (F5). Adds also 0, so
+-- that a replica refuses.
 local function raise(counter, from, to)
+  local left = to - from >= 1000 and redis.pcall('PTTL', counter) or -1
+  if type(left) == 'number' and left >= 0 then
+    left = redis.pcall('PEXPIRE', counter, ('%.0f'):format(left + (to - from) / 1000))
+  end
+  if type(left) == 'table' then return left end
   return redis.pcall('INCRBY', counter, ('%.0f'):format(math.max(to - from, 0)))
 end
 

@@ -91,7 +91,7 @@ impl<R> LockRequest<R> {
     /// Keeps trying for this time, with a last attempt at its end. Default 10 s.
     ///
     /// The last attempt takes up to one node budget longer; two if a fencing token needs a second round. It takes two more
-    /// after a stop of this process.
+    /// after a stop of this process, and [while nodes join](Self::node_budget).
     pub fn within(mut self, limit: Duration) -> Self {
         self.options.wait = Wait::Within(limit);
         self

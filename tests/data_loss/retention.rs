@@ -47,6 +47,20 @@ async fn a_counter_that_has_expired_starts_ahead_of_where_it_was() {
 }
 
 #[tokio::test]
+async fn a_counter_that_is_raised_by_an_hour_lives_an_hour_longer() {
+    const HOUR_MS: i64 = 3_600_000;
+    let testbed = masters(2).await;
+    let redlock = unguarded(&testbed).await;
+    grant(&redlock.lock("job")).await;
+    let ahead = ["INCRBY", "quorlock:job#fence", &format!("{HOUR_MS}000")];
+    testbed.nodes()[0].command(&ahead).await.unwrap();
+    grant(&redlock.lock("job")).await;
+    let left = testbed.nodes()[1].command(&["PTTL", "quorlock:job#fence"]).await;
+    let hours = (left.unwrap().as_int().unwrap() + HOUR_MS / 2) / HOUR_MS;
+    assert_eq!(hours, 24 + 1);
+}
+
+#[tokio::test]
 async fn many_resources_locked_once_leave_no_key_and_no_memory() {
     let resources = std::env::var("QUORLOCK_RESOURCES").map_or(RESOURCES, |text| text.parse().unwrap());
     let testbed = masters(3).await;

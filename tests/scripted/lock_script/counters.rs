@@ -109,7 +109,7 @@ fn a_counter_is_raised_only_where_it_may_be() {
             assert_eq!(
                 script.ttl(COUNTER),
                 Resp::Integer(777),
-                "{case}: a raise keeps the expiry"
+                "{case}: a small raise keeps the expiry"
             );
         }
     }
