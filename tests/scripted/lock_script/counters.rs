@@ -256,8 +256,8 @@ fn a_longer_retention_lengthens_the_life_of_a_counter_and_a_shorter_one_never_sh
         (NOW, None, minute, -1),
         // Less than a second more: not worth a command.
         (NOW, minute, Some(ms(60_900)), 40_000),
-        // A counter that is ahead of the clock does not show when it was started.
-        (NOW + 60 * SECOND, minute, hour, 40_000),
+        // A counter that is ahead of the clock does not show when it was started. The raise has added a minute.
+        (NOW + 60 * SECOND, minute, hour, 100_000),
         (NOW + 60 * SECOND, minute, None, -1),
     ] {
         let mut script = Script::since(OLDEST - LEAD);
