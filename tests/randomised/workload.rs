@@ -18,7 +18,7 @@ use crate::ledger::{End, Grant, Ledger};
 use crate::plan::{LONGEST_TTL, Plan, Profile};
 use crate::store::{Write, WriteOutcome};
 
-/// In a calm run, longer than all other tasks together hold a lock.
+/// In a calm run, nearly always longer than all other tasks together hold a lock.
 const LONG: u64 = 20_000;
 
 pub(crate) struct Workload {
@@ -205,7 +205,10 @@ impl Workload {
             AcquireError::TooLate { .. } => "granted too late",
             _ => "other errors",
         });
-        if self.plan.profile == Profile::Calm && limit == LONG {
+        // Idle clients get announcements only with the next tick, so turns are not fair here.
+        let is_in_use = |grant: &Grant| grant.ended.is_none() && grant.lost.is_none();
+        let others_work = matches!(error, AcquireError::Held { .. }) && records.grants.iter().any(is_in_use);
+        if self.plan.profile == Profile::Calm && limit == LONG && !others_work {
             records.violated(format!(
                 "I6: client {} did not get the lock in {LONG} ms: {error}",
                 self.client
