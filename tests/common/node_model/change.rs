@@ -48,7 +48,6 @@ pub(crate) fn agreement(keyspace: &mut Keyspace, swap: Option<Swap>) -> Result<A
     })
 }
 
-/// Returns one counter in each page.
 /// Clients of the model do not register. This is the least that registrations would last: as long as the keys of locks.
 fn registered_for(keyspace: &mut Keyspace) -> Duration {
     // During a change, the proposer's own window must suffice.
@@ -64,6 +63,7 @@ fn registered_for(keyspace: &mut Keyspace) -> Duration {
     Duration::from_millis(locks.iter().map(left).max().unwrap_or(0))
 }
 
+/// Returns one counter in each page.
 pub(crate) fn export(keyspace: &Keyspace, memory: MemoryId, from: u64) -> Result<Export, Fault> {
     check(keyspace, memory)?;
     // As with SCAN, a key's place does not depend on other keys.
