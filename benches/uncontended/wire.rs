@@ -9,10 +9,12 @@ pub(crate) const UNLOCK: &str =
 
 const LOCK: &str = include_str!("../../src/redis/lock.lua");
 
-pub(crate) fn command(words: &[&str]) -> Vec<u8> {
+pub(crate) fn command(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+    for word in words.iter().map(AsRef::as_ref) {
+        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
+        bytes.extend_from_slice(word);
+        bytes.extend_from_slice(b"\r\n");
     }
     bytes
 }
@@ -48,18 +50,15 @@ impl Requests {
 
     pub(crate) fn acquire(self, digest: &str, key: &str, token: &str) -> Vec<u8> {
         let ttl = TTL.as_millis();
-        let (latest, earliest) = (9_999_999_999_999_999_u64, 0);
+        let (latest, earliest) = (9e15, 0.0);
         match self {
             Requests::Plain => command(&["SET", key, token, "NX", "PX", &ttl.to_string()]),
-            Requests::Unfenced => scripted(digest, key, &format!("s{token}{latest:016}{earliest:016}{ttl}")),
+            Requests::Unfenced => scripted(digest, key, format!("s{token}{ttl}"), &[latest, earliest]),
             Requests::Scripted => {
                 let seed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                let (oldest, retention) = (2, 24 * 3_600 * 1_000);
-                let item = format!(
-                    "a{token}{latest:016}{earliest:016}{:016}{oldest:016}{retention:016}{ttl}",
-                    seed.as_micros()
-                );
-                scripted(digest, key, &item)
+                let (oldest, retention) = (2.0, 24.0 * 3_600_000.0);
+                let numbers = [latest, earliest, seed.as_micros() as f64, oldest, retention];
+                scripted(digest, key, format!("a{token}{ttl}"), &numbers)
             }
         }
     }
@@ -68,16 +67,26 @@ impl Requests {
         match self {
             Requests::Plain => command(&["EVALSHA", digest, "1", key, token]),
             Requests::Scripted | Requests::Unfenced => {
-                // No counter; announced as free by a process with this number.
-                let item = format!("r{token}{:016}f{:016x}{:08x}", 0, 1, 1);
-                scripted(digest, key, &item)
+                // Announced as free by a process with this number.
+                scripted(digest, key, format!("r{token}f{token}{:016x}{:08x}", 1, 1), &[])
             }
         }
     }
 }
 
-fn scripted(digest: &str, key: &str, item: &str) -> Vec<u8> {
-    command(&["EVALSHA", digest, "2", key, RECORD_KEY, item, STAMP])
+/// Returns a call with one request, which raises no counter.
+fn scripted(digest: &str, key: &str, text: String, numbers: &[f64]) -> Vec<u8> {
+    let mut item = text.into_bytes();
+    item.push(0);
+    item.extend(
+        [0.0]
+            .iter()
+            .chain(numbers)
+            .flat_map(|number| number.to_le_bytes()),
+    );
+    let [call, digest, keys, key, record, stamp] =
+        ["EVALSHA", digest, "2", key, RECORD_KEY, STAMP].map(str::as_bytes);
+    command(&[call, digest, keys, key, record, &item, stamp])
 }
 
 /// The length of the answers to the preparation. The script's digest is at the end.

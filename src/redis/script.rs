@@ -29,8 +29,8 @@ const FOREIGN: i64 = -3;
 pub(super) const OTHER_MEMORY: i64 = -4;
 const TOO_EARLY: i64 = -5;
 
-/// The largest number of 16 digits. As a moment, it is in the year 2286.
-const LATEST: i64 = 9_999_999_999_999_999;
+/// The largest number that is exact in Lua. As a moment, it is in the year 2255.
+const LATEST: i64 = (1 << 53) - 1;
 
 /// The memory that a connection leads to, as each call names it.
 #[derive(Clone, Debug)]
@@ -145,74 +145,61 @@ pub(super) fn encode<'a>(
     resp::word(target.stamp.as_bytes(), to);
     if let Some(view) = view {
         packed.clear();
-        padded(view.0, &mut packed);
+        let _ = write!(packed, "{:016}", view.0);
         resp::word(&packed, to);
     }
 }
 
-/// Longest packed request: a heal with fencing.
-const LONGEST: usize = 1 + 36 + 6 * DIGITS + 20;
+/// Longest packed request: a release that keeps the key and names a successor.
+const LONGEST: usize = 1 + 36 + (1 + 36 + 24 + 19) + 1 + 2 * 8;
 
-/// Digits of each number in a packed request: the operation's letter, the owner token, numbers, then the TTL.
-const DIGITS: usize = 16;
-
+/// Appends a request as `lock.lua` describes it: the operation's letter, the owner token, a text, and numbers.
 fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
-    let mut head = |operation| {
+    let (request, owner) = (item.request, item.request.owner.text());
+    let head = |operation, to: &mut BytesMut| {
         to.put_u8(operation);
-        to.extend_from_slice(&item.request.owner.text());
+        to.extend_from_slice(&owner);
     };
-    let times = |to: &mut BytesMut| {
-        padded(item.latest.clamp(0, LATEST) as u64, to);
-        padded(item.earliest(target).clamp(0, LATEST) as u64, to);
+    let head_with_ttl = |operation, ttl, to: &mut BytesMut| {
+        head(operation, to);
+        resp::digits(millis(ttl) as u64, to);
     };
-    match item.request.action {
+    let timed = |operation, ttl, raise_to: Option<FencingToken>, to: &mut BytesMut| {
+        head_with_ttl(operation, ttl, to);
+        let window = [item.latest, item.earliest(target)].map(|moment| moment.clamp(0, LATEST) as u64);
+        end_of_text(raise_to, to);
+        numbers(window, to);
+    };
+    match request.action {
         Action::Acquire {
             ttl, fencing: None, ..
         }
-        | Action::Heal { ttl, fencing: None } => {
-            head(b's');
-            times(to);
-            resp::digits(millis(ttl) as u64, to);
-        }
+        | Action::Heal { ttl, fencing: None } => timed(b's', ttl, None, to),
         Action::Acquire {
             ttl,
             fencing: Some(fencing),
             ..
         } => {
-            head(b'a');
-            times(to);
-            start(fencing, item.request.floor, target, to);
-            resp::digits(millis(ttl) as u64, to);
+            timed(b'a', ttl, None, to);
+            start(fencing, request.floor, target, to);
         }
         Action::Heal {
             ttl,
             fencing: Some((fencing, token)),
         } => {
-            head(b'm');
-            times(to);
-            start(fencing, item.request.floor, target, to);
-            padded(token.get(), to);
-            resp::digits(millis(ttl) as u64, to);
+            timed(b'm', ttl, Some(token), to);
+            start(fencing, request.floor, target, to);
         }
+        Action::Extend { ttl, .. } => timed(b'e', ttl, None, to),
         Action::Raise { token } => {
-            head(b'f');
-            padded(token.get(), to);
-        }
-        Action::Extend { ttl, .. } => {
-            head(b'e');
-            times(to);
-            resp::digits(millis(ttl) as u64, to);
+            head(b'f', to);
+            end_of_text(Some(token), to);
         }
         Action::Release { counter, notice, .. } => {
             let keep = item.request.action.keeps_for();
-            head(if keep.is_some() { b'k' } else { b'r' });
-            padded(counter.map_or(0, FencingToken::get), to);
-            if let Some(keep) = keep {
-                // Rounded up, so that the key is never gone early.
-                padded((millis(keep) + 1).clamp(0, LATEST) as u64, to);
-            }
+            head(if keep.is_some() { b'k' } else { b'r' }, to);
             if let Some(ReleaseNotice { kind, turn }) = notice {
-                to.put_u8(letter(kind));
+                head(letter(kind), to);
                 if let Some(Turn { from, next }) = turn {
                     sender(from, to);
                     if let Some(Successor { id, slot }) = next {
@@ -221,27 +208,52 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
                     }
                 }
             }
+            end_of_text(counter, to);
+            // Rounded up, so that the key is never gone early.
+            numbers(keep.map(|keep| (millis(keep) + 1).clamp(0, LATEST) as u64), to);
         }
         Action::Mark { set } => {
-            head(b'd');
+            head(b'd', to);
+            end_of_text(None, to);
             let (mark, life, last) = set.map_or((DoneMark::default(), 0, 0), |set| {
                 (set.mark, millis(set.ttl).min(LATEST), set.latest_plausible_ms)
             });
-            for number in [mark.end_ms, mark.length_ms, life as u64, last] {
-                padded(number, to);
-            }
+            numbers([mark.end_ms, mark.length_ms, life as u64, last], to);
         }
         Action::Proclaim { term, ttl } => {
-            head(b't');
-            padded(term.get(), to);
-            resp::digits(millis(ttl) as u64, to);
+            head_with_ttl(b't', ttl, to);
+            end_of_text(None, to);
+            numbers([term.get()], to);
         }
         Action::Announce(WaitNotice { from, slot }) => {
+            head(b'w', to);
             to.put_u8(b'w');
             sender(from, to);
             let _ = write!(to, "{:03}", slot_millis(slot));
+            end_of_text(None, to);
         }
     }
+}
+
+/// Ends a request's text, and appends the number that every request has: the token to raise the counter to.
+fn end_of_text(raise_to: Option<FencingToken>, to: &mut BytesMut) {
+    to.put_u8(0);
+    numbers([raise_to.map_or(0, FencingToken::get)], to);
+}
+
+/// Appends numbers as Lua keeps them, so that the script has no digits to parse. They are exact below 2^53.
+fn numbers(numbers: impl IntoIterator<Item = u64>, to: &mut BytesMut) {
+    numbers
+        .into_iter()
+        .for_each(|number| to.put_f64_le(number as f64));
+}
+
+/// Appends how a counter is started: seed, oldest counter, retention.
+fn start(fencing: Fencing, floor: u64, target: &Target, to: &mut BytesMut) {
+    // At least 2: INCR makes 1 of a missing counter, which must count as too old.
+    let oldest = target.record.oldest_counter().clamp(2, LATEST) as u64;
+    let retention = fencing.retention.map_or(0, millis).min(LATEST) as u64;
+    numbers([fencing.seed.get(), oldest.max(floor + 1), retention], to);
 }
 
 fn letter(kind: ReleaseKind) -> u8 {
@@ -344,24 +356,6 @@ fn number(digits: &str, radix: u32) -> Option<u64> {
         .chars()
         .all(is_digit)
         .then(|| u64::from_str_radix(digits, radix).ok())?
-}
-
-/// Appends how a counter is started: seed, oldest counter, retention.
-fn start(fencing: Fencing, floor: u64, target: &Target, to: &mut BytesMut) {
-    padded(fencing.seed.get(), to);
-    // At least 2: INCR makes 1 of a missing counter, which must count as too old.
-    let oldest = target.record.oldest_counter().clamp(2, LATEST) as u64;
-    padded(oldest.max(floor + 1), to);
-    padded(fencing.retention.map_or(0, millis).min(LATEST) as u64, to);
-}
-
-/// Appends a number of [`DIGITS`] digits.
-fn padded(number: u64, to: &mut BytesMut) {
-    let mut buffer = itoa::Buffer::new();
-    let text = buffer.format(number % 10_u64.pow(DIGITS as u32));
-    let mut digits = [b'0'; DIGITS];
-    digits[DIGITS - text.len()..].copy_from_slice(text.as_bytes());
-    to.extend_from_slice(&digits);
 }
 
 pub(super) fn millis(ttl: Duration) -> i64 {

@@ -90,8 +90,8 @@ async fn asked_for(node: &TestNode) -> usize {
     let log = node.command(&["SLOWLOG", "GET", "-1"]).await.unwrap();
     let acquires = |entry: &&Value| {
         let command = entry.as_array().unwrap()[3].as_array().unwrap();
-        let item = command.get(5).and_then(|item| item.as_str()).unwrap_or_default();
-        command[0].as_str() == Some("EVALSHA") && item.starts_with(['a', 's'])
+        command[0].as_str() == Some("EVALSHA")
+            && matches!(command.get(5), Some(Value::Bulk(Some(item))) if matches!(item[..], [b'a' | b's', ..]))
     };
     log.as_array().unwrap().iter().filter(acquires).count()
 }

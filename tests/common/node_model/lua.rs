@@ -1,4 +1,4 @@
-//! Runs a script as Redis does: Lua 5.1, `KEYS`, `ARGV`, `redis.call` and `redis.pcall`.
+//! Runs a script as Redis does: Lua 5.1, `KEYS`, `ARGV`, `redis.call`, `redis.pcall` and `struct.unpack`.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -9,8 +9,8 @@ use super::keyspace::{Keyspace, Resp};
 
 /// Redis' environment for scripts. An uncaught error is the answer. Scripts may neither make globals nor read unknown ones.
 const AROUND: &str = r"
-    local script, execute, KEYS, ARGV = ...
-    local globals = { KEYS = KEYS, ARGV = ARGV, redis = { pcall = execute } }
+    local script, execute, unpack, KEYS, ARGV = ...
+    local globals = { KEYS = KEYS, ARGV = ARGV, redis = { pcall = execute }, struct = { unpack = unpack } }
     function globals.redis.call(...)
         local reply = execute(...)
         if type(reply) == 'table' and reply.err then error(reply, 0) end
@@ -66,9 +66,10 @@ impl Runner {
         })?;
         let (keys, args) = (Arguments::new(&lua)?, Arguments::new(&lua)?);
         let script = lua.load(text).set_name("@user_script").into_function()?;
+        let unpack = lua.create_function(unpack)?;
         let script = lua
             .load(AROUND)
-            .call((script, execute, &keys.table, &args.table))?;
+            .call((script, execute, unpack, &keys.table, &args.table))?;
         Ok(Runner {
             keyspace,
             keys,
@@ -118,6 +119,34 @@ impl Arguments {
         let before = self.count.replace(count);
         (count + 1..=before).try_for_each(|at| self.table.raw_set(at, Value::Nil))
     }
+}
+
+/// `struct.unpack`, for the formats that the script uses. Returns the values, and the position behind them.
+fn unpack(
+    lua: &Lua,
+    (format, data, from): (LuaString, LuaString, Option<usize>),
+) -> mlua::Result<MultiValue> {
+    let (format, data) = (format.to_str()?, data.as_bytes());
+    let mut format = format.strip_prefix('<').expect("a little-endian format");
+    let mut rest = &data[from.map_or(0, |from| from - 1)..];
+    let mut values = MultiValue::new();
+    while let Some((kind, behind)) = format.split_at_checked(1) {
+        format = behind.trim_start_matches(|next: char| next.is_ascii_digit());
+        let length = match kind {
+            "c" => behind[..behind.len() - format.len()].parse().unwrap(),
+            "s" => rest.iter().position(|byte| *byte == 0).expect("a zero byte") + 1,
+            "d" => 8,
+            _ => panic!("an unknown format: {kind}"),
+        };
+        let field = rest.split_off(..length).expect("data for the format");
+        values.push_back(match kind {
+            "c" => Value::String(lua.create_string(field)?),
+            "s" => Value::String(lua.create_string(&field[..length - 1])?),
+            _ => Value::Number(f64::from_le_bytes(field.try_into().unwrap())),
+        });
+    }
+    values.push_back(Value::Number((data.len() - rest.len() + 1) as f64));
+    Ok(values)
 }
 
 fn into_lua(lua: &Lua, reply: Resp) -> mlua::Result<Value> {
