@@ -3,6 +3,7 @@
 mod history;
 
 use std::fmt;
+use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -15,20 +16,31 @@ use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use history::History;
 
+/// A handle to the shared state. Each round, claim and lease has a clone, so a clone is one pointer.
 #[derive(Clone)]
-pub(crate) struct Context {
+pub(crate) struct Context(Arc<Shared>);
+
+pub(crate) struct Shared {
     pub(crate) runtime: Runtime,
     pub(crate) clock: Clock,
     /// Cancelled once the manager takes no new locks.
     pub(crate) closed: CancellationToken,
     pub(crate) set: Arc<NodeSet>,
-    history: Arc<Mutex<History>>,
+    history: Mutex<History>,
     owners: Owners,
     /// The number of this manager in its owner tokens.
     pub(crate) client: ClientId,
 }
 
 pub(crate) type Owners = Arc<dyn Fn() -> OwnerToken + Send + Sync>;
+
+impl Deref for Context {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
+}
 
 impl fmt::Debug for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -47,15 +59,15 @@ impl Context {
         client: ClientId,
         owners: Owners,
     ) -> Self {
-        Context {
+        Context(Arc::new(Shared {
             runtime,
             clock,
             closed,
             set,
-            history: Arc::default(),
+            history: Mutex::default(),
             owners,
             client,
-        }
+        }))
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {

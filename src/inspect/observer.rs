@@ -78,10 +78,11 @@ impl Observer {
     pub(crate) fn watch(mut self) -> watch::Receiver<ElectionState> {
         let (sender, receiver) = watch::channel(ElectionState::Unknown);
         let context = self.inspector.context.clone();
+        let closed = context.closed.clone();
         context.runtime.spawn(async move {
             tokio::select! {
                 () = sender.closed() => {}
-                () = context.closed.cancelled() => {}
+                () = closed.cancelled() => {}
                 () = self.follow_views(&sender) => {}
             }
             sender.send_replace(ElectionState::Unknown);

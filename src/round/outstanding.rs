@@ -13,19 +13,18 @@ use crate::context::Context;
 use crate::node::{Action, Fault, Fencing, Node, NodeState, Reply, Request};
 use crate::node::{Answer, Nodes};
 use crate::protocol::fencing::credible;
-use crate::sys::runtime::Runtime;
 
 /// A request without an answer.
 pub(crate) struct Outstanding {
     pub(crate) number: usize,
     node: Arc<dyn Node>,
     request: Request,
-    runtime: Runtime,
+    context: Context,
     until: Instant,
     /// The number of the connection before the request was sent.
     connection: Option<u64>,
     /// Why the first request was lost, if it was sent once more (A8).
-    pub(super) lost: Option<Fault>,
+    pub(super) lost: Option<Box<Fault>>,
     pub(crate) call: BoxFuture<'static, Answer>,
 }
 
@@ -38,12 +37,12 @@ impl Future for Outstanding {
             if let Err(fault) = &answer
                 && self.is_replaced(fault)
             {
-                self.lost = Some(fault.clone());
+                self.lost = Some(Box::new(fault.clone()));
                 self.send_again();
                 continue;
             }
             let action = self.request.action;
-            let answer = match (answer, self.lost.clone()) {
+            let answer = match (answer, self.lost.as_deref().cloned()) {
                 (Err(_), Some(first)) => Err(first),
                 // Either deletion may have deleted the key, so this answer does not tell whether the key was there.
                 (Ok(Reply::Missing), Some(first)) if matches!(action, Action::Release { .. }) => Err(first),
@@ -67,7 +66,7 @@ impl Outstanding {
 
     fn send_again(&mut self) {
         let left = self.until.saturating_duration_since(Instant::now());
-        let _entered = self.runtime.enter();
+        let _entered = self.context.runtime.enter();
         self.call = self.node.call(self.request.clone(), left);
     }
 }
@@ -109,7 +108,7 @@ pub(crate) fn ask(
     (request.view, request.floor) = (nodes.view().id, nodes.view().floor);
     Outstanding {
         number,
-        runtime: context.runtime.clone(),
+        context: context.clone(),
         until: Instant::now() + budget,
         connection: node.connection(),
         lost: None,
