@@ -80,20 +80,18 @@ impl AllContenders {
         let mux = async |requests| Mux::connect(addresses, requests).await;
         let quorlock =
             async |fencing, watchdog| Quorlock::connect(&urls, fencing, watchdog, contender::TTL).await;
-        let first_use = quorlock(true, false).await?;
-        first_use.make_known().await?;
         let all_contenders = AllContenders {
             floor: Floor::connect(addresses, Requests::Plain)?,
-            scripted_floor: KnownResources::new(Floor::connect(addresses, Requests::Scripted)?),
+            scripted_floor: KnownResources::new(Floor::connect(addresses, Requests::Scripted)?).await?,
             unfenced_floor: Floor::connect(addresses, Requests::Unfenced)?,
             mux: mux(Requests::Plain).await?,
-            scripted_mux: KnownResources::new(mux(Requests::Scripted).await?),
+            scripted_mux: KnownResources::new(mux(Requests::Scripted).await?).await?,
             unfenced_mux: mux(Requests::Unfenced).await?,
             rslock: Rslock::new(&urls),
-            scripted: KnownResources::new(quorlock(true, false).await?),
+            scripted: KnownResources::new(quorlock(true, false).await?).await?,
             plain: quorlock(false, false).await?,
-            watched: KnownResources::new(quorlock(true, true).await?),
-            first_use,
+            watched: KnownResources::new(quorlock(true, true).await?).await?,
+            first_use: quorlock(true, false).await?,
         };
         all_contenders.latency(1, 50).await; // warms up
         Ok(all_contenders)

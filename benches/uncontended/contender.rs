@@ -77,9 +77,19 @@ pub(crate) struct KnownResources<C> {
 }
 
 impl<C: Contender> KnownResources<C> {
-    pub(crate) fn new(contender: C) -> Self {
+    /// Locks all resources once, so that the nodes know them.
+    pub(crate) async fn new(contender: C) -> Result<Self, Failure> {
+        const AT_A_TIME: usize = 64;
+        let lock_once = async |number| {
+            let held = contender.acquire(known_name(number)).await?;
+            contender.settle().await?;
+            contender.release(held).await?;
+            contender.settle().await
+        };
+        let once = stream::iter(0..KNOWN).map(lock_once).buffer_unordered(AT_A_TIME);
+        once.try_collect::<()>().await?;
         let next = Arc::default();
-        KnownResources { contender, next }
+        Ok(KnownResources { contender, next })
     }
 
     pub(crate) fn contender(&self) -> &C {
@@ -123,14 +133,6 @@ impl Quorlock {
             .connect()
             .await?;
         Ok(Quorlock(redlock))
-    }
-
-    /// Locks all resources of [`Known`] once, so that the nodes know them.
-    pub(crate) async fn make_known(&self) -> Result<(), Failure> {
-        const AT_A_TIME: usize = 64;
-        let lock_once = |number| async move { self.release(self.acquire(known_name(number)).await?).await };
-        let once = stream::iter(0..KNOWN).map(lock_once).buffer_unordered(AT_A_TIME);
-        once.try_collect().await
     }
 
     /// Returns how many nodes are up, as this client sees them.

@@ -134,8 +134,10 @@ async fn connect(
 ) -> Result<(KnownResources<Floor>, KnownResources<Quorlock>), Box<dyn Error>> {
     let floor = Floor::connect(addresses, Requests::Scripted)?;
     let quorlock = Quorlock::connect(&urls(addresses), true, false, TTL).await?;
-    quorlock.make_known().await?;
-    Ok((KnownResources::new(floor), KnownResources::new(quorlock)))
+    Ok((
+        KnownResources::new(floor).await?,
+        KnownResources::new(quorlock).await?,
+    ))
 }
 
 /// Returns the memory of this process in bytes; 0 if unknown.

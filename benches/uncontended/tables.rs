@@ -126,7 +126,15 @@ impl Report {
                     let micros = series.median(|sample| value(sample, *p));
                     row.keep(key(&format!("{}_us", what.replace(' ', "_"))), micros);
                 }
-                row.keep(key("cpu_us_per_pair"), series.median(Sample::cpu_us_per_pair));
+                let (cpu, mux) = (Sample::cpu_us_per_pair, all.first());
+                row.keep(key("cpu_us_per_pair"), series.median(cpu));
+                row.show_if(
+                    *tasks == 1,
+                    "1 task: CPU x mux",
+                    key("cpu_x_mux"),
+                    series.ratio(mux, cpu),
+                    2,
+                );
                 self.counts(&format!("{title}, {tasks} tasks"), series, row, &key(""));
                 if series.name == UNFENCED_MUX {
                     row.hide();
