@@ -6,7 +6,7 @@ SUITE := --all-features --config tests/build.toml
 # Most tests wait most of the time. Suites with a number of their own keep it.
 THREADS = $(shell expr 2 '*' $$(nproc 2>/dev/null || echo 2))
 
-.PHONY: help suite demo demo-fencing test stress matrix model simulate fairness ordering chaos elections transfers changes resources mutants lint docs bench bench-quick compose-test setup setup-tests setup-bench
+.PHONY: help suite demo demo-fencing test stress matrix model simulate fairness ordering chaos elections transfers changes connections resources mutants lint docs bench bench-quick compose-test setup setup-tests setup-bench
 
 help:
 	@echo "make demo          a command under a lock on five real masters; then with two, and with three of them dead"
@@ -22,6 +22,7 @@ help:
 	@echo "make elections     leaders and observers under the faults that locks survive (MINUTES=10, and the build)"
 	@echo "make transfers     100,000 transfers under lock_all, while nodes fail: the sum is conserved (10 minutes with the build)"
 	@echo "make changes       the set of nodes is changed 60 times while nodes fail; the command is killed at each second (25 minutes)"
+	@echo "make connections   connections die silently under TTLs of 1 to 60 s, are killed every 50 ms, and get new passwords (10 minutes; a quiet machine)"
 	@echo "make resources     the memory of 100,000 leases and 10,000 waiters, and that nothing of it stays (10 minutes with the build)"
 	@echo "make mutants       whether the tests notice each deliberate fault in the code (an hour)"
 	@echo "make lint          rustfmt and clippy; licences and advisories if cargo-deny is installed"
@@ -107,6 +108,14 @@ transfers: setup-tests
 changes: setup-tests
 	QUORLOCK_CHANGES=20 $(CARGO) test $(SUITE) --test chaos -- changes
 	QUORLOCK_KILL_EVERY=1 $(CARGO) test $(SUITE) --test cli -- --nocapture changing::a_command_that_is_killed
+
+# Short TTLs leave little time to connect, so the tests run one after the other.
+ALONE := --nocapture --test-threads 1
+GRANTS ?= 300000
+
+connections: setup-tests
+	QUORLOCK_TTLS="1 2 4 6 10 15 20 30 60" $(CARGO) test $(SUITE) --test transport --test cli -- $(ALONE) silent::
+	QUORLOCK_ROTATIONS=30 QUORLOCK_GRANTS=$(GRANTS) $(CARGO) test $(SUITE) --test transport --test tls -- $(ALONE) a_password_file exchanged killed_again
 
 resources: setup
 	QUORLOCK_LEASES=100000 $(CARGO) test --release --features testbed --test resources

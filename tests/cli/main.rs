@@ -29,6 +29,7 @@ mod schema;
 mod server;
 mod settings;
 mod signals;
+mod silent;
 mod status;
 mod support;
 mod suspending;

@@ -57,6 +57,7 @@ async fn connections(node: &TestNode) -> Vec<String> {
         .collect()
 }
 
+/// `QUORLOCK_ROTATIONS` sets the number of passwords. Each lasts for one renewal: two seconds.
 #[tokio::test]
 async fn a_password_file_is_read_again_for_each_connection() {
     let testbed = testbed(3, false).await;
@@ -71,8 +72,9 @@ async fn a_password_file_is_read_again_for_each_connection() {
         redlock.lock("a").acquire().await.unwrap(),
         redlock.lock("b").acquire().await.unwrap(),
     ];
-    for password in ["second", "third"] {
-        rotate(password).await;
+    let rotations = std::env::var("QUORLOCK_ROTATIONS").map_or(2, |text| text.parse().unwrap());
+    for number in 0..rotations {
+        rotate(&format!("password{number}")).await;
         for node in testbed.nodes() {
             node.command(&["CLIENT", "KILL", "USER", USER]).await.unwrap();
         }

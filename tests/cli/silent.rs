@@ -1,0 +1,112 @@
+//! Connections of `run` that die silently while the nodes accept new ones. `QUORLOCK_TTLS` sets the TTLs, in seconds.
+
+use std::env;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorlock::Redlock;
+use quorlock::testbed::{Proxy, Testbed};
+use tokio::time::{Instant, sleep};
+
+use crate::common::{keys, unguarded};
+use crate::support::{PATIENCE, Running, at_the_machines_pace, eventually, free, with};
+
+/// How long before a renewal the connections die.
+const SHORTLY: Duration = Duration::from_millis(20);
+
+/// When the connections die.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Moment {
+    AfterRenewal,
+    BeforeRenewal,
+    DuringAcquire,
+    WhileWaiting,
+}
+
+fn all_proxies(testbed: &Testbed, order: fn(&Proxy)) {
+    testbed
+        .nodes()
+        .iter()
+        .for_each(|node| order(node.proxy().unwrap()));
+}
+
+/// Starts a command that runs until its input ends, and lets its connections die at `moment`.
+async fn start_and_strand(testbed: &Testbed, other: &Redlock, ttl: Duration, moment: Moment) -> Running {
+    let options = format!("run -v --json --wait forever --ttl {ttl:?} --guard-window 1h r -- cat");
+    let start = || Running::start(with(&testbed.urls(), &Vec::from_iter(options.split(' '))));
+    let mut running;
+    match moment {
+        Moment::AfterRenewal | Moment::BeforeRenewal => {
+            running = start();
+            running.event("renewed").await;
+            if moment == Moment::BeforeRenewal {
+                sleep(ttl / 3 - SHORTLY).await;
+            }
+            all_proxies(testbed, Proxy::strand);
+        }
+        Moment::DuringAcquire => {
+            // The key is set a moment before the answer arrives.
+            all_proxies(testbed, |proxy| proxy.delay(SHORTLY));
+            running = start();
+            eventually("the key is set", async || keys(&testbed.nodes()[0]).await == 1).await;
+            all_proxies(testbed, Proxy::strand);
+            all_proxies(testbed, |proxy| proxy.delay(Duration::ZERO));
+        }
+        Moment::WhileWaiting => {
+            let held = other.lock("r").acquire().await.unwrap();
+            running = start();
+            running.event("waiting").await;
+            all_proxies(testbed, Proxy::strand);
+            drop(held);
+        }
+    }
+    running
+}
+
+/// The connections die at `moment`, and again just before the release. Another client, whose connections live, waits for the lock.
+async fn run_over_dying_connections(ttl: Duration, moment: Moment) {
+    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+    let direct = testbed.nodes().iter().map(|node| node.direct_url());
+    let other = unguarded(direct).connect().await.unwrap();
+    let mut running = start_and_strand(&testbed, &other, ttl, moment).await;
+    running.event("renewed").await;
+    let successor = async {
+        let lease = other.lock("r").within(ttl + PATIENCE).acquire().await.unwrap();
+        (lease, Instant::now())
+    };
+    let holder = async {
+        running.event("renewed").await;
+        all_proxies(&testbed, Proxy::strand);
+        running.close_input();
+        let ended = Instant::now();
+        assert_eq!(running.event("released").await["outcome"], "released");
+        (ended, Instant::now())
+    };
+    let ((lease, granted), (ended, released)) = tokio::join!(successor, holder);
+    assert!(ended < granted, "two holders");
+    let (to_release, to_grant) = (released - ended, granted - ended);
+    println!(
+        "TTL {ttl:?}, {moment:?}: released {to_release:.1?} after the command's end, next holder {to_grant:.1?}"
+    );
+    assert_eq!(running.end().await.0, Some(0));
+    drop(lease);
+    free(&testbed).await;
+}
+
+#[tokio::test]
+async fn connections_that_die_silently_do_not_end_a_command() {
+    let with_ttl = async |seconds| {
+        let moments = [
+            Moment::AfterRenewal,
+            Moment::BeforeRenewal,
+            Moment::DuringAcquire,
+            Moment::WhileWaiting,
+        ];
+        join_all(moments.map(|moment| run_over_dying_connections(Duration::from_secs(seconds), moment)))
+            .await;
+    };
+    match env::var("QUORLOCK_TTLS") {
+        Ok(ttls) => drop(join_all(ttls.split(' ').map(|ttl| with_ttl(ttl.parse().unwrap()))).await),
+        Err(_) => at_the_machines_pace(async |slower| with_ttl(4 * slower).await).await,
+    }
+}
