@@ -14,7 +14,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_util::bytes::{Buf, BytesMut};
 use tokio_util::codec::{Decoder, FramedRead};
-use tokio_util::io::poll_write_buf;
 
 use super::fault;
 use super::resp::{self, Value};
@@ -88,9 +87,9 @@ impl Writer {
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Fault>> {
         let broken = |error: io::Error| fault::from_io(&error);
         while self.unsent.has_remaining() {
-            let written = ready!(poll_write_buf(Pin::new(&mut self.half), cx, &mut self.unsent));
-            if written.map_err(broken)? == 0 {
-                return Poll::Ready(Err(closed()));
+            match ready!(Pin::new(&mut self.half).poll_write(cx, &self.unsent)).map_err(broken)? {
+                0 => return Poll::Ready(Err(closed())),
+                written => self.unsent.advance(written),
             }
         }
         // TLS may hold data that the socket below it has not taken.
