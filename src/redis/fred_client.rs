@@ -80,8 +80,6 @@ pub(super) fn settings(timeout: Duration) -> ConnectionConfig {
         max_redirections: 0,
         // It would take one more command, and one more right.
         auto_client_setname: false,
-        // A bounded buffer leaks its counter on every overflow, until the client stops answering.
-        max_command_buffer_len: 0,
         tcp: TcpConfig {
             nodelay: Some(true),
             // A closed connection is reset: the kernel must not deliver buffered data when a partition ends.
