@@ -16,7 +16,7 @@ use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use history::History;
 
-/// A handle to the shared state. Each round, claim and lease has a clone, so a clone is one pointer.
+/// Shares the manager's state. Each round, claim and lease clones a context, so a clone must be cheap.
 #[derive(Clone)]
 pub(crate) struct Context(Arc<Shared>);
 

@@ -1,7 +1,6 @@
--- Executes the requests of one call in order: KEYS[i] is a lock, ARGV[i] the request for it. A request is one string, because a
--- server takes longer over several: the operation's letter, the owner token, a text with a zero byte behind it, and numbers as
--- little-endian doubles. The first number is a fencing token to raise the counter to, or zero. Moments are in microseconds of the
--- node's clock.
+-- Executes the requests of one call in order: KEYS[i] is a lock, ARGV[i] the request for it. A request is one string, because each
+-- argument costs the server time. The string holds the operation's letter, the owner token, a zero-terminated text, and numbers as
+-- little-endian doubles. The first number is a fencing token to raise the counter to, or zero.
 --
 --   operation                                                                   text           further numbers
 --   a  acquire   set the key if it is free, and count                           TTL (ms)       window, start
@@ -18,15 +17,17 @@
 --                announce that if it is new
 --   w  wait      announce that a process waits                                  announcement
 --
--- "window" is the last and the first moment at which the request may act. "start" tells how a counter starts: its seed, the oldest
+-- "window" is two moments, in microseconds of the node's clock: latest, earliest. After the latest, a request is refused. Before the
+-- earliest, no key is set, and an extension is executed but not confirmed. "start" tells how a counter starts: its seed, the oldest
 -- counter that is trusted, and its retention (ms; zero: for ever).
 --
 -- The last entry of KEYS is the node's record. The entry of ARGV beside it is the record's beginning as the client knows it (34
 -- characters), and the suffix of this database's channels. If the record begins otherwise, the node has another memory: it
--- executes releases only. So it does if the record ends with a view that is not the call's, and not earlier (N2); the reply is then
--- "VIEW" and that view. The id of the call's view, if it has one, is one more entry of ARGV: a version and a nonce, 8 digits each.
+-- executes releases only. The same holds if the record ends with another view than the call's, of the same or a later version (N2).
+-- The reply is then "VIEW" and the stored view. The id of the call's view, if it has one, is one more entry of ARGV: a version and
+-- a nonce, 8 digits each.
 --
--- Announcements (script.rs) go to the channel with the lock's name and CHANNEL behind it.
+-- Announcements (script.rs) go to the lock's channel. Its name is the lock's name, CHANNEL, and the database's suffix.
 --
 -- A counter has the lock's name with COUNTER behind it, a mark (L5) DONE_MARK, a term (V2) TERM. They are not in KEYS, as a
 -- cluster would require: nodes are in no cluster, and each argument takes the client time.
@@ -55,8 +56,8 @@ local function start(counter, now, seed, least, retention)
   return set.err or seed
 end
 
--- Raises a counter, and moves its expiry by as much: it must not start anew before the clocks are well past it (F5). Adds also 0, so
--- that a replica refuses.
+-- Raises a counter, and moves its expiry by as much: the counter must not start anew before the clocks are well past it (F5).
+-- INCRBY runs even with 0, so that a replica refuses the request.
 local function raise(counter, from, to)
   local left = to - from >= 1000 and redis.pcall('PTTL', counter) or -1
   if type(left) == 'number' and left >= 0 then
@@ -69,27 +70,27 @@ end
 local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_MEMORY, TOO_EARLY = 1, 0, -1, -2, -3, -4, -5
 local COUNTER, CHANNEL, DONE_MARK, TERM = '#fence', '#free', '#done', '#term'
 
-local call, unpack, type = redis.pcall, struct.unpack, type
+local try, unpack, type = redis.pcall, struct.unpack, type
 local last, answer = #KEYS, {}
 local now, refusal, channel
 
 for i = 1, last - 1 do
   local key, item = KEYS[i], ARGV[i]
-  local operation, token, text, to, further = unpack('<c1c36sd', item)
+  local operation, token, text, raise_to, numbers_at = unpack('<c1c36sd', item)
   local releases = operation == 'r' or operation == 'k'
-  local counts = operation == 'a' or operation == 'm'
+  local uses_counter = operation == 'a' or operation == 'm'
   local reply, announcement, latest, earliest, seed, oldest, retention
-  if counts then
-    latest, earliest, seed, oldest, retention = unpack('<ddddd', item, further)
+  if uses_counter then
+    latest, earliest, seed, oldest, retention = unpack('<ddddd', item, numbers_at)
   elseif operation == 's' or operation == 'e' then
-    latest, earliest = unpack('<dd', item, further)
+    latest, earliest = unpack('<dd', item, numbers_at)
   end
   if latest and not now then
     local time = redis.call('TIME')
     now = time[1] * 1000000 + time[2]
   end
   if refusal == nil and not releases then
-    local record = call('GET', KEYS[last])
+    local record = try('GET', KEYS[last])
     refusal = (type(record) ~= 'string' or record:sub(1, 34) ~= ARGV[last]:sub(1, 34)) and OTHER_MEMORY
     -- An "@" stands in front of a view's id.
     if not refusal and record:byte(-17) == 64 then
@@ -105,21 +106,21 @@ for i = 1, last - 1 do
     reply = TOO_LATE
   elseif operation == 'w' then
     announcement = text
-  elseif counts or operation == 's' then
+  elseif uses_counter or operation == 's' then
     if now < earliest then
       -- A lock from before this memory may still be held (R2).
       reply = TOO_EARLY
     else
-      local set = call('SET', key, token, 'NX', 'PX', text)
-      local holder = not set and call('GET', key)
+      local set = try('SET', key, token, 'NX', 'PX', text)
+      local holder = not set and try('GET', key)
       if set and set.err then
         reply = set.err
       elseif set or holder == token then
         -- The own token counts as granted (A7).
-        local counter = counts and key .. COUNTER
+        local counter = uses_counter and key .. COUNTER
         if operation == 'a' then
           -- Counts the grant (F1).
-          reply = call('INCR', counter)
+          reply = try('INCR', counter)
           if type(reply) == 'table' then
             reply = reply.err
           elseif reply < oldest then
@@ -127,24 +128,24 @@ for i = 1, last - 1 do
           else
             -- Another client may have started the counter with a shorter retention. The counter itself shows when it was
             -- started, unless it is ahead of the clock.
-            local left, life = call('PTTL', counter), retention - (now - reply) / 1000
+            local left, life = try('PTTL', counter), retention - (now - reply) / 1000
             if type(left) == 'number' and left >= 0 then
               if retention == 0 then
-                call('PERSIST', counter)
+                try('PERSIST', counter)
               elseif life > left + 1000 and reply < now + 1000000 then
-                call('PEXPIRE', counter, ('%.0f'):format(math.ceil(life)))
+                try('PEXPIRE', counter, ('%.0f'):format(math.ceil(life)))
               end
             end
           end
         elseif operation == 'm' then
           -- This is no grant, so the counter is raised and not counted (E4).
-          reply = call('GET', counter)
+          reply = try('GET', counter)
           if type(reply) ~= 'table' then
-            local from = tonumber(reply or 0) or 0
-            if from < oldest then
-              reply = start(counter, now, seed, math.max(oldest, to), retention)
+            local count = tonumber(reply or 0) or 0
+            if count < oldest then
+              reply = start(counter, now, seed, math.max(oldest, raise_to), retention)
             else
-              reply = from < to and raise(counter, from, to) or from
+              reply = count < raise_to and raise(counter, count, raise_to) or count
             end
           end
           if type(reply) == 'table' then reply = reply.err end
@@ -152,58 +153,58 @@ for i = 1, last - 1 do
           reply = DONE
         end
         -- A grant that is not counted does not stand.
-        if set and type(reply) == 'string' then call('DEL', key) end
+        if set and type(reply) == 'string' then try('DEL', key) end
       elseif not holder then
         reply = MISSING
       elseif type(holder) == 'table' then
         reply = holder.err
       else
-        local left = call('PTTL', key)
+        local left = try('PTTL', key)
         -- The holder's token shows how the votes are split (W3).
         reply = type(left) == 'table' and left.err or { left, #holder == 36 and holder or '' }
       end
     end
   else
-    -- All other operations act only if the key is ours.
-    local holder, counter, from
-    if to > 0 then
+    -- The other operations need the key to be ours. A release raises the counter in any case.
+    local holder, counter, count
+    if raise_to > 0 then
       counter = key .. COUNTER
-      local both = call('MGET', key, counter)
-      holder, from = both.err and both or both[1], tonumber(both[2])
+      local both = try('MGET', key, counter)
+      holder, count = both.err and both or both[1], tonumber(both[2])
     end
     -- MGET returns nothing for data other than a string. GET returns the error (R5).
-    holder = holder or call('GET', key)
+    holder = holder or try('GET', key)
     if holder ~= token then
       reply = not holder and MISSING or type(holder) == 'table' and holder or FOREIGN
     elseif operation == 'r' then
-      reply = call('DEL', key)
+      reply = try('DEL', key)
     elseif operation == 'k' then
       -- Only shortens the life (L4). Writes also if nothing changes, so that a replica refuses. A key without an expiry gets one.
-      local left, wanted = call('PTTL', key), unpack('<d', item, further)
+      local left, wanted = try('PTTL', key), unpack('<d', item, numbers_at)
       if type(left) == 'table' then
         reply = left
       else
         if left >= 0 then wanted = math.min(left, wanted) end
-        reply = call('PEXPIRE', key, ('%.0f'):format(wanted))
+        reply = try('PEXPIRE', key, ('%.0f'):format(wanted))
       end
     elseif operation == 'e' then
       -- Never shortens the life (E1). Writes also if nothing changes, so that a replica refuses.
-      local left = call('PTTL', key)
-      reply = type(left) == 'table' and left or call('PEXPIRE', key, left > tonumber(text) and left or text)
+      local left = try('PTTL', key)
+      reply = type(left) == 'table' and left or try('PEXPIRE', key, left > tonumber(text) and left or text)
       -- A memory that has just begun keeps the key, but its confirmation does not count (M2).
       if type(reply) ~= 'table' then reply = now < earliest and TOO_EARLY or DONE end
     elseif operation == 'f' then
       -- Without the counter, the node certifies nothing (F3).
-      reply = from and raise(counter, from, to) or MISSING
+      reply = count and raise(counter, count, raise_to) or MISSING
     elseif operation == 't' then
-      local term = ('%s%016.0f'):format(token, (unpack('<d', item, further)))
-      local before = call('GET', key .. TERM)
-      reply = type(before) == 'table' and before or call('SET', key .. TERM, term, 'PX', text)
+      local term = ('%s%016.0f'):format(token, (unpack('<d', item, numbers_at)))
+      local before = try('GET', key .. TERM)
+      reply = type(before) == 'table' and before or try('SET', key .. TERM, term, 'PX', text)
       if not reply.err then reply, announcement = DONE, before ~= term and 't' end
     elseif operation == 'd' then
       -- The mark of the last period that is done (L5).
       local mark = key .. DONE_MARK
-      local there = call('GET', mark)
+      local there = try('GET', mark)
       if type(there) == 'table' then
         local is_other = there.err:find('^WRONGTYPE')
         reply = is_other and 'ERR the key ' .. mark .. ' holds other data than a mark' or there.err
@@ -212,12 +213,12 @@ for i = 1, last - 1 do
         -- More digits than a moment has are no mark.
         if not stored_end or #stored_end > 15 or #length > 15 then stored_end, length = '0', '0' end
         stored_end, length = stored_end + 0, length + 0
-        local new_end, new_length, life, latest_end = unpack('<dddd', item, further)
+        local new_end, new_length, life, latest_end = unpack('<dddd', item, numbers_at)
         local is_later = length == new_length and stored_end > new_end and stored_end <= latest_end
         local set
         if new_end > 0 and not is_later then
           stored_end, length = new_end, new_length
-          set = call('SET', mark, ('%.0f:%.0f'):format(new_end, new_length), 'PX', ('%.0f'):format(life))
+          set = try('SET', mark, ('%.0f:%.0f'):format(new_end, new_length), 'PX', ('%.0f'):format(life))
         end
         reply = set and set.err or stored_end > 0 and length > 0 and { stored_end, length } or DONE
       end
@@ -228,13 +229,13 @@ for i = 1, last - 1 do
       reply, announcement = DONE, text ~= '' and text
     end
     -- This only saves the next acquire a round trip (F4), so it may fail.
-    if releases and from and from < to then raise(counter, from, to) end
+    if releases and count and count < raise_to then raise(counter, count, raise_to) end
   end
 
   if announcement then
     -- Without the right to publish, the request is done all the same (W2).
     channel = channel or CHANNEL .. ARGV[last]:sub(35)
-    local listeners = call('PUBLISH', key .. channel, announcement)
+    local listeners = try('PUBLISH', key .. channel, announcement)
     reply = type(listeners) == 'number' and listeners > 0 and NOTIFIED or DONE
   end
   answer[i] = reply

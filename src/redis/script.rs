@@ -150,8 +150,8 @@ pub(super) fn encode<'a>(
     }
 }
 
-/// Longest packed request: a release that keeps the key and names a successor.
-const LONGEST: usize = 1 + 36 + (1 + 36 + 24 + 19) + 1 + 2 * 8;
+/// Room for any packed request, in bytes. The longest is a release that keeps the key and names a successor.
+const LONGEST: usize = 144;
 
 /// Appends a request as `lock.lua` describes it: the operation's letter, the owner token, a text, and numbers.
 fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {

@@ -23,7 +23,7 @@ pub(crate) struct Outstanding {
     until: Instant,
     /// The number of the connection before the request was sent.
     connection: Option<u64>,
-    /// Why the first request was lost, if it was sent once more (A8).
+    /// Why the first request was lost, if it was sent once more (A8). Boxed to keep each request small: a loss is rare.
     pub(super) lost: Option<Box<Fault>>,
     pub(crate) call: BoxFuture<'static, Answer>,
 }
