@@ -22,7 +22,7 @@ help:
 	@echo "make elections     leaders and observers under the faults that locks survive (MINUTES=10, and the build)"
 	@echo "make transfers     100,000 transfers under lock_all, while nodes fail: the sum is conserved (10 minutes with the build)"
 	@echo "make changes       the set of nodes is changed 60 times while nodes fail; the command is killed at each second (25 minutes)"
-	@echo "make connections   connections die silently under TTLs of 1 to 60 s, are killed every 50 ms, and get new passwords (10 minutes; a quiet machine)"
+	@echo "make connections   connections die silently under TTLs of 1 to 60 s, are killed every 50 ms, and get new passwords (12 minutes; a quiet machine)"
 	@echo "make resources     the memory of 100,000 leases and 10,000 waiters, and that nothing of it stays (10 minutes with the build)"
 	@echo "make mutants       whether the tests notice each deliberate fault in the code (an hour)"
 	@echo "make lint          rustfmt and clippy; licences and advisories if cargo-deny is installed"

@@ -1,5 +1,6 @@
 //! Connections of `run` that die silently while the nodes accept new ones. `QUORLOCK_TTLS` sets the TTLs, in seconds.
 
+use std::cell::Cell;
 use std::env;
 use std::time::Duration;
 
@@ -13,6 +14,9 @@ use crate::support::{PATIENCE, Running, at_the_machines_pace, eventually, free, 
 
 /// How long before a renewal the connections die.
 const SHORTLY: Duration = Duration::from_millis(20);
+/// The delay of each direction, so that a key can be seen while its answer is in flight. A busy machine may look too late: the
+/// connections then die just after the acquire.
+const ONE_WAY: Duration = Duration::from_millis(20);
 
 /// When the connections die.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -45,8 +49,7 @@ async fn start_and_strand(testbed: &Testbed, other: &Redlock, ttl: Duration, mom
             all_proxies(testbed, Proxy::strand);
         }
         Moment::DuringAcquire => {
-            // The key is set a moment before the answer arrives.
-            all_proxies(testbed, |proxy| proxy.delay(SHORTLY));
+            all_proxies(testbed, |proxy| proxy.delay(ONE_WAY));
             running = start();
             eventually("the key is set", async || keys(&testbed.nodes()[0]).await == 1).await;
             all_proxies(testbed, Proxy::strand);
@@ -55,7 +58,7 @@ async fn start_and_strand(testbed: &Testbed, other: &Redlock, ttl: Duration, mom
         Moment::WhileWaiting => {
             let held = other.lock("r").acquire().await.unwrap();
             running = start();
-            running.event("waiting").await;
+            while running.event("waiting").await["reason"] != "held" {}
             all_proxies(testbed, Proxy::strand);
             drop(held);
         }
@@ -64,7 +67,8 @@ async fn start_and_strand(testbed: &Testbed, other: &Redlock, ttl: Duration, mom
 }
 
 /// The connections die at `moment`, and again just before the release. Another client, whose connections live, waits for the lock.
-async fn run_over_dying_connections(ttl: Duration, moment: Moment) {
+/// Sets `overlap` if that client gets the lock while the command runs.
+async fn run_over_dying_connections(ttl: Duration, moment: Moment, overlap: &Cell<bool>) {
     let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
     let direct = testbed.nodes().iter().map(|node| node.direct_url());
     let other = unguarded(direct).connect().await.unwrap();
@@ -78,15 +82,15 @@ async fn run_over_dying_connections(ttl: Duration, moment: Moment) {
         running.event("renewed").await;
         all_proxies(&testbed, Proxy::strand);
         running.close_input();
-        let ended = Instant::now();
+        let input_closed = Instant::now();
         assert_eq!(running.event("released").await["outcome"], "released");
-        (ended, Instant::now())
+        (input_closed, Instant::now())
     };
-    let ((lease, granted), (ended, released)) = tokio::join!(successor, holder);
-    assert!(ended < granted, "two holders");
-    let (to_release, to_grant) = (released - ended, granted - ended);
+    let ((lease, granted), (input_closed, released)) = tokio::join!(successor, holder);
+    overlap.set(overlap.get() || granted < input_closed);
+    let (to_release, to_grant) = (released - input_closed, granted - input_closed);
     println!(
-        "TTL {ttl:?}, {moment:?}: released {to_release:.1?} after the command's end, next holder {to_grant:.1?}"
+        "TTL {ttl:?}, {moment:?}: released {to_release:.1?} after the input's end, next holder {to_grant:.1?}"
     );
     assert_eq!(running.end().await.0, Some(0));
     drop(lease);
@@ -95,6 +99,8 @@ async fn run_over_dying_connections(ttl: Duration, moment: Moment) {
 
 #[tokio::test]
 async fn connections_that_die_silently_do_not_end_a_command() {
+    // An overlap is never excused by a second run.
+    let overlap = Cell::new(false);
     let with_ttl = async |seconds| {
         let moments = [
             Moment::AfterRenewal,
@@ -102,11 +108,21 @@ async fn connections_that_die_silently_do_not_end_a_command() {
             Moment::DuringAcquire,
             Moment::WhileWaiting,
         ];
-        join_all(moments.map(|moment| run_over_dying_connections(Duration::from_secs(seconds), moment)))
-            .await;
+        join_all(
+            moments.map(|moment| run_over_dying_connections(Duration::from_secs(seconds), moment, &overlap)),
+        )
+        .await;
     };
     match env::var("QUORLOCK_TTLS") {
-        Ok(ttls) => drop(join_all(ttls.split(' ').map(|ttl| with_ttl(ttl.parse().unwrap()))).await),
+        Ok(ttls) => {
+            for ttl in ttls.split(' ') {
+                with_ttl(ttl.parse().unwrap()).await;
+            }
+        }
         Err(_) => at_the_machines_pace(async |slower| with_ttl(4 * slower).await).await,
     }
+    assert!(
+        !overlap.get(),
+        "the next holder acquired the lock while the command ran"
+    );
 }
