@@ -93,7 +93,7 @@ pub(super) async fn identify(
                 tracing::info!(
                     node = &*endpoint.name,
                     known = found.is_some(),
-                    "memory begins: the node may have forgotten locks, so the restart guard leaves it out"
+                    "memory begins: the node may have forgotten locks"
                 );
             }
         }

@@ -21,7 +21,8 @@ async fn nodes_that_have_just_started_are_said_to_be_waited_for() {
     let short = ["--ttl", "5s", "--guard-window", "5s", "--wait", "30s"];
     let waiting = [&["run"], &short[..], &["r", "--", "true"]].concat();
     assert_eq!(finish(with(&urls, &waiting)).await.status.code(), Some(0));
-    let at_once = ["run", "-v", "--no-wait", "--no-restart-guard", "r", "--", "true"];
+    testbed.nodes()[0].command(&["FLUSHALL"]).await.unwrap();
+    let at_once = ["run", "-vv", "--no-wait", "--no-restart-guard", "r", "--", "true"];
     let output = finish(with(&urls, &at_once)).await;
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{said}");
@@ -118,6 +119,22 @@ async fn a_wrong_password_is_named_but_not_shown() {
         said.contains("QUORLOCK_RESOURCE=r") && !said.contains("right"),
         "{said}"
     );
+}
+
+#[tokio::test]
+async fn a_blank_in_a_password_is_named() {
+    for url in ["redis://:sEc ReT@127.0.0.1:1", "redis://u:sEc 1 ReT@127.0.0.1:1"] {
+        for command in [
+            with(&[url.into()], &["status"]),
+            with(&[], &["status", "--node", url]),
+        ] {
+            let output = finish(command).await;
+            let said = text(&output.stderr);
+            assert_eq!(output.status.code(), Some(2), "{said}");
+            assert!(said.contains("%20 for a blank"), "{said}");
+            assert!(!said.contains("sEc") && !said.contains("ReT"), "{said}");
+        }
+    }
 }
 
 #[tokio::test]

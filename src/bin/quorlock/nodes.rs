@@ -29,6 +29,7 @@ pub(crate) fn urls(nodes: &Nodes) -> Result<Vec<String>, Failure> {
             "no nodes: name them with --node URL,URL,..., in the variable {NODES}, or as \"nodes\" in the configuration file; to try things out, `quorlock run --testbed` and `quorlock testbed` start local ones"
         )));
     }
+    refuse_blanks(&urls).map_err(Failure::usage)?;
     // The message leaves the address out: it may be a part of a password.
     let has_comma = |url: &String| url.rsplit('@').next().is_some_and(|host| host.contains(','));
     if urls.iter().any(has_comma) {
@@ -59,10 +60,22 @@ pub(crate) fn split(list: &str) -> Vec<String> {
 }
 
 /// Checks the URLs of a list.
-pub(crate) fn check(list: &str) -> Result<(), impl std::fmt::Display + use<>> {
-    split(list)
-        .iter()
-        .try_for_each(|url| NodeConfig::from_url(url).map(drop))
+pub(crate) fn check(list: &str) -> Result<(), String> {
+    let urls = split(list);
+    refuse_blanks(&urls)?;
+    let check = |url: &String| NodeConfig::from_url(url).map(drop);
+    urls.iter().try_for_each(check).map_err(|error| error.to_string())
+}
+
+/// Fails if a blank in a password has split a URL. The message shows none of its parts.
+fn refuse_blanks(urls: &[String]) -> Result<(), &'static str> {
+    let is_second_half = |url: &String| url.contains('@') && !url.contains("://");
+    match urls.iter().skip(1).any(is_second_half) {
+        true => Err(
+            "a node's URL has an '@' but no scheme: write %20 for a blank in a password, and redis:// in front of every node",
+        ),
+        false => Ok(()),
+    }
 }
 
 /// Returns whether a list of URLs contains a password.
