@@ -42,7 +42,7 @@ x-redis: &redis
   init: true
   mem_limit: 256m
   pids_limit: 100
-  logging:
+  logging: &logging
     driver: json-file
     options:
       max-size: 10m
@@ -102,6 +102,9 @@ services:
     read_only: true
     cap_drop: [ALL]
     mem_limit: 64m
+    pids_limit: 200
+    init: true
+    logging: *logging
   prometheus:
     profiles: [observability]
     image: ${QUORLOCK_PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
@@ -112,6 +115,9 @@ services:
     restart: unless-stopped
     cap_drop: [ALL]
     mem_limit: 512m
+    pids_limit: 200
+    init: true
+    logging: *logging
   # Without a password, so on loopback only: http://127.0.0.1:3000/.
   grafana:
     profiles: [observability]
@@ -126,6 +132,9 @@ services:
     restart: unless-stopped
     cap_drop: [ALL]
     mem_limit: 512m
+    pids_limit: 200
+    init: true
+    logging: *logging
 
 volumes:
   redis1-data:
