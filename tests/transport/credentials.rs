@@ -1,13 +1,12 @@
 //! Passwords that rotate and credentials that expire, under a lease.
 
 use std::fs;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{Credentials, CredentialsProvider, Lease, NodeConfig, Redlock, ReleaseOutcome};
 
+use crate::common::calls;
 use crate::{eventually, testbed};
 
 const USER: &str = "locker";
@@ -91,10 +90,7 @@ async fn a_password_file_is_read_again_for_each_connection() {
 async fn live_connections_authenticate_again_before_credentials_expire() {
     let testbed = testbed(3, false).await;
     set_password(&testbed, "0").await;
-    let given = Arc::new(AtomicUsize::new(0));
-    let asked = given.clone();
-    let provider = CredentialsProvider::from_fn(move || {
-        asked.fetch_add(1, SeqCst);
+    let provider = CredentialsProvider::from_fn(|| {
         std::future::ready(Ok::<_, String>(
             Credentials::password("0").valid_for(Duration::from_secs(1)),
         ))
@@ -103,13 +99,24 @@ async fn live_connections_authenticate_again_before_credentials_expire() {
     let lease = redlock.lock("a").acquire().await.unwrap();
     let before = connections(&testbed.nodes()[0]).await;
     assert_eq!(before.len(), 1);
-    eventually("new credentials are asked for", async || {
-        given.load(SeqCst) > 2 * testbed.nodes().len()
+    let node = &testbed.nodes()[0];
+    let at_first = calls(node, "auth").await;
+    eventually("the connection authenticates again", async || {
+        calls(node, "auth").await > at_first + 1
     })
     .await;
     renewed(&lease).await;
     assert_eq!(connections(&testbed.nodes()[0]).await, before);
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
+}
+
+/// Cargo sets this variable for each test. Setting one here would race with other threads.
+#[tokio::test]
+async fn a_password_comes_from_a_variable() {
+    let testbed = testbed(1, false).await;
+    set_password(&testbed, env!("CARGO_PKG_NAME")).await;
+    let redlock = connect(&testbed, CredentialsProvider::env("CARGO_PKG_NAME")).await;
+    drop(redlock.lock("a").acquire().await.unwrap());
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use quorlock::{Lease, Redlock, ReleaseOutcome};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::common::PATIENCE;
+use crate::common::{PATIENCE, connect};
 use crate::{eventually, keys, testbed};
 
 /// How long before a renewal the connections die.
@@ -149,6 +149,32 @@ async fn a_connection_for_announcements_that_dies_while_it_is_opened_is_given_up
     let _silent = timeout(PATIENCE, silent.accept()).await.unwrap().unwrap();
     proxy.lead_to(node.direct_addr());
     eventually("it listens again", listens).await;
+}
+
+/// The kernel probes idle connections, so that a firewall does not forget them.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn both_kinds_of_connections_are_kept_alive() {
+    const KEEP_ALIVE_TIMER: &str = "02:";
+    let testbed = testbed(1, false).await;
+    let [node] = testbed.nodes() else { unreachable!() };
+    let (holder, waiter) = (connect(&testbed).await, connect(&testbed).await);
+    let _held = holder.lock("x").watchdog(false).acquire().await.unwrap();
+    let _waiting = tokio::spawn(waiter.lock("x").forever().acquire());
+    let server = format!(":{:04X}", node.addr().port());
+    eventually(
+        "two connections for locks and one for announcements",
+        async || {
+            let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
+            let fields = sockets
+                .lines()
+                .map(|line| Vec::from_iter(line.split_whitespace()));
+            let kept = fields
+                .filter(|fields| fields[2].ends_with(&server) && fields[5].starts_with(KEEP_ALIVE_TIMER));
+            kept.count() >= 3
+        },
+    )
+    .await;
 }
 
 /// The holder's connections live on.
