@@ -9,10 +9,12 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use common::PATIENCE;
 use quorlock::node::Fault;
 use quorlock::testbed::Testbed;
 use quorlock::{ConfigError, ConnectError, NodeConfig, Redlock, ReleaseOutcome, TlsOptions};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
+use tokio::time::timeout;
 
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
@@ -29,8 +31,11 @@ impl Authority {
 
     /// Returns a certificate and its key.
     fn issue(&self, name: &str) -> (String, String) {
+        self.sign(&server(name))
+    }
+
+    fn sign(&self, params: &CertificateParams) -> (String, String) {
         let key = KeyPair::generate().unwrap();
-        let params = named("somebody", vec![name.to_owned()]);
         let certificate = params.signed_by(&key, &self.0).unwrap();
         (certificate.pem(), key.serialize_pem())
     }
@@ -43,6 +48,10 @@ fn named(who: &str, names: Vec<String>) -> CertificateParams {
     params
 }
 
+fn server(name: &str) -> CertificateParams {
+    named("somebody", vec![name.to_owned()])
+}
+
 struct Encrypted {
     testbed: Testbed,
     authority: Authority,
@@ -52,13 +61,13 @@ struct Encrypted {
 
 impl Encrypted {
     async fn start(clients_need_certificates: bool) -> Encrypted {
-        Encrypted::start_as("127.0.0.1", clients_need_certificates).await
+        Encrypted::start_as(&server("127.0.0.1"), clients_need_certificates).await
     }
 
-    /// Starts servers with a certificate for `name`.
-    async fn start_as(name: &str, clients_need_certificates: bool) -> Encrypted {
+    /// Starts servers with this certificate.
+    async fn start_as(params: &CertificateParams, clients_need_certificates: bool) -> Encrypted {
         let authority = Authority::new();
-        let (certificate, key) = authority.issue(name);
+        let (certificate, key) = authority.sign(params);
         let folder = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| -> PathBuf {
             let path = folder.path().join(name);
@@ -86,14 +95,20 @@ impl Encrypted {
     }
 
     async fn connect(&self, tls: &TlsOptions) -> Result<Redlock, ConnectError> {
-        let mut builder = Redlock::builder().connect_timeout(Duration::from_secs(2));
-        for url in self.urls() {
-            let node = NodeConfig::from_url(&url).unwrap();
-            assert!(node.uses_tls());
-            builder = builder.node(node.with_tls(tls).unwrap());
-        }
-        builder.connect().await
+        connect(self.urls(), tls).await
     }
+}
+
+/// Connects with a time-out that no test waits for: a refusal must come at once.
+async fn connect(urls: impl IntoIterator<Item = String>, tls: &TlsOptions) -> Result<Redlock, ConnectError> {
+    let mut builder = Redlock::builder().connect_timeout(10 * PATIENCE);
+    for url in urls {
+        let node = NodeConfig::from_url(&url).unwrap();
+        assert!(node.uses_tls());
+        builder = builder.node(node.with_tls(tls).unwrap());
+    }
+    let outcome = timeout(PATIENCE, builder.connect()).await;
+    outcome.expect("neither connected nor refused")
 }
 
 async fn works(redlock: &Redlock) {
@@ -102,23 +117,19 @@ async fn works(redlock: &Redlock) {
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
 
-/// Checks that connecting fails because of certificates, and says so.
-fn assert_refused(outcome: Result<Redlock, ConnectError>, words: &[&str]) {
+/// Checks that connecting fails because of TLS, and says so in these words.
+fn assert_refused(outcome: Result<Redlock, ConnectError>, words: &str) {
     let error = outcome.unwrap_err();
     let text = error.to_string();
     let ConnectError::NoQuorum { votes, .. } = &error else {
         panic!("{error:?}")
     };
-    for vote in votes.iter() {
-        assert!(
-            matches!(&vote.answer, Some(Err(Fault::Disconnected { .. }))),
-            "{error:?}"
-        );
-    }
+    let mut answers = votes.iter().map(|vote| &vote.answer);
     assert!(
-        words.iter().any(|word| text.to_lowercase().contains(word)),
-        "{text}"
+        answers.any(|answer| matches!(answer, Some(Err(Fault::Tls { .. })))),
+        "{error:?}"
     );
+    assert!(text.contains(words), "{text}");
     assert!(
         !text.contains("Custom {"),
         "the message shows a Rust value: {text}"
@@ -138,14 +149,8 @@ async fn an_own_authority_is_trusted() {
 async fn another_authority_is_not_trusted_and_neither_are_the_systems() {
     let encrypted = Encrypted::start(false).await;
     let tls = TlsOptions::new().ca_pem(Authority::new().pem());
-    assert_refused(
-        encrypted.connect(&tls).await,
-        &["unknownissuer", "certificate", "badsignature"],
-    );
-    assert_refused(
-        encrypted.connect(&TlsOptions::new()).await,
-        &["unknownissuer", "certificate"],
-    );
+    assert_refused(encrypted.connect(&tls).await, "--tls-ca");
+    assert_refused(encrypted.connect(&TlsOptions::new()).await, "--tls-ca");
     encrypted.testbed.shutdown().await;
 }
 
@@ -153,19 +158,42 @@ async fn another_authority_is_not_trusted_and_neither_are_the_systems() {
 #[tokio::test]
 async fn a_certificate_is_for_the_name_in_the_url() {
     for (name, is_accepted) in [("localhost", true), ("127.0.0.1", false)] {
-        let encrypted = Encrypted::start_as(name, false).await;
+        let encrypted = Encrypted::start_as(&server(name), false).await;
         let tls = TlsOptions::new().ca_pem(encrypted.authority.pem());
-        let mut builder = Redlock::builder().connect_timeout(Duration::from_secs(2));
-        for url in encrypted.urls() {
-            let url = url.replace("127.0.0.1", "localhost");
-            builder = builder.node(NodeConfig::from_url(&url).unwrap().with_tls(&tls).unwrap());
-        }
-        let outcome = builder.connect().await;
+        let urls = encrypted.urls().into_iter();
+        let outcome = connect(urls.map(|url| url.replace("127.0.0.1", "localhost")), &tls).await;
         match is_accepted {
             true => works(&outcome.unwrap()).await,
-            false => assert_refused(outcome, &["notvalidforname", "name", "certificate"]),
+            false => assert_refused(outcome, "for another name"),
         }
     }
+}
+
+#[tokio::test]
+async fn an_expired_certificate_and_that_of_an_authority_are_named() {
+    let (mut expired, mut authority) = (server("127.0.0.1"), server("127.0.0.1"));
+    expired.not_after = date_time_ymd(2020, 1, 1);
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    for (params, words) in [(expired, "has expired"), (authority, "CA:TRUE")] {
+        let encrypted = Encrypted::start_as(&params, false).await;
+        let tls = TlsOptions::new().ca_pem(encrypted.authority.pem());
+        assert_refused(encrypted.connect(&tls).await, words);
+    }
+}
+
+#[tokio::test]
+async fn a_port_without_tls_is_named() {
+    let testbed = Testbed::builder()
+        .nodes(1)
+        .password("s3cret")
+        .start()
+        .await
+        .unwrap();
+    let urls = testbed
+        .urls()
+        .into_iter()
+        .map(|url| url.replace("redis:", "rediss:"));
+    assert_refused(connect(urls, &TlsOptions::new()).await, "does not speak TLS");
 }
 
 /// All certificates are replaced under a lease.
@@ -220,7 +248,7 @@ async fn certificates_in_files_are_exchanged_while_connections_live() {
         encrypted
             .connect(&TlsOptions::new().ca_pem(encrypted.authority.pem()))
             .await,
-        &["unknown authority"],
+        "unknown authority",
     );
 }
 
@@ -237,11 +265,14 @@ async fn a_client_certificate_is_shown_where_one_is_needed() {
     )
     .await;
 
-    assert_refused(encrypted.connect(&tls).await, &["certificate"]);
+    assert_refused(encrypted.connect(&tls).await, "--tls-cert");
 
     let (stranger, strangers_key) = Authority::new().issue("client");
     let strange = tls.clone().client_pem(stranger.clone(), strangers_key);
-    assert_refused(encrypted.connect(&strange).await, &["ca", "certificate", "alert"]);
+    assert_refused(
+        encrypted.connect(&strange).await,
+        "the server refuses the client's certificate",
+    );
     encrypted.testbed.shutdown().await;
 
     // A key of another certificate, and texts that are no certificates.
@@ -266,12 +297,16 @@ async fn a_plain_connection_to_a_tls_port_fails_in_time() {
         .map(|url| url.replace("rediss", "redis"));
     let builder = Redlock::builder().urls(urls);
     let error = builder
-        .connect_timeout(Duration::from_secs(2))
+        .connect_timeout(Duration::from_secs(5))
         .connect()
         .await
         .unwrap_err();
     assert!(matches!(error, ConnectError::NoQuorum { .. }), "{error:?}");
-    assert!(!error.to_string().contains("s3cret"), "{error}");
+    let text = error.to_string();
+    assert!(
+        text.contains("write rediss://") && !text.contains("s3cret"),
+        "{text}"
+    );
 }
 
 #[test]

@@ -77,7 +77,7 @@ pub(super) async fn wait_for_quorum(
                 None if settled || quorum_up && over => return Ok(()),
                 _ => {}
             }
-            // Waiting does not correct a wrong password.
+            // Waiting does not correct a wrong password or certificate.
             if over || !is_quorum(&|node| !is_permanently_down(&states[node])) {
                 return Err(ConnectError::NoQuorum {
                     waited: started.elapsed(),
@@ -97,7 +97,11 @@ fn is_permanently_down(state: &NodeState) -> bool {
     matches!(
         state,
         NodeState::Down(
-            Fault::Unfit(_) | Fault::OtherNodes(_) | Fault::Auth { .. } | Fault::NoPermission { .. }
+            Fault::Unfit(_)
+                | Fault::OtherNodes(_)
+                | Fault::Tls { .. }
+                | Fault::Auth { .. }
+                | Fault::NoPermission { .. }
         )
     )
 }

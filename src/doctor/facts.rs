@@ -94,7 +94,7 @@ impl SetFacts {
 impl NodeFacts {
     /// Returns whether the server answers at all.
     pub(crate) fn is_in_reach(&self) -> bool {
-        !matches!(self.server, Err(Fault::Disconnected { .. }))
+        !matches!(self.server, Err(Fault::Disconnected { .. } | Fault::Tls { .. }))
     }
 
     pub(crate) fn info(&self) -> Option<&Info> {

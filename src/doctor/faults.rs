@@ -56,6 +56,7 @@ fn advice(fault: &Fault) -> &'static str {
         Fault::CannotPersist => REPAIR_DISK,
         Fault::Busy => "use the node for locks only: another program's script runs for too long",
         Fault::Auth { .. } => "correct the password or the user in the URL",
+        Fault::Tls { .. } => "correct the certificates, or the scheme and port in the URL",
         Fault::NoPermission { .. } => "give the user these rights",
         Fault::ClusterDown => "name a master in no cluster",
         Fault::Disconnected { .. } | Fault::ConnectionLost { .. } | Fault::Timeout { .. } => {

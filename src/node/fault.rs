@@ -17,6 +17,12 @@ pub enum Fault {
         /// Why the last try to connect failed.
         reason: Arc<str>,
     },
+    /// No encrypted connection is possible: a certificate is refused, or the port is not for TLS. Nothing was sent.
+    #[error("TLS: {reason}")]
+    Tls {
+        /// The cause, and what to do about it.
+        reason: Arc<str>,
+    },
     /// The node answers, but may not vote. Nothing was sent.
     #[error("may not vote: {0}")]
     Unfit(Unfit),
@@ -225,6 +231,7 @@ impl Fault {
     pub fn kind(&self) -> &'static str {
         match self {
             Fault::Disconnected { .. } => "not_connected",
+            Fault::Tls { .. } => "tls",
             Fault::Unfit(_) => "may_not_vote",
             Fault::Timeout { .. } => "timeout",
             Fault::ConnectionLost { .. } => "connection_lost",

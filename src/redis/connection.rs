@@ -128,8 +128,14 @@ impl Setup {
                 is_flushed: true,
             },
         };
-        setup.introduce(config, client_name).await?;
-        Ok(setup)
+        let is_tcp = matches!(config.server, ServerConfig::Centralized { .. });
+        match setup.introduce(config, client_name).await {
+            // A port for TLS closes the connection, but so does a proxy without a server. So this is only a hint.
+            Err(Fault::Disconnected { reason }) if !config.uses_tls() && is_tcp => Err(fault::disconnected(
+                format!("{reason} before the first answer; if the port is for TLS, write rediss://").into(),
+            )),
+            introduced => introduced.map(|()| setup),
+        }
     }
 
     async fn introduce(&mut self, config: &Config, client_name: &str) -> Result<(), Fault> {

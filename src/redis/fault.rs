@@ -11,6 +11,10 @@ const LONGEST_MESSAGE: usize = 200;
 /// The rights that a restricted user needs, as the README prints them.
 const NEEDS: &str = "resetchannels ~<prefix>* &<prefix>* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr +incrby +pexpire +persist +pttl +publish +subscribe +unsubscribe +ping +client|id +client|setname";
 
+#[cfg(feature = "tls")]
+pub(super) const NO_TLS_PORT: &str =
+    "the server does not speak TLS on this port: write redis:// in its URL, or the port for TLS";
+
 /// Names the right that listing keys needs, in place of those of a lock.
 pub(super) fn of_scan(fault: Fault) -> Fault {
     match fault {
@@ -21,10 +25,53 @@ pub(super) fn of_scan(fault: Fault) -> Fault {
 
 /// Returns the fault for an error of the socket.
 pub(super) fn from_io(error: &io::Error) -> Fault {
+    #[cfg(feature = "tls")]
+    if let Some(reason) = explain_tls(error) {
+        return Fault::Tls {
+            reason: reason.into(),
+        };
+    }
     // The system's text ends in "(os error 104)".
     let words = error.to_string();
     let words = words.split(" (os error").next().unwrap_or_default();
     Fault::ConnectionLost { reason: short(words) }
+}
+
+/// Returns what is wrong with a certificate, and what to do about it. `None` for an error of the socket.
+#[cfg(feature = "tls")]
+fn explain_tls(error: &io::Error) -> Option<String> {
+    use rustls::{AlertDescription, CertificateError};
+
+    let error: &rustls::Error = error.get_ref()?.downcast_ref()?;
+    Some(match error {
+        rustls::Error::InvalidCertificate(invalid) => match invalid {
+            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+                "the server's certificate is signed by an unknown authority: trust it with TlsOptions::ca_pem (--tls-ca)".into()
+            }
+            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+                "the server's certificate has expired: renew it on the server".into()
+            }
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+                "the server's certificate is not valid yet: is the clock right?".into()
+            }
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                "the server's certificate is for another name than the URL's: write that name in the URL".into()
+            }
+            // rustls has no variant for it. `openssl req -x509` makes such certificates.
+            CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
+                "the server shows the certificate of an authority (CA:TRUE): give it one of its own, and trust its issuer with TlsOptions::ca_pem (--tls-ca)".into()
+            }
+            other => format!("the server's certificate is refused: {other}"),
+        },
+        rustls::Error::InvalidMessage(_) => NO_TLS_PORT.into(),
+        rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            "the server wants a client certificate: give one with TlsOptions::client_pem (--tls-cert, --tls-key)".into()
+        }
+        rustls::Error::AlertReceived(
+            alert @ (AlertDescription::UnknownCA | AlertDescription::BadCertificate | AlertDescription::CertificateExpired | AlertDescription::DecryptError),
+        ) => format!("the server refuses the client's certificate ({alert:?}): give one that its authority has signed"),
+        other => other.to_string(),
+    })
 }
 
 /// Turns `ConnectionLost` into `Disconnected`: nothing was in flight that could set a key.

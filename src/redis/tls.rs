@@ -1,15 +1,19 @@
 //! Certificates for `rediss://` (feature `tls`).
 
 use std::borrow::Cow;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, fs, io};
 
 use fred::types::config::TlsConnector;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{CertificateError, ClientConfig, RootCertStore};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::sleep;
 use tokio_rustls::client::TlsStream;
 
 use super::fault;
@@ -151,13 +155,18 @@ fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'st
     Ok(found)
 }
 
+/// After this time without a handshake, the server is asked in plain text whether the port is for TLS at all.
+const SLOW_HANDSHAKE: Duration = Duration::from_millis(500);
+
 /// Encrypts a connection to the server of this name, which its certificate must show.
 pub(super) async fn handshake(
     connector: &TlsConnector,
     name: &str,
     stream: TcpStream,
 ) -> Result<TlsStream<TcpStream>, Fault> {
-    let refused = |reason: String| fault::disconnected(format!("TLS: {reason}").into());
+    let refused = |reason: String| Fault::Tls {
+        reason: reason.into(),
+    };
     // Another crate in the tree may have added other connectors to the client library.
     #[allow(irrefutable_let_patterns)]
     let TlsConnector::Rustls(connector) = connector else {
@@ -165,40 +174,25 @@ pub(super) async fn handshake(
     };
     let name = ServerName::try_from(name.to_owned())
         .map_err(|_| refused(format!("{name:?} is not a valid server name")))?;
-    let encrypted = connector.connect(name, stream).await;
-    encrypted.map_err(|error| match explain(&error) {
-        Some(reason) => refused(reason),
-        None => fault::as_disconnected(fault::from_io(&error)),
-    })
+    let failed = |error: io::Error| fault::from_io(&error);
+    let server = stream.peer_addr().map_err(failed)?;
+    tokio::select! {
+        encrypted = connector.connect(name, stream) => encrypted.map_err(failed),
+        () = answers_in_plain_text(server) => Err(refused(fault::NO_TLS_PORT.into())),
+    }
 }
 
-/// Returns what is wrong with a certificate, and what to do about it. `None` for an error of the socket.
-fn explain(error: &io::Error) -> Option<String> {
-    let error: &rustls::Error = error.get_ref()?.downcast_ref()?;
-    Some(match error {
-        rustls::Error::InvalidCertificate(invalid) => match invalid {
-            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "the server's certificate is signed by an unknown authority: trust it with TlsOptions::ca_pem (--tls-ca)".into()
-            }
-            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                "the server's certificate has expired: renew it on the server".into()
-            }
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                "the server's certificate is not valid yet: is the clock right?".into()
-            }
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                "the server's certificate is for another name than the URL's: write that name in the URL".into()
-            }
-            other => format!("the server's certificate: {other:?}"),
-        },
-        rustls::Error::InvalidMessage(_) => {
-            "the server does not speak TLS on this port: write redis:// in its URL, or the port for TLS".into()
-        }
-        rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRequired) => {
-            "the server wants a client certificate: give one with TlsOptions::client_pem (--tls-cert, --tls-key)".into()
-        }
-        other => other.to_string(),
-    })
+/// Completes if the server answers in plain text. Such a server takes a handshake for an unfinished command, and stays silent.
+async fn answers_in_plain_text(server: SocketAddr) {
+    sleep(SLOW_HANDSHAKE).await;
+    let first_byte = async {
+        let mut stream = TcpStream::connect(server).await?;
+        stream.write_all(b"PING\r\n").await?;
+        stream.read_u8().await
+    };
+    if !matches!(first_byte.await, Ok(b'+' | b'-')) {
+        std::future::pending().await
+    }
 }
 
 /// A certificate or key cannot be used.
