@@ -31,7 +31,7 @@ pub enum ConnectError {
     /// A node that answers may not vote: a replica, a cluster member, or the same server as another node, for instance.
     #[error("some nodes may not vote; correct them, or the list of nodes: {}", unfit(.0))]
     Misconfigured(Votes),
-    /// No quorum of nodes came up in time, or none can: passwords, rights or certificates are refused.
+    /// No quorum of nodes came up in time. The error comes earlier if wrong passwords, rights or TLS settings rule a quorum out.
     #[error("no quorum of nodes came up within {}: {}", short(*.waited), missing(.votes))]
     NoQuorum {
         /// How long `connect` waited.

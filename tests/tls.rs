@@ -7,6 +7,7 @@ mod common;
 
 use std::fs;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::time::Duration;
 
 use common::PATIENCE;
@@ -124,11 +125,10 @@ fn assert_refused(outcome: Result<Redlock, ConnectError>, words: &str) {
     let ConnectError::NoQuorum { votes, .. } = &error else {
         panic!("{error:?}")
     };
-    let mut answers = votes.iter().map(|vote| &vote.answer);
-    assert!(
-        answers.any(|answer| matches!(answer, Some(Err(Fault::Tls { .. })))),
-        "{error:?}"
-    );
+    let refused = votes
+        .iter()
+        .filter(|vote| matches!(vote.answer, Some(Err(Fault::Tls { .. }))));
+    assert!(2 * refused.count() > votes.iter().count(), "{error:?}");
     assert!(text.contains(words), "{text}");
     assert!(
         !text.contains("Custom {"),
@@ -194,6 +194,19 @@ async fn a_port_without_tls_is_named() {
         .into_iter()
         .map(|url| url.replace("redis:", "rediss:"));
     assert_refused(connect(urls, &TlsOptions::new()).await, "does not speak TLS");
+}
+
+/// The client asks such a server in plain text whether the port is for TLS.
+#[tokio::test]
+async fn a_slow_handshake_succeeds() {
+    let encrypted = Encrypted::start(false).await;
+    let nodes = || encrypted.testbed.nodes().iter();
+    nodes().for_each(|node| node.stop().unwrap());
+    let tls = TlsOptions::new().ca_pem(encrypted.authority.pem());
+    let mut connecting = pin!(encrypted.connect(&tls));
+    assert!(timeout(Duration::from_secs(1), &mut connecting).await.is_err());
+    nodes().for_each(|node| node.resume().unwrap());
+    works(&connecting.await.unwrap()).await;
 }
 
 /// All certificates are replaced under a lease.

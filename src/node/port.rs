@@ -26,7 +26,7 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     ///   lasts, requests are executed in the order in which `call` was called.
     /// * **Dropping the future** does not take back a request that was sent. A request that was not sent yet is not sent.
     /// * **Lateness.** The node refuses an acquire that it would execute later than `budget` from now.
-    /// * A node that is known to be out of reach answers [`Fault::Disconnected`] at once.
+    /// * A node that is known to be out of reach answers at once, with [`Fault::Disconnected`] or a more exact cause.
     ///
     /// Called within a tokio runtime.
     fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>>;

@@ -132,7 +132,7 @@ impl Setup {
         match setup.introduce(config, client_name).await {
             // A port for TLS closes the connection, but so does a proxy without a server. So this is only a hint.
             Err(Fault::Disconnected { reason }) if !config.uses_tls() && is_tcp => Err(fault::disconnected(
-                format!("{reason} before the first answer; if the port is for TLS, write rediss://").into(),
+                format!("{reason} during the first commands; if the port is for TLS, write rediss://").into(),
             )),
             introduced => introduced.map(|()| setup),
         }

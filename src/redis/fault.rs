@@ -11,10 +11,6 @@ const LONGEST_MESSAGE: usize = 200;
 /// The rights that a restricted user needs, as the README prints them.
 const NEEDS: &str = "resetchannels ~<prefix>* &<prefix>* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr +incrby +pexpire +persist +pttl +publish +subscribe +unsubscribe +ping +client|id +client|setname";
 
-#[cfg(feature = "tls")]
-pub(super) const NO_TLS_PORT: &str =
-    "the server does not speak TLS on this port: write redis:// in its URL, or the port for TLS";
-
 /// Names the right that listing keys needs, in place of those of a lock.
 pub(super) fn of_scan(fault: Fault) -> Fault {
     match fault {
@@ -23,7 +19,7 @@ pub(super) fn of_scan(fault: Fault) -> Fault {
     }
 }
 
-/// Returns the fault for an error of the socket.
+/// Returns the fault for an error of the socket, or of TLS.
 pub(super) fn from_io(error: &io::Error) -> Fault {
     #[cfg(feature = "tls")]
     if let Some(reason) = explain_tls(error) {
@@ -37,7 +33,7 @@ pub(super) fn from_io(error: &io::Error) -> Fault {
     Fault::ConnectionLost { reason: short(words) }
 }
 
-/// Returns what is wrong with a certificate, and what to do about it. `None` for an error of the socket.
+/// Returns what is wrong with a certificate, and what to do about it. `None` for other errors, which may pass by themselves.
 #[cfg(feature = "tls")]
 fn explain_tls(error: &io::Error) -> Option<String> {
     use rustls::{AlertDescription, CertificateError};
@@ -59,18 +55,17 @@ fn explain_tls(error: &io::Error) -> Option<String> {
             }
             // rustls has no variant for it. `openssl req -x509` makes such certificates.
             CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
-                "the server shows the certificate of an authority (CA:TRUE): give it one of its own, and trust its issuer with TlsOptions::ca_pem (--tls-ca)".into()
+                "the server shows the certificate of an authority (CA:TRUE): give the server a certificate of its own, and trust the issuer with TlsOptions::ca_pem (--tls-ca)".into()
             }
             other => format!("the server's certificate is refused: {other}"),
         },
-        rustls::Error::InvalidMessage(_) => NO_TLS_PORT.into(),
         rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "the server wants a client certificate: give one with TlsOptions::client_pem (--tls-cert, --tls-key)".into()
         }
         rustls::Error::AlertReceived(
-            alert @ (AlertDescription::UnknownCA | AlertDescription::BadCertificate | AlertDescription::CertificateExpired | AlertDescription::DecryptError),
-        ) => format!("the server refuses the client's certificate ({alert:?}): give one that its authority has signed"),
-        other => other.to_string(),
+            AlertDescription::UnknownCA | AlertDescription::BadCertificate | AlertDescription::CertificateExpired | AlertDescription::DecryptError,
+        ) => "the server refuses the client's certificate: give one that has not expired, from an authority that the server trusts".into(),
+        _ => return None,
     })
 }
 

@@ -155,7 +155,7 @@ fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'st
     Ok(found)
 }
 
-/// After this time without a handshake, the server is asked in plain text whether the port is for TLS at all.
+/// How long a handshake may take before the client checks whether the port is for TLS at all.
 const SLOW_HANDSHAKE: Duration = Duration::from_millis(500);
 
 /// Encrypts a connection to the server of this name, which its certificate must show.
@@ -175,14 +175,27 @@ pub(super) async fn handshake(
     let name = ServerName::try_from(name.to_owned())
         .map_err(|_| refused(format!("{name:?} is not a valid server name")))?;
     let failed = |error: io::Error| fault::from_io(&error);
+    let no_tls_port = || {
+        refused(
+            "the server does not speak TLS on this port: write redis:// in its URL, or the port for TLS"
+                .into(),
+        )
+    };
+    let is_no_tls = |error: &io::Error| {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        matches!(cause, Some(rustls::Error::InvalidMessage(_)))
+    };
     let server = stream.peer_addr().map_err(failed)?;
     tokio::select! {
-        encrypted = connector.connect(name, stream) => encrypted.map_err(failed),
-        () = answers_in_plain_text(server) => Err(refused(fault::NO_TLS_PORT.into())),
+        encrypted = connector.connect(name, stream) => match encrypted {
+            Err(error) if is_no_tls(&error) => Err(no_tls_port()),
+            encrypted => encrypted.map_err(failed),
+        },
+        () = answers_in_plain_text(server) => Err(no_tls_port()),
     }
 }
 
-/// Completes if the server answers in plain text. Such a server takes a handshake for an unfinished command, and stays silent.
+/// Completes only if the server answers in plain text. Such a server takes a handshake for an unfinished command, and stays silent.
 async fn answers_in_plain_text(server: SocketAddr) {
     sleep(SLOW_HANDSHAKE).await;
     let first_byte = async {

@@ -27,7 +27,7 @@ async fn nodes_that_have_just_started_are_said_to_be_waited_for() {
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{said}");
     assert!(
-        !said.contains("restart guard"),
+        said.contains("memory begins") && !said.contains("restart guard"),
         "the message names the restart guard, which is off: {said}"
     );
 }
