@@ -84,7 +84,7 @@ impl RedisConnector {
             patience: Patience::new(settings.timeout),
             announcement_patience: Patience::new(settings.timeout),
             look_period: settings.look_period(),
-            window: settings.longest_ttl,
+            guard: settings.guard,
             rejected_memory: Arc::default(),
             last_used: Default::default(),
             opened: Default::default(),

@@ -28,8 +28,8 @@ pub(super) struct Endpoint {
     pub(super) time: Arc<ServerTime>,
     /// The longest time between two looks of a client at addresses and records (P in the design).
     pub(super) look_period: Duration,
-    /// The guard window.
-    pub(super) window: Duration,
+    /// The window of the restart guard. `None` if the guard is off.
+    pub(super) guard: Option<Duration>,
     /// The memory in this node's record, if its data or its clock was put back. The node then gets a new memory.
     pub(super) rejected_memory: Arc<Mutex<Option<MemoryId>>>,
     /// The memory that this client used last at the address, and its last look at it, in microseconds of our clock.

@@ -151,7 +151,7 @@ impl Link {
             endpoint.warn_once(warning.clone(), warning);
         }
         // Logged once; `left_out` reports it from then on.
-        if let Some(fault) = link.too_early(Some(endpoint.window)) {
+        if let Some(fault) = link.too_early(endpoint.guard) {
             endpoint.warn_once(format!("{:?}", link.memory().id), &fault);
         }
         Ok(link)

@@ -22,10 +22,22 @@ async fn nodes_that_have_just_started_are_said_to_be_waited_for() {
     let waiting = [&["run"], &short[..], &["r", "--", "true"]].concat();
     assert_eq!(finish(with(&urls, &waiting)).await.status.code(), Some(0));
     testbed.nodes()[0].command(&["FLUSHALL"]).await.unwrap();
-    let at_once = ["run", "-vv", "--no-wait", "--no-restart-guard", "r", "--", "true"];
-    let output = finish(with(&urls, &at_once)).await;
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(0), "{said}");
+    let at_once = ["run", "-vv", "--no-wait", "--no-restart-guard", "r", "--", "cat"];
+    let mut running = Running::start(with(&urls, &at_once));
+    let mut said = String::new();
+    // A second connection finds the memory as new as the first one did.
+    while !said.contains("acquired") {
+        said += &running.said().await;
+    }
+    let kill = ["CLIENT", "KILL", "TYPE", "normal"];
+    testbed.nodes()[0].command(&kill).await.unwrap();
+    while said.matches("node connected").count() < 2 {
+        said += &running.said().await;
+    }
+    running.close_input();
+    let (code, rest) = running.end().await;
+    said += &rest;
+    assert_eq!(code, Some(0), "{said}");
     assert!(
         said.contains("memory begins") && !said.contains("restart guard"),
         "the message names the restart guard, which is off: {said}"
@@ -135,6 +147,15 @@ async fn a_blank_in_a_password_is_named() {
             assert!(!said.contains("sEc") && !said.contains("ReT"), "{said}");
         }
     }
+}
+
+#[cfg(feature = "tls")]
+#[tokio::test]
+async fn certificates_without_an_encrypted_node_are_warned_of() {
+    let urls = ["redis://127.0.0.1:1".to_owned()];
+    let status = ["status", "--connect-timeout", "100ms", "--tls-ca", "ca.pem"];
+    let said = text(&finish(with(&urls, &status)).await.stderr);
+    assert!(said.contains("nothing is encrypted"), "{said}");
 }
 
 #[tokio::test]

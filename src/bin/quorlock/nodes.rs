@@ -91,7 +91,14 @@ pub(crate) fn quorum(nodes: usize) -> usize {
 
 /// Returns a builder with the nodes and the options to connect.
 pub(crate) fn builder(nodes: &Nodes, urls: &[String]) -> Result<RedlockBuilder, Failure> {
-    Ok(configs(nodes, urls)?
+    let configs = configs(nodes, urls)?;
+    #[cfg(feature = "tls")]
+    if (nodes.tls_ca.is_some() || nodes.tls_cert.is_some()) && !configs.iter().any(NodeConfig::uses_tls) {
+        tracing::warn!(
+            "certificates are given, but nothing is encrypted: write rediss:// in the nodes' URLs"
+        );
+    }
+    Ok(configs
         .into_iter()
         .fold(Redlock::builder(), RedlockBuilder::node)
         .follow_changes(nodes.follow_changes)
