@@ -55,7 +55,9 @@ fn advice(fault: &Fault) -> &'static str {
         Fault::NoReplicas => "CONFIG SET min-replicas-to-write 0, and correct the server's configuration",
         Fault::CannotPersist => REPAIR_DISK,
         Fault::Busy => "use the node for locks only: another program's script runs for too long",
-        Fault::Auth { .. } => "correct the password or the user in the URL",
+        Fault::Auth { .. } => {
+            "correct the user in the URL, or the password: in the URL, its file or its command"
+        }
         Fault::Tls { .. } => "correct the certificates, or the scheme and port in the URL",
         Fault::NoPermission { .. } => "give the user these rights",
         Fault::ClusterDown => "name a master in no cluster",

@@ -53,9 +53,12 @@ fn explain_tls(error: &io::Error) -> Option<String> {
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 "the server's certificate is for another name than the URL's: write that name in the URL".into()
             }
-            // rustls has no variant for it. `openssl req -x509` makes such certificates.
+            // rustls has no variants for these two. `openssl req -x509` and `openssl x509 -req` make such certificates.
             CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
                 "the server shows the certificate of an authority (CA:TRUE): give the server a certificate of its own, and trust the issuer with TlsOptions::ca_pem (--tls-ca)".into()
+            }
+            CertificateError::Other(other) if format!("{other:?}").contains("UnsupportedCertVersion") => {
+                "the server's certificate is of X.509 version 1: issue one of version 3, with a subjectAltName".into()
             }
             other => format!("the server's certificate is refused: {other}"),
         },
