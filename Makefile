@@ -111,7 +111,7 @@ changes: setup-tests
 
 # Short TTLs leave little time to connect, so the tests run one after the other.
 ALONE := --nocapture --test-threads 1
-GRANTS ?= 300000
+GRANTS ?= 150000
 
 connections: setup-tests
 	QUORLOCK_TTLS="1 2 4 6 10 15 20 30 60" $(CARGO) test $(SUITE) --test transport --test cli -- $(ALONE) silent::
