@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use quorlock::node::Reply;
 use quorlock::{AcquireError, ReleaseOutcome};
 
+use crate::common::eventually;
 use crate::world::{Behaviour, SHORT, World, behaviours};
 
 pub(crate) fn behaviours() -> Vec<Behaviour> {
@@ -184,24 +185,24 @@ pub(crate) fn difference(after: &[u64], before: &[u64]) -> Vec<u64> {
 }
 
 async fn trying_is_one_call_to_each_node(world: &World) {
-    let redlock = world.redlock().await;
-    let resource = world.resource("job");
-    let stranger = world.tell::<String>("SET", &resource, &["stranger"]).await;
-    assert_eq!(stranger.len(), world.live().len());
+    // On a busy machine, a client may doubt its connection. The probe of the second one is a call, too.
+    eventually("one call to each node", async || {
+        let redlock = world.redlock().await;
+        let resource = world.resource("job");
+        let stranger = world.tell::<String>("SET", &resource, &["stranger"]).await;
+        assert_eq!(stranger.len(), world.live().len());
 
-    let before = calls(world, "evalsha").await;
-    let error = redlock.lock(resource.as_str()).try_acquire().await.unwrap_err();
-    assert!(
-        matches!(error, AcquireError::Held { attempts: 1, .. }),
-        "{error:?}"
-    );
-    redlock.shutdown().await;
-    // One request to each node, and a deletion if the verdict fell before its answer.
-    for (calls, vote) in difference(&calls(world, "evalsha").await, &before)
-        .iter()
-        .zip(error.votes().unwrap().iter())
-    {
-        let most = if vote.answer.is_some() { 1 } else { 2 };
-        assert!((1..=most).contains(calls), "{calls} calls for {vote:?}");
-    }
+        let before = calls(world, "evalsha").await;
+        let error = redlock.lock(resource.as_str()).try_acquire().await.unwrap_err();
+        assert!(
+            matches!(error, AcquireError::Held { attempts: 1, .. }),
+            "{error:?}"
+        );
+        redlock.shutdown().await;
+        // One request to each node, and a deletion if the verdict fell before its answer.
+        let made = difference(&calls(world, "evalsha").await, &before);
+        let mut nodes = made.iter().zip(error.votes().unwrap().iter());
+        nodes.all(|(calls, vote)| *calls == 1 || *calls == 2 && vote.answer.is_none())
+    })
+    .await;
 }
