@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Once, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -186,7 +186,11 @@ async fn a_lock_needs_no_timers_where_it_is_used(world: &World) {
                 redlock.inspect(&resource).await.unwrap().owner(),
                 Some(lease.owner())
             );
-            assert!(redlock.locks(&resource).next().await.is_some());
+            // A listing may miss a lock whose acquire reaches a slow node meanwhile. There is no timer here to wait with.
+            let give_up = Instant::now() + PATIENCE;
+            while redlock.locks(&resource).next().await.is_none() {
+                assert!(Instant::now() < give_up, "the lock is never listed");
+            }
             let broken = redlock.break_lock(&resource, lease.owner()).await.unwrap();
             assert!(broken.yes() >= broken.quorum(), "{broken}");
             assert_eq!(lease.release().await, ReleaseOutcome::AlreadyGone);
