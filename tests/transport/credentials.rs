@@ -110,12 +110,12 @@ async fn live_connections_authenticate_again_before_credentials_expire() {
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
 
-/// Cargo sets this variable for each test. Setting one here would race with other threads.
+/// Setting a variable here would race with other threads. `PATH` is set also when the tests run without cargo.
 #[tokio::test]
 async fn a_password_comes_from_a_variable() {
     let testbed = testbed(1, false).await;
-    set_password(&testbed, env!("CARGO_PKG_NAME")).await;
-    let redlock = connect(&testbed, CredentialsProvider::env("CARGO_PKG_NAME")).await;
+    set_password(&testbed, &std::env::var("PATH").unwrap()).await;
+    let redlock = connect(&testbed, CredentialsProvider::env("PATH")).await;
     drop(redlock.lock("a").acquire().await.unwrap());
 }
 
