@@ -7,10 +7,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::{MOMENT, PATIENCE, client, eventually, ping, proxied, read_pong};
+use crate::{MOMENT, PATIENCE, client, eventually, ping, proxied};
 
 #[tokio::test]
-async fn delay_is_added_without_limiting_throughput() {
+async fn a_delay_is_added_in_both_directions() {
     let testbed = proxied().await;
     let proxy = testbed.nodes()[0].proxy().unwrap();
     assert_eq!(testbed.nodes()[0].addr(), proxy.addr());
@@ -23,21 +23,6 @@ async fn delay_is_added_without_limiting_throughput() {
     assert!(
         sent.elapsed() >= 2 * delay,
         "a round trip of {:?}",
-        sent.elapsed()
-    );
-
-    // One after the other, they would take 10 s.
-    let sent = Instant::now();
-    for _ in 0..100 {
-        stream.write_all(b"PING\r\n").await.unwrap();
-        tokio::task::yield_now().await;
-    }
-    for _ in 0..100 {
-        read_pong(&mut stream).await.unwrap();
-    }
-    assert!(
-        sent.elapsed() < 100 * delay,
-        "100 requests took {:?}",
         sent.elapsed()
     );
 
@@ -73,9 +58,14 @@ async fn without_a_delay_none_is_added() {
     );
 }
 
+/// The value passes in 500 pieces. If each waited for the delay of the one before, the echo would take 200 s.
 #[tokio::test]
-async fn a_proxy_carries_large_values_unchanged() {
+async fn a_delayed_proxy_carries_large_values_unchanged_and_without_limiting_throughput() {
     let testbed = proxied().await;
+    testbed.nodes()[0]
+        .proxy()
+        .unwrap()
+        .delay(Duration::from_millis(200));
     let stream = client(&testbed).await;
     let value: Vec<u8> = (0..8_000_000_u32).map(|i| (i * 31 % 251) as u8).collect();
     let (mut from, mut to) = stream.into_split();

@@ -34,17 +34,15 @@ async fn a_hung_connection_is_replaced_and_its_leftovers_take_no_effect() {
         matches!(only_fault(&error), Fault::Disconnected { .. })
     })
     .await;
-    let start = Instant::now();
-    for _ in 0..100 {
-        let error = lock().try_acquire().await.unwrap_err();
-        assert!(
-            matches!(only_fault(&error), Fault::Disconnected { .. }),
-            "{error}"
-        );
-    }
+    // The budget is longer than the test waits: an attempt must fail without waiting for a connection.
+    let attempt = lock()
+        .ttl(120 * PATIENCE)
+        .node_budget(10 * PATIENCE)
+        .try_acquire();
+    let error = timeout(PATIENCE, attempt).await.unwrap().unwrap_err();
     assert!(
-        start.elapsed() < Duration::from_secs(4),
-        "attempts waited for a node without a connection (A3)"
+        matches!(only_fault(&error), Fault::Disconnected { .. }),
+        "{error}"
     );
     node.resume().unwrap();
     eventually("the node is back", async || is_up(&redlock, 0)).await;
