@@ -9,7 +9,7 @@ use quorlock::{Lease, Redlock, ReleaseOutcome};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::common::{PATIENCE, connect};
+use crate::common::{PATIENCE, connect, unguarded};
 use crate::{eventually, keys, testbed};
 
 /// How long before a renewal the connections die.
@@ -179,28 +179,50 @@ async fn both_kinds_of_connections_are_kept_alive() {
 
 /// The holder's connections live on.
 #[tokio::test]
-async fn a_waiter_listens_again_after_its_connections_have_died() {
+async fn waiters_listen_again_after_their_connections_have_died() {
     let testbed = testbed(3, true).await;
     let direct = testbed.nodes().iter().map(|node| node.direct_url());
-    let builder = Redlock::builder().urls(direct).restart_guard(false);
-    let holder = builder.connect().await.unwrap();
-    let held = holder.lock("x").acquire().await.unwrap();
-    let builder = Redlock::builder().urls(testbed.urls()).restart_guard(false);
-    let redlock = builder.connect().await.unwrap();
+    let holder = unguarded(direct).connect().await.unwrap();
+    let managers = managers(&testbed).await;
+    let mut waiting = Vec::new();
+    for (ttl, redlock) in &managers {
+        let resource = format!("{ttl:?}");
+        // A watchdog would listen, too.
+        let held = holder
+            .lock(&*resource)
+            .ttl(HOUR)
+            .watchdog(false)
+            .acquire()
+            .await
+            .unwrap();
+        waiting.push((
+            ttl,
+            held,
+            tokio::spawn(redlock.lock(resource).forever().acquire()),
+        ));
+    }
     let listening = async |connections: usize| {
         for node in testbed.nodes() {
-            eventually("the waiter has subscribed", async || {
+            eventually("the waiters have subscribed", async || {
                 let list = node.command(&["CLIENT", "LIST", "TYPE", "pubsub"]).await.unwrap();
-                list.as_str().unwrap().lines().count() == connections
+                list.as_str().unwrap().lines().count() >= connections
             })
             .await;
         }
     };
-    let waiter = tokio::spawn(redlock.lock("x").forever().acquire());
-    listening(1).await;
+    listening(managers.len()).await;
     strand(&testbed);
     // The servers still count the dead connections.
-    listening(2).await;
-    assert_eq!(held.release().await, ReleaseOutcome::Released);
-    drop(waiter.await.unwrap().unwrap());
+    listening(2 * managers.len()).await;
+    let mut leases = Vec::new();
+    for (ttl, held, waiter) in waiting {
+        let released = Instant::now();
+        assert_eq!(held.release().await, ReleaseOutcome::Released);
+        leases.push(timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap());
+        println!(
+            "TTL {ttl:?}: next holder {:.1?} after the release began",
+            released.elapsed()
+        );
+    }
+    release(&testbed, leases).await;
 }
