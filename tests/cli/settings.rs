@@ -143,6 +143,22 @@ async fn a_password_is_not_sent_to_nodes_of_a_stronger_layer() {
     assert_eq!(refused.status.code(), Some(69), "{}", text(&refused.stderr));
 }
 
+#[tokio::test]
+async fn a_missing_password_is_explained() {
+    let testbed = secured(1, "right").await;
+    let url = testbed.urls()[0].replace(":right@", "");
+    let variables = [("QUORLOCK_CREDENTIALS_COMMAND", "echo right")];
+    let said = ends(
+        set(&[], &variables, &["run", "--node", &url, "r", "--", "true"]),
+        69,
+    )
+    .await;
+    assert!(
+        said.contains("NOAUTH") && said.contains("--password-file"),
+        "{said}"
+    );
+}
+
 /// clap takes a variable for a given option, which conflicts with others.
 #[tokio::test]
 async fn an_option_rules_out_variables_and_keys_that_conflict_with_it() {
