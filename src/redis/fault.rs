@@ -33,13 +33,18 @@ pub(super) fn from_io(error: &io::Error) -> Fault {
     Fault::ConnectionLost { reason: short(words) }
 }
 
+/// Returns the error of TLS inside an error of a stream. `None` if the socket itself has failed.
+#[cfg(feature = "tls")]
+pub(super) fn tls_cause(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
 /// Returns what is wrong with a certificate, and what to do about it. `None` for other errors, which may pass by themselves.
 #[cfg(feature = "tls")]
 fn explain_tls(error: &io::Error) -> Option<String> {
     use rustls::{AlertDescription, CertificateError};
 
-    let error: &rustls::Error = error.get_ref()?.downcast_ref()?;
-    Some(match error {
+    Some(match tls_cause(error)? {
         rustls::Error::InvalidCertificate(invalid) => match invalid {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 "the server's certificate is signed by an unknown authority: trust it with TlsOptions::ca_pem (--tls-ca)".into()
@@ -167,6 +172,27 @@ pub(super) fn short(message: &str) -> Arc<str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The message depends on the `Debug` text of an error. The certificates that the other tests make are of version 3.
+    #[cfg(feature = "tls")]
+    #[test]
+    fn a_certificate_of_version_1_is_named() {
+        use rustls::pki_types::{CertificateDer, pem::PemObject};
+
+        let pem = "-----BEGIN CERTIFICATE-----
+MIG+MHICAQEwBQYDK2VwMAwxCjAIBgNVBAMMAWEwHhcNMjYxMjI1MjEzMTUzWhcN
+MjcwMTI0MjEzMTUzWjAMMQowCAYDVQQDDAFhMCowBQYDK2VwAyEAcxdwUlui9qro
+6+YeuEKEFErYrV0o0vXaV8sCtHAkPD0wBQYDK2VwA0EA5NpLxYZX5wUcytn8LntF
+WYcW89kN3Bo1VHrk6IJa1yA5NAs9cOX4pl1lbKIxc/mjZ2Tv8XM/4su4oY1am6Rp
+CA==
+-----END CERTIFICATE-----";
+        let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let refusal = rustls::server::ParsedCertificate::try_from(&certificate)
+            .err()
+            .unwrap();
+        let text = from_io(&io::Error::other(refusal)).to_string();
+        assert!(text.contains("X.509 version 1"), "{text}");
+    }
 
     /// Collected from real servers. tests/transport/faults.rs provokes them on the installed server.
     #[test]

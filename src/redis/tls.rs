@@ -181,10 +181,8 @@ pub(super) async fn handshake(
                 .into(),
         )
     };
-    let is_no_tls = |error: &io::Error| {
-        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-        matches!(cause, Some(rustls::Error::InvalidMessage(_)))
-    };
+    let is_no_tls =
+        |error: &io::Error| matches!(fault::tls_cause(error), Some(rustls::Error::InvalidMessage(_)));
     let server = stream.peer_addr().map_err(failed)?;
     tokio::select! {
         encrypted = connector.connect(name, stream) => match encrypted {
