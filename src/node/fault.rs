@@ -41,7 +41,7 @@ pub enum Fault {
     /// The node's memory began or was restored a short while ago, so it may have forgotten locks that are still held: it gives
     /// none, and confirms none at first.
     #[error(
-        "its memory began or was restored {} ago, so it may have forgotten locks: counts for none for another {} (restart guard)",
+        "its memory began or was restored {} ago, so it may have forgotten locks: it grants no locks for another {} (restart guard)",
         seconds(*ago),
         seconds(*remaining)
     )]
@@ -57,7 +57,7 @@ pub enum Fault {
     OtherMemory,
     /// Another client still uses the server that was at this address before, or may do so for a while: this one gives no locks,
     /// and confirms none, until then.
-    #[error("another client may rely on what was stored here before (the data was lost, or the name led to another server): counts for none for another {} at least", seconds(*remaining))]
+    #[error("another client may rely on what was stored here before (the data was lost, or the name led to another server): the node grants no locks for another {} at least", seconds(*remaining))]
     Replaced {
         /// Until the other client's registration ends, unless it goes on.
         remaining: Duration,

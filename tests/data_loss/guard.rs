@@ -68,7 +68,7 @@ async fn a_node_that_forgot_helps_nobody_to_a_second_lease() {
     let said = error.votes().unwrap().iter().nth(1).unwrap().answer.clone();
     assert!(is_left_out(said.unwrap().err().as_ref()), "{error}");
     assert!(
-        error.to_string().contains("counts for none for another"),
+        error.to_string().contains("grants no locks for another"),
         "{error}"
     );
     assert!(lease.is_held());
