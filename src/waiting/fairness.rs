@@ -21,8 +21,11 @@ const BEHIND_ALL: Duration = Duration::from_millis(2);
 const ROLL_CALL_PAUSE: Duration = Duration::from_millis(50);
 /// A waiting process says so again after this time, which doubles each time up to the longest: another process may not have
 /// listened yet, and calls no roll if it knows of others.
-const FIRST_REPEAT: Duration = Duration::from_millis(100);
+const BASE_REPEAT: Duration = Duration::from_millis(100);
 const LONGEST_REPEAT: Duration = Duration::from_millis(500);
+/// Replaces `BASE_REPEAT` in a new queue. Processes often begin to wait together, and then miss each other's announcements while
+/// they subscribe.
+const STARTUP_REPEAT: Duration = Duration::from_millis(10);
 /// The longest list, and the most processes whose last announcements are remembered.
 const MOST_LISTED: usize = 256;
 
@@ -75,7 +78,7 @@ impl Fairness {
             gate: None,
             has_announced: false,
             announced_at: None,
-            repeat_after: FIRST_REPEAT,
+            repeat_after: BASE_REPEAT,
             turn: None,
             round_trip: Duration::ZERO,
         }
@@ -147,7 +150,7 @@ impl Fairness {
         }
     }
 
-    /// Takes in a release. Returns whether another process announced it.
+    /// Takes in a release. Returns `false` if this process announced it, or if its sender has announced a later one.
     pub(crate) fn heard_release(&mut self, notice: ReleaseNotice, now: Instant) -> bool {
         let ReleaseNotice { kind, turn } = notice;
         let Some(Turn { from, next }) = turn else {
@@ -165,7 +168,7 @@ impl Fairness {
         let next = next.filter(|next| next.slot >= SHORTEST_SLOT);
         let heard = self.heard_of(from.id);
         if from.count <= heard.released {
-            return true;
+            return from.count == heard.released;
         }
         heard.released = from.count;
         let waits_again = heard.waits > from.count;
@@ -201,9 +204,10 @@ impl Fairness {
         if self.has_announced && is_recent || self.is_next(now) {
             return None;
         }
-        self.repeat_after = match self.has_announced {
-            true => (2 * self.repeat_after).min(LONGEST_REPEAT),
-            false => FIRST_REPEAT,
+        self.repeat_after = match (self.announced_at, self.has_announced) {
+            (None, _) => STARTUP_REPEAT,
+            (Some(_), false) => BASE_REPEAT,
+            (Some(_), true) => (2 * self.repeat_after).min(LONGEST_REPEAT),
         };
         (self.has_announced, self.announced_at) = (true, Some(now));
         Some(WaitNotice {
@@ -440,8 +444,11 @@ mod tests {
         assert_eq!(other.gate(u32::MAX), Some(now + 26 * MILLI));
         // A late copy changes nothing.
         other.heard_release(free(2, 2, None), now + 20 * MILLI);
-        other.heard_release(notice, now + 20 * MILLI);
+        assert!(other.heard_release(notice, now + 20 * MILLI));
         assert_eq!((other.gate(0), listed(&other)), (None, vec![]));
+        // A copy is stale once its sender has announced a later release.
+        other.heard_release(free(1, 3, None), now + 20 * MILLI);
+        assert!(!other.heard_release(notice, now + 20 * MILLI));
     }
 
     #[tokio::test(start_paused = true)]
@@ -474,6 +481,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_roll_call_is_answered_unless_that_was_just_done() {
         let (mut fairness, start) = (Fairness::new(), Instant::now());
+        assert!(fairness.next_wait_notice(start).is_some());
+        // After a turn, the early repeats are over.
+        fairness.got(0, start);
         assert!(fairness.next_wait_notice(start).is_some());
         assert!(fairness.next_wait_notice(start).is_none());
         fairness.heard_release(free(1, 1, None), start);

@@ -184,6 +184,10 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
                 biased;
                 () = self.ticket.freed() => {
                     retry.reset_backoff();
+                    // No announcement is read: a hand-over that has arrived meanwhile is stale.
+                    if self.ticket.gate(0).is_none() && self.ticket.held_here().is_none() {
+                        return;
+                    }
                     (plan.reason, plan.is_handed_over) = (Some(Instant::now()), false);
                     plan.releases = self.releases();
                 }

@@ -70,7 +70,14 @@ impl<T: Send + 'static> ReleaseObserver for LocalHolder<T> {
 
     fn freed(&self) {
         let queue = &self.queue_ref.queue;
-        lock(&queue.state).leases.retain(|(id, _)| *id != self.id);
+        {
+            let mut state = lock(&queue.state);
+            state.leases.retain(|(id, _)| *id != self.id);
+            // Announcements from before this release are stale, and must not delay the next waiter.
+            if let Some(releases) = &state.releases {
+                releases.forget();
+            }
+        }
         if queue.waiting.load(SeqCst) > 0 {
             queue.freed.notify_one();
         }

@@ -103,7 +103,7 @@ impl ReleaseWatch {
         self.received.changed.notified().await;
     }
 
-    /// Forgets the announcements so far. Called before the nodes are asked, whose answers will include them.
+    /// Forgets the announcements so far. The caller is about to ask the nodes, whose answers will include them.
     pub(crate) fn forget(&self) {
         self.received.state().forget();
     }
@@ -177,9 +177,9 @@ impl ReleaseSink for Received {
     }
 
     fn released(&self, node: usize, owner: OwnerToken, notice: ReleaseNotice) {
-        let is_anothers = lock(&self.fairness).heard_release(notice, Instant::now());
-        // If this process hands the lock over, its next waiter is notified directly.
-        if is_anothers || notice.kind != ReleaseKind::HandedOver {
+        let is_anothers_latest = lock(&self.fairness).heard_release(notice, Instant::now());
+        // If this process hands the lock over, its next waiter is notified directly. A stale hand-over must delay no waiter.
+        if is_anothers_latest || notice.kind != ReleaseKind::HandedOver {
             self.state().nodes[node].released = Some((owner, notice.kind));
             self.changed.notify_one();
         }

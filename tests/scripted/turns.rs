@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorlock::Redlock;
+use quorlock::simulation::lock_script::Announcement;
+use quorlock::simulation::{OwnerToken, ReleaseKind, ReleaseNotice, Sender, Successor, Turn, WaiterId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::crowd::{asked, manager, servers};
+use crate::crowd::{ONE_WAY, asked, manager, servers};
 use crate::nodes::{Server, ms};
 use crate::worlds::{Figures, World};
 
@@ -62,6 +64,77 @@ async fn no_waiter_starves_and_the_lock_is_hardly_ever_idle() {
         assert!(most <= 2 * fewest, "{fewest} to {most}");
         // Each node once for each grant, and sometimes for a refused attempt.
         assert!(asked(&servers) <= grants * 5 * 5 / 2, "{}", asked(&servers));
+    }
+}
+
+/// A process that begins to listen has missed what the others have announced before. The process must soon learn of all waiters.
+#[tokio::test(start_paused = true)]
+async fn processes_that_begin_to_wait_one_after_the_other_soon_know_of_each_other() {
+    const PROCESSES: u64 = 5;
+    for stagger_ms in 0..10 {
+        fastrand::seed(7);
+        let servers: Vec<_> = (0..5).map(|number| Server::new(number, || ms(1))).collect();
+        let (holders, until) = (Mutex::new(Vec::new()), Instant::now() + ms(500));
+        let contend = async |process: u64| {
+            let manager = manager(&servers);
+            sleep(ms(process * stagger_ms)).await;
+            let mut most_ahead = 0;
+            while Instant::now() < until {
+                let before = holders.lock().unwrap().len();
+                let lease = manager.lock("job").acquire().await.unwrap();
+                most_ahead = most_ahead.max(holders.lock().unwrap().len() - before);
+                holders.lock().unwrap().push(process);
+                let _ = lease.release().await;
+            }
+            most_ahead
+        };
+        let ahead = join_all((0..PROCESSES).map(contend)).await;
+        // In steady turns, each of the other processes is ahead once.
+        let is_fair = ahead.iter().all(|ahead| *ahead as u64 <= 2 * PROCESSES);
+        assert!(
+            is_fair,
+            "{stagger_ms} ms apart: {ahead:?} grants ahead of a waiter"
+        );
+    }
+}
+
+/// A process may acquire the lock during another process's hand-over. That hand-over is then stale, and its announcement may arrive
+/// late. If the next waiter waited for it, the lock would be idle: all other processes wait for this waiter.
+#[tokio::test(start_paused = true)]
+async fn a_stale_hand_over_does_not_delay_the_next_waiter() {
+    for arrives_before_the_release in [true, false] {
+        let servers = servers(5);
+        let (other, redlock) = (manager(&servers), manager(&servers));
+        let lease = other.lock("job").acquire().await.unwrap();
+        let [first, second] = [(); 2].map(|()| tokio::spawn(redlock.lock("job").acquire()));
+        sleep(ms(1_000)).await;
+        let _ = lease.release().await;
+        let mut lease = Some(first.await.unwrap().unwrap());
+
+        let say = |kind, turn| {
+            let release = Announcement::Release(OwnerToken::random(), ReleaseNotice { kind, turn });
+            servers
+                .iter()
+                .for_each(|server| server.say("quorlock:job", release));
+        };
+        if arrives_before_the_release {
+            // The release that named the other process is late, too. The next waiter then waits for a slot.
+            let from = Sender {
+                id: WaiterId(1),
+                count: 1,
+            };
+            let next = Some(Successor {
+                id: WaiterId(2),
+                slot: ms(5),
+            });
+            say(ReleaseKind::Free, Some(Turn { from, next }));
+        } else {
+            drop(lease.take());
+        }
+        say(ReleaseKind::HandedOver, None);
+        drop(lease);
+        let next = timeout(ms(10 * ONE_WAY), second).await;
+        drop(next.expect("the lock is idle").unwrap().unwrap());
     }
 }
 
