@@ -371,6 +371,8 @@ mod tests {
             ("redis://h?protocol=resp3", "unknown parameter \"protocol\""),
             ("redis://user@h", "a user name without a password"),
             ("redis://:SECRET#x@h", ""),
+            ("redis://:x@SECRET#x@h", ""),
+            ("redis://:x@SECRET?x@h", ""),
             ("redis://:SECRET", ""),
             ("redis://u:SECRET?@h", ""),
             ("redis://user:123/SECRET@db1:6379", "write %2F"),

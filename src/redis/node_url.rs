@@ -151,7 +151,7 @@ fn has_bare_ipv6(text: &str) -> bool {
 /// Refuses an empty password, which most likely comes from a variable that is not set.
 fn given(password: String) -> Result<String, String> {
     match password.is_empty() {
-        true => Err("an empty password; leave it out for a server without one".into()),
+        true => Err("an empty password; leave it out, with its colon, if the server has none or it is given in another way".into()),
         false => Ok(password),
     }
 }
@@ -210,9 +210,11 @@ fn redacted(text: &str) -> Arc<str> {
         }
     };
     match head.rsplit_once('@') {
+        // A '?' or '#' in a password is not encoded.
+        _ if rest[head.len()..].contains('@') => format!("{scheme}***").into(),
         Some((_, after)) => format!("{scheme}***@{}", host(after)).into(),
-        // The host is missing ("redis://:secret"), or a '/', '?' or '#' in a password is not encoded.
-        None if head.starts_with(':') || rest.contains('@') => format!("{scheme}***").into(),
+        // The host is missing ("redis://:secret").
+        None if head.starts_with(':') => format!("{scheme}***").into(),
         None if path_is_shown => format!("{scheme}{head}").into(),
         None => format!("{scheme}{}", without_password(&host(head))).into(),
     }
