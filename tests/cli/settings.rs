@@ -137,26 +137,13 @@ async fn a_password_is_not_sent_to_nodes_of_a_stronger_layer() {
     };
     assert_eq!(status(&[], &["--node", &url]).await, "");
     assert_eq!(status(&[("QUORLOCK_NODES", &url)], &[]).await, "");
+    // Without any other password, the user may have expected this one to be used.
+    let said = status(&[], &["--node", &urls[0]]).await;
+    assert!(said.contains("line 1: credentials-command is not used"), "{said}");
     // With the option, it is meant for these nodes.
     let given = ["--node", &*url, "--credentials-command", "echo wrong"];
     let refused = finish(set(&[], &[], &[&["status"], &given[..]].concat())).await;
     assert_eq!(refused.status.code(), Some(69), "{}", text(&refused.stderr));
-}
-
-#[tokio::test]
-async fn a_missing_password_is_explained() {
-    let testbed = secured(1, "right").await;
-    let url = testbed.urls()[0].replace(":right@", "");
-    let variables = [("QUORLOCK_CREDENTIALS_COMMAND", "echo right")];
-    let said = ends(
-        set(&[], &variables, &["run", "--node", &url, "r", "--", "true"]),
-        69,
-    )
-    .await;
-    assert!(
-        said.contains("NOAUTH") && said.contains("--password-file"),
-        "{said}"
-    );
 }
 
 /// clap takes a variable for a given option, which conflicts with others.

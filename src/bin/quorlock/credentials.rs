@@ -35,7 +35,10 @@ fn command(script: String) -> CredentialsProvider {
 fn read(ended: &Output) -> Result<Credentials, String> {
     if !ended.status.success() {
         let stderr = String::from_utf8_lossy(&ended.stderr);
-        return Err(format!("{}: {}", ended.status, stderr.trim()));
+        return Err(match stderr.trim() {
+            "" => ended.status.to_string(),
+            said => format!("{}: {said}", ended.status),
+        });
     }
     // Messages must not contain the output.
     let text = str::from_utf8(&ended.stdout).map_err(|_| "the output is not UTF-8")?;

@@ -14,7 +14,7 @@ use crate::event::{Event, Weight};
 use crate::exit::Failure;
 use crate::report::Report;
 use crate::setting::{PREFIX, Setting, check, is_off, key, options};
-use crate::{usage, variables};
+use crate::{nodes, usage, variables};
 
 /// Variables that are no settings: those that a command gets, of the log, and of the testbed.
 const OTHER_VARIABLES: [&str; 5] = [
@@ -79,7 +79,14 @@ impl Given {
             }
             None => Vec::new(),
         };
-        let settings = chosen(command, given, [from_environment(&options), in_file])?;
+        let layers = [from_environment(&options), in_file];
+        let is_password = |setting: &&Setting| PASSWORDS.contains(&setting.option.get_id().as_str());
+        let password_place = layers
+            .iter()
+            .flatten()
+            .find(is_password)
+            .map(|setting| setting.place.clone());
+        let settings = chosen(command, given, layers)?;
         let defaults = without_variables().mut_subcommand(command.get_name(), |command| {
             settings.into_iter().fold(command, |command, setting| {
                 command.mut_arg(setting.option.get_id().as_str(), |arg| {
@@ -87,11 +94,30 @@ impl Given {
                 })
             })
         });
-        let matches = defaults.try_get_matches_from(self.words);
-        matches
-            .and_then(|matches| Arguments::from_arg_matches(&matches))
-            .map_err(|error| Failure::usage(usage::words(&error)))
+        let refused = |error| Failure::usage(usage::words(&error));
+        let matches = defaults.try_get_matches_from(self.words).map_err(refused)?;
+        if let Some(place) = password_place.filter(|_| has_nodes_without_password(&matches)) {
+            report.event(&Event::Log {
+                weight: Weight::Warning,
+                text: &format!(
+                    "{place} is not used, because the nodes are named elsewhere. If they need this password, add --password-file or --credentials-command"
+                ),
+            });
+        }
+        Arguments::from_arg_matches(&matches).map_err(refused)
     }
+}
+
+/// Returns whether the command has nodes, and no password for any of them.
+fn has_nodes_without_password(matches: &ArgMatches) -> bool {
+    let Some((_, command)) = matches.subcommand() else {
+        return false;
+    };
+    let Ok(Some(mut lists)) = command.try_get_many::<String>("node") else {
+        return false;
+    };
+    let is_set = |id: &&str| command.try_contains_id(id).unwrap_or(false);
+    !PASSWORDS.iter().any(is_set) && !lists.any(|list| nodes::have_passwords(list))
 }
 
 /// Returns the command line for help, completions and manual pages. It has no values of variables, which may be secret.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{Testbed, TestbedError};
-use quorlock::{ConnectError, NodeConfig, NodeStatus, NodeVote, Redlock, RedlockBuilder};
+use quorlock::{ConnectError, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
 use tokio::time::timeout;
 
 use crate::args::{Existing, Nodes};
@@ -186,16 +186,7 @@ pub(crate) fn not_connected(error: &ConnectError) -> Failure {
         ConnectError::NoRuntime => exit::SYSTEM,
         _ => exit::NO_QUORUM,
     };
-    let wants_password = |vote: &NodeVote| matches!(vote.answer, Some(Err(Fault::Auth { code: "NOAUTH" })));
-    match error {
-        ConnectError::NoQuorum { votes, .. } if votes.iter().any(wants_password) => Failure::new(
-            code,
-            format!(
-                "{error}; give the password in the URLs, or name --password-file or --credentials-command in the same way as the nodes: both as options, both as variables, or both in the configuration file"
-            ),
-        ),
-        _ => Failure::new(code, error.to_string()),
-    }
+    Failure::new(code, error.to_string())
 }
 
 /// Returns the warnings about a node's settings, or why the node is not up.
