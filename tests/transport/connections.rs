@@ -34,16 +34,18 @@ async fn a_hung_connection_is_replaced_and_its_leftovers_take_no_effect() {
         matches!(only_fault(&error), Fault::Disconnected { .. })
     })
     .await;
-    // The budget is longer than the test waits: an attempt must fail without waiting for a connection.
-    let attempt = lock()
-        .ttl(120 * PATIENCE)
-        .node_budget(10 * PATIENCE)
-        .try_acquire();
-    let error = timeout(PATIENCE, attempt).await.unwrap().unwrap_err();
-    assert!(
-        matches!(only_fault(&error), Fault::Disconnected { .. }),
-        "{error}"
-    );
+    // An attempt must not wait for a connection. If each waited for one try to connect, they would exceed the test's timeout.
+    let attempts = async {
+        for _ in 0..100 {
+            let attempt = lock().ttl(120 * PATIENCE).node_budget(10 * PATIENCE);
+            let error = attempt.try_acquire().await.unwrap_err();
+            assert!(
+                matches!(only_fault(&error), Fault::Disconnected { .. }),
+                "{error}"
+            );
+        }
+    };
+    timeout(PATIENCE, attempts).await.unwrap();
     node.resume().unwrap();
     eventually("the node is back", async || is_up(&redlock, 0)).await;
     assert_eq!(grants(node).await, 0, "an old acquire took effect");

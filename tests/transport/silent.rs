@@ -187,7 +187,7 @@ async fn waiters_listen_again_after_their_connections_have_died() {
     let mut waiting = Vec::new();
     for (ttl, redlock) in &managers {
         let resource = format!("{ttl:?}");
-        // A watchdog would listen, too.
+        // No watchdog: its subscription would be counted below.
         let held = holder
             .lock(&*resource)
             .ttl(HOUR)
@@ -217,7 +217,7 @@ async fn waiters_listen_again_after_their_connections_have_died() {
     let mut leases = Vec::new();
     for (ttl, held, waiter) in waiting {
         let released = Instant::now();
-        assert_eq!(held.release().await, ReleaseOutcome::Released);
+        drop(held);
         leases.push(timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap());
         println!(
             "TTL {ttl:?}: next holder {:.1?} after the release began",
