@@ -41,7 +41,7 @@ pub enum Fault {
     /// The node's memory began or was restored a short while ago, so it may have forgotten locks that are still held: it gives
     /// none, and confirms none at first.
     #[error(
-        "its memory began or was restored {} ago, so it may have forgotten locks: it grants no locks for another {} (restart guard)",
+        "its memory began or was restored {} ago, so it may have forgotten locks: the node grants no locks for another {} (restart guard)",
         seconds(*ago),
         seconds(*remaining)
     )]

@@ -33,7 +33,7 @@ pub(super) fn from_io(error: &io::Error) -> Fault {
     Fault::ConnectionLost { reason: short(words) }
 }
 
-/// Returns the error of TLS inside an error of a stream. `None` if the socket itself has failed.
+/// Returns the TLS error that an I/O error wraps. `None` if it wraps none.
 #[cfg(feature = "tls")]
 pub(super) fn tls_cause(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
@@ -173,7 +173,7 @@ pub(super) fn short(message: &str) -> Arc<str> {
 mod tests {
     use super::*;
 
-    /// The message depends on the `Debug` text of an error. The certificates that the other tests make are of version 3.
+    /// Version 1 is detected by rustls's `Debug` text, which may change. No other test uses such a certificate.
     #[cfg(feature = "tls")]
     #[test]
     fn a_certificate_of_version_1_is_named() {

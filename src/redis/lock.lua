@@ -23,8 +23,8 @@
 --
 -- The last entry of KEYS is the node's record. The entry of ARGV beside it is the record's beginning as the client knows it (34
 -- characters), and the suffix of this database's channels. If the record begins otherwise, the node has another memory: it
--- executes releases only. The node also executes only releases if the record ends with another view than the call's, of the same
--- or a later version (N2). The reply is then "VIEW" and the stored view. The id of the call's view, if it has one, is one more
+-- executes releases only. The record may end with another view than the call's, of the same or a later version (N2). Then, too,
+-- the node executes releases only, and replies "VIEW" and the stored view. The id of the call's view, if it has one, is one more
 -- entry of ARGV: a version and a nonce, 8 digits each.
 --
 -- Announcements (script.rs) go to the lock's channel. Its name is the lock's name, CHANNEL, and the database's suffix.
