@@ -1,5 +1,6 @@
 //! Every task that wants a lock gets it in turn, however many there are.
 
+use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -74,23 +75,23 @@ async fn processes_that_begin_to_wait_one_after_the_other_soon_know_of_each_othe
     for stagger_ms in 0..10 {
         fastrand::seed(7);
         let servers: Vec<_> = (0..5).map(|number| Server::new(number, || ms(1))).collect();
-        let (holders, until) = (Mutex::new(Vec::new()), Instant::now() + ms(500));
+        let (grants, until) = (Cell::new(0), Instant::now() + ms(500));
         let contend = async |process: u64| {
             let manager = manager(&servers);
             sleep(ms(process * stagger_ms)).await;
             let mut most_ahead = 0;
             while Instant::now() < until {
-                let before = holders.lock().unwrap().len();
+                let before = grants.get();
                 let lease = manager.lock("job").acquire().await.unwrap();
-                most_ahead = most_ahead.max(holders.lock().unwrap().len() - before);
-                holders.lock().unwrap().push(process);
+                most_ahead = most_ahead.max(grants.get() - before);
+                grants.set(grants.get() + 1);
                 let _ = lease.release().await;
             }
             most_ahead
         };
         let ahead = join_all((0..PROCESSES).map(contend)).await;
         // In steady turns, each of the other processes is ahead once.
-        let is_fair = ahead.iter().all(|ahead| *ahead as u64 <= 2 * PROCESSES);
+        let is_fair = ahead.iter().all(|ahead| *ahead <= 2 * PROCESSES);
         assert!(
             is_fair,
             "{stagger_ms} ms apart: {ahead:?} grants ahead of a waiter"
@@ -98,8 +99,8 @@ async fn processes_that_begin_to_wait_one_after_the_other_soon_know_of_each_othe
     }
 }
 
-/// A process may acquire the lock during another process's hand-over. That hand-over is then stale, and its announcement may arrive
-/// late. If the next waiter waited for it, the lock would be idle: all other processes wait for this waiter.
+/// A process may acquire the lock during another process's hand-over. The announcement of the stale hand-over may arrive late.
+/// The next waiter must ignore that announcement. Otherwise the lock is idle, because all other processes wait for this waiter.
 #[tokio::test(start_paused = true)]
 async fn a_stale_hand_over_does_not_delay_the_next_waiter() {
     for arrives_before_the_release in [true, false] {
