@@ -42,7 +42,6 @@ pub struct RedlockBuilder {
     slept: Slept,
     name: Option<String>,
     is_anonymous: bool,
-    #[cfg(feature = "simulation")]
     owners: Option<crate::context::Owners>,
 }
 
@@ -82,7 +81,6 @@ impl RedlockBuilder {
             slept: clock::machine(),
             name: None,
             is_anonymous: false,
-            #[cfg(feature = "simulation")]
             owners: None,
         }
     }
@@ -259,7 +257,7 @@ impl RedlockBuilder {
     /// not return a number twice.
     ///
     /// For real nodes, this setting has no effect.
-    #[cfg(feature = "simulation")]
+    #[cfg_attr(not(feature = "simulation"), doc(hidden))]
     pub fn simulated_owner_tokens(mut self, source: impl Fn() -> u128 + Send + Sync + 'static) -> Self {
         self.owners = Some(Arc::new(move || crate::node::OwnerToken::from(source())));
         self

@@ -37,6 +37,8 @@ macro_rules! chart {
 pub mod benchmarks {}
 #[doc = include_str!("../docs/design.md")]
 pub mod design {}
+#[doc = include_str!("../docs/formats.md")]
+pub mod formats {}
 #[doc = include_str!("../docs/guarantees.md")]
 pub mod guarantees {}
 #[doc = include_str!("../docs/logging.md")]
@@ -53,3 +55,5 @@ pub mod stores {}
 pub mod tool {}
 #[doc = include_str!("../docs/testing.md")]
 pub mod testing {}
+#[doc = include_str!("../docs/upgrading.md")]
+pub mod upgrading {}

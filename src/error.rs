@@ -428,6 +428,12 @@ pub enum PeriodError {
         /// The nodes' answers.
         votes: Votes,
     },
+    /// A node has a mark that this version cannot read. It may say that the work is done.
+    #[error("the mark of the period cannot be read: {votes}")]
+    UnknownFormat {
+        /// The nodes' answers. At least one is [`Fault::UnknownFormat`].
+        votes: Votes,
+    },
 }
 
 /// The work of a scoped run was not done under the lock.

@@ -1,5 +1,5 @@
 // The first definition of a link counts. The README's own definitions lead to files instead of pages.
-#![doc = "[guarantees]: docs/guarantees/index.html\n[design]: docs/design/index.html\n[stores]: docs/stores/index.html\n[recipes]: docs/recipes/index.html\n[operating]: docs/operating/index.html\n[tool]: docs/tool/index.html\n[benchmarks]: docs/benchmarks/index.html\n[testing]: docs/testing/index.html\n[logging]: docs/logging/index.html\n[metrics]: docs/metrics/index.html\n"]
+#![doc = "[guarantees]: docs/guarantees/index.html\n[design]: docs/design/index.html\n[stores]: docs/stores/index.html\n[recipes]: docs/recipes/index.html\n[operating]: docs/operating/index.html\n[tool]: docs/tool/index.html\n[benchmarks]: docs/benchmarks/index.html\n[testing]: docs/testing/index.html\n[logging]: docs/logging/index.html\n[metrics]: docs/metrics/index.html\n[upgrading]: docs/upgrading/index.html\n[formats]: docs/formats/index.html\n"]
 #![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -68,3 +68,7 @@ pub use redlock::scope::Scope;
 pub use redlock::{LockRequest, NodeStatus, One, Redlock, Several};
 pub use sys::metrics::count_stale_write;
 pub use votes::{NodeVote, Votes};
+
+/// The name of [`ConfigError`] in 0.1.
+#[deprecated(since = "0.2.1", note = "use ConfigError")]
+pub type OptionError = ConfigError;

@@ -39,7 +39,6 @@ pub struct Redlock {
 
 /// The state of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NodeStatus {
     /// The node's name: an address without credentials.
     pub name: Arc<str>,

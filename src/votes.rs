@@ -182,6 +182,14 @@ impl Votes {
         self.0.iter().filter(is_endless).count()
     }
 
+    /// Returns the answer of a node that has met data of an unknown format. `None` if there is none.
+    pub(crate) fn unknown_format(&self) -> Option<&Fault> {
+        let mut faults = self
+            .iter()
+            .filter_map(|vote| vote.answer.as_ref()?.as_ref().err());
+        faults.find(|fault| matches!(fault, Fault::UnknownFormat { .. }))
+    }
+
     /// Returns the longest time until a holder's key expires; `None` if no such key was seen.
     pub fn longest_remaining(&self) -> Option<Duration> {
         self.0

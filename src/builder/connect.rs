@@ -11,10 +11,8 @@ use super::quorum_wait::wait_for_quorum;
 use crate::change::{Acceptors, AgreedView, Proposer, Times};
 use crate::context::Context;
 use crate::error::{AcquireError, ConnectError, LossReason};
-#[cfg(feature = "simulation")]
-use crate::node::Node;
 use crate::node::owner::OwnerTokens;
-use crate::node::{ClientId, Connector, Fault, LocalClient, NodeSet, Nodes};
+use crate::node::{ClientId, Connector, Fault, LocalClient, Node, NodeSet, Nodes};
 use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, check_count};
 use crate::redis::{
     AddressBook, NodeConfig, RedisConnector, Registrations, Settings, look_period, registrations,
@@ -193,7 +191,7 @@ impl RedlockBuilder {
     }
 }
 
-#[cfg(feature = "simulation")]
+#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 impl RedlockBuilder {
     /// Uses your own implementations of [`Node`], for instance simulated ones, instead of the nodes added before.
     ///

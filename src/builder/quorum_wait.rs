@@ -99,6 +99,7 @@ fn is_permanently_down(state: &NodeState) -> bool {
         NodeState::Down(
             Fault::Unfit(_)
                 | Fault::OtherNodes(_)
+                | Fault::UnknownFormat { .. }
                 | Fault::Tls { .. }
                 | Fault::Auth { .. }
                 | Fault::NoPermission { .. }

@@ -48,6 +48,9 @@ fn advice(fault: &Fault) -> &'static str {
             Unfit::NoScripts { .. } => "remove rename-command from the server's configuration",
             Unfit::Unreadable { .. } => "name a Redis or Valkey master",
         },
+        Fault::UnknownFormat { .. } => {
+            "upgrade this client; delete the key only if no later version has written it"
+        }
         Fault::OutOfMemory => GIVE_MEMORY,
         Fault::ReadOnly | Fault::MasterDown => {
             "make it a master again with REPLICAOF NO ONE, or name another node"

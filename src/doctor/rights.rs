@@ -44,7 +44,7 @@ const fn right(name: &'static str, form: &'static [&'static str], need: Need) ->
 }
 
 /// The rights, in the order in which they are tried. `INCR` and `INCRBY` fail, because the key holds no number.
-pub(crate) const RIGHTS: [Right; 21] = [
+pub(crate) const RIGHTS: [Right; 20] = [
     right("+info", &["INFO", "server"], Need::Locks),
     right("+time", &["TIME"], Need::Locks),
     right("+eval", &["EVAL", "return", "0"], Need::Locks),
@@ -59,7 +59,6 @@ pub(crate) const RIGHTS: [Right; 21] = [
     right("+incr", &["INCR", KEY], Need::Locks),
     right("+incrby", &["INCRBY", KEY, "1"], Need::Locks),
     right("+pexpire", &["PEXPIRE", MISSING, "1"], Need::Locks),
-    right("+persist", &["PERSIST", MISSING], Need::Locks),
     right("+set", &["SET", MISSING, "x", "XX"], Need::Locks),
     right("+del", &["DEL", MISSING], Need::Locks),
     right("+config|get", &["CONFIG", "GET", "appendfsync"], Need::Durability),

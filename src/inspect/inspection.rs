@@ -126,6 +126,13 @@ impl Inspection {
         self.states().filter_map(|state| state.done_until).max()
     }
 
+    /// Returns [`Fault::UnknownFormat`] if a node has a counter, a mark or a term that this version cannot read. Then
+    /// [`counter`](Self::counter) and [`done_until`](Self::done_until) may lack what it says.
+    pub fn unknown_format(&self) -> Option<Fault> {
+        let key = self.states().find_map(|state| state.unknown_format.first())?;
+        Some(Fault::UnknownFormat { key: key.clone() })
+    }
+
     /// Returns what does not belong on the nodes. An empty list: nothing.
     ///
     /// `retention` is whether counters are meant to expire, as they do by default.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
 use crate::node::{Fault, Holder, KeyState, KeyValue, OwnerToken, ReleaseNotice, ReleaseSink, listen_to_all};
-use crate::options::MAX_TTL;
+use crate::options::{MAX_TTL, TERM_SUFFIX};
 use crate::protocol::quorum::quorum;
 use crate::protocol::token::FencingToken;
 
@@ -26,7 +26,8 @@ const EXPIRY_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ElectionState {
-    /// The nodes were not read yet, or too few can tell: they do not answer, or may have forgotten the leader.
+    /// The nodes were not read yet, or too few can tell: they do not answer, may have forgotten the leader, or have a term of
+    /// an [unknown format](Inspection::unknown_format).
     Unknown,
     /// No leader has stored its term. A new leader does so just after its campaign. A plain holder of the lock is no leader.
     Vacant,
@@ -185,7 +186,11 @@ impl Observer {
                 .filter(|state| state.value == KeyValue::Owner(owner))
         };
         let Some(term) = keys().find_map(|state| state.term) else {
-            return ElectionState::Vacant;
+            let mut unknown = keys().flat_map(|state| &state.unknown_format);
+            return match unknown.any(|key| key.ends_with(TERM_SUFFIX)) {
+                true => ElectionState::Unknown,
+                false => ElectionState::Vacant,
+            };
         };
         if keys().filter_map(|state| state.term).any(|other| other != term) {
             return ElectionState::Unknown;

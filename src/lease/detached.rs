@@ -54,9 +54,25 @@ impl DetachedLease {
 
 /// A text that is no handle of a [`DetachedLease`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a handle: give OWNER:TOKEN:TTL:NAME as it was printed")]
 #[non_exhaustive]
-pub struct NotAHandle;
+pub struct NotAHandle {
+    /// The number of its format, if it begins as a later version's handle does.
+    later: Option<u32>,
+}
+
+const MALFORMED: NotAHandle = NotAHandle { later: None };
+
+impl fmt::Display for NotAHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.later {
+            Some(format) => write!(
+                f,
+                "a handle of format {format}, from a later version of quorlock: upgrade this client"
+            ),
+            None => f.write_str("not a handle: give OWNER:TOKEN:TTL:NAME as it was printed"),
+        }
+    }
+}
 
 impl fmt::Display for DetachedLease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -86,17 +102,23 @@ impl FromStr for DetachedLease {
     type Err = NotAHandle;
 
     fn from_str(text: &str) -> Result<Self, NotAHandle> {
+        let format = text
+            .strip_prefix('v')
+            .and_then(|rest| rest.split_once(':')?.0.parse().ok());
+        if let later @ Some(2..) = format {
+            return Err(NotAHandle { later });
+        }
         let mut parts = text.splitn(4, ':');
-        let mut part = || parts.next().ok_or(NotAHandle);
+        let mut part = || parts.next().ok_or(MALFORMED);
         let (owner, token, ttl, resource) = (part()?, part()?, part()?, part()?);
-        let number = |digits: &str| digits.parse::<u64>().map_err(|_| NotAHandle);
+        let number = |digits: &str| digits.parse::<u64>().map_err(|_| MALFORMED);
         let token = match number(token)? {
             0 => None,
-            token => Some(FencingToken::new(token).ok_or(NotAHandle)?),
+            token => Some(FencingToken::new(token).ok_or(MALFORMED)?),
         };
         Ok(DetachedLease {
             resource: resource.into(),
-            owner: OwnerToken::from_value(owner).ok_or(NotAHandle)?,
+            owner: OwnerToken::from_value(owner).ok_or(MALFORMED)?,
             token,
             ttl: Duration::from_millis(number(ttl)?),
         })
@@ -129,7 +151,7 @@ mod tests {
             format!("{owner}:99999999999999999999:1:r"),
             "me:1:1:r".to_owned(),
         ] {
-            assert_eq!(wrong.parse::<DetachedLease>(), Err(NotAHandle), "{wrong}");
+            assert_eq!(wrong.parse::<DetachedLease>(), Err(MALFORMED), "{wrong}");
         }
     }
 }

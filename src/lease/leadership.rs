@@ -84,13 +84,23 @@ async fn proclaim(lease: Arc<LeaseState>, term: FencingToken) {
         term,
         ttl: 2 * settings.ttl,
     };
+    let mut has_warned = false;
     loop {
-        // Kept, so that requests in a queue are sent. The answers change nothing: renewals report the nodes that fail.
-        let _round = lease.ask(action, settings.node_budget);
+        let mut round = lease.ask(action, settings.node_budget);
+        // Other faults are reported by the renewals.
+        let warn = async {
+            round.settle(|_| false).await;
+            if let Some(fault) = round.votes().unknown_format().filter(|_| !has_warned) {
+                has_warned = true;
+                tracing::warn!(%fault, "term not stored: observers may not see this leader");
+            }
+            std::future::pending::<()>().await;
+        };
         tokio::select! {
             biased;
             () = lease.ended() => return,
             () = sleep(settings.ttl / 3) => {}
+            () = warn => {}
         }
     }
 }

@@ -25,7 +25,8 @@ impl LeaseHandle {
     /// it loses its data. It expires one period after its end. A mark of another length replaces it: use one length per resource.
     ///
     /// # Errors
-    /// [`PeriodError`] if no quorum of nodes answers that it has the lock, and none of them has the mark.
+    /// [`PeriodError`] if no node has the mark, and either no quorum answers that it has the lock, or a node has a mark of an
+    /// unknown format.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -39,9 +40,11 @@ impl LeaseHandle {
             })
             .collect();
         let Some(latest) = marks.iter().flatten().max_by_key(|mark| mark.end_ms) else {
-            return match round.tally().members.verdict() == Verdict::Won {
-                true => Ok(false),
-                false => Err(PeriodError::NoQuorum { votes: round.votes() }),
+            let votes = round.votes();
+            return match round.tally().members.verdict() {
+                _ if votes.unknown_format().is_some() => Err(PeriodError::UnknownFormat { votes }),
+                Verdict::Won => Ok(false),
+                _ => Err(PeriodError::NoQuorum { votes }),
             };
         };
         // Nodes that were down when the period was marked, or have lost the mark, get it now.

@@ -94,6 +94,15 @@ pub enum Fault {
     /// The key holds something other than a lock, so this lock name collides with a data key.
     #[error("the key holds other data than a lock (WRONGTYPE): pick another lock name or key prefix")]
     WrongType,
+    /// A key beside the lock holds data that this version cannot read. It was left as it is.
+    #[error(
+        "the key {key:?} holds data of an unknown format, from a later version of quorlock or from another program: upgrade \
+         this client, or use another lock name or key prefix"
+    )]
+    UnknownFormat {
+        /// That key.
+        key: Arc<str>,
+    },
     /// The server is at its memory limit.
     #[error("server out of memory (OOM)")]
     OutOfMemory,
@@ -245,6 +254,7 @@ impl Fault {
             Fault::NoMember => "no_member",
             Fault::TooLate => "too_late",
             Fault::WrongType => "wrong_type",
+            Fault::UnknownFormat { .. } => "unknown_format",
             Fault::OutOfMemory => "out_of_memory",
             Fault::ReadOnly => "read_only",
             Fault::MasterDown => "master_down",

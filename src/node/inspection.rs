@@ -21,6 +21,9 @@ pub struct KeyState {
     pub done_until: Option<SystemTime>,
     /// The term of the holder, if it is the leader of an [`Election`](crate::Election). Otherwise `None`.
     pub term: Option<FencingToken>,
+    /// The keys of the counter, the mark or the term that hold data of an [unknown format](super::Fault::UnknownFormat). The
+    /// fields above say nothing of these.
+    pub unknown_format: Vec<Arc<str>>,
 }
 
 /// The content of a lock's key on one node.
@@ -55,6 +58,7 @@ impl KeyState {
             counter,
             done_until: None,
             term: None,
+            unknown_format: Vec::new(),
         }
     }
 

@@ -8,6 +8,7 @@ pub(crate) mod announcement;
 mod client;
 mod fault;
 mod inspection;
+mod news;
 mod nodes;
 pub(crate) mod owner;
 pub(crate) mod port;
@@ -16,8 +17,8 @@ pub(crate) mod set;
 
 pub(crate) use agreement::{Agreement, Export, StoredMark, Swap};
 pub(crate) use announcement::{
-    Announcement, LONGEST_SLOT, Listener, Listening, ReleaseKind, ReleaseNotice, ReleaseSink, Sender,
-    Successor, Turn, WaitNotice, WaiterId,
+    Announcement, LONGEST_SLOT, ReleaseKind, ReleaseNotice, ReleaseSink, Sender, Successor, Turn, WaitNotice,
+    WaiterId,
 };
 pub(crate) use client::LocalClient;
 pub use client::{ClientId, ClientInfo, Holder};
@@ -25,8 +26,17 @@ pub use fault::{Fault, ListConflict, Unfit};
 pub use inspection::{Counter, KeyPage, KeyState, KeyValue};
 pub(crate) use nodes::{Nodes, begin_in_one_call, in_one_call, listen_to_all};
 pub use owner::OwnerToken;
-pub(crate) use port::Node;
 pub use port::NodeState;
 pub use request::Reply;
-pub(crate) use request::{Action, Answer, Fencing, Request, SetMark, time_left};
+pub(crate) use request::{Answer, SetMark, time_left};
 pub(crate) use set::{Connector, NodeSet};
+
+// Programs of 0.1 find these here. New ones take them from `simulation`.
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use {
+    announcement::{Listener, Listening},
+    news::News,
+    port::Node,
+    request::{Action, Fencing, Request},
+};

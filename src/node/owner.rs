@@ -23,7 +23,6 @@ const RANDOM_BITS: u32 = 22;
 
 impl OwnerToken {
     /// Returns a token of an unknown client, for tests.
-    #[cfg(any(test, feature = "simulation"))]
     pub fn random() -> Self {
         OwnerToken(Uuid::new_v4())
     }

@@ -108,7 +108,6 @@ impl NodeSet {
 }
 
 /// Connects to nodes that exist already.
-#[cfg(any(test, feature = "simulation"))]
 impl Connector for Vec<Arc<dyn Node>> {
     fn connect(&self, addresses: &[Arc<str>], _: &Arc<AgreedView>) -> Vec<Arc<dyn Node>> {
         self.iter()

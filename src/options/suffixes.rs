@@ -11,7 +11,7 @@ pub(crate) const CLIENT_SUFFIX: &str = "#client";
 /// The end of the key that tells until when a resource's work counts as done (`redis/lock.lua`).
 pub(crate) const DONE_SUFFIX: &str = "#done";
 /// The end of the key of a leader's term (`redis/lock.lua`).
-const TERM_SUFFIX: &str = "#term";
+pub(crate) const TERM_SUFFIX: &str = "#term";
 /// The end of the keys that are written to see whether a node accepts writes.
 pub(crate) const PROBE_SUFFIX: &str = "#probe";
 /// Ends that a lock's key must not have. Version 0.1 uses the last one.

@@ -2,7 +2,7 @@
 //!
 //! Entry points: `quorum` (votes), `fencing` (tokens), `election` (split votes), `memory` and `view` (which nodes count),
 //! `agreed_view` and `acceptor` (changes of the set).
-//! Nothing here knows a runtime, a client library, a clock or a random source; `tests/purity.rs` checks this.
+//! Nothing here knows a runtime, a client library, a clock or a random source; `tests/source/purity.rs` checks this.
 //! Rules: A4, A5, A9, E1, F2, F3, F5, M1, M2, M4, N1, N3 to N5, W3, W4.
 
 pub(crate) mod acceptor;

@@ -13,6 +13,8 @@ pub(super) struct Admission {
     /// Until when the last look is fresh. Other clients rely on this: no vote counts after it.
     pub(super) fresh_until: Option<Moment>,
     pub(super) conflict: Option<Arc<ListConflict>>,
+    /// Set if the last look has met data of an unknown format. It may tell of another list.
+    pub(super) unreadable: Option<Fault>,
     /// Until when other clients get time to object, because not all nodes know of this client. `None` if they have had it.
     pub(super) settles_at: Option<Moment>,
     /// Until when a lease may live that another client holds on the memory that was here before.
@@ -28,6 +30,7 @@ impl Admission {
             registered: false,
             fresh_until: None,
             conflict: None,
+            unreadable: None,
             settles_at: None,
             replaced_until: None,
             in_use_until: None,
@@ -48,8 +51,8 @@ impl Admission {
         if let Some(conflict) = &self.conflict {
             return Some(Fault::OtherNodes(conflict.clone()));
         }
-        if !self.registered || self.is_stale(now) {
-            return Some(Fault::Unregistered);
+        if self.unreadable.is_some() || !self.registered || self.is_stale(now) {
+            return Some(self.why_unregistered());
         }
         let replaced = || left(self.replaced_until, now).map(|remaining| Fault::Replaced { remaining });
         let unsettled = || left(self.settles_at, now).map(|remaining| Fault::Unsettled { remaining });
@@ -58,14 +61,18 @@ impl Admission {
 
     fn objection_to_renewals(&self, now: Moment) -> Option<Fault> {
         if !self.registered || self.is_stale(now) {
-            return Some(Fault::Unregistered);
+            return Some(self.why_unregistered());
         }
         left(self.in_use_until, now).map(|remaining| Fault::Replaced { remaining })
     }
 
+    fn why_unregistered(&self) -> Fault {
+        self.unreadable.clone().unwrap_or(Fault::Unregistered)
+    }
+
     /// Returns whether votes do not count only because the last look was too long ago.
     pub(super) fn is_overdue(&self, now: Moment) -> bool {
-        self.registered && self.is_stale(now)
+        self.registered && self.unreadable.is_none() && self.is_stale(now)
     }
 
     fn is_stale(&self, now: Moment) -> bool {

@@ -8,7 +8,7 @@
 --   export   Takes a cursor and a pattern. Returns the next cursor, the counters, and the marks as key, value, ms to live.
 --   import   Takes marks in that form. A stored mark that ends as late stays.
 --
--- Returns -4 if the node has another memory.
+-- Returns -4 if the node has another memory. Fails with "FORMAT" and the key if a counter or a mark cannot be read.
 
 local record, operation = redis.call('GET', KEYS[1]), ARGV[2]
 if not record or record:sub(1, 34) ~= ARGV[1] then return -4 end
@@ -23,28 +23,36 @@ if operation == 'state' then
   return { state, time[1] * 1000000 + time[2], math.max(redis.call('PTTL', KEYS[2]), 0) }
 end
 
--- Returns the beginning of a string, or '' for other data. Fails if the key cannot be read: a counter must not be overlooked.
-local function text(key)
+local COUNTER, MARK = '^%-?%d+$', '^%d+:%d+$'
+
+-- Returns a key's value, or '' if there is none; nil if it does not match. Fails if the key may not be read: a counter must not
+-- be overlooked.
+local function text(key, pattern)
   local value = redis.pcall('GET', key)
-  if type(value) ~= 'table' then return (value or ''):sub(1, 40) end
-  return value.err:find('^WRONGTYPE') and '' or redis.call('GET', key)
+  if type(value) == 'table' then return not value.err:find('^WRONGTYPE') and redis.call('GET', key) or nil end
+  return not value and '' or #value <= 31 and value:match(pattern) or nil
 end
 
 if operation == 'export' then
   local page, counters, marks = redis.call('SCAN', ARGV[3], 'MATCH', ARGV[4], 'COUNT', 200), {}, {}
   for _, key in ipairs(page[2]) do
-    if key:find('#fence$') then
-      counters[#counters + 1] = text(key)
-    elseif key:find('#done$') then
+    local pattern = key:find('#fence$') and COUNTER or key:find('#done$') and MARK
+    local value = pattern and text(key, pattern)
+    if pattern and not value then return { err = 'FORMAT ' .. key } end
+    if pattern == COUNTER then
+      counters[#counters + 1] = value
+    elseif pattern == MARK then
       local n = #marks
-      marks[n + 1], marks[n + 2], marks[n + 3] = key, text(key), redis.call('PTTL', key)
+      marks[n + 1], marks[n + 2], marks[n + 3] = key, value, redis.call('PTTL', key)
     end
   end
   return { page[1], counters, marks }
 end
 
-local function its_end(mark) return tonumber(mark:match('^(%d+):')) or 0 end
+local function its_end(mark) return tonumber(mark:match('^(%d+):') or 0) end
 for i = 3, #ARGV, 3 do
-  if its_end(text(ARGV[i])) < its_end(ARGV[i + 1]) then redis.call('SET', ARGV[i], ARGV[i + 1], 'PX', ARGV[i + 2]) end
+  local stored = text(ARGV[i], MARK)
+  if not stored then return { err = 'FORMAT ' .. ARGV[i] } end
+  if its_end(stored) < its_end(ARGV[i + 1]) then redis.call('SET', ARGV[i], ARGV[i + 1], 'PX', ARGV[i + 2]) end
 end
 return {}

@@ -61,14 +61,11 @@ impl ChangeScript {
         let Value::List(entries) = self.pipeline.ask_one(command).await? else {
             return Err(nonsense());
         };
-        let views = entries
-            .iter()
-            .step_by(2)
-            .filter_map(|entry| entry.as_str()?.parse::<View>().ok());
-        Ok(views
-            .filter(|view| !view.is_agreed)
-            .map(|view| view.addresses())
-            .collect())
+        let view = |entry: &Value| entry.as_str()?.parse::<View>().ok();
+        let views: Option<Vec<View>> = entries.iter().step_by(2).map(view).collect();
+        let views = views.ok_or_else(|| fault::unknown_format(&self.key(VIEWS_SUFFIX)))?;
+        let own = views.into_iter().filter(|view| !view.is_agreed);
+        Ok(own.map(|view| view.addresses()).collect())
     }
 
     pub(super) async fn export(self, memory: MemoryId, from: u64) -> Result<Export, Fault> {

@@ -9,7 +9,7 @@ use crate::node::{Fault, Unfit};
 const LONGEST_MESSAGE: usize = 200;
 
 /// The rights that a restricted user needs, as the README prints them.
-const NEEDS: &str = "resetchannels ~<prefix>* &<prefix>* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr +incrby +pexpire +persist +pttl +publish +subscribe +unsubscribe +ping +client|id +client|setname";
+const NEEDS: &str = "resetchannels ~<prefix>* &<prefix>* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr +incrby +pexpire +pttl +publish +subscribe +unsubscribe +ping +client|id +client|setname";
 
 /// Names the right that listing keys needs, in place of those of a lock.
 pub(super) fn of_scan(fault: Fault) -> Fault {
@@ -85,6 +85,10 @@ pub(super) fn as_disconnected(fault: Fault) -> Fault {
     }
 }
 
+pub(super) fn unknown_format(key: &str) -> Fault {
+    Fault::UnknownFormat { key: short(key) }
+}
+
 pub(super) fn disconnected(reason: Arc<str>) -> Fault {
     Fault::Disconnected { reason }
 }
@@ -120,6 +124,8 @@ pub(super) fn named(message: &str) -> Option<Fault> {
     }
     let code = error.split(' ').next().unwrap_or_default();
     Some(match code {
+        // The code of this library's scripts.
+        "FORMAT" => unknown_format(error.get(code.len() + 1..)?),
         "WRONGTYPE" => Fault::WrongType,
         "OOM" => Fault::OutOfMemory,
         "READONLY" => Fault::ReadOnly,
@@ -194,7 +200,7 @@ CA==
         assert!(text.contains("X.509 version 1"), "{text}");
     }
 
-    /// Collected from real servers. tests/transport/faults.rs provokes them on the installed server.
+    /// Collected from real servers. tests/servers/transport/faults.rs provokes them on the installed server.
     #[test]
     fn the_errors_of_all_servers_have_their_names() {
         let mut seen = 0;

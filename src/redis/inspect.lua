@@ -4,7 +4,8 @@
 --
 -- Returns seven entries for each key: 0 if there is none, 1 for a string, 2 for other data; the beginning of the string; for how
 -- many ms more it lives (-1: for ever); its counter, or an empty string; for how many ms more the counter lives; the mark of the
--- last period that is done, or an empty string; the term that the holder has proclaimed, or an empty string.
+-- last period that is done, or an empty string; the term that the holder has proclaimed, or an empty string. A counter, mark
+-- or term of an unknown format is "?".
 
 -- The beginning of a string, or false for other data. Values may be large, and a user may lack the right to GETRANGE.
 local function beginning(key)
@@ -14,19 +15,24 @@ local function beginning(key)
   return value or ''
 end
 
+-- A value that matches the pattern; '' if there is none or the user may not read it; '?' for other data.
+local function matching(key, pattern)
+  local value = redis.pcall('GET', key)
+  if type(value) == 'table' then return value.err:find('^WRONGTYPE') and '?' or '' end
+  return not value and '' or #value <= 52 and value:match(pattern) or '?'
+end
+
 local answer = {}
 for i, key in ipairs(KEYS) do
   local n, counter = 7 * i - 7, key .. '#fence'
   local value, left = beginning(key), redis.call('PTTL', key)
   if type(value) == 'table' then return value end
   local kind = left == -2 and 0 or value and 1 or 2
-  local count = redis.pcall('GET', counter)
+  local count = matching(counter, '^%-?%d+$')
   answer[n + 1], answer[n + 2], answer[n + 3] = kind, kind == 1 and value:sub(1, 64) or '', left
-  answer[n + 4] = type(count) == 'string' and count:sub(1, 20) or count and '?' or ''
-  answer[n + 5] = count and redis.call('PTTL', counter) or -2
-  local done = redis.pcall('GET', key .. '#done')
-  answer[n + 6] = type(done) == 'string' and done:sub(1, 40) or ''
-  local term = kind == 1 and redis.pcall('GET', key .. '#term')
-  answer[n + 7] = type(term) == 'string' and term:sub(1, 36) == value and term:sub(37, 52) or ''
+  answer[n + 4], answer[n + 5] = count, count ~= '' and redis.call('PTTL', counter) or -2
+  answer[n + 6] = matching(key .. '#done', '^%d+:%d+$')
+  local term = kind == 1 and matching(key .. '#term', '^' .. ('[%x-]'):rep(36) .. ('%d'):rep(16) .. '$') or ''
+  answer[n + 7] = term == '?' and term or term:sub(1, 36) == value and term:sub(37) or ''
 end
 return answer

@@ -7,9 +7,12 @@ use super::fault;
 use super::pipeline::Pipeline;
 use super::resp::{self, Value};
 use crate::node::{Counter, Fault, KeyPage, KeyState, KeyValue, OwnerToken};
+use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, TERM_SUFFIX};
 use crate::period::{self, DoneMark};
 
 const INSPECT: &str = include_str!("inspect.lua");
+/// The script's word for data that it cannot read.
+const UNKNOWN: &str = "?";
 const ENTRIES: usize = 7;
 /// The size of a page, approximately: reading it takes the server well below a tenth of a millisecond.
 const PAGE: &str = "64";
@@ -22,7 +25,12 @@ pub(super) async fn inspect(pipeline: &Pipeline, keys: &[Arc<str>]) -> Result<Ve
     };
     entries
         .chunks(ENTRIES)
-        .map(|entries| state(entries).ok_or_else(nonsense))
+        .enumerate()
+        .map(|(number, entries)| {
+            keys.get(number)
+                .and_then(|key| state(key, entries))
+                .ok_or_else(nonsense)
+        })
         .collect()
 }
 
@@ -45,10 +53,21 @@ pub(super) async fn scan(pipeline: &Pipeline, pattern: &str, from: u64) -> Resul
     Ok(KeyPage::new(keys, Some(next).filter(|next| *next != 0)))
 }
 
-fn state(entries: &[Value]) -> Option<KeyState> {
+fn state(key: &str, entries: &[Value]) -> Option<KeyState> {
     let [kind, text, remaining, counter, counter_remaining, done, term] = entries else {
         return None;
     };
+    let beside = [
+        (counter, COUNTER_SUFFIX),
+        (done, DONE_SUFFIX),
+        (term, TERM_SUFFIX),
+    ];
+    let unknown = beside
+        .into_iter()
+        .filter(|(value, _)| value.as_str() == Some(UNKNOWN));
+    let unknown_format = unknown
+        .map(|(_, suffix)| format!("{key}{suffix}").into())
+        .collect();
     let value = match kind.as_i64()? {
         0 => KeyValue::Free,
         1 => value(text)?,
@@ -67,6 +86,7 @@ fn state(entries: &[Value]) -> Option<KeyState> {
     Some(KeyState {
         done_until,
         term,
+        unknown_format,
         ..state
     })
 }
@@ -151,11 +171,14 @@ mod tests {
                     Value::Integer(9),
                     text("x"),
                 ],
-                KeyState::new(
-                    KeyValue::Other("me".into()),
-                    None,
-                    Some(Counter::new(None, ms(9))),
-                ),
+                KeyState {
+                    unknown_format: vec!["k#fence".into()],
+                    ..KeyState::new(
+                        KeyValue::Other("me".into()),
+                        None,
+                        Some(Counter::new(None, ms(9))),
+                    )
+                },
             ),
             (
                 [
@@ -170,11 +193,11 @@ mod tests {
             ),
         ] {
             let entries = [&entries[..], &[text("")]].concat();
-            assert_eq!(state(&entries), Some(expected), "{entries:?}");
+            assert_eq!(state("k", &entries), Some(expected), "{entries:?}");
         }
         let mut short = vec![Value::Integer(0), text("")];
-        assert_eq!(state(&short), None);
+        assert_eq!(state("k", &short), None);
         short.extend([text("x"), text(""), text(""), text(""), text("")]);
-        assert_eq!(state(&short), None);
+        assert_eq!(state("k", &short), None);
     }
 }

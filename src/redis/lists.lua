@@ -5,7 +5,8 @@ local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local answer = {}
 for line in (redis.call('GET', KEYS[1]) or ''):gmatch('[^\n]+') do
   local ends, view = line:match('^%d+ %d+ %d+ (%d+) %S+ (.+)$')
-  if ends and tonumber(ends) > now then
+  if not view then return { err = 'FORMAT ' .. KEYS[1] } end
+  if tonumber(ends) > now then
     answer[#answer + 1] = view
     answer[#answer + 1] = ('%.0f'):format(tonumber(ends) - now)
   end

@@ -35,7 +35,7 @@
 -- The answer has one entry for each request: the counter that was counted or raised; {end, length} of the mark, or DONE without
 -- one; NOTIFIED if a listener received the announcement; another of the numbers below; {remaining ms, token} if another token
 -- holds the key; or an error's text. If the node's time was read, it follows in microseconds. Errors are caught one by one, so
--- that no request spoils the others.
+-- that no request spoils the others. A counter, mark or term that cannot be read stays as it is: the error is "FORMAT" and its key.
 --
 -- Numbers stay below 2^53: exact in Lua, but not in the way Lua prints them by itself.
 --
@@ -122,7 +122,7 @@ for i = 1, last - 1 do
           -- Counts the grant (F1).
           reply = try('INCR', counter)
           if type(reply) == 'table' then
-            reply = reply.err
+            reply = reply.err:find('not an integer') and 'FORMAT ' .. counter or reply.err
           elseif reply < oldest then
             reply = start(counter, now, seed, oldest, retention)
           else
@@ -131,7 +131,8 @@ for i = 1, last - 1 do
             local left, life = try('PTTL', counter), retention - (now - reply) / 1000
             if type(left) == 'number' and left >= 0 then
               if retention == 0 then
-                try('PERSIST', counter)
+                -- Removes the expiry. PERSIST would need one more right.
+                reply = try('SET', counter, ('%.0f'):format(reply)).err or reply
               elseif life > left + 1000 and reply < now + 1000000 then
                 try('PEXPIRE', counter, ('%.0f'):format(math.ceil(life)))
               end
@@ -141,8 +142,10 @@ for i = 1, last - 1 do
           -- This is no grant, so the counter is raised and not counted (E4).
           reply = try('GET', counter)
           if type(reply) ~= 'table' then
-            local count = tonumber(reply or 0) or 0
-            if count < oldest then
+            local count = tonumber((reply or '0'):match('^%-?%d+$') or '')
+            if not count then
+              reply = 'FORMAT ' .. counter
+            elseif count < oldest then
               reply = start(counter, now, seed, math.max(oldest, raise_to), retention)
             else
               reply = count < raise_to and raise(counter, count, raise_to) or count
@@ -199,19 +202,24 @@ for i = 1, last - 1 do
     elseif operation == 't' then
       local term = ('%s%016.0f'):format(token, (unpack('<d', item, numbers_at)))
       local before = try('GET', key .. TERM)
-      reply = type(before) == 'table' and before or try('SET', key .. TERM, term, 'PX', text)
+      if type(before) == 'table' and not before.err:find('^WRONGTYPE') then
+        reply = before
+      elseif before and not (#before == 52 and before:find('^[%x-]+$') and before:find('^%d+$', 37)) then
+        reply = { err = 'FORMAT ' .. key .. TERM }
+      else
+        reply = try('SET', key .. TERM, term, 'PX', text)
+      end
       if not reply.err then reply, announcement = DONE, before ~= term and 't' end
     elseif operation == 'd' then
       -- The mark of the last period that is done (L5).
       local mark = key .. DONE_MARK
       local there = try('GET', mark)
-      if type(there) == 'table' then
-        local is_other = there.err:find('^WRONGTYPE')
-        reply = is_other and 'ERR the key ' .. mark .. ' holds other data than a mark' or there.err
+      local stored_end, length = (type(there) == 'table' and '' or there or '0:0'):match('^(%d+):(%d+)$')
+      if type(there) == 'table' and not there.err:find('^WRONGTYPE') then
+        reply = there
+      elseif not stored_end or #stored_end > 15 or #length > 15 then
+        reply = 'FORMAT ' .. mark
       else
-        local stored_end, length = (there or ''):match('^(%d+):(%d+)$')
-        -- More digits than a moment has are no mark.
-        if not stored_end or #stored_end > 15 or #length > 15 then stored_end, length = '0', '0' end
         stored_end, length = stored_end + 0, length + 0
         local new_end, new_length, life, latest_end = unpack('<dddd', item, numbers_at)
         local is_later = length == new_length and stored_end > new_end and stored_end <= latest_end

@@ -182,27 +182,22 @@ impl Membership {
         self.compatible.clear();
         let mut met: Option<(Arc<ListConflict>, Moment)> = None;
         for other in others(answers) {
-            match &other.view {
-                Some(theirs)
-                    if self.participation != Participation::Alone
-                        && view.compare(theirs) == Difference::OtherNodes =>
-                {
-                    let until = now + other.remaining;
-                    if met.as_ref().is_none_or(|(_, known)| *known < until) {
-                        let conflict = ListConflict {
-                            ours: view.addresses(),
-                            theirs: theirs.addresses(),
-                            user: client_info::readable(&other.user).into(),
-                            remaining: other.remaining,
-                            agreed: None,
-                        };
-                        met = Some((Arc::new(conflict), until));
-                    }
-                }
-                // Damaged entries belong to no client.
-                _ => {
-                    self.compatible.insert(other.text.clone());
-                }
+            if self.participation == Participation::Alone
+                || view.compare(&other.view) != Difference::OtherNodes
+            {
+                self.compatible.insert(other.text.clone());
+                continue;
+            }
+            let until = now + other.remaining;
+            if met.as_ref().is_none_or(|(_, known)| *known < until) {
+                let conflict = ListConflict {
+                    ours: view.addresses(),
+                    theirs: other.view.addresses(),
+                    user: client_info::readable(&other.user).into(),
+                    remaining: other.remaining,
+                    agreed: None,
+                };
+                met = Some((Arc::new(conflict), until));
             }
         }
         // A registration counts until its end, also if this look has not met it.
@@ -242,7 +237,7 @@ impl Membership {
         // No client can miss a registration on all nodes, if no memory began within the period (M8).
         let everywhere = answers.len() == self.nodes.len() && answers.iter().all(|answer| answer.counts);
         let replacing: Vec<(&Other, Vec<Arc<str>>)> = others(answers)
-            .filter_map(|other| match view.compare(other.view.as_ref()?) {
+            .filter_map(|other| match view.compare(&other.view) {
                 Difference::SameNodes { replaced } => Some((other, replaced)),
                 Difference::OtherNodes => None,
             })
@@ -292,6 +287,7 @@ impl Membership {
                 // Other clients assume that no vote counts later than this.
                 fresh_until: Some(started + self.period * FRESH_PERCENT / 100),
                 conflict: conflict.clone(),
+                unreadable: None,
                 // Beyond the next look, which decides again.
                 settles_at: (!is_settled).then(|| now + left + self.period),
                 replaced_until: doubt.map(|doubt| doubt.replaced_until),

@@ -351,6 +351,9 @@ impl Pipeline {
 
     /// Records that this client could not register on the node, which is then down unless its memory was admitted before.
     pub(super) fn not_admitted(&self, fault: &Fault) {
+        if matches!(fault, Fault::UnknownFormat { .. }) {
+            self.state().admission.unreadable = Some(fault.clone());
+        }
         if !self.state().admission.registered && self.link().is_some() {
             self.set_status(NodeState::Down(fault.clone()));
         }

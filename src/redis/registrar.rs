@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::client_info;
+use super::fault::unknown_format;
 use super::link::Link;
 use super::pipeline::Pipeline;
 use super::resp::{self, Value};
 use super::script::OTHER_MEMORY;
 use crate::node::{ClientId, ClientInfo, Fault, LocalClient};
 use crate::options::{CLIENT_SUFFIX, VIEWS_SUFFIX};
+use crate::protocol::acceptor::Acceptor;
 use crate::protocol::memory::Record;
 use crate::protocol::view::View;
 
@@ -58,8 +60,7 @@ pub(super) struct Registered {
 pub(super) struct Other {
     /// The list in its written form.
     pub(super) text: String,
-    /// `None` if it is damaged.
-    pub(super) view: Option<View>,
+    pub(super) view: View,
     pub(super) remaining: Duration,
     /// How long clients may take locks under the list without another look.
     pub(super) fresh: Duration,
@@ -120,9 +121,12 @@ impl Registrar {
         if answer == Value::Integer(OTHER_MEMORY) {
             return Err(Fault::OtherMemory);
         }
-        read(answer).ok_or_else(|| Fault::Protocol {
-            detail: "an answer to the registration without lists of nodes".into(),
-        })
+        let registered = read(answer, &self.views_key)?;
+        match Acceptor::decode(&registered.acceptor) {
+            Some(_) => Ok(registered),
+            // It may tell of a change of the set.
+            None => Err(unknown_format(&link.target().record_key)),
+        }
     }
 }
 
@@ -139,29 +143,44 @@ pub(super) fn client_key(prefix: &str, client: ClientId) -> String {
     format!("{prefix}{client}{CLIENT_SUFFIX}")
 }
 
-fn read(answer: Value) -> Option<Registered> {
-    let Value::List(parts) = answer else { return None };
-    let [added, standing, registered_at, now, Value::List(others), acceptor] = &parts[..] else {
-        return None;
+fn read(answer: Value, views_key: &str) -> Result<Registered, Fault> {
+    let Value::List(parts) = answer else {
+        return Err(nonsense());
     };
-    let millis = |value: &Value| Some(Duration::from_millis(u64::try_from(value.as_i64()?).ok()?));
+    let [added, standing, registered_at, now, Value::List(others), acceptor] = &parts[..] else {
+        return Err(nonsense());
+    };
+    let number = |value: &Value| value.as_i64().ok_or_else(nonsense);
+    let text = |value: &Value| value.as_str().map(str::to_owned).ok_or_else(nonsense);
+    let millis = |value: &Value| {
+        number(value)?
+            .try_into()
+            .map(Duration::from_millis)
+            .map_err(|_| nonsense())
+    };
     let other = |parts: &[Value]| {
-        let text = parts[0].as_str()?.to_owned();
-        Some(Other {
-            view: text.parse().ok(),
-            text,
+        let written = text(&parts[0])?;
+        Ok(Other {
+            view: written.parse().map_err(|()| unknown_format(views_key))?,
+            text: written,
             remaining: millis(&parts[1])?,
             fresh: millis(&parts[2])?,
-            user: parts[3].as_str()?.to_owned(),
+            user: text(&parts[3])?,
         })
     };
-    Some(Registered {
-        added: added.as_i64()? == 1,
+    Ok(Registered {
+        added: number(added)? == 1,
         is_full: false,
-        acceptor: acceptor.as_str()?.to_owned(),
+        acceptor: text(acceptor)?,
         standing: millis(standing)?,
-        registered_at_millis: registered_at.as_i64()?,
-        now_millis: now.as_i64()?,
-        others: others.chunks_exact(4).map(other).collect::<Option<Vec<_>>>()?,
+        registered_at_millis: number(registered_at)?,
+        now_millis: number(now)?,
+        others: others.chunks_exact(4).map(other).collect::<Result<_, Fault>>()?,
     })
+}
+
+fn nonsense() -> Fault {
+    Fault::Protocol {
+        detail: "an answer to the registration without lists of nodes".into(),
+    }
 }

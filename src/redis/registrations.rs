@@ -142,7 +142,7 @@ async fn ask(config: NodeConfig, prefix: &str, answer_timeout: Duration) -> Resu
 
 async fn read(client: &Client, prefix: &str) -> Result<Known, Fault> {
     let key = format!("{prefix}{VIEWS_SUFFIX}");
-    let answer = fred_client::run(client, LISTS, key).await?;
+    let answer = fred_client::run(client, LISTS, key.clone()).await?;
     let entries = answer
         .convert::<Vec<String>>()
         .map_err(|error| fred_client::refusal(&error))?;
@@ -150,8 +150,9 @@ async fn read(client: &Client, prefix: &str) -> Result<Known, Fault> {
         let remaining = entry[1].parse().map(Duration::from_millis).ok()?;
         Some((entry[0].parse().ok()?, remaining))
     };
+    let lists: Option<_> = entries.chunks_exact(2).map(list).collect();
     Ok(Known {
-        lists: entries.chunks_exact(2).filter_map(list).collect(),
+        lists: lists.ok_or_else(|| fault::unknown_format(&key))?,
         clients: clients(client, prefix).await,
     })
 }

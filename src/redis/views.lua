@@ -10,6 +10,8 @@
 -- taken under it, when it ends, who confirmed it last, the list. Times are in ms of the node's clock. A line is never removed
 -- before its end: a lease may have been confirmed under its list.
 --
+-- Fails with "FORMAT" and the key if a line cannot be read, and writes nothing then.
+--
 -- Returns -4 if the node has another memory. Otherwise returns 1 if this client's list is there now, or 0; for how many ms the
 -- oldest list has been there that this client knows; when this client last registered, or 0; the time; and a table of the other
 -- lists. Each has four entries: the list, for how many ms more it is in use, for how many ms more locks may be taken under it,
@@ -29,13 +31,14 @@ local added, oldest, last = now, now, now + lease
 local longest = last
 for line in (redis.call('GET', KEYS[1]) or ''):gmatch('[^\n]+') do
   local since, confirmed, locks, ends, user, view = line:match('^(%d+) (%d+) (%d+) (%d+) (%S+) (.+)$')
+  if not view then return { err = 'FORMAT ' .. KEYS[1] } end
   since, confirmed, locks, ends = tonumber(since), tonumber(confirmed), tonumber(locks), tonumber(ends)
-  if ends and confirmed > now then
+  if confirmed > now then
     -- The clock was put back since. The line counts from now, or it would last until the clock has caught up.
     since, confirmed, ends = math.min(since, now), now, now + ends - confirmed
     line = ('%.0f %.0f %.0f %.0f %s %s'):format(since, confirmed, locks, ends, user, view)
   end
-  if ends and ends > now then
+  if ends > now then
     if view == own then
       -- Another client of the same list may need it for longer.
       added, last = math.min(since, now), math.max(last, ends)

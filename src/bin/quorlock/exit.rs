@@ -117,7 +117,8 @@ pub(crate) const OF_SHOW: &str = "\
 Exit codes:
     0  a quorum of nodes answered; the output says whether the lock is held
     2  usage error: options, URLs, the lock's name
-   69  too many nodes are out of reach, or left out by the restart guard
+   69  too many nodes are out of reach, or left out by the restart guard; or the lock has a counter,
+       mark or term of an unknown format
    71  the result could not be printed
    78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names)";
 

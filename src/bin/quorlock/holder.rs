@@ -64,7 +64,9 @@ pub(crate) fn line(lock: &Inspection) -> String {
         };
         let _ = write!(line, ", {last}token {counter}");
     }
-    if lock.status == LockStatus::Free && lock.counter().is_none() && lock.done_until().is_none() {
+    if let Some(fault) = lock.unknown_format() {
+        let _ = write!(line, "; {fault}");
+    } else if lock.status == LockStatus::Free && lock.counter().is_none() && lock.done_until().is_none() {
         line.push_str(" (no node knows this name)");
     }
     if let Some(until) = lock.done_until() {
@@ -90,7 +92,7 @@ pub(crate) fn lock_document(lock: &Inspection) -> Value {
         "resource": &*lock.resource, "status": status, "holder": lock.holder.as_ref().map(document),
         "owner": lock.owner().map(|owner| owner.value()), "keys": lock.keys(),
         "remaining_ms": lock.remaining().map(millis), "fencing_token": lock.counter(),
-        "done_until": lock.done_until().map(time),
+        "done_until": lock.done_until().map(time), "unknown_format": lock.unknown_format().map(|fault| fault.to_string()),
         "nodes": lock.nodes.iter().map(node_document).collect::<Vec<_>>(),
     })
 }

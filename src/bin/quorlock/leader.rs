@@ -10,11 +10,12 @@ use crate::exit::{self, Failure};
 use crate::format::millis;
 use crate::report::{Report, escape_control_characters};
 use crate::signals::{END, Signals};
-use crate::{holder, nodes, out};
+use crate::{holder, nodes, out, show};
 
 pub(crate) async fn leader(arguments: Leader, report: &Report) -> Result<u8, Failure> {
     let name = &arguments.election;
-    let election = nodes::look(&arguments.existing).await?.election(name);
+    let redlock = nodes::look(&arguments.existing).await?;
+    let election = redlock.election(name);
     let print = |state: &ElectionState| {
         let line = || format!("{}\n", escape_control_characters(&words(name, state)));
         out::print_one(report, || document(name, state), line)
@@ -25,6 +26,9 @@ pub(crate) async fn leader(arguments: Leader, report: &Report) -> Result<u8, Fai
     }
     let state = election.state().await.map_err(Failure::usage)?;
     print(&state)?;
+    if state == ElectionState::Unknown {
+        show::require_known_format(&redlock.inspect(name).await.map_err(Failure::usage)?)?;
+    }
     Ok(match state {
         ElectionState::Led(_) => exit::OK,
         ElectionState::Vacant => exit::NO_LEADER,
@@ -58,7 +62,8 @@ pub(crate) fn words(name: &str, state: &ElectionState) -> String {
         }
         ElectionState::Vacant => format!("{name} has no leader"),
         _ => format!(
-            "the leader of {name} is unknown: too many nodes are out of reach, or left out for now; `quorlock status` says why"
+            "the leader of {name} is unknown: too many nodes are out of reach or left out for now, or its term cannot be read; \
+             `quorlock status` and `quorlock show` say why"
         ),
     }
 }

@@ -22,7 +22,7 @@ pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> R
             (true, _) => "error",
             (false, 0 | 1) if settings_shown => "warn,quorlock::redis::endpoint=error",
             // The tool itself reports a lost lease, and another list of nodes.
-            (false, 0 | 1) => "warn,quorlock::lease=error,quorlock::redis::membership=error",
+            (false, 0 | 1) => "warn,quorlock::lease=error,quorlock::lease::leadership=warn,quorlock::redis::membership=error",
             (false, 2) => "quorlock=debug,warn",
             (false, _) => "trace",
         }

@@ -19,6 +19,7 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
     let forgetful = nodes::forgetful(&redlock);
     nodes::warn_of_forgetful(&forgetful, report);
     out::print(report, || holder::lock_document(&lock), || text(&lock))?;
+    require_known_format(&lock)?;
     let knows = |node: &&NodeInspection| {
         node.key.is_ok() && forgetful.iter().all(|(forgetful, _)| *forgetful != node.node)
     };
@@ -27,6 +28,13 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
         LockStatus::Held => exit::OK,
         LockStatus::Free | LockStatus::Partial if is_known => exit::OK,
         _ => exit::NO_QUORUM,
+    })
+}
+
+/// Fails if a counter, mark or term cannot be read: a script must not take it for none.
+pub(crate) fn require_known_format(lock: &Inspection) -> Result<(), Failure> {
+    lock.unknown_format().map_or(Ok(()), |fault| {
+        Err(Failure::new(exit::NO_QUORUM, fault.to_string()))
     })
 }
 

@@ -97,7 +97,7 @@ fn beside(mut answer: LookAnswer, list: &[(usize, &str)]) -> LookAnswer {
     let view = View::new(list.iter().map(node));
     answer.registered.others = vec![Other {
         text: view.to_string(),
-        view: Some(view),
+        view,
         remaining: 10 * SECOND,
         fresh: 5 * SECOND,
         user: "somebody".into(),

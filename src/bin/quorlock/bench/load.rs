@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::plan::{Plan, Window};
-use super::tally::{Failures, Faults, Latencies, lock};
+use super::tally::{Failures, Latencies, Parts, lock};
 use crate::guard::time;
 
 /// The pause after a failure. A million failures at once would show no more than a hundred.
@@ -26,6 +26,10 @@ pub(crate) struct Load {
     pub(crate) release: Latencies,
     /// From the call that releases a contended lock to the next grant.
     pub(crate) gap: Latencies,
+    /// From the grant of a contended lock to the call that releases it.
+    pub(crate) held: Latencies,
+    /// How often each task got a contended lock.
+    pub(crate) grants: Vec<u64>,
     pub(crate) failures: Failures,
     /// Locks acquired and released, until the end of the window.
     pub(crate) per_second: f64,
@@ -42,6 +46,7 @@ impl Load {
         loads.map(|(tasks, contended)| Load {
             tasks,
             contended,
+            grants: vec![0; if contended { tasks } else { 0 }],
             ..Load::default()
         })
     }
@@ -59,7 +64,7 @@ impl Load {
 pub(crate) async fn load(
     plan: &Arc<Plan>,
     redlock: &Redlock,
-    faults: &Faults,
+    parts: &Parts,
     nothing: Load,
     stop: &CancellationToken,
 ) -> Load {
@@ -68,8 +73,9 @@ pub(crate) async fn load(
     let task = |number: usize| Task {
         plan: plan.clone(),
         redlock: redlock.clone(),
-        faults: faults.clone(),
+        parts: parts.clone(),
         contended,
+        number,
         name: match contended {
             true => plan.name("handed-over"),
             false => plan.name(number),
@@ -113,8 +119,9 @@ pub(crate) async fn load(
 struct Task {
     plan: Arc<Plan>,
     redlock: Redlock,
-    faults: Faults,
+    parts: Parts,
     contended: bool,
+    number: usize,
     name: String,
     all: Arc<Mutex<Load>>,
 }
@@ -137,7 +144,7 @@ impl Task {
             Ok(lease) => lease,
             Err(error) => {
                 lock(&self.all).failures.acquire(&error);
-                self.faults.count(error.votes());
+                self.parts.count(error.votes());
                 return false;
             }
         };
@@ -145,11 +152,14 @@ impl Task {
             {
                 let mut all = lock(&self.all);
                 all.acquire.record(now - asked);
+                if let Some(grants) = all.grants.get_mut(self.number) {
+                    *grants += 1;
+                }
                 if let Some(released) = all.released_at.take() {
                     all.gap.record(now - released);
                 }
             }
-            self.faults.count(Some(lease.votes()));
+            self.parts.count(Some(lease.votes()));
             if self.contended && !self.plan.args.hold.is_zero() {
                 tokio::select! {
                     () = sleep(self.plan.args.hold) => {}
@@ -159,7 +169,9 @@ impl Task {
         }
         let asked = Instant::now();
         if self.contended {
-            lock(&self.all).released_at = Some(asked);
+            let mut all = lock(&self.all);
+            all.held.record(asked - now);
+            all.released_at = Some(asked);
         }
         let outcome = lease.release().await;
         let took = asked.elapsed();

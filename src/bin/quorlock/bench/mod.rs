@@ -34,7 +34,7 @@ use chart::Chart;
 use load::Load;
 use plan::Plan;
 use round_trips::Node;
-use tally::Faults;
+use tally::Parts;
 
 /// How long a measurement may take to end after a signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -120,9 +120,9 @@ async fn with_nodes(
         length: results.plan.length(),
         counters_expire_after: (!results.plan.args.no_fencing).then_some(results.plan.retention),
     });
-    let (faults, stop) = (Faults::default(), CancellationToken::new());
+    let (votes, stop) = (Parts::default(), CancellationToken::new());
     results.interrupted = {
-        let mut work = pin!(measure(&mut results, &redlock, alone, &faults, &stop, report));
+        let mut work = pin!(measure(&mut results, &redlock, alone, &votes, &stop, report));
         tokio::select! {
             () = &mut work => None,
             signal = signals.next() => {
@@ -142,7 +142,8 @@ async fn with_nodes(
     // A node may have come or gone meanwhile.
     for (node, now) in results.nodes.iter_mut().zip(redlock.nodes()) {
         node.state = nodes::warnings(now.state);
-        node.failures.append(faults.take(&node.name));
+        node.part = votes.take(&node.name);
+        node.failures.append(node.part.faults.clone());
     }
     nodes::clean_up(&redlock, nodes::CLEAN_UP).await;
 
@@ -174,7 +175,7 @@ async fn measure(
     results: &mut Results,
     redlock: &Redlock,
     alone: Vec<RedlockBuilder>,
-    faults: &Faults,
+    votes: &Parts,
     stop: &CancellationToken,
     report: &Report,
 ) {
@@ -193,7 +194,7 @@ async fn measure(
             return;
         }
         begin(number + 2, &load.name());
-        let load = load::load(&plan, redlock, faults, load, stop).await;
+        let load = load::load(&plan, redlock, votes, load, stop).await;
         results.loads.push(load);
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::plan::{Plan, Window};
-use super::tally::{Failures, Latencies};
+use super::tally::{Failures, Latencies, Part};
 use crate::nodes;
 
 /// After this many failures in a row, a node is not asked again: each request could take the whole budget.
@@ -34,6 +34,7 @@ pub(crate) struct Node {
     /// With a token: the grant is counted, too.
     pub(crate) fenced: Latencies,
     pub(crate) failures: Failures,
+    pub(crate) part: Part,
 }
 
 impl Node {
@@ -45,6 +46,7 @@ impl Node {
             plain: Latencies::default(),
             fenced: Latencies::default(),
             failures: Failures::default(),
+            part: Part::default(),
         }
     }
 }

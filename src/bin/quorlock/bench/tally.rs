@@ -113,22 +113,34 @@ impl Failures {
     }
 }
 
-/// Counts why nodes gave no vote for locks on all nodes. Clones share the counts.
+/// One node's part in the locks on all nodes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Faults(Arc<Mutex<BTreeMap<Arc<str>, Failures>>>);
+pub(crate) struct Part {
+    /// Votes that came before the verdict.
+    pub(crate) heard: u64,
+    pub(crate) not_waited_for: u64,
+    /// Why it gave no vote.
+    pub(crate) faults: Failures,
+}
 
-impl Faults {
+/// Counts the part of each node. Clones share the counts.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Parts(Arc<Mutex<BTreeMap<Arc<str>, Part>>>);
+
+impl Parts {
     pub(crate) fn count(&self, votes: Option<&Votes>) {
+        let mut all = lock(&self.0);
         for vote in votes.into_iter().flat_map(Votes::iter) {
-            if let Some(Err(fault)) = &vote.answer {
-                let mut all = lock(&self.0);
-                let of_node = all.entry(vote.node.clone()).or_default();
-                of_node.add("vote", fault.kind(), fault);
+            let part = all.entry(vote.node.clone()).or_default();
+            match &vote.answer {
+                Some(Ok(_)) => part.heard += 1,
+                Some(Err(fault)) => part.faults.add("vote", fault.kind(), fault),
+                None => part.not_waited_for += 1,
             }
         }
     }
 
-    pub(crate) fn take(&self, node: &str) -> Failures {
+    pub(crate) fn take(&self, node: &str) -> Part {
         lock(&self.0).remove(node).unwrap_or_default()
     }
 }

@@ -1,0 +1,40 @@
+//! How nodes that were written for 0.1 announce a release.
+#![allow(deprecated)]
+
+use super::announcement::{Announcement, Listener, ReleaseKind, ReleaseNotice};
+use super::owner::OwnerToken;
+
+/// The name of [`ReleaseKind`] in 0.1.
+#[deprecated(since = "0.2.1", note = "use simulation::ReleaseKind")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum News {
+    /// [`ReleaseKind::Free`].
+    Free,
+    /// [`ReleaseKind::HandedOver`].
+    PassedOn,
+    /// [`ReleaseKind::Abandoned`].
+    GivenBack,
+}
+
+#[doc(hidden)]
+impl Listener {
+    #[deprecated(since = "0.2.1", note = "use subscribed")]
+    pub fn listening(&self) {
+        self.subscribed();
+    }
+
+    #[deprecated(since = "0.2.1", note = "use unsubscribed")]
+    pub fn deaf(&self) {
+        self.unsubscribed();
+    }
+
+    #[deprecated(since = "0.2.1", note = "use announced")]
+    pub fn released(&self, owner: OwnerToken, news: News) {
+        let kind = match news {
+            News::Free => ReleaseKind::Free,
+            News::PassedOn => ReleaseKind::HandedOver,
+            News::GivenBack => ReleaseKind::Abandoned,
+        };
+        self.announced(Announcement::Release(owner, ReleaseNotice { kind, turn: None }));
+    }
+}
