@@ -1,44 +1,43 @@
-# Start with `make demo` and `make test`. Both install missing servers.
+# Start with `make demo` and `make test`. Both install what they miss.
 
 CARGO ?= cargo
-# One build for all tests.
-SUITE := --all-features --config tests/build.toml
-# Most tests wait most of the time. Suites with a number of their own keep it.
-THREADS = $(shell expr 2 '*' $$(nproc 2>/dev/null || echo 2))
+export PATH := $(PATH):$(CURDIR)/target/tools/bin
 
-.PHONY: help suite demo demo-fencing test stress matrix model simulate fairness ordering chaos elections transfers changes connections resources mutants lint docs bench bench-quick compose-test setup setup-tests setup-bench
+# The build that all tests share, as in scripts/test.
+ALL := --workspace --exclude quorlock-benches --all-features
+WITHOUT_SERVERS := --lib --bins --test simulated --test source
+# The worlds of `behaviour`, and `stores`.
+SHARING := ::n1 ::n3 ::n4 ::n5 stores::
+SIMULATED := scripts/test --config tests/optimised.toml --test simulated
+# One trial for as long as it is told, with its output.
+TRIAL := scripts/test --profile longest --no-capture
+
+.PHONY: help demo demo-fencing quick test test-all test-long test-computing compat install-test stress matrix model simulate \
+	fairness ordering chaos elections transfers changes connections resources mutants lint docs bench bench-quick compose-test \
+	setup setup-nextest setup-tests setup-long setup-bench
 
 help:
 	@echo "make demo          a command under a lock on five real masters; then with two, and with three of them dead"
 	@echo "make demo-fencing  a paused holder overwrites newer work; with fencing tokens, the store refuses the write"
-	@echo "make test          all tests, on real servers"
-	@echo "make stress        all tests, ROUNDS=10 times, beside four busy loops: no verdict depends on the machine's speed"
-	@echo "make matrix        the tests that depend on the server, on Redis 6.2 to 8.2 and Valkey (40 minutes; SERVERS='oldest newest': some)"
-	@echo "make model         the rules of fencing tokens, node memories and changes of the set, in larger worlds than the tests check (10 minutes)"
-	@echo "make simulate      many simulated runs of clients and servers, for SECONDS=180 (and the build)"
-	@echo "make fairness      a table of how crowds of simulated processes share a lock (half a minute, and the build)"
-	@echo "make ordering      100,000 grants, and as many again, while nodes fail: tokens rise (10 minutes with the build)"
-	@echo "make chaos         every fault of servers, data, addresses, networks, clocks and clients at once (MINUTES=10, and the build)"
-	@echo "make elections     leaders and observers under the faults that locks survive (MINUTES=10, and the build)"
-	@echo "make transfers     100,000 transfers under lock_all, while nodes fail: the sum is conserved (10 minutes with the build)"
-	@echo "make changes       the set of nodes is changed 60 times while nodes fail; the command is killed at each second (25 minutes)"
-	@echo "make connections   connections die silently under TTLs of 1 to 60 s, are killed every 50 ms, and get new passwords (12 minutes; a quiet machine)"
-	@echo "make resources     the memory of 100,000 leases and 10,000 waiters, and that nothing of it stays (10 minutes with the build)"
-	@echo "make mutants       whether the tests notice each deliberate fault in the code (an hour)"
-	@echo "make lint          rustfmt and clippy; licences and advisories if cargo-deny is installed"
+	@echo "make quick         the tests that need no server, after an edit"
+	@echo "make test          those, every behaviour on real servers, and that what was released keeps working"
+	@echo "make test-all      those, and what is long by nature: chaos, simulations, models, memory, Prometheus"
+	@echo "make compat        the tool of the last release beside today's, on the same nodes"
+	@echo "make lint          rustfmt, clippy, the scripts' linters, licences"
 	@echo "make docs          the documentation, without warnings"
-	@echo "make bench         speed beside a raw floor and peers, written into docs/benchmarks.md and docs/benchmarks/ (15 minutes)"
-	@echo "make bench-quick   whether the benchmarks run; their numbers mean nothing"
-	@echo "make compose-test  the behaviour suite against the compose testbed (needs root or a Docker engine)"
-
-# The options with which the tests are built.
-suite:
-	@echo "$(SUITE)"
+	@echo "make bench         speed beside a raw floor and peers, written into docs/benchmarks.md and docs/benchmarks/"
+	@echo "docs/testing.md has the other targets, and how long each takes."
 
 setup:
 	@scripts/setup
 
-setup-tests:
+setup-nextest:
+	@scripts/tools cargo-nextest
+
+setup-tests: setup-nextest
+	@scripts/setup postgresql
+
+setup-long: setup-nextest
 	@scripts/setup postgresql prometheus
 
 setup-bench:
@@ -54,12 +53,40 @@ demo-fencing: setup
 	@echo "building the demonstration, with what the tests need (several minutes the first time)"
 	$(CARGO) build --example stale_writer $(FEATURES)
 	@echo
-	@$(CARGO) run --quiet --example stale_writer $(FEATURES) -- --no-fencing
+	@$${CARGO_TARGET_DIR:-target}/debug/examples/stale_writer --no-fencing
 	@echo
-	@$(CARGO) run --quiet --example stale_writer $(FEATURES)
+	@$${CARGO_TARGET_DIR:-target}/debug/examples/stale_writer
 
+quick: setup-nextest
+	scripts/test $(WITHOUT_SERVERS)
+
+# Tests that share servers run in one process, because starting servers takes longer than most of them. The programs of the
+# releases compile with all features in the first line, and with none in the last.
 test: setup-tests
-	RUST_TEST_THREADS=$(THREADS) $(CARGO) test $(SUITE)
+	scripts/test $(WITHOUT_SERVERS) --test servers --test cli -- $(addprefix --skip ,$(SHARING))
+	timeout --foreground 5m $(CARGO) test --quiet $(ALL) --test servers -- --test-threads 24 $(SHARING)
+	$(CARGO) test --quiet $(ALL) --doc
+	$(CARGO) check --quiet --package quorlock-released
+
+# The trials on real servers mostly wait, so the others can have the processors meanwhile.
+test-all: test setup-long
+	scripts/test --test long --no-run
+	$(MAKE) --jobs 2 --output-sync --no-print-directory test-long test-computing
+
+test-long: setup-long
+	scripts/test --profile long --test long --test-threads 1
+	QUORLOCK_MUTATIONS=1000 scripts/test --profile long --test servers lies_neither many_resources
+
+test-computing: setup-nextest
+	QUORLOCK_SIM_SECONDS=30 nice -n 19 $(SIMULATED) --profile long
+	QUORLOCK_MUTATIONS=20000 nice -n 19 scripts/test --test servers urls_are_read
+	nice -n 19 scripts/test --profile long --test models --run-ignored all
+
+compat: setup-tests
+	scripts/compat
+
+install-test: setup
+	scripts/install-test
 
 ROUNDS ?= 10
 
@@ -70,62 +97,64 @@ stress: setup-tests
 matrix: setup-tests
 	scripts/matrix $(SERVERS)
 
-MODELS ?= model identity reconfiguration
+MODELS ?= fencing identity reconfiguration
 
-model:
-	for model in $(MODELS); do \
-		$(CARGO) test $(SUITE) --test $$model -- --nocapture --test-threads 1 --include-ignored || exit 1; \
-	done
+model: setup-nextest
+	$(TRIAL) --test models --run-ignored all --filterset '$(foreach model,$(MODELS),test(/^$(model)::/) |) none()'
 
 SECONDS ?= 180
 
-simulate:
-	QUORLOCK_SIM_SECONDS=$(SECONDS) $(CARGO) test $(SUITE) --test randomised
+simulate: setup-nextest
+	QUORLOCK_SIM_SECONDS=$(SECONDS) $(SIMULATED) --profile longest --no-capture invariants_hold they_also_hold
 
-fairness:
-	$(CARGO) test $(SUITE) --test scripted -- --ignored --nocapture figures_of_many_worlds
+fairness: setup-nextest
+	$(SIMULATED) --profile longest --no-capture --run-ignored only figures_of_many_worlds
 
-# Each mutant takes about half a minute, mostly to build.
-mutants:
+mutants: setup-tests
 	scripts/mutants
 
 # The two trials of chaos that empty nodes without the restart guard.
-ordering: setup-tests
-	QUORLOCK_GRANTS=100000 $(CARGO) test --release --features testbed --test chaos -- emptied
+ordering: setup-long
+	QUORLOCK_GRANTS=100000 $(TRIAL) --release --test long emptied
 
 # The other two trials, which share the time.
 MINUTES ?= 10
 
-chaos: setup-tests
-	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 30 )) $(CARGO) test $(SUITE) --test chaos -- survive
+chaos: setup-long
+	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 30 )) $(TRIAL) --test long survive
 
-elections: setup-tests
-	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(CARGO) test $(SUITE) --test chaos -- elections
+elections: setup-long
+	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long elections
 
-transfers: setup-tests
-	QUORLOCK_TRANSFERS=100000 $(CARGO) test $(SUITE) --test chaos -- transfers
+transfers: setup-long
+	QUORLOCK_TRANSFERS=100000 $(TRIAL) --test long transfers
 
-changes: setup-tests
-	QUORLOCK_CHANGES=20 $(CARGO) test $(SUITE) --test chaos -- changes
-	QUORLOCK_KILL_EVERY=1 $(CARGO) test $(SUITE) --test cli -- --nocapture changing::a_command_that_is_killed
+changes: setup-long
+	QUORLOCK_CHANGES=20 $(TRIAL) --test long changes_of_the_set
+	QUORLOCK_KILL_EVERY=1 $(TRIAL) --test cli changing::a_command_that_is_killed
 
-# Short TTLs leave little time to connect, so the tests run one after the other.
-ALONE := --nocapture --test-threads 1
 GRANTS ?= 150000
 
 connections: setup-tests
-	QUORLOCK_TTLS="1 2 4 6 10 15 20 30 60" $(CARGO) test $(SUITE) --test transport --test cli -- $(ALONE) silent::
-	QUORLOCK_ROTATIONS=30 QUORLOCK_GRANTS=$(GRANTS) $(CARGO) test $(SUITE) --test transport --test tls -- $(ALONE) a_password_file exchanged killed_again
+	QUORLOCK_TTLS="1 2 4 6 10 15 20 30 60" $(TRIAL) --test servers --test cli silent::
+	QUORLOCK_ROTATIONS=30 QUORLOCK_GRANTS=$(GRANTS) $(TRIAL) --test servers a_password_file exchanged killed_again
 
-resources: setup
-	QUORLOCK_LEASES=100000 $(CARGO) test --release --features testbed --test resources
+resources: setup-long
+	QUORLOCK_LEASES=100000 $(TRIAL) --release --test long resources::
+
+# Older scripts are not linted.
+SCRIPTS := .ci/run tests/released/*/script.sh \
+	$(addprefix scripts/,compat fuzz install-test install-tool matrix record-release stress test tools)
 
 lint:
-	$(CARGO) fmt --check
-	$(CARGO) clippy --all-targets -- -D warnings
-	$(CARGO) clippy --all-targets --all-features -- -D warnings
-	@if $(CARGO) semver-checks --version >/dev/null 2>&1; then $(CARGO) semver-checks --default-features; else echo "cargo-semver-checks is not installed: changes of the public face not checked"; fi
-	@if $(CARGO) deny --version >/dev/null 2>&1; then $(CARGO) deny check; else echo "cargo-deny is not installed: licences and advisories not checked"; fi
+	@scripts/tools cargo-deny shellcheck ruff mypy
+	$(CARGO) fmt --all --check
+	$(CARGO) clippy --quiet --package quorlock --package quorlock-released -- -D warnings
+	$(CARGO) clippy --quiet --workspace --all-targets --all-features -- -D warnings
+	shellcheck $(SCRIPTS)
+	ruff check --no-cache scripts
+	mypy --strict --cache-dir /dev/null scripts/*.py
+	$(CARGO) deny check licenses bans sources
 
 docs:
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --no-deps --all-features
@@ -134,8 +163,8 @@ bench: setup-bench
 	scripts/bench
 
 bench-quick: setup-bench
-	$(CARGO) bench --features testbed --bench uncontended -- --quick
-	$(CARGO) bench --features testbed --bench contended -- --quick
+	$(CARGO) bench --package quorlock-benches --bench uncontended -- --quick
+	$(CARGO) bench --package quorlock-benches --bench contended -- --quick
 
-compose-test: setup
+compose-test: setup-tests
 	scripts/docker-engine scripts/compose-test

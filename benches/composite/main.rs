@@ -1,6 +1,6 @@
 //! Speed of sets of resources and of elections, on five local masters.
 //!
-//! `cargo bench --features testbed --bench composite -- [--json FILE] [--charts FOLDER]`
+//! `cargo bench -p quorlock-benches --bench composite -- [--json FILE] [--charts FOLDER]`
 
 #[path = "../common/mod.rs"]
 mod common;

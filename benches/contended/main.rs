@@ -1,6 +1,6 @@
 //! How fast and how fairly a contended lock is handed over: quorlock beside its peers.
 //!
-//! `cargo bench --features testbed --bench contended -- [--quick] [--multi-thread] [--json FILE] [--charts FOLDER] [--only NAME]...
+//! `cargo bench -p quorlock-benches --bench contended -- [--quick] [--multi-thread] [--json FILE] [--charts FOLDER] [--only NAME]...
 //! [--part PART]... [--processes N]... [--waiters N]...`
 //!
 //! `docs/benchmarks.md` describes the method. The output is Markdown; progress goes to the error output.
@@ -22,7 +22,7 @@ mod figures;
 mod idle;
 mod plan;
 #[path = "../../tests/common/postgres.rs"]
-#[allow(clippy::unwrap_used, clippy::expect_used)]
+#[allow(dead_code, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
 mod postgres;
 mod process_group;
 mod quorlock;

@@ -1,6 +1,6 @@
 //! Speed without contention: quorlock beside a raw floor and `rslock`, on five local masters.
 //!
-//! `cargo bench --features testbed --bench uncontended -- [--quick] [--multi-thread] [--only PART] [--json FILE] [--charts FOLDER]`
+//! `cargo bench -p quorlock-benches --bench uncontended -- [--quick] [--multi-thread] [--only PART] [--json FILE] [--charts FOLDER]`
 //!
 //! `docs/benchmarks.md` describes the method.
 

@@ -2,23 +2,20 @@
 
 use std::path::Path;
 use std::process::Output;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use common::set_up;
 use quorlock::testbed::{Data, TestNode, Testbed, Value};
 use rustix::process::Signal;
 use serde_json::Value as Json;
 
-use crate::support::{Running, at_the_machines_pace, finish, free, text, with};
+use crate::support::{Running, finish, free, text, with};
 use crate::terminal::Terminal;
 use crate::testbed;
 
 fn lasting<'a>(duration: &'a str, options: &[&'a str]) -> Vec<&'a str> {
     let few = ["bench", "--tasks", "4", "--waiters", "3", "--duration", duration];
     [&few, options].concat()
-}
-
-fn ms(millis: u64) -> String {
-    format!("{millis}ms")
 }
 
 fn short<'a>(options: &[&'a str]) -> Vec<&'a str> {
@@ -76,12 +73,8 @@ async fn only_expiring_counters(testbed: &Testbed, told: &Json) {
 
 #[tokio::test]
 async fn everything_is_measured_and_nothing_is_left() {
-    at_the_machines_pace(async |slower| measure_everything(&ms(400 * slower)).await).await;
-}
-
-async fn measure_everything(duration: &str) {
     let testbed = testbed().await;
-    let (code, told) = measured(&testbed.urls(), &lasting(duration, &[])).await;
+    let (code, told) = measured(&testbed.urls(), &lasting("1s", &[])).await;
     assert_eq!(code, Some(0));
     assert_eq!(told["schema_version"], 1);
     assert_eq!(told["partial"], false);
@@ -103,6 +96,37 @@ async fn measure_everything(duration: &str) {
         assert!(load["locks_per_second"].as_f64() > Some(0.0), "{load}");
     }
     assert!(count(&handed["released_to_next_grant"]) > 0, "{told}");
+    for load in [one, four] {
+        assert_eq!(load["pairs"], count(&load["release"]), "{load}");
+        assert_eq!(
+            (&load["begun"], &load["pairs_per_second"]),
+            (&load["pairs"], &load["locks_per_second"])
+        );
+    }
+    let grants: Vec<u64> = serde_json::from_value(handed["grants"].clone()).unwrap();
+    assert_eq!(
+        (grants.len(), grants.iter().sum()),
+        (3, count(&handed["acquire"])),
+        "{handed}"
+    );
+    assert_eq!(count(&handed["held"]), count(&handed["acquire"]), "{handed}");
+    assert_eq!(
+        (&handed["wait"], &handed["gap"]),
+        (&handed["acquire"], &handed["released_to_next_grant"])
+    );
+    let locks: u64 = [one, four, handed]
+        .map(|load| count(&load["acquire"]))
+        .iter()
+        .sum();
+    for node in nodes {
+        let faults = node["faults"].as_object().unwrap().values();
+        let parts = faults.chain([&node["heard"], &node["not_waited_for"]]);
+        assert_eq!(
+            parts.map(|part| part.as_u64().unwrap()).sum::<u64>(),
+            locks,
+            "{node}"
+        );
+    }
     only_expiring_counters(&testbed, &told).await;
 }
 
@@ -161,96 +185,111 @@ async fn a_testbed_of_its_own_has_as_many_nodes_as_it_is_told() {
     }
 }
 
+/// Starts a measurement, and does something to a node after the round trips. Starts anew unless that is done in time: the three
+/// other parts then take at least a second more.
+async fn meanwhile(before: impl AsyncFn(&TestNode), during: impl AsyncFn(&TestNode)) -> (Testbed, Running) {
+    set_up("a second of the measurement is left", async || {
+        let testbed = testbed().await;
+        before(&testbed.nodes()[2]).await;
+        let began = Instant::now();
+        let mut running = Running::start(with(&testbed.urls(), &lasting("1s", &["--json", "--ttl", "6s"])));
+        while running.event("measuring").await["what"] != "one task" {}
+        during(&testbed.nodes()[2]).await;
+        (began.elapsed() < Duration::from_millis(2_500)).then_some((testbed, running))
+    })
+    .await
+}
+
 #[tokio::test]
 async fn a_node_that_hangs_meanwhile_takes_nothing_with_it() {
-    at_the_machines_pace(async |slower| {
-        let testbed = testbed().await;
-        let mut running = Running::start(with(
-            &testbed.urls(),
-            &lasting(&ms(400 * slower), &["--json", "--ttl", &ms(2_000 * slower)]),
-        ));
-        while running.event("measuring").await["what"] != "one task" {}
-        testbed.nodes()[2].stop().unwrap();
-        let (code, told) = ended(running).await;
-        assert_eq!(code, Some(0));
-        assert!(count(&told["hand_over"]["acquire"]) > 0, "{told}");
-        assert_eq!(told["nodes"][2]["failures"][0]["operation"], "vote", "{told}");
-        testbed.nodes()[2].resume().unwrap();
-        only_expiring_counters(&testbed, &told).await;
-    })
-    .await;
+    let (testbed, running) = meanwhile(async |_| {}, async |node| node.stop().unwrap()).await;
+    let (code, told) = ended(running).await;
+    assert_eq!(code, Some(0));
+    assert!(count(&told["hand_over"]["acquire"]) > 0, "{told}");
+    assert_eq!(told["nodes"][2]["failures"][0]["operation"], "vote", "{told}");
+    testbed.nodes()[2].resume().unwrap();
+    only_expiring_counters(&testbed, &told).await;
 }
 
 #[tokio::test]
 async fn a_node_that_comes_up_meanwhile_was_not_measured() {
-    at_the_machines_pace(async |slower| {
-        let testbed = testbed().await;
-        let node = &testbed.nodes()[2];
-        node.kill().await.unwrap();
-        let mut running = Running::start(with(&testbed.urls(), &lasting(&ms(400 * slower), &["--json"])));
-        while running.event("measuring").await["what"] != "one task" {}
-        node.restart(Data::Keep).await.unwrap();
-        let (_, told) = ended(running).await;
-        let unmeasured = findings(&told, "node_unmeasured");
-        assert!(unmeasured.starts_with(&node.addr().to_string()), "{told}");
-        let none = "2 of 3 nodes vote in time, and a lock needs 2: none of them may fail.";
-        assert_eq!(findings(&told, "spare_nodes"), none);
-    })
-    .await;
+    let restart = async |node: &TestNode| node.restart(Data::Keep).await.unwrap();
+    let (testbed, running) = meanwhile(async |node| node.kill().await.unwrap(), restart).await;
+    let (_, told) = ended(running).await;
+    let unmeasured = findings(&told, "node_unmeasured");
+    assert!(
+        unmeasured.starts_with(&testbed.nodes()[2].addr().to_string()),
+        "{told}"
+    );
+    let none = "2 of 3 nodes vote in time, and a lock needs 2: none of them may fail.";
+    assert_eq!(findings(&told, "spare_nodes"), none);
+}
+
+/// Starts five nodes. The first ones are so far away that no busy machine makes the others as slow.
+async fn with_far_nodes(far: usize) -> Testbed {
+    let testbed = Testbed::builder().nodes(5).proxies(true).start().await.unwrap();
+    for node in &testbed.nodes()[..far] {
+        node.proxy().unwrap().delay(Duration::from_millis(120));
+    }
+    testbed
 }
 
 #[tokio::test]
-async fn far_nodes_and_hanging_ones_are_waited_for_and_named() {
-    at_the_machines_pace(async |slower| {
-        let testbed = Testbed::builder().nodes(5).proxies(true);
-        let testbed = testbed.start().await.unwrap();
-        let [one, other, hung] = [0, 1, 2].map(|number| &testbed.nodes()[number]);
-        let far = async |node: &TestNode, options: &[&str]| {
-            node.proxy().unwrap().delay(Duration::from_millis(40 * slower));
-            measured(&testbed.urls(), &lasting(&ms(1_000 * slower), options)).await
-        };
-        let (_, told) = far(one, &["--ttl", &ms(1_500 * slower), "--connect-timeout", "30s"]).await;
-        for node in told["nodes"].as_array().unwrap() {
-            assert!(count(&node["round_trip"]) > 0, "{told}");
-            assert!(count(&node["round_trip_with_token"]) > 0, "{told}");
-        }
-        // Other nodes may be slow, too.
-        let slow = findings(&told, "slow_node");
-        let far_one = slow
-            .lines()
-            .find(|line| line.starts_with(&one.addr().to_string()));
-        assert!(
-            far_one
-                .unwrap()
-                .ends_with("Locks do not wait for it while 3 others are up.")
-        );
-        let longer = findings(&told, "node_budget");
-        assert!(
-            longer.contains(&format!("a node has {}", ms(150 * slower))) && longer.contains("Use a TTL of"),
-            "{longer}"
-        );
+async fn a_far_node_is_waited_for_and_named() {
+    let testbed = with_far_nodes(1).await;
+    let options = ["--json", "--ttl", "4500ms", "--connect-timeout", "30s"];
+    let mut running = Running::start(with(&testbed.urls(), &lasting("3s", &options)));
+    // The round trips tell all of this.
+    while running.event("measuring").await["what"] != "one task" {}
+    running.signal(Signal::INT);
+    let (_, told) = ended(running).await;
+    for node in told["nodes"].as_array().unwrap() {
+        assert!(count(&node["round_trip"]) > 0, "{told}");
+        assert!(count(&node["round_trip_with_token"]) > 0, "{told}");
+    }
+    // Other nodes may be slow, too.
+    let (slow, far) = (
+        findings(&told, "slow_node"),
+        testbed.nodes()[0].addr().to_string(),
+    );
+    let far_one = slow.lines().find(|line| line.starts_with(&far)).unwrap();
+    assert!(
+        far_one.ends_with("Locks do not wait for it while 3 others are up."),
+        "{slow}"
+    );
+    let longer = findings(&told, "node_budget");
+    assert!(
+        longer.contains("a node has 450ms") && longer.contains("Use a TTL of"),
+        "{longer}"
+    );
+}
 
-        hung.stop().unwrap();
-        let (code, told) = far(other, &["--connect-timeout", &ms(2_000 * slower)]).await;
-        assert_eq!(code, Some(0));
-        let missing = findings(&told, "node_missing");
-        assert!(
-            missing.starts_with(&format!("{} is missing", hung.addr())),
-            "{missing}"
-        );
-        let slow = findings(&told, "slow_node");
-        assert!(slow.matches("Locks wait for it: only ").count() >= 2, "{slow}");
-        hung.resume().unwrap();
+#[tokio::test]
+async fn beside_a_node_that_hangs_locks_wait_for_far_ones() {
+    let testbed = with_far_nodes(2).await;
+    let hung = &testbed.nodes()[2];
+    hung.stop().unwrap();
+    let (code, told) = measured(&testbed.urls(), &lasting("3s", &["--connect-timeout", "6s"])).await;
+    assert_eq!(code, Some(0));
+    let missing = findings(&told, "node_missing");
+    assert!(
+        missing.starts_with(&format!("{} is missing", hung.addr())),
+        "{missing}"
+    );
+    let slow = findings(&told, "slow_node");
+    assert!(slow.matches("Locks wait for it: only ").count() >= 2, "{slow}");
+}
 
-        // With this TTL, a third far node leaves no quorum.
-        let (code, told) = far(hung, &["--ttl", &ms(500 * slower), "--connect-timeout", "30s"]).await;
-        assert_eq!(code, Some(69), "{told}");
-        let late = findings(&told, "node_late");
-        assert_eq!(late.matches("Use a TTL of").count(), 3, "{told}");
-        let none = "2 of 5 nodes vote in time, and a lock needs 3: that is no quorum.";
-        assert_eq!(findings(&told, "no_quorum"), none);
-    })
-    .await;
+#[tokio::test]
+async fn three_far_nodes_leave_no_quorum_for_a_short_ttl() {
+    let testbed = with_far_nodes(3).await;
+    let options = ["--ttl", "1500ms", "--connect-timeout", "30s"];
+    let (code, told) = measured(&testbed.urls(), &lasting("3s", &options)).await;
+    assert_eq!(code, Some(69), "{told}");
+    let late = findings(&told, "node_late");
+    assert_eq!(late.matches("Use a TTL of").count(), 3, "{told}");
+    let none = "2 of 5 nodes vote in time, and a lock needs 3: that is no quorum.";
+    assert_eq!(findings(&told, "no_quorum"), none);
 }
 
 #[tokio::test]

@@ -9,21 +9,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::http::{ask, ask_as};
 use crate::support::{PATIENCE, Running, eventually, finish, holder, json, program, text, with};
+use common::http::{ask, ask_as};
 
 fn address(url: &str) -> &str {
     url.trim_start_matches("http://").trim_end_matches('/')
 }
 
 /// Starts an exporter. Returns it, and its URL.
-async fn exporter(urls: &[String], listen: &str) -> (Running, String) {
+pub(crate) async fn exporter(urls: &[String], listen: &str) -> (Running, String) {
     let mut exporter = Running::start(with(urls, &["exporter", "--listen", listen]));
     let url = exporter.line().await;
     (exporter, url)
 }
 
-async fn get(url: &str, path: &str) -> (u16, String) {
+pub(crate) async fn get(url: &str, path: &str) -> (u16, String) {
     ask(address(url), "GET", path).await.unwrap()
 }
 

@@ -6,8 +6,7 @@ use quorlock::testbed::Testbed;
 use rustix::process::{Pid, Signal};
 
 use crate::support::{
-    Group, PATIENCE, Running, alive, at_least, at_the_machines_pace, eventually, finish, free, nanos,
-    numbers, program, text, with,
+    Group, PATIENCE, Running, alive, at_least, eventually, finish, free, nanos, numbers, program, text, with,
 };
 use crate::testbed;
 
@@ -35,16 +34,12 @@ fn seen_alive(pids: &[u32]) -> String {
 
 #[tokio::test]
 async fn a_command_that_lost_its_lease_ends_before_the_next_holder() {
-    at_the_machines_pace(async |slower| lose_to_the_next_holder(&format!("{}s", 3 * slower)).await).await;
-}
-
-async fn lose_to_the_next_holder(ttl: &str) {
     let testbed = Testbed::builder().nodes(5).proxies(true).start().await.unwrap();
     let folder = testbed.folder().to_owned();
     let script = stubborn(&folder);
     let mut running = Running::start(with(
         &testbed.urls(),
-        &["run", "--json", "--ttl", ttl, "r", "--", "sh", "-c", &script],
+        &["run", "--json", "--ttl", "12s", "r", "--", "sh", "-c", &script],
     ));
     let pids = stubborn_pids(&folder).await;
 
@@ -188,36 +183,33 @@ async fn killed_it_does_not_leave_the_command_without_a_lock() {
 
 #[tokio::test]
 async fn stopped_it_does_not_leave_the_command_without_a_lock() {
-    at_the_machines_pace(async |slower| {
-        let testbed = testbed().await;
-        let folder = testbed.folder().to_owned();
-        let arguments = [
-            "run",
-            "--json",
-            "--ttl",
-            &format!("{slower}s"),
-            "r",
-            "--",
-            "sh",
-            "-c",
-            &stubborn(&folder),
-        ];
-        let mut running = Running::start(with(&testbed.urls(), &arguments));
-        running.event("started").await;
-        let pids = stubborn_pids(&folder).await;
-        running.signal(Signal::STOP);
-        let check = seen_alive(&pids);
-        let other = finish(with(
-            &testbed.urls(),
-            &["run", "--wait", "forever", "r", "--", "sh", "-c", &check],
-        ))
-        .await;
-        assert_eq!(text(&other.stdout), "");
-        running.signal(Signal::CONT);
-        assert_eq!(running.event("lost").await["reason"], "paused");
-        assert_eq!(running.end().await.0, Some(79));
-    })
+    let testbed = testbed().await;
+    let folder = testbed.folder().to_owned();
+    let arguments = [
+        "run",
+        "--json",
+        "--ttl",
+        "6s",
+        "r",
+        "--",
+        "sh",
+        "-c",
+        &stubborn(&folder),
+    ];
+    let mut running = Running::start(with(&testbed.urls(), &arguments));
+    running.event("started").await;
+    let pids = stubborn_pids(&folder).await;
+    running.signal(Signal::STOP);
+    let check = seen_alive(&pids);
+    let other = finish(with(
+        &testbed.urls(),
+        &["run", "--wait", "forever", "r", "--", "sh", "-c", &check],
+    ))
     .await;
+    assert_eq!(text(&other.stdout), "");
+    running.signal(Signal::CONT);
+    assert_eq!(running.event("lost").await["reason"], "paused");
+    assert_eq!(running.end().await.0, Some(79));
 }
 
 #[tokio::test]

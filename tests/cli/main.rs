@@ -4,15 +4,11 @@
 
 mod bench;
 mod changing;
-#[path = "../common/mod.rs"]
-mod common;
 mod config;
 mod detached;
 mod doctor;
 mod exporter;
 mod holders;
-#[path = "../common/http.rs"]
-mod http;
 mod interrupts;
 mod leading;
 mod losing;
@@ -20,13 +16,10 @@ mod manual;
 mod nodes;
 mod options;
 mod periods;
-#[path = "../common/program.rs"]
-mod program;
 mod recipes;
+mod released;
 mod running;
 mod schema;
-#[path = "../common/server.rs"]
-mod server;
 mod settings;
 mod signals;
 mod silent;

@@ -5,6 +5,7 @@ use std::fs;
 use std::process::Output;
 use std::time::Duration;
 
+use common::set_up;
 use quorlock::testbed::{Data, Testbed};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
@@ -120,43 +121,53 @@ async fn a_command_that_was_told_to_end_leaves_the_period_open() {
     );
 }
 
-/// Starts a run that has just acquired the lock, and now waits for a node that hangs: is the period done?
-async fn asks(testbed: &Testbed, options: &[&str]) -> Running {
+/// Sends a signal to a run that has just acquired the lock, and waits a second for a node that hangs: is the period done?
+/// `None` if the signal may have come after that second.
+async fn signalled_while_it_asks(signal: Signal) -> Option<(Testbed, Running)> {
+    let testbed = testbed().await;
     let urls = testbed.urls();
     let mut holder = holder(&urls, "nightly").await;
-    let run = ["run", "--json", "--wait=forever", PERIOD];
-    let command = [&run, options, &["nightly", "--", "echo", "ran"]].concat();
-    let mut running = Running::start(with(&urls, &command));
+    let run = [
+        "run",
+        "--json",
+        "--wait=forever",
+        PERIOD,
+        "--ttl=3s",
+        "nightly",
+        "--",
+        "echo",
+        "ran",
+    ];
+    let mut running = Running::start(with(&urls, &run));
     running.event("waiting").await;
     testbed.nodes()[2].stop().unwrap();
+    let stopped = Instant::now();
     holder.close_input();
     running.event("acquired").await;
-    running
+    running.signal(signal);
+    // A client gives a silent connection up after half a second at the earliest (T4).
+    (stopped.elapsed() < Duration::from_millis(400)).then_some((testbed, running))
 }
 
-/// The run may be faster than this test, so each has several tries.
 #[tokio::test]
 async fn no_command_is_started_after_an_interrupt_or_on_a_lease_that_is_lost() {
     for (signal, code) in [(Signal::INT, 130), (Signal::STOP, 79)] {
-        let mut tries = 0;
-        loop {
-            tries += 1;
-            let testbed = testbed().await;
-            let running = asks(&testbed, &["--ttl=3s"]).await;
-            running.signal(signal);
-            if signal == Signal::STOP {
-                // The lease is over when another run has the lock.
-                let other = run(&testbed.urls(), &["--wait=forever"], "true").await;
-                assert_eq!(other.status.code(), Some(0), "{}", text(&other.stderr));
-                running.signal(Signal::CONT);
-            }
-            let (ended, events) = running.end().await;
-            if !events.contains("\"started\"") {
-                assert_eq!(ended, Some(code), "{events}");
-                break;
-            }
-            assert!(tries < 5, "started in spite of {signal:?}: {events}");
+        let (testbed, running) = set_up("the signal comes in time", async || {
+            signalled_while_it_asks(signal).await
+        })
+        .await;
+        if signal == Signal::STOP {
+            // The lease is over when another run has the lock.
+            let other = run(&testbed.urls(), &["--wait=forever"], "true").await;
+            assert_eq!(other.status.code(), Some(0), "{}", text(&other.stderr));
+            running.signal(Signal::CONT);
         }
+        let (ended, events) = running.end().await;
+        assert!(
+            !events.contains("\"started\""),
+            "started in spite of {signal:?}: {events}"
+        );
+        assert_eq!(ended, Some(code), "{events}");
     }
 }
 

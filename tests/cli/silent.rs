@@ -1,6 +1,5 @@
 //! Connections of `run` that die silently while the nodes accept new ones. `QUORLOCK_TTLS` sets the TTLs, in seconds.
 
-use std::cell::Cell;
 use std::env;
 use std::time::Duration;
 
@@ -9,8 +8,8 @@ use quorlock::Redlock;
 use quorlock::testbed::{Proxy, Testbed};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{keys, unguarded};
-use crate::support::{PATIENCE, Running, at_the_machines_pace, eventually, free, with};
+use crate::support::{PATIENCE, Running, eventually, free, with};
+use common::{keys, unguarded};
 
 /// How long before a renewal the connections die.
 const SHORTLY: Duration = Duration::from_millis(20);
@@ -67,8 +66,7 @@ async fn start_and_strand(testbed: &Testbed, other: &Redlock, ttl: Duration, mom
 }
 
 /// The connections die at `moment`, and again just before the release. Another client, whose connections live, waits for the lock.
-/// Sets `overlap` if that client gets the lock while the command runs.
-async fn run_over_dying_connections(ttl: Duration, moment: Moment, overlap: &Cell<bool>) {
+async fn run_over_dying_connections(ttl: Duration, moment: Moment) {
     let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
     let direct = testbed.nodes().iter().map(|node| node.direct_url());
     let other = unguarded(direct).connect().await.unwrap();
@@ -87,7 +85,10 @@ async fn run_over_dying_connections(ttl: Duration, moment: Moment, overlap: &Cel
         (input_closed, Instant::now())
     };
     let ((lease, granted), (input_closed, released)) = tokio::join!(successor, holder);
-    overlap.set(overlap.get() || granted < input_closed);
+    assert!(
+        granted >= input_closed,
+        "the next holder acquired the lock while the command ran"
+    );
     let (to_release, to_grant) = (released - input_closed, granted - input_closed);
     println!(
         "TTL {ttl:?}, {moment:?}: released {to_release:.1?} after the input's end, next holder {to_grant:.1?}"
@@ -99,30 +100,14 @@ async fn run_over_dying_connections(ttl: Duration, moment: Moment, overlap: &Cel
 
 #[tokio::test]
 async fn connections_that_die_silently_do_not_end_a_command() {
-    // An overlap is never excused by a second run.
-    let overlap = Cell::new(false);
-    let with_ttl = async |seconds| {
-        let moments = [
-            Moment::AfterRenewal,
-            Moment::BeforeRenewal,
-            Moment::DuringAcquire,
-            Moment::WhileWaiting,
-        ];
-        join_all(
-            moments.map(|moment| run_over_dying_connections(Duration::from_secs(seconds), moment, &overlap)),
-        )
-        .await;
-    };
-    match env::var("QUORLOCK_TTLS") {
-        Ok(ttls) => {
-            for ttl in ttls.split(' ') {
-                with_ttl(ttl.parse().unwrap()).await;
-            }
-        }
-        Err(_) => at_the_machines_pace(async |slower| with_ttl(4 * slower).await).await,
+    let moments = [
+        Moment::AfterRenewal,
+        Moment::BeforeRenewal,
+        Moment::DuringAcquire,
+        Moment::WhileWaiting,
+    ];
+    for seconds in env::var("QUORLOCK_TTLS").as_deref().unwrap_or("12").split(' ') {
+        let ttl = Duration::from_secs(seconds.parse().unwrap());
+        join_all(moments.map(|moment| run_over_dying_connections(ttl, moment))).await;
     }
-    assert!(
-        !overlap.get(),
-        "the next holder acquired the lock while the command ran"
-    );
 }

@@ -2,22 +2,20 @@
 
 use std::future::Future;
 use std::os::unix::process::ExitStatusExt;
-use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::process::{Output, Stdio};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
-use futures_util::FutureExt;
 use quorlock::testbed::Testbed;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::common::keys;
-pub(crate) use crate::program::{isolate, program};
 use crate::schema::Printed;
+use common::keys;
+pub(crate) use common::program::{isolate, program};
 
 /// How long to wait for what must happen.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -186,12 +184,8 @@ impl Drop for Group {
     }
 }
 
-pub(crate) async fn eventually<F: Future<Output = bool>>(what: &str, mut is: impl FnMut() -> F) {
-    let give_up = Instant::now() + PATIENCE;
-    while !is().await {
-        assert!(Instant::now() < give_up, "never: {what}");
-        sleep(Duration::from_millis(5)).await;
-    }
+pub(crate) async fn eventually<F: Future<Output = bool>>(what: &str, is: impl FnMut() -> F) {
+    common::within(PATIENCE, what, is).await;
 }
 
 /// Waits until no node has a lock: deletions may be late.
@@ -239,12 +233,4 @@ pub(crate) async fn at_least(count: usize, file: &Path) -> Vec<u128> {
 pub(crate) fn nanos(time: &serde_json::Value) -> u128 {
     let time = humantime::parse_rfc3339(time.as_str().unwrap()).unwrap();
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_nanos()
-}
-
-/// Runs a test in which the tool itself measures time. If it fails, runs it once more with times that are six times as long: a busy
-/// machine may be too slow for the short ones. The test gets the factor for its times.
-pub(crate) async fn at_the_machines_pace(test: impl AsyncFn(u64)) {
-    if AssertUnwindSafe(test(1)).catch_unwind().await.is_err() {
-        test(6).await;
-    }
 }

@@ -6,7 +6,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 
 /// Returns the value of each counter and gauge, and how many values each histogram has. The values of labels follow the name,
 /// without empty ones, and without `quorlock_` in front: `attempts_total held`.
-pub(crate) fn counted(prometheus: &PrometheusHandle) -> BTreeMap<String, f64> {
+pub fn counted(prometheus: &PrometheusHandle) -> BTreeMap<String, f64> {
     let text = prometheus.render();
     let lines = text
         .lines()

@@ -6,12 +6,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Returns the status and the body of the answer. HTTP 1.0 has neither chunks nor connections that stay open.
-pub(crate) async fn ask(address: &str, method: &str, path: &str) -> io::Result<(u16, String)> {
+pub async fn ask(address: &str, method: &str, path: &str) -> io::Result<(u16, String)> {
     ask_as(address, address, method, path).await
 }
 
 /// As `ask`, by a name of the server.
-pub(crate) async fn ask_as(address: &str, host: &str, method: &str, path: &str) -> io::Result<(u16, String)> {
+pub async fn ask_as(address: &str, host: &str, method: &str, path: &str) -> io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("{method} {path} HTTP/1.0\r\nHost: {host}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;

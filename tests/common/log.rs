@@ -14,10 +14,10 @@ thread_local! {
 
 /// All that this thread logs, at every level.
 #[derive(Clone, Default)]
-pub(crate) struct Log(Arc<Mutex<Vec<u8>>>);
+pub struct Log(Arc<Mutex<Vec<u8>>>);
 
 /// Ends the log of its thread when dropped.
-pub(crate) struct Guard(());
+pub struct Guard(());
 
 impl Drop for Guard {
     fn drop(&mut self) {
@@ -26,7 +26,7 @@ impl Drop for Guard {
 }
 
 impl Log {
-    pub(crate) fn start() -> (Log, Guard) {
+    pub fn start() -> (Log, Guard) {
         static SUBSCRIBED: Once = Once::new();
         SUBSCRIBED.call_once(|| {
             let written = tracing_subscriber::fmt::layer()
@@ -40,7 +40,7 @@ impl Log {
         (log, Guard(()))
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }
 }
@@ -54,16 +54,4 @@ impl io::Write for Log {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
-}
-
-/// With a subscriber for each thread, `tracing` would switch off callsites that another thread reaches first, for all threads.
-#[test]
-fn a_callsite_that_another_thread_reached_first_is_logged() {
-    fn met() {
-        tracing::info!("met");
-    }
-    let (log, _guard) = Log::start();
-    std::thread::spawn(met).join().unwrap();
-    met();
-    assert_eq!(log.text().matches("met").count(), 1);
 }

@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 /// Polls the future this many times at most, then drops it. Returns `None` if it was dropped.
-pub(crate) async fn polled<F: Future>(future: F, polls: usize) -> Option<F::Output> {
+pub async fn polled<F: Future>(future: F, polls: usize) -> Option<F::Output> {
     let (mut future, mut left) = (pin!(future), polls);
     std::future::poll_fn(|cx| {
         let Some(fewer) = left.checked_sub(1) else {

@@ -1,8 +1,7 @@
 //! A PostgreSQL server for tests, from the installed binaries, on a Unix socket only.
 //!
-//! Each test binary starts one, with a schema for each test. The server ends with the test process, `kill -9` included: a shell
+//! Each test process starts one, with a schema for each test. The server ends with the test process, `kill -9` included: a shell
 //! reads a pipe from that process, and cleans up when the pipe ends.
-#![allow(dead_code)]
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
@@ -32,7 +31,7 @@ full_page_writes = off
 SETTINGS
         "$bin/pg_ctl" --pgdata=data --log=log --wait start
 } >set-up 2>&1 </dev/null && echo "$folder" || cat set-up log >&2
-exec >/dev/null
+exec >/dev/null 2>&1
 read -r _
 "$bin/pg_ctl" --pgdata=data --mode=immediate --wait stop
 cd / && rm -rf -- "$folder"
@@ -48,12 +47,12 @@ struct Server {
 }
 
 /// A schema for one test. Its connections use it by default.
-pub(crate) struct Database {
+pub struct Database {
     config: Config,
 }
 
 impl Database {
-    pub(crate) async fn create() -> Database {
+    pub async fn create() -> Database {
         let schema = format!("test_{}", uuid::Uuid::new_v4().simple());
         let mut config = Config::new();
         config
@@ -68,7 +67,7 @@ impl Database {
     }
 
     /// Returns connection parameters for another process.
-    pub(crate) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         let schema = self.config.get_options().unwrap();
         format!(
             "host={} user=quorlock dbname=postgres options='{schema}'",
@@ -77,7 +76,7 @@ impl Database {
     }
 
     /// Returns the same for `psql`, with the PATH that finds it.
-    pub(crate) fn environment(&self) -> Vec<(&'static str, String)> {
+    pub fn environment(&self) -> Vec<(&'static str, String)> {
         let folder = binaries().unwrap();
         let path = env::var("PATH").unwrap_or_default();
         vec![
@@ -89,12 +88,12 @@ impl Database {
         ]
     }
 
-    pub(crate) async fn connect(&self) -> Client {
+    pub async fn connect(&self) -> Client {
         connect(&self.config).await
     }
 }
 
-pub(crate) async fn connect(config: &Config) -> Client {
+pub async fn connect(config: &Config) -> Client {
     let (client, connection) = config.connect(NoTls).await.unwrap();
     tokio::spawn(connection); // ends with the client
     client
@@ -133,7 +132,7 @@ fn start() -> Server {
     }
 }
 
-pub(crate) fn is_installed() -> bool {
+pub fn is_installed() -> bool {
     binaries().is_some()
 }
 

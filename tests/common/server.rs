@@ -1,5 +1,4 @@
 //! Servers with adjustable clocks and disks, and more settings at their next start.
-#![allow(dead_code)]
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -19,10 +18,10 @@ const SETTINGS: &str = "settings";
 
 /// Builds a server binary for a testbed ([`TestbedBuilder::server`](quorlock::testbed::TestbedBuilder::server)). Tests can then
 /// tamper with each node.
-pub(crate) fn tampered() -> PathBuf {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    fs::create_dir_all(folder).unwrap();
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/common/tamper.c");
+pub fn tampered() -> PathBuf {
+    let folder = crate::build_folder().join("tampered");
+    fs::create_dir_all(&folder).unwrap();
+    let source = crate::root().join("tests/common/tamper.c");
     let library = put(&folder.join("tamper.so"), |new| {
         // Rust needs a C compiler for linking.
         let mut compiler = Command::new("cc");
@@ -62,12 +61,12 @@ fn put(path: &Path, make: impl FnOnce(&PathBuf)) -> PathBuf {
 }
 
 /// Sets how far a node's clock is ahead of the machine's; negative for behind.
-pub(crate) fn shift(node: &TestNode, micros: i64) {
+pub fn shift(node: &TestNode, micros: i64) {
     tamper(node, SHIFT_AT, micros);
 }
 
 /// Sets how long each sync of a node's disk takes, beside the time that it takes by itself.
-pub(crate) fn slow_disk(node: &TestNode, sync: Duration) {
+pub fn slow_disk(node: &TestNode, sync: Duration) {
     tamper(node, SYNC_AT, sync.as_micros() as i64);
 }
 
@@ -80,13 +79,13 @@ fn tamper(node: &TestNode, at: u64, micros: i64) {
     file.write_all_at(&micros.to_ne_bytes(), at).unwrap();
 }
 
-pub(crate) fn shifted(node: &TestNode) -> i64 {
+pub fn shifted(node: &TestNode) -> i64 {
     let bytes = fs::read(node.folder().join(TAMPER)).unwrap();
     i64::from_ne_bytes(bytes[..8].try_into().unwrap())
 }
 
 /// Makes each write of a node's server to a file fail, or lets them succeed again.
-pub(crate) fn fail_writes(node: &TestNode, fail: bool) {
+pub fn fail_writes(node: &TestNode, fail: bool) {
     let server = Pid::from_raw(node.pid().unwrap().try_into().unwrap());
     let limit = Rlimit {
         current: fail.then_some(1),
@@ -96,6 +95,6 @@ pub(crate) fn fail_writes(node: &TestNode, fail: bool) {
 }
 
 /// Sets more settings for all later starts of a node's server.
-pub(crate) fn settings(node: &TestNode, settings: &str) {
+pub fn settings(node: &TestNode, settings: &str) {
     fs::write(node.folder().join(SETTINGS), settings).unwrap();
 }

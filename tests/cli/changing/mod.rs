@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use crate::common::acquire_on_all;
 use crate::support::{PATIENCE, Running, eventually, finish, text, with};
+use common::acquire_on_all;
 
 /// The TTL and the guard window of the clients.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -298,14 +298,7 @@ async fn a_finish_needs_only_scan_beside_the_rights_of_a_lock() {
                 .unwrap();
         }
     };
-    allow(
-        &[
-            vec!["-@all", "+acl", "resetkeys"],
-            crate::common::recommended_rights(),
-        ]
-        .concat(),
-    )
-    .await;
+    allow(&[vec!["-@all", "+acl", "resetkeys"], common::recommended_rights()].concat()).await;
     let urls = Vec::from_iter(testbed.nodes().iter().map(|node| node.unix_url().unwrap()));
     let (_redlock, lease) = hold(&urls[..1]).await;
     fail(&urls[..1], &["change", "--to", &urls[1], "--yes"], 69, "+scan").await;

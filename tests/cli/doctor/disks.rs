@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorlock::testbed::TestNode;
 
 use super::{ON_ONE_HOST, field, finds, recommended, set, tell};
-use crate::server::{fail_writes, slow_disk};
 use crate::support::eventually;
+use common::server::{fail_writes, slow_disk};
 
 async fn becomes(node: &TestNode, status: &str, value: &str) {
     eventually(status, async || field(node, status).await == value).await;

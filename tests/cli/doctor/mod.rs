@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use quorlock::testbed::{TestNode, Testbed};
 use serde_json::Value as Json;
 
-use crate::server::tampered;
 use crate::support::{finish, text, with};
+use common::server::tampered;
 
 /// All nodes of a testbed are on this machine. Each test starts from here: it is the one finding on the recommended set-up.
 const ON_ONE_HOST: &str = "all same_host";

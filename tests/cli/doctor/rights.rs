@@ -70,7 +70,7 @@ async fn missing_rights_are_named() {
 #[tokio::test]
 async fn with_the_recommended_rights_nothing_is_wrong() {
     let testbed = recommended().await;
-    let rights = crate::common::recommended_rights();
+    let rights = common::recommended_rights();
     let urls = user(&testbed, &rights, &[]).await;
     let unchecked: Vec<String> = (0..5).map(|node| format!("{node} not_checked")).collect();
     let expected: Vec<&str> = unchecked

@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorlock::testbed::Testbed;
 
 use super::{ON_ONE_HOST, examine, field, finds, recommended, set, tell};
-use crate::common::open;
 use crate::support::eventually;
+use common::open;
 
 #[tokio::test]
 async fn servers_that_are_no_masters_of_their_own_are_found() {

@@ -3,8 +3,8 @@
 use quorlock::testbed::Testbed;
 
 use super::{ON_ONE_HOST, examine, finds, recommended, set};
-use crate::common::open;
 use crate::support::{finish, holder, text, with};
+use common::open;
 
 #[tokio::test]
 async fn sets_that_are_wrong_are_found() {

@@ -5,9 +5,9 @@ use std::fs;
 use quorlock::testbed::Value;
 
 use super::{ON_ONE_HOST, field, finds, recommended, set, tell};
-use crate::common::open;
-use crate::server::shift;
 use crate::support::eventually;
+use common::open;
+use common::server::shift;
 
 #[tokio::test]
 async fn settings_that_are_wrong_are_found() {

@@ -1,0 +1,201 @@
+//! The tool of the last release beside today's, on the same nodes. `make compat` builds it, and runs these tests.
+
+use std::env;
+
+use quorlock::testbed::Testbed;
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use crate::support::{Running, eventually, finish, numbers, program, text};
+
+/// Short, so that a change of the set is soon over.
+const SETTINGS: [(&str, &str); 3] = [
+    ("QUORLOCK_GUARD_WINDOW", "6s"),
+    ("QUORLOCK_TTL", "6s"),
+    ("QUORLOCK_FOLLOW_CHANGES", "true"),
+];
+
+struct Tool {
+    path: String,
+    urls: Vec<String>,
+}
+
+impl Tool {
+    fn command(&self, words: &str) -> Command {
+        let mut command = program(&self.path, &self.urls);
+        command.envs(SETTINGS).args(words.split(' '));
+        command
+    }
+
+    async fn ends(&self, words: &str, code: i32) -> String {
+        let output = finish(self.command(words)).await;
+        assert_eq!(
+            output.status.code(),
+            Some(code),
+            "{} {words}: {}",
+            self.path,
+            text(&output.stderr)
+        );
+        text(&output.stdout)
+    }
+
+    async fn json(&self, words: &str) -> Value {
+        serde_json::from_str(&self.ends(&format!("--json {words}"), 0).await).unwrap()
+    }
+
+    async fn token(&self, resource: &str) -> u64 {
+        let words = format!("run --wait 30s {resource} -- printenv QUORLOCK_FENCING_TOKEN");
+        self.ends(&words, 0).await.trim().parse().unwrap()
+    }
+
+    /// Holds a lock until its input is closed. Returns its token, too.
+    async fn hold(&self, verb: &str, resource: &str) -> (Running, u64) {
+        let mut running = Running::start(self.command(&format!("--json {verb} {resource} -- cat")));
+        let token = running.event("acquired").await["fencing_token"].as_u64().unwrap();
+        running.event("started").await;
+        (running, token)
+    }
+}
+
+/// Runs a test twice, with each tool in each part. The set is the first three of five nodes.
+async fn both_ways(test: impl AsyncFn(&Tool, &Tool, &Testbed)) {
+    let released =
+        env::var("QUORLOCK_RELEASED_TOOL").expect("QUORLOCK_RELEASED_TOOL is the path of a release's tool");
+    let today = env!("CARGO_BIN_EXE_quorlock");
+    let one_way = async |paths: [&str; 2]| {
+        let testbed = Testbed::start(5).await.unwrap();
+        let [one, other] = paths.map(|path| Tool {
+            path: path.to_owned(),
+            urls: testbed.urls()[..3].to_vec(),
+        });
+        assert_ne!(one.ends("--version", 0).await, other.ends("--version", 0).await);
+        test(&one, &other, &testbed).await;
+    };
+    tokio::join!(one_way([&released, today]), one_way([today, &released]));
+}
+
+async fn end(mut running: Running) {
+    running.close_input();
+    let (code, said) = running.end().await;
+    assert_eq!(code, Some(0), "{said}");
+}
+
+#[tokio::test]
+#[ignore = "make compat"]
+async fn they_exclude_each_other_and_tokens_rise() {
+    both_ways(async |one, other, testbed| {
+        let (inside, tokens) = (testbed.folder().join("inside"), testbed.folder().join("tokens"));
+        let work = r#"mkdir "$0" && echo "$QUORLOCK_FENCING_TOKEN" >>"$1" && sleep 0.02 && rmdir "$0""#;
+        let contend = async |tool: &Tool| {
+            for _ in 0..10 {
+                let mut command = tool.command("run --wait forever job -- sh -c");
+                command.arg(work).args([&inside, &tokens]);
+                let output = finish(command).await;
+                assert!(output.status.success(), "{}", text(&output.stderr));
+            }
+        };
+        tokio::join!(contend(one), contend(other), contend(one), contend(other));
+        let tokens = numbers(&tokens);
+        assert!(
+            tokens.len() == 40 && tokens.is_sorted_by(|a, b| a < b),
+            "{tokens:?}"
+        );
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "make compat"]
+async fn each_names_the_holder_of_the_other_and_hears_its_release() {
+    both_ways(async |one, other, _| {
+        let (holder, token) = one.hold("run --name first", "job").await;
+        other.ends("run --wait 3s job -- true", 75).await;
+        assert_eq!(other.json("show job").await["holder"]["name"], "first");
+        let mut waiter = Running::start(other.command("--json run --wait forever job -- true"));
+        waiter.event("waiting").await;
+        end(holder).await;
+        assert!(waiter.event("acquired").await["fencing_token"].as_u64() > Some(token));
+        end(waiter).await;
+
+        let (mut holder, _) = one.hold("run", "job").await;
+        let owner = other.json("show job").await["owner"].as_str().unwrap().to_owned();
+        other.ends(&format!("break job --owner {owner}"), 0).await;
+        assert_eq!(holder.event("lost").await["reason"], "gone");
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "make compat"]
+async fn each_reads_the_marks_handles_and_terms_of_the_other() {
+    both_ways(async |one, other, _| {
+        one.ends("run --once-per 365d report -- true", 0).await;
+        other.ends("run --once-per 365d -E 9 report -- true", 9).await;
+
+        let acquired = one.json("acquire deploy").await;
+        let handle = acquired["handle"].as_str().unwrap();
+        let extended = other.json(&format!("extend {handle}")).await;
+        assert_eq!(extended["fencing_token"], acquired["fencing_token"]);
+        other.ends(&format!("release {handle}"), 0).await;
+        one.ends(&format!("extend {handle}"), 79).await;
+
+        let (leader, term) = one.hold("lead", "scheduler").await;
+        eventually("the term is stored", async || {
+            finish(other.command("leader scheduler")).await.status.success()
+        })
+        .await;
+        assert_eq!(other.json("leader scheduler").await["term"], term);
+        end(leader).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "make compat"]
+async fn each_refuses_another_list_of_the_other() {
+    both_ways(async |one, other, testbed| {
+        let (holder, _) = one.hold("run", "job").await;
+        other
+            .ends(
+                &format!("run --nodes {} job -- true", testbed.urls().join(",")),
+                78,
+            )
+            .await;
+        end(holder).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "make compat"]
+async fn each_follows_and_finishes_a_change_of_the_other() {
+    both_ways(async |one, other, testbed| {
+        other.ends("run --once-per 365d report -- true", 0).await;
+        let ((first, token), (second, _)) = (one.hold("run", "job").await, other.hold("run", "second").await);
+        let target = &testbed.nodes()[2..];
+        let to = Vec::from_iter(target.iter().map(|node| node.url())).join(",");
+        one.ends(&format!("members change --yes --no-finish --to {to}"), 0)
+            .await;
+        other.ends("members finish --yes", 0).await;
+
+        for node in &testbed.nodes()[..2] {
+            node.kill().await.unwrap();
+        }
+        let addresses = Vec::from_iter(target.iter().map(|node| node.addr().to_string()));
+        for (tool, held) in [(one, "second"), (other, "job")] {
+            let set = &tool.json(&format!("members --nodes {to}")).await["set"];
+            assert_eq!((&set["version"], &set["members"]), (&json!(2), &json!(addresses)));
+            tool.ends(&format!("run --nodes {to} --wait 1s {held} -- true"), 75)
+                .await;
+            tool.ends(
+                &format!("run --nodes {to} --once-per 365d -E 9 report -- true"),
+                9,
+            )
+            .await;
+        }
+        end(first).await;
+        end(second).await;
+        assert!(other.token(&format!("--nodes {to} job")).await > token);
+    })
+    .await;
+}

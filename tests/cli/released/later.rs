@@ -1,0 +1,198 @@
+//! Data of an unknown format gets a clear error. It is not overwritten, and not read as "free" or "not done".
+
+use common::acquire_on_all;
+use quorlock::Redlock;
+use quorlock::node::Fault;
+use quorlock::testbed::{TestNode, Testbed};
+
+use super::{ends, tell, value};
+use crate::support::{Running, eventually, json, with};
+use crate::testbed;
+
+const LATER: &str = "v2 1829088000000 31536000000";
+
+async fn set(nodes: &[TestNode], key: &str, value: &str) {
+    for node in nodes {
+        tell(node, &["SET", key, value]).await;
+    }
+}
+
+async fn assert_kept(nodes: &[TestNode], key: &str, kept: &str) {
+    for node in nodes {
+        assert_eq!(value(node, key).await, kept);
+    }
+}
+
+/// Checks that the command fails, and names the key and the likely reason.
+async fn refused(testbed: &Testbed, words: &str, key: &str) {
+    let said = ends(&testbed.urls(), words, 69).await;
+    assert!(
+        said.contains(&format!("{key:?}")) && said.contains("a later version"),
+        "{words}: {said}"
+    );
+}
+
+#[tokio::test]
+async fn a_mark_on_any_node_keeps_the_work_from_running() {
+    let key = "quorlock:job#done";
+    for (nodes, mark) in [(3, LATER), (1, LATER), (1, "2:1829088000000:31536000000")] {
+        let testbed = testbed().await;
+        let nodes = &testbed.nodes()[..nodes];
+        set(nodes, key, mark).await;
+        // Without the third node, the first one must answer.
+        testbed.nodes()[2].kill().await.unwrap();
+        refused(&testbed, "run --once-per 365d job -- true", key).await;
+        refused(&testbed, "show job", key).await;
+        assert_kept(&nodes[..1], key, mark).await;
+        ends(&testbed.urls(), "run job -- true", 0).await;
+    }
+}
+
+#[tokio::test]
+async fn a_quorum_without_marks_does_not_outvote_an_unknown_one() {
+    let testbed = testbed().await;
+    let (key, nodes) = ("quorlock:job#done", &testbed.nodes()[..1]);
+    set(nodes, key, LATER).await;
+    let redlock = Redlock::connect(testbed.urls()).await.unwrap();
+    let lease = acquire_on_all(&redlock, "job").await;
+    let period = quorlock::Period::containing(std::time::SystemTime::now(), quorlock::MAX_TTL).unwrap();
+    let error = lease.is_done(period).await.unwrap_err();
+    assert!(error.to_string().contains(key), "{error}");
+    // A mark that can be read still counts.
+    lease.mark_done(period).await.unwrap();
+    assert_eq!(lease.is_done(period).await, Ok(true));
+    assert_kept(nodes, key, LATER).await;
+}
+
+#[tokio::test]
+async fn a_term_is_no_vacancy() {
+    let testbed = testbed().await;
+    let key = "quorlock:job#term";
+    set(testbed.nodes(), key, LATER).await;
+    let mut leader = Running::start(with(&testbed.urls(), &["lead", "job", "--", "cat"]));
+    while !leader.said().await.contains(key) {}
+    refused(&testbed, "leader job", key).await;
+    assert_kept(testbed.nodes(), key, LATER).await;
+}
+
+#[tokio::test]
+async fn a_counter_gives_no_token_and_is_not_healed() {
+    let testbed = testbed().await;
+    let (key, first) = ("quorlock:job#fence", &testbed.nodes()[..1]);
+    let redlock = Redlock::connect(testbed.urls()).await.unwrap();
+    let lease = acquire_on_all(&redlock, "job").await;
+    eventually("the node has the key", async || {
+        !value(&first[0], "quorlock:job").await.is_empty()
+    })
+    .await;
+    set(first, key, LATER).await;
+    tell(&first[0], &["DEL", "quorlock:job"]).await;
+    let before = common::calls(&first[0], "del").await;
+    eventually("a heal has set the key, and has taken it back", async || {
+        lease.extend().await.unwrap();
+        assert_kept(first, key, LATER).await;
+        common::calls(&first[0], "del").await > before
+    })
+    .await;
+    let _ = lease.release().await;
+
+    set(testbed.nodes(), key, LATER).await;
+    refused(&testbed, "run --no-wait job -- true", key).await;
+    refused(&testbed, "show job", key).await;
+    assert_kept(testbed.nodes(), key, LATER).await;
+}
+
+#[tokio::test]
+async fn a_lock_is_held() {
+    let testbed = testbed().await;
+    set(testbed.nodes(), "quorlock:job", LATER).await;
+    ends(&testbed.urls(), "run --wait 3s job -- true", 75).await;
+    assert_eq!(json(&testbed.urls(), &["show", "job"]).await["status"], "held");
+    assert_kept(testbed.nodes(), "quorlock:job", LATER).await;
+}
+
+#[tokio::test]
+async fn registrations_leave_a_node_without_a_vote() {
+    let key = "quorlock:#views";
+    // A whole line, and the list in a line.
+    for lists in [LATER, "1 1 5000 99999999999999 - v2 a b c"] {
+        let testbed = testbed().await;
+        set(testbed.nodes(), key, lists).await;
+        refused(&testbed, "run job -- true", key).await;
+        refused(&testbed, "members", key).await;
+        assert_kept(testbed.nodes(), key, lists).await;
+    }
+}
+
+#[tokio::test]
+async fn a_running_client_says_why_and_returns_by_itself() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let redlock = Redlock::connect(testbed.urls()).await.unwrap();
+    set(testbed.nodes(), "quorlock:#views", LATER).await;
+    eventually("the node is left out", async || {
+        redlock.nodes()[0].left_out.is_some()
+    })
+    .await;
+    let error = redlock.lock("job").try_acquire().await.unwrap_err();
+    let fault = error.votes().unwrap().iter().next().unwrap().answer.clone();
+    assert_eq!(
+        fault.and_then(Result::err).as_ref().map(Fault::kind),
+        Some("unknown_format")
+    );
+    tell(&testbed.nodes()[0], &["DEL", "quorlock:#views"]).await;
+    assert!(redlock.lock("job").acquire().await.is_ok());
+}
+
+#[tokio::test]
+async fn a_record_leaves_a_node_without_a_vote() {
+    let key = "quorlock:#node";
+    let testbed = Testbed::start(1).await.unwrap();
+    let record = value(&testbed.nodes()[0], key).await;
+    let with_later_view = format!("{record}\n{LATER}");
+    set(testbed.nodes(), key, &with_later_view).await;
+    refused(&testbed, "run job -- true", key).await;
+    assert_kept(testbed.nodes(), key, &with_later_view).await;
+
+    let later = record.replacen('1', "2", 1);
+    set(testbed.nodes(), key, &later).await;
+    let said = ends(&testbed.urls(), "run job -- true", 78).await;
+    assert!(said.contains(key) && said.contains("another version"), "{said}");
+    assert_kept(testbed.nodes(), key, &later).await;
+}
+
+#[tokio::test]
+async fn a_change_of_the_set_neither_drops_nor_replaces_it() {
+    for (node, key) in [
+        (0, "quorlock:job#done"),
+        (0, "quorlock:job#fence"),
+        (1, "quorlock:job#done"),
+    ] {
+        let testbed = Testbed::start(2).await.unwrap();
+        let urls = testbed.urls();
+        ends(
+            &urls[..1],
+            "run --guard-window 3s --ttl 3s --once-per 365d job -- true",
+            0,
+        )
+        .await;
+        let nodes = &testbed.nodes()[node..=node];
+        set(nodes, key, LATER).await;
+        let change = format!("members change --guard-window 3s --yes --to {}", urls[1]);
+        let said = ends(&urls[..1], &change, 69).await;
+        assert!(said.contains(key) && said.contains("a later version"), "{said}");
+        assert_kept(nodes, key, LATER).await;
+    }
+}
+
+#[tokio::test]
+async fn a_handle_names_its_format() {
+    let testbed = Testbed::start(1).await.unwrap();
+    for command in ["extend", "release"] {
+        let words = format!("{command} v2:01a2b0ad-4eb6-7b36-8f77-383c002b56a5:1:30000:deploy");
+        let said = ends(&testbed.urls(), &words, 2).await;
+        assert!(
+            said.contains("format 2") && said.contains("a later version"),
+            "{said}"
+        );
+    }
+}

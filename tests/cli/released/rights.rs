@@ -1,0 +1,36 @@
+//! A user with the rights of 0.1.
+
+use quorlock::testbed::{Testbed, Value};
+
+use super::{ends, tell};
+use crate::support::json;
+
+const RIGHTS: &str = "~quorlock:* &quorlock:* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr \
+    +incrby +pexpire +pttl +publish +subscribe +unsubscribe +pubsub|numsub +ping +client|id";
+
+#[tokio::test]
+async fn the_rights_of_0_1_are_enough() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let node = &testbed.nodes()[0];
+    let user = format!("ACL SETUSER locker on >pw {RIGHTS}");
+    tell(node, &Vec::from_iter(user.split(' '))).await;
+    let urls = [format!("redis://locker:pw@{}", node.addr())];
+
+    let first = json(&urls, &["acquire", "job"]).await;
+    ends(
+        &urls,
+        &format!("release {}", first["handle"].as_str().unwrap()),
+        0,
+    )
+    .await;
+    let second = json(&urls, &["acquire", "--counter-retention", "forever", "job"]).await;
+    assert!(second["fencing_token"].as_u64() > first["fencing_token"].as_u64());
+    assert_eq!(tell(node, &["PTTL", "quorlock:job#fence"]).await, Value::Int(-1));
+    assert_eq!(
+        super::value(node, "quorlock:job#fence").await,
+        second["fencing_token"].to_string()
+    );
+
+    let doctor = json(&urls, &["doctor"]).await;
+    assert_eq!(doctor["errors"], 0, "{doctor}");
+}

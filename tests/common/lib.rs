@@ -1,0 +1,154 @@
+//! What the suites share: waiting, asking nodes behind the library's back, servers, processes and logs.
+
+pub mod counted;
+pub mod http;
+pub mod log;
+pub mod polled;
+pub mod postgres;
+pub mod program;
+pub mod server;
+
+use std::future::Future;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorlock::node::NodeState;
+use quorlock::testbed::{TestNode, Testbed};
+use quorlock::{Lease, NodeStatus, Redlock, RedlockBuilder};
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, FromRedisValue};
+use tokio::time::{Instant, sleep};
+
+/// How long to wait for what must happen.
+pub const PATIENCE: Duration = Duration::from_secs(30);
+/// How long to watch for what must not happen. A shorter time can only hide a bug.
+pub const MOMENT: Duration = Duration::from_millis(100);
+
+/// Returns the root of the repository.
+pub fn root() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
+}
+
+/// Returns the folder of the build that this test belongs to: `target/debug`, for instance.
+pub fn build_folder() -> PathBuf {
+    let test = std::env::current_exe().unwrap();
+    test.ancestors().nth(2).unwrap().to_owned()
+}
+
+/// Waits until `is` is true. Panics after `PATIENCE`.
+pub async fn eventually<F: Future<Output = bool>>(what: &str, is: impl FnMut() -> F) {
+    within(PATIENCE, what, is).await;
+}
+
+/// Waits until `is` is true. Panics after `limit`.
+pub async fn within<F: Future<Output = bool>>(limit: Duration, what: &str, mut is: impl FnMut() -> F) {
+    let began = Instant::now();
+    while !is().await {
+        assert!(began.elapsed() < limit, "not within {limit:?}: {what}");
+        // Long waits ask less often: asking takes the processors from other tests.
+        sleep((began.elapsed() / 10).clamp(Duration::from_millis(3), Duration::from_millis(30))).await;
+    }
+}
+
+/// Repeats a set-up until its precondition holds, ten times at most. The set-up returns `None` if the machine was too slow for
+/// it. That must not depend on what the test then asserts.
+pub async fn set_up<T>(precondition: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+    for _ in 0..10 {
+        if let Some(ready) = attempt().await {
+            return ready;
+        }
+        println!("set up again, because this did not hold: {precondition}");
+    }
+    panic!("this held in none of ten set-ups: {precondition}");
+}
+
+/// Connects without the library. A busy machine may take longer than the client's usual half a second.
+pub async fn open(url: &str) -> redis::RedisResult<MultiplexedConnection> {
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(PATIENCE))
+        .set_response_timeout(Some(PATIENCE));
+    let client = redis::Client::open(url)?;
+    client.get_multiplexed_async_connection_with_config(&config).await
+}
+
+/// Sends one command, without the library.
+pub async fn ask<T: FromRedisValue>(url: &str, args: &[&[u8]]) -> redis::RedisResult<T> {
+    let mut connection = open(url).await?;
+    let mut command = redis::Cmd::new();
+    for arg in args {
+        command.arg(*arg);
+    }
+    command.query_async(&mut connection).await
+}
+
+/// Returns a name that no other test or run uses.
+pub fn unique(what: &str) -> String {
+    format!("suite/{}/{what}", uuid::Uuid::new_v4().simple())
+}
+
+/// Counts a node's keys of locks. Counters stay when locks go, and so does what nodes are given to remember.
+const LOCK_KEYS: &str = "return #redis.call('KEYS', '*') - #redis.call('KEYS', '*#fence') - #redis.call('KEYS', '*#node') - #redis.call('KEYS', '*#views') - #redis.call('KEYS', '*#client')";
+
+/// Counts the locks that a node has.
+pub async fn keys(node: &TestNode) -> i64 {
+    let answer = node.command(&["EVAL", LOCK_KEYS, "0"]).await.unwrap();
+    answer.as_int().unwrap()
+}
+
+/// Returns how often the server has executed a command, from scripts too. Redis 6.2 counts `SCRIPT LOAD` as `SCRIPT`.
+pub async fn calls(node: &TestNode, command: &str) -> u64 {
+    let stats = node.command(&["INFO", "commandstats"]).await.unwrap();
+    let stats = stats.as_str().unwrap();
+    let counted = |command| {
+        let prefix = format!("cmdstat_{command}:calls=");
+        stats.lines().find_map(|line| line.strip_prefix(&prefix))
+    };
+    let container = command.split('|').next().unwrap();
+    let found = counted(command).or_else(|| counted(container));
+    found.map_or(0, |rest| rest.split(',').next().unwrap().parse().unwrap())
+}
+
+/// Returns a value from `INFO`; empty without one.
+pub async fn info(node: &TestNode, name: &str) -> String {
+    let info = node.command(&["INFO"]).await.unwrap();
+    let mut lines = info.as_str().unwrap().lines();
+    let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    value.unwrap_or_default().trim().to_owned()
+}
+
+/// Settings for locks of up to an hour on servers that were just started. The restart guard would leave such servers out for an
+/// hour.
+pub fn unguarded<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> RedlockBuilder {
+    let builder = Redlock::builder().urls(urls).restart_guard(false);
+    builder
+        .guard_window(Duration::from_secs(3_600))
+        .connect_timeout(PATIENCE)
+}
+
+/// Connects to all nodes of a testbed that was just started.
+pub async fn connect(testbed: &Testbed) -> Redlock {
+    unguarded(testbed.urls()).connect().await.unwrap()
+}
+
+/// Returns the rights that the README recommends, as words of `ACL SETUSER`.
+pub fn recommended_rights() -> Vec<&'static str> {
+    let mut lines = include_str!("../../README.md").lines().map(str::trim);
+    let rights = lines.find(|line| line.starts_with("resetchannels ")).unwrap();
+    rights.split(' ').collect()
+}
+
+/// Acquires a lock once all nodes give locks. A lease on a bare quorum may not survive the loss of a node.
+pub async fn acquire_on_all(redlock: &Redlock, resource: &str) -> Lease {
+    let votes = |node: &NodeStatus| matches!(node.state, NodeState::Up { .. }) && node.left_out.is_none();
+    eventually("all nodes give locks", async || redlock.nodes().iter().all(votes)).await;
+    redlock.lock(resource).acquire().await.unwrap()
+}
+
+/// Checks the output of a test binary that was started for one test. A name that matches no test would succeed, too.
+pub fn assert_one_passed(output: &std::process::Output) {
+    let [out, err] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(
+        output.status.success() && out.contains(" 1 passed;"),
+        "{out}{err}"
+    );
+}

@@ -1,0 +1,106 @@
+//! Checks the rules of memories (M) exhaustively in small worlds, and that weaker rules fail.
+//!
+//! `rules.rs` has the rules that can be left out, `worlds.rs` the worlds; `lock.rs`, `knowledge.rs` and `events.rs` have the
+//! steps. `search.rs` tries all interleavings.
+
+mod events;
+mod judge;
+mod knowledge;
+mod lock;
+mod rules;
+mod search;
+mod state;
+mod step;
+mod world;
+mod worlds;
+
+use search::Outcome;
+use std::fmt::Write;
+use std::time::Instant;
+use world::World;
+
+const LIMIT: usize = 20_000_000;
+
+/// Checks the small worlds, or the larger ones.
+fn check(worlds: Vec<World>, larger: bool, check: fn(&World) -> Result<(), String>) {
+    let chosen: Vec<&World> = worlds.iter().filter(|world| world.is_larger == larger).collect();
+    assert!(!chosen.is_empty());
+    let failures: Vec<String> = chosen
+        .into_iter()
+        .filter_map(|world| check(world).err())
+        .collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn the_rules_never_give_two_holders() {
+    check(worlds::safe(), false, exhaust);
+}
+
+#[test]
+#[ignore = "larger worlds: make model"]
+fn the_rules_never_give_two_holders_in_larger_worlds() {
+    check(worlds::safe(), true, exhaust);
+}
+
+#[test]
+fn weaker_rules_give_two_holders() {
+    check(worlds::weaker(), false, refute);
+}
+
+#[test]
+#[ignore = "larger worlds: make model"]
+fn weaker_rules_give_two_holders_in_larger_worlds() {
+    check(worlds::weaker(), true, refute);
+}
+
+#[test]
+fn the_known_limits_give_two_holders() {
+    check(worlds::uncovered(), false, refute);
+}
+
+/// Searches all states: two clients must never hold the lock.
+fn exhaust(world: &World) -> Result<(), String> {
+    let started = Instant::now();
+    match world.search(LIMIT) {
+        Outcome::NeverTwoHolders { states } => {
+            println!(
+                "{:64} {states:>9} states {:>6.1?}  never two holders",
+                world.name,
+                started.elapsed()
+            );
+            Ok(())
+        }
+        Outcome::TooLarge { states } => Err(format!("{}: more than {states} states", world.name)),
+        two => Err(table(world, &two)),
+    }
+}
+
+/// Finds a shortest way to two holders.
+fn refute(world: &World) -> Result<(), String> {
+    let outcome = world.search(LIMIT);
+    match outcome {
+        Outcome::TwoHolders { .. } => {
+            println!("{}", table(world, &outcome));
+            Ok(())
+        }
+        _ => Err(format!("{}: there is no way to two holders", world.name)),
+    }
+}
+
+fn table(world: &World, outcome: &Outcome) -> String {
+    let mut table = format!("{:64}", world.name);
+    let Outcome::TwoHolders { states, trace } = outcome else {
+        return table;
+    };
+    let _ = writeln!(table, "{states:>10} states, two holders:");
+    for (step, state) in trace {
+        let clients = state.clients.iter().zip('A'..);
+        let holders: String = clients
+            .filter(|(client, _)| client.holds())
+            .map(|(_, name)| name)
+            .collect();
+        let _ = writeln!(table, "    {:64} {holders}", step.to_string());
+    }
+    table
+}

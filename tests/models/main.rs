@@ -1,0 +1,12 @@
+//! The rules of the design in every interleaving of small worlds, and that weaker rules fail.
+//!
+//! Ignored tests have larger worlds. `make model` runs all, and prints the sizes and how weaker rules fail.
+
+mod fencing;
+mod identity;
+mod reconfiguration;
+
+/// The library's own module, not a copy.
+#[allow(dead_code, unreachable_pub)]
+#[path = "../../src/protocol/mod.rs"]
+mod protocol;

@@ -1,0 +1,63 @@
+//! Names that lead to several addresses, or from one server to another.
+//!
+//! Each test starts itself again in a mount namespace with its own hosts file. No name server is asked.
+
+mod moving;
+mod network;
+mod several;
+
+use std::ffi::OsStr;
+use std::process::Command;
+use std::{env, fs, thread};
+
+const INSIDE: &str = "QUORLOCK_HOSTS_ARE_OURS";
+
+/// Makes a test of each function.
+macro_rules! with_own_hosts {
+    ($($name:ident),* $(,)?) => {
+        mod with_own_hosts {
+            $(
+                #[test]
+                fn $name() {
+                    $crate::addresses::run(super::$name());
+                }
+            )*
+        }
+    };
+}
+use with_own_hosts;
+
+fn run(work: impl Future<Output = ()>) {
+    if env::var_os(INSIDE).is_none() {
+        return go_inside();
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.unwrap().block_on(work);
+}
+
+/// Runs this test again with its own hosts file.
+fn go_inside() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("hosts"), "").unwrap();
+    fs::write(folder.path().join("nsswitch.conf"), "hosts: files\n").unwrap();
+    let mount =
+        "set -e; for file in hosts nsswitch.conf; do mount --bind \"$0/$file\" /etc/$file; done; exec \"$@\"";
+    let inside = |options: &[&str], program: &OsStr| {
+        let mut command = Command::new("unshare");
+        command.args(options).args(["/bin/sh", "-c", mount]);
+        command.arg(folder.path()).arg(program).env(INSIDE, "1");
+        command
+    };
+    let is_allowed = |options: &&&[&str]| {
+        let tried = inside(options, "true".as_ref()).output();
+        tried.is_ok_and(|tried| tried.status.success())
+    };
+    let options: [&[&str]; 2] = [&["--mount"], &["--mount", "--map-root-user"]];
+    let Some(options) = options.iter().find(is_allowed) else {
+        return eprintln!("NOT RUN: namespaces are not allowed here (run as root, or allow them to users)");
+    };
+    let mut command = inside(options, env::current_exe().unwrap().as_os_str());
+    // A test's thread has the name of the test.
+    command.args(["--exact", thread::current().name().unwrap()]);
+    common::assert_one_passed(&command.output().unwrap());
+}

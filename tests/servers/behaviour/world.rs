@@ -1,0 +1,366 @@
+//! Worlds: sets of nodes to test on.
+
+use std::collections::BTreeMap;
+use std::env;
+use std::future::Future;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorlock::node::NodeState;
+use quorlock::testbed::{TestNode, Testbed};
+use quorlock::{Lease, LockRequest, NodeStatus, Redlock, RedlockBuilder};
+use redis::FromRedisValue;
+
+use common::{PATIENCE, ask, eventually, unique};
+
+/// How to start a world.
+#[derive(Clone, Copy)]
+struct Spec {
+    nodes: usize,
+    missing: usize,
+    /// Missing nodes accept connections and stay silent.
+    silent: bool,
+    /// Locks are taken by plain `SET`.
+    plain: bool,
+    /// Tests run on several threads.
+    threads: bool,
+}
+
+const ALL_UP: Spec = Spec {
+    nodes: 3,
+    missing: 0,
+    silent: false,
+    plain: false,
+    threads: false,
+};
+
+/// Returns the world of this name.
+#[rustfmt::skip]
+fn spec(name: &str) -> Spec {
+    match name {
+        "n1" => Spec { nodes: 1, ..ALL_UP },
+        "n3" => ALL_UP,
+        "n4" => Spec { nodes: 4, ..ALL_UP },
+        "n5" => Spec { nodes: 5, ..ALL_UP },
+        "n5_two_dead" => Spec { nodes: 5, missing: 2, ..ALL_UP },
+        "n5_two_silent" => Spec { nodes: 5, missing: 2, silent: true, ..ALL_UP },
+        "n3_plain_set" => Spec { plain: true, ..ALL_UP },
+        "n3_threads" => Spec { threads: true, ..ALL_UP },
+        other => panic!("no world {other}"),
+    }
+}
+
+/// A set of nodes. A minority may be missing, always the last ones.
+pub(crate) struct World {
+    urls: Vec<String>,
+    missing: usize,
+    plain: bool,
+    bed: Option<Testbed>,
+    resources: Mutex<Vec<String>>,
+}
+
+impl World {
+    async fn start(spec: Spec) -> World {
+        let bed = Testbed::builder()
+            .nodes(spec.nodes)
+            // The machine does not lose power, and many servers share its disk.
+            .arg("appendfsync", "no")
+            .start()
+            .await
+            .unwrap();
+        for node in &bed.nodes()[spec.nodes - spec.missing..] {
+            if spec.silent {
+                node.stop().unwrap();
+            } else {
+                node.kill().await.unwrap();
+            }
+        }
+        World {
+            urls: bed.urls(),
+            missing: spec.missing,
+            plain: spec.plain,
+            bed: Some(bed),
+            resources: Mutex::default(),
+        }
+    }
+
+    /// Uses external servers, which others may use at the same time.
+    fn external() -> World {
+        let nodes = env::var("QUORLOCK_NODES").expect("QUORLOCK_NODES names the nodes");
+        let urls: Vec<String> = nodes.split(',').map(|url| url.trim().to_owned()).collect();
+        let missing = env::var("QUORLOCK_DEAD").map_or(0, |dead| dead.trim().parse().unwrap());
+        assert!(
+            missing < urls.len() - urls.len() / 2,
+            "QUORLOCK_DEAD leaves no quorum: no test can pass. Lower it"
+        );
+        World {
+            urls,
+            missing,
+            plain: false,
+            bed: None,
+            resources: Mutex::default(),
+        }
+    }
+
+    /// Stops own servers; deletes the tests' keys on external ones.
+    async fn end(self) {
+        let resources = self
+            .resources
+            .into_inner()
+            .unwrap_or_else(PoisonError::into_inner);
+        match self.bed {
+            Some(bed) => bed.shutdown().await,
+            None => {
+                for resource in resources {
+                    let key = format!("quorlock:{resource}");
+                    let keys = ["", "#fence", "#done", "#term"].map(|suffix| format!("{key}{suffix}"));
+                    let [key, counter, mark, term] = keys.each_ref().map(String::as_bytes);
+                    for url in &self.urls[..self.urls.len() - self.missing] {
+                        let _: i64 = ask(url, &[b"DEL", key, counter, mark, term]).await.unwrap();
+                    }
+                }
+            }
+        }
+    }
+
+    pub(crate) fn nodes(&self) -> usize {
+        self.urls.len()
+    }
+
+    pub(crate) fn quorum(&self) -> usize {
+        self.nodes() / 2 + 1
+    }
+
+    /// Returns the nodes that answer.
+    pub(crate) fn live(&self) -> &[String] {
+        &self.urls[..self.nodes() - self.missing]
+    }
+
+    pub(crate) fn all_live(&self) -> bool {
+        self.missing == 0
+    }
+
+    /// Panics for external nodes.
+    pub(crate) fn servers(&self) -> &[TestNode] {
+        self.bed.as_ref().unwrap().nodes()
+    }
+
+    pub(crate) fn builder(&self) -> RedlockBuilder {
+        Redlock::builder()
+            .urls(&self.urls)
+            .fencing(!self.plain)
+            // No TTL may be longer than the guard window.
+            .guard_window(Duration::from_secs(365 * 24 * 3_600))
+            .restart_guard(false)
+    }
+
+    /// Connects a new client, and waits until all live nodes are up.
+    pub(crate) async fn redlock(&self) -> Redlock {
+        self.connect(self.builder()).await
+    }
+
+    /// Does the same with other settings.
+    pub(crate) async fn connect(&self, builder: RedlockBuilder) -> Redlock {
+        let redlock = builder.connect().await.unwrap();
+        self.all_up(&redlock).await;
+        redlock
+    }
+
+    /// Waits until the client is connected to all live nodes. Connecting returns once a quorum is up.
+    pub(crate) async fn all_up(&self, redlock: &Redlock) {
+        eventually("the nodes are up", || async {
+            let nodes = redlock.nodes();
+            let up = |node: &NodeStatus| matches!(node.state, NodeState::Up { .. });
+            nodes[..self.live().len()].iter().all(up)
+        })
+        .await;
+    }
+
+    /// Requests a new resource with a new client.
+    pub(crate) async fn lock(&self, what: &str) -> LockRequest {
+        self.redlock().await.lock(self.resource(what))
+    }
+
+    /// Takes a lock on all nodes that answer, with a client of its own. The lease is not renewed.
+    pub(crate) async fn hold(&self, resource: &str, ttl: Duration) -> Lease {
+        let lock = self.redlock().await.lock(resource).ttl(ttl);
+        let lease = lock.watchdog(false).acquire().await.unwrap();
+        self.spread(resource).await;
+        lease
+    }
+
+    pub(crate) fn resource(&self, what: &str) -> String {
+        let name = unique(what);
+        self.resources
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(name.clone());
+        name
+    }
+
+    /// Returns a TTL that outlasts the test, unless nodes are missing: their clean-up lasts until then.
+    pub(crate) fn ttl(&self) -> Duration {
+        if self.all_live() {
+            Duration::from_secs(3_600)
+        } else {
+            Duration::from_secs(5)
+        }
+    }
+
+    /// Returns a node budget that suffices on a busy machine.
+    pub(crate) fn generous_budget(&self) -> Duration {
+        PATIENCE.min(self.ttl() * 3 / 4)
+    }
+
+    /// Sends a command about the key of `resource` to every live node. `rest` follows the key.
+    pub(crate) async fn tell<T: FromRedisValue>(&self, name: &str, resource: &str, rest: &[&str]) -> Vec<T> {
+        let key = format!("quorlock:{resource}");
+        let mut args = vec![name.as_bytes(), key.as_bytes()];
+        args.extend(rest.iter().map(|arg| arg.as_bytes()));
+        let asked = self.live().iter().map(|url| ask(url, &args));
+        join_all(asked)
+            .await
+            .into_iter()
+            .collect::<redis::RedisResult<_>>()
+            .unwrap()
+    }
+
+    pub(crate) async fn counters(&self, resource: &str) -> Vec<Option<u64>> {
+        self.tell("GET", &format!("{resource}#fence"), &[]).await
+    }
+
+    /// Deletes the counter on live nodes whose bit is set in `losers`.
+    pub(crate) async fn lose(&self, resource: &str, losers: u32) {
+        let key = format!("quorlock:{resource}#fence");
+        for (number, url) in self.live().iter().enumerate() {
+            if losers >> number & 1 == 1 {
+                let _: i64 = ask(url, &[b"DEL", key.as_bytes()]).await.unwrap();
+            }
+        }
+    }
+
+    pub(crate) async fn values(&self, resource: &str) -> Vec<Option<String>> {
+        self.tell("GET", resource, &[]).await
+    }
+
+    /// Returns the key's remaining milliseconds on each live node; -1 without expiry, -2 without key.
+    pub(crate) async fn pttls(&self, resource: &str) -> Vec<i64> {
+        self.tell("PTTL", resource, &[]).await
+    }
+
+    pub(crate) async fn delete(&self, resource: &str) {
+        self.tell::<i64>("DEL", resource, &[]).await;
+    }
+
+    pub(crate) async fn copies(&self, resource: &str) -> usize {
+        self.values(resource).await.iter().flatten().count()
+    }
+
+    /// Waits until every live node has the key. Acquire returns once a quorum has it.
+    pub(crate) async fn spread(&self, resource: &str) {
+        eventually("the key is on every node that answers", || async {
+            self.copies(resource).await == self.live().len()
+        })
+        .await;
+    }
+
+    pub(crate) async fn gone(&self, resource: &str) {
+        eventually("the key is on no node", || async {
+            self.copies(resource).await == 0
+        })
+        .await;
+    }
+}
+
+/// TTL of leases whose end a test waits for.
+pub(crate) const SHORT: Duration = Duration::from_secs(2);
+
+/// For such leases. Attempts may fail on a busy machine, so they are repeated.
+pub(crate) fn short(request: LockRequest) -> LockRequest {
+    request.ttl(SHORT).node_budget(SHORT * 3 / 4).forever()
+}
+
+/// Runs a behaviour on new servers.
+pub(crate) fn run_alone(world: &'static str, behaviour: impl AsyncFnOnce(&World)) {
+    let spec = spec(world);
+    let world = on_a_runtime(false, World::start(spec));
+    on_a_runtime(spec.threads, behaviour(&world));
+    on_a_runtime(false, world.end());
+}
+
+/// Runs a behaviour on the servers that the tests of this process share. They end with the process.
+pub(crate) fn run_shared(world: &'static str, behaviour: impl AsyncFnOnce(&World)) {
+    static WORLDS: Mutex<BTreeMap<&str, Arc<World>>> = Mutex::new(BTreeMap::new());
+    let spec = spec(world);
+    let start = || Arc::new(on_a_runtime(false, World::start(spec)));
+    let world = WORLDS.lock().unwrap().entry(world).or_insert_with(start).clone();
+    on_a_runtime(spec.threads, behaviour(&world));
+}
+
+/// Runs a behaviour on the nodes of `QUORLOCK_NODES`.
+pub(crate) fn run_externally(behaviour: impl AsyncFnOnce(&World)) {
+    let world = World::external();
+    on_a_runtime(false, behaviour(&world));
+    on_a_runtime(false, world.end());
+}
+
+/// Runs `work` on a new runtime, for two minutes at most. Its tasks end with it.
+fn on_a_runtime<T>(threads: bool, work: impl Future<Output = T>) -> T {
+    let mut builder = if threads {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        builder.worker_threads(2);
+        builder
+    } else {
+        tokio::runtime::Builder::new_current_thread()
+    };
+    let limited = async { tokio::time::timeout(Duration::from_secs(120), work).await };
+    let runtime = builder.enable_all().build().unwrap();
+    runtime
+        .block_on(limited)
+        .expect("the test ends within two minutes")
+}
+
+/// Makes a module of tests of one behaviour: one for each of these worlds, and perhaps one for external nodes.
+macro_rules! in_worlds {
+    ($run:ident $name:ident; all; $($external:ident)?) => {
+        $crate::behaviour::world::in_worlds!(
+            $run $name; n1, n3, n4, n5, n5_two_dead, n5_two_silent, n3_plain_set, n3_threads; $($external)?
+        );
+    };
+    ($run:ident $name:ident; $($world:ident),*; $($external:ident)?) => {
+        mod $name {
+            use $crate::behaviour::world;
+            $(
+                #[test]
+                fn $world() {
+                    world::$run(stringify!($world), super::$name);
+                }
+            )*
+            $(
+                #[test]
+                #[ignore = "needs QUORLOCK_NODES: make compose-test"]
+                fn $external() {
+                    world::run_externally(super::$name);
+                }
+            )?
+        }
+    };
+}
+
+/// Runs behaviours in every world.
+macro_rules! behaviours {
+    ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_shared $name; all; external);)* };
+}
+
+/// Runs behaviours that break nodes, or count what they are sent: in every world but the external one.
+macro_rules! on_own_nodes {
+    ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_alone $name; all;);)* };
+}
+
+/// Runs behaviours that do not depend on the number or the state of the nodes.
+macro_rules! in_one_world {
+    ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_shared $name; n3; external);)* };
+}
+
+pub(crate) use {behaviours, in_one_world, in_worlds, on_own_nodes};

@@ -1,0 +1,12 @@
+//! The library on real servers. Each test starts its own, on free loopback ports.
+
+mod addresses;
+mod bad_replies;
+mod behaviour;
+mod data_loss;
+mod interop;
+mod stores;
+mod testbed;
+mod tls;
+mod transport;
+mod two_holders;

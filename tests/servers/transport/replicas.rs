@@ -1,0 +1,193 @@
+//! One master whose votes count once its replica has them (R6).
+
+use std::time::Duration;
+
+use quorlock::node::Fault;
+use quorlock::testbed::{TestNode, Testbed};
+use quorlock::{ConfigError, ConnectError, ExtendError, NodeConfig, Redlock, ReleaseOutcome};
+
+use crate::transport::{PATIENCE, eventually, keys, only_fault};
+use common::MOMENT;
+
+/// Returns a master and its replica.
+async fn pair() -> Testbed {
+    let builder = Testbed::builder().nodes(2).proxies(true);
+    let testbed = builder
+        .arg("repl-diskless-sync-delay", "0")
+        .start()
+        .await
+        .unwrap();
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    let port = master.direct_addr().port().to_string();
+    replica.command(&["REPLICAOF", "127.0.0.1", &port]).await.unwrap();
+    shows(replica, "master_link_status:up").await;
+    testbed
+}
+
+async fn shows(node: &TestNode, line: &str) {
+    eventually(line, async || {
+        node.command(&["INFO"])
+            .await
+            .unwrap()
+            .as_str()
+            .unwrap()
+            .contains(line)
+    })
+    .await;
+}
+
+fn config(node: &TestNode) -> NodeConfig {
+    NodeConfig::from_url(&node.url()).unwrap()
+}
+
+async fn connect(node: NodeConfig) -> Redlock {
+    let builder = Redlock::builder().node(node).node_budget(PATIENCE);
+    builder.connect_timeout(PATIENCE).connect().await.unwrap()
+}
+
+#[tokio::test]
+async fn a_vote_waits_for_the_replica_and_other_requests_do_not() {
+    let testbed = pair().await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    let redlock = connect(config(master).acknowledged_by(1, PATIENCE)).await;
+    let earlier = redlock.lock("earlier").acquire().await.unwrap();
+    assert_eq!(
+        keys(replica).await,
+        2,
+        "the lock, and the key that was waited for"
+    );
+    replica.stop().unwrap();
+    let waiting = tokio::spawn(redlock.lock("job").try_acquire());
+    shows(master, "blocked_clients:1").await;
+    assert_eq!(earlier.release().await, ReleaseOutcome::Released);
+    assert!(!waiting.is_finished());
+    replica.resume().unwrap();
+    assert!(waiting.await.unwrap().unwrap().is_held());
+}
+
+#[tokio::test]
+async fn a_master_whose_replica_was_promoted_grants_and_renews_nothing() {
+    let testbed = pair().await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    let redlock = connect(config(master).acknowledged_by(1, 5 * MOMENT)).await;
+    let lease = redlock.lock("job").forever().acquire().await.unwrap();
+    replica.command(&["REPLICAOF", "NO", "ONE"]).await.unwrap();
+    assert!(matches!(lease.extend().await, Err(ExtendError::NoQuorum { .. })));
+    let refused = redlock.lock("other").try_acquire().await.unwrap_err();
+    assert!(
+        matches!(only_fault(&refused), Fault::NotReplicated { .. }),
+        "{refused}"
+    );
+    redlock.shutdown().await;
+    assert_eq!(
+        master
+            .command(&["EXISTS", "quorlock:other"])
+            .await
+            .unwrap()
+            .as_int(),
+        Some(0)
+    );
+}
+
+#[tokio::test]
+async fn a_lease_outlives_a_fail_over_and_no_other_client_gets_its_lock() {
+    let testbed = pair().await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    let node = config(master).acknowledged_by(1, PATIENCE);
+    let (holder, other) = (connect(node.clone()).await, connect(node).await);
+    let lease = holder.lock("job").acquire().await.unwrap();
+    // The two change their roles, and the address follows the master.
+    replica.command(&["REPLICAOF", "NO", "ONE"]).await.unwrap();
+    let port = replica.direct_addr().port().to_string();
+    master.command(&["REPLICAOF", "127.0.0.1", &port]).await.unwrap();
+    master.proxy().unwrap().lead_to(replica.direct_addr());
+    eventually("the new master renews the lease", async || {
+        other.lock("job").try_acquire().await.unwrap_err();
+        lease.extend().await.is_ok()
+    })
+    .await;
+    eventually("the restart guard refuses new locks", async || {
+        let refused = other.lock("other").try_acquire().await.unwrap_err();
+        only_fault(&refused).gives_locks_in().is_some()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_replicas_of_another_server_acknowledge_nothing() {
+    let (lone, other) = (crate::transport::testbed(1, true).await, pair().await);
+    let node = &lone.nodes()[0];
+    let redlock = connect(config(node).acknowledged_by(1, PATIENCE)).await;
+    // Only new connections go there.
+    node.proxy().unwrap().lead_to(other.nodes()[0].direct_addr());
+    let refused = redlock.lock("job").try_acquire().await.unwrap_err().to_string();
+    assert!(refused.contains("another server"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_dead_connection_holds_up_no_later_vote() {
+    let testbed = pair().await;
+    let master = &testbed.nodes()[0];
+    let redlock = connect(config(master).acknowledged_by(1, Duration::from_secs(3_600))).await;
+    let _lease = redlock.lock("earlier").watchdog(false).acquire().await.unwrap();
+    master.proxy().unwrap().strand();
+    let later = redlock.lock("later").node_budget(20 * MOMENT).within(PATIENCE);
+    assert!(later.acquire().await.unwrap().is_held());
+}
+
+/// `make matrix` has servers of both kinds.
+#[tokio::test]
+async fn disks_are_waited_for_or_the_missing_command_is_named() {
+    let testbed = pair().await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    let acquire = async |within| {
+        connect(config(master).persisted_by(1, within))
+            .await
+            .lock(format!("{within:?}"))
+            .try_acquire()
+            .await
+    };
+    if common::ask::<(i64, i64)>(&master.url(), &[b"WAITAOF", b"0", b"0", b"1"])
+        .await
+        .is_err()
+    {
+        let refused = acquire(PATIENCE).await.unwrap_err().to_string();
+        return assert!(
+            refused.contains("unknown command") && refused.contains("WAITAOF"),
+            "{refused}"
+        );
+    }
+    assert!(acquire(PATIENCE).await.unwrap().is_held());
+    replica
+        .command(&["CONFIG", "SET", "appendonly", "no"])
+        .await
+        .unwrap();
+    assert!(matches!(
+        only_fault(&acquire(MOMENT).await.unwrap_err()),
+        Fault::NotReplicated { .. }
+    ));
+}
+
+#[tokio::test]
+async fn an_acknowledgement_out_of_bounds_is_refused() {
+    for (replicas, within) in [(0, MOMENT), (1, Duration::from_micros(999)), (1, Duration::MAX)] {
+        let node = NodeConfig::from_url("redis+unix:///nowhere")
+            .unwrap()
+            .acknowledged_by(replicas, within);
+        let refused = Redlock::builder().node(node).connect().await;
+        assert!(matches!(
+            refused,
+            Err(ConnectError::Config(ConfigError::Acknowledgement { .. }))
+        ));
+    }
+}

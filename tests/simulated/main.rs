@@ -1,0 +1,5 @@
+//! The protocol without servers: the library's clients and `lock.lua`, on simulated nodes and a paused clock.
+
+mod node_model;
+mod randomised;
+mod scripted;

@@ -1,0 +1,99 @@
+//! Operators who change the set of nodes, get in each other's way, and are killed (I8).
+
+use std::sync::Arc;
+
+use fastrand::Rng;
+use quorlock::Redlock;
+use quorlock::change::{ChangeError, Proposer};
+use tokio::time::{sleep, timeout};
+
+use super::{Workload, ms};
+use crate::randomised::connections::node::{SimulatedNode, address};
+use crate::randomised::plan::LONGEST_TTL;
+
+impl Workload {
+    /// Returns the list for a new client: the first one, unless nodes that have left may forget where the set went.
+    pub(crate) fn own_list(&self) -> Vec<Arc<str>> {
+        let latest = self
+            .ledger
+            .records()
+            .views
+            .last()
+            .cloned()
+            .filter(|_| !self.plan.memory_intact);
+        latest.map_or_else(
+            || (0..self.plan.first_members).map(address).collect(),
+            |view| view.members(),
+        )
+    }
+
+    /// Returns whether losses of data may have left the set without a quorum for good.
+    pub(super) fn may_need_operator(&self) -> bool {
+        self.plan.pins && !self.plan.memory_intact || self.ledger.records().change_is_forgotten
+    }
+
+    fn proposer(&self) -> Proposer {
+        let nodes = SimulatedNode::all(self.plan.clocks.len(), &self.connections);
+        let builder = Redlock::builder()
+            .connect_timeout(ms(2_000))
+            .restart_guard(self.plan.guard.is_some());
+        let builder = builder.guard_window(self.plan.guard.unwrap_or(ms(LONGEST_TTL)));
+        builder.custom_proposer(self.own_list(), Arc::new(nodes)).unwrap()
+    }
+
+    pub(super) async fn change_nodes(self: Arc<Self>, mut rng: Rng) {
+        let mut is_under_way = false;
+        // Often at the same time as the other proposer.
+        sleep(ms(500 * rng.u64(1..=2))).await;
+        while let Some(left @ 1..) = self.plan.until.checked_sub(self.connections.now()) {
+            let life = if rng.u8(..3) == 0 { rng.u64(..400) } else { left };
+            let outcome = timeout(ms(life), self.operate(is_under_way, &mut rng)).await;
+            is_under_way = !matches!(outcome, Ok(Ok(_)));
+            self.ledger.records().tally.count(match outcome {
+                Ok(Ok(done)) => done,
+                Ok(Err(ChangeError::OtherChange(_))) => "change: another came first",
+                Ok(Err(ChangeError::ClocksBehind { .. })) => "change: clocks behind",
+                Ok(Err(_)) => "change: failed",
+                Err(_) => "change: proposer killed",
+            });
+            sleep(ms(rng.u64(1..500))).await;
+        }
+    }
+
+    async fn operate(&self, is_under_way: bool, rng: &mut Rng) -> Result<&'static str, ChangeError> {
+        let mut proposer = self.proposer().pin(self.plan.pins && rng.bool());
+        match rng.u8(..5) {
+            0 if is_under_way => proposer.undo().await.map(|_| "change: undo succeeded"),
+            1..4 if is_under_way => proposer.finish().await.map(|_| "change: finish succeeded"),
+            _ => {
+                let servers = self.plan.clocks.len();
+                let count = rng.usize(1..=servers);
+                let plan = proposer
+                    .plan(rng.choose_multiple((0..servers).map(address), count))
+                    .await?;
+                proposer.carry_out(&plan).await.map(|_| "change: carried out")
+            }
+        }
+    }
+
+    /// After all faults, ends the change that is under way.
+    pub(super) async fn end_change(&self) {
+        let mut proposer = self.proposer();
+        let ended = match proposer.finish().await {
+            Err(ChangeError::ClocksBehind { .. }) => proposer.undo().await,
+            ended => ended,
+        };
+        match ended {
+            // A finish completes the undo of a proposer that was killed.
+            Ok(view) | Err(ChangeError::OtherChange(view)) if view.target().is_none() => {
+                self.ledger.records().tally.count("I8 checked")
+            }
+            Err(_) if self.ledger.records().tally.0.contains_key("memory began") => self
+                .ledger
+                .records()
+                .tally
+                .count("change: not ended after losses of data"),
+            other => self.violated(format!("I8: the change cannot be ended: {other:?}")),
+        }
+    }
+}

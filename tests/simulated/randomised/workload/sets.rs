@@ -1,0 +1,117 @@
+//! Tasks that lock random, overlapping sets of resources.
+
+use std::collections::BTreeSet;
+
+use fastrand::Rng;
+use quorlock::{Drift, LeaseHandle, Redlock};
+use tokio::time::{sleep, timeout};
+
+use super::{LONG, Workload, ms, name};
+use crate::randomised::ledger::End;
+use crate::randomised::plan::Profile;
+
+/// The longest hold of a calm run, and the same with its hand-over, in milliseconds.
+const HOLD: u64 = 100;
+const TURN: u64 = 250;
+
+impl Workload {
+    pub(super) async fn use_set(&self, redlock: &Redlock, rng: &mut Rng) {
+        let resources: BTreeSet<usize> = (0..rng.u8(1..=4))
+            .map(|_| rng.usize(..self.plan.fenced.len()))
+            .collect();
+        let calm = self.plan.profile == Profile::Calm;
+        let tasks: usize = self.plan.tasks.iter().sum();
+        let bound = ((resources.len() + 1) * tasks) as u64 * TURN;
+        // In a calm run, each node answers within its budget.
+        let ttl = self.plan.ttl.0.max(if calm { 500 } else { 0 });
+        let names = resources.iter().copied().map(name);
+        let is_scoped = rng.u8(..4) == 0;
+        let request = if is_scoped {
+            redlock.scope().lock_all(names)
+        } else {
+            redlock.lock_all(names)
+        };
+        let mut request = request
+            .ttl(ms(ttl))
+            .fencing(self.plan.fenced[0])
+            .watchdog(rng.bool());
+        if rng.u8(..6) == 0 {
+            request = request.max_hold(ms(rng.u64(ttl / 2..=ttl * 3)));
+        }
+        let limit = if calm { bound } else { rng.u64(0..=4_000) };
+        let patience = if rng.u8(..8) == 0 {
+            rng.u64(0..=600)
+        } else {
+            LONG * 10
+        };
+        let (acquire, began) = (self.ledger.records().next_acquire(), self.connections.now());
+        let set = match timeout(
+            ms(patience),
+            self.tagged(acquire, request.clone().within(ms(limit)).acquire()),
+        )
+        .await
+        {
+            Ok(Ok(set)) => set,
+            Ok(Err(error)) if calm => {
+                return self.violated(format!("I7: no {resources:?} in {bound} ms: {error}"));
+            }
+            Ok(Err(error)) => return self.refused(&error, limit),
+            Err(_) => return self.ledger.records().tally.count("acquires cancelled"),
+        };
+        self.count_mode(set.leases());
+        let leases = set.leases().iter().zip(resources);
+        let grants: Vec<usize> = leases
+            .map(|(lease, resource)| self.granted(lease, acquire, resource, began))
+            .collect();
+        let watches: Vec<_> = set
+            .leases()
+            .iter()
+            .zip(&grants)
+            .map(|(lease, grant)| self.watch(lease, *grant))
+            .collect();
+        let longest = if calm || rng.bool() { HOLD } else { ttl * 2 };
+        let hold = ms(rng.u64(0..=longest));
+        sleep(hold / 2).await;
+        if is_scoped && set.is_held() {
+            let longer = ms(self.plan.ttl.1.max(ttl));
+            for grant in &grants {
+                self.ledger.records().grants[*grant].validity_micros =
+                    (longer - Drift::default().over(longer)).as_micros() as i64;
+            }
+            if request
+                .ttl(longer)
+                .watchdog(rng.bool())
+                .try_acquire()
+                .await
+                .is_ok()
+            {
+                self.ledger.records().tally.count("set: nested");
+            }
+        }
+        sleep(hold / 2).await;
+        grants
+            .into_iter()
+            .for_each(|grant| self.ended(grant, End::Released));
+        match rng.bool() {
+            true => drop(set.release().await),
+            false => drop(set),
+        }
+        for watch in watches {
+            watch.abort();
+            let _ = watch.await;
+        }
+    }
+
+    fn count_mode(&self, leases: &[LeaseHandle]) {
+        let attempts: BTreeSet<_> = leases.iter().map(LeaseHandle::owner).collect();
+        self.ledger
+            .records()
+            .tally
+            .count(match (leases.len(), attempts.len()) {
+                (1, _) => "set: of one",
+                (_, 1) => "set: acquired together",
+                (_, 2) => "set: acquired in two steps",
+                _ => "set: acquired one by one",
+            });
+    }
+}

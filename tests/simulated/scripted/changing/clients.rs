@@ -1,0 +1,178 @@
+//! Leases, tokens and waiters while the set changes.
+
+use std::time::{Duration, SystemTime};
+
+use quorlock::{AcquireError, ExtendError, Period, ReleaseOutcome};
+use tokio::time::{Instant, sleep};
+
+use super::{NEW, Network, OLD, TTL, addresses, carry_out};
+use crate::scripted::nodes::ms;
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_moves_to_the_new_nodes_and_is_handed_over_there() {
+    let network = Network::new();
+    let (holder, other) = (network.follower(), network.follower());
+    let lease = holder.lock("r").acquire().await.unwrap();
+    let waiter = tokio::spawn(other.lock("r").forever().acquire());
+    let view = network.change(&NEW).await.unwrap();
+    sleep(TTL).await;
+    network.cut_off(&OLD);
+    sleep(2 * TTL).await;
+    assert!(lease.is_held() && !waiter.is_finished());
+    assert_eq!(
+        (view.members(), &view),
+        (addresses(&NEW), &*holder.watch_nodes().borrow())
+    );
+    let (token, released) = (lease.fencing_token(), Instant::now());
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    assert!(waiter.await.unwrap().unwrap().fencing_token() > token);
+    assert!(released.elapsed() < ms(10), "announced, and not found by a poll");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_call_under_a_joint_view_succeeds() {
+    for target in [&NEW[..], &[0, 1, 3]] {
+        let network = Network::new();
+        let take = async |name| {
+            network
+                .follower()
+                .lock(name)
+                .watchdog(false)
+                .try_acquire()
+                .await
+                .unwrap()
+        };
+        let (extended, marked, detached) = (
+            take("extended").await,
+            take("marked").await,
+            take("detached").await.detach().unwrap(),
+        );
+        network.begin(target).await.unwrap();
+        extended.extend().await.unwrap();
+        marked
+            .mark_done(Period::containing(SystemTime::now(), Duration::from_secs(3_600)).unwrap())
+            .await
+            .unwrap();
+        let _held = (
+            network.follower().attach(&detached).await.unwrap(),
+            take("new").await,
+        );
+        marked.extend().await.unwrap();
+        sleep(ms(10)).await;
+        assert!(target.iter().all(|server| network.servers[*server].keys() == 4));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn under_a_joint_view_neither_list_alone_grants_or_renews() {
+    for (cut_off, fencing) in [([0, 1], true), ([0, 1], false), ([3, 4], true), ([3, 4], false)] {
+        let network = Network::new();
+        network.begin(&NEW).await.unwrap();
+        let client = network.follower();
+        let lease = client.lock("held").acquire().await.unwrap();
+        network.cut_off(&cut_off);
+        let refused = client.lock("r").fencing(fencing).try_acquire().await;
+        assert!(
+            matches!(refused, Err(AcquireError::NoQuorum { .. })),
+            "{refused:?}"
+        );
+        assert!(matches!(lease.extend().await, Err(ExtendError::NoQuorum { .. })));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_contender_sets_no_keys_on_new_nodes() {
+    let network = Network::new();
+    let _lease = network.follower().lock("r").acquire().await.unwrap();
+    network.begin(&NEW).await.unwrap();
+    let refused = network.follower().lock("r").try_acquire().await;
+    assert!(matches!(refused, Err(AcquireError::Held { .. })), "{refused:?}");
+    sleep(ms(10)).await;
+    assert_eq!(NEW.map(|server| network.servers[server].executed()), [0; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_new_list_waits_until_leases_of_the_old_one_have_ended() {
+    let network = Network::new();
+    let old = network.client(&OLD);
+    let lease = old.lock("r").acquire().await.unwrap();
+    network.begin(&NEW).await.unwrap();
+    let early = network.client(&NEW);
+    let told = early.lock("r").try_acquire().await.unwrap_err().to_string();
+    assert!(told.contains("Wait until that change is finished"), "{told}");
+    network.proposer().finish().await.unwrap();
+    let _next = network.client(&NEW).lock("r").try_acquire().await.unwrap();
+    assert!(!lease.is_held());
+    let told = old.lock("other").try_acquire().await.unwrap_err().to_string();
+    assert!(
+        told.contains("the set is now [server3, server4, server5]"),
+        "{told}"
+    );
+}
+
+/// The counter is ahead of the clocks, and never reaches the new nodes with a lease.
+#[tokio::test(start_paused = true)]
+async fn tokens_rise_across_a_change() {
+    for is_used_meanwhile in [false, true] {
+        let network = Network::new();
+        let client = network.follower();
+        let token = async || {
+            client
+                .lock("r")
+                .acquire()
+                .await
+                .unwrap()
+                .fencing_token()
+                .unwrap()
+                .get()
+        };
+        let mut last = token().await + 7_900_000;
+        for server in &network.servers[1..3] {
+            ('a'..='z').for_each(|name| server.set_counter(&format!("quorlock:{name}"), 1));
+            server.set_counter("quorlock:r", last);
+        }
+        network.begin(&NEW).await.unwrap();
+        let mut proposer = network.without(&[1]).proposer();
+        let finish = tokio::spawn(async move { proposer.finish().await });
+        if is_used_meanwhile {
+            sleep(ms(500)).await;
+            // A release would raise all counters.
+            let lease = client.lock("r").ttl(ms(500)).acquire().await.unwrap();
+            last = lease.detach().unwrap().fencing_token().unwrap().get();
+        }
+        finish.await.unwrap().unwrap();
+        assert!(token().await > last);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pinned_set_leaves_an_emptied_node_out_until_a_change_admits_it() {
+    for is_pinned in [false, true] {
+        let network = Network::new();
+        carry_out(network.proposer().pin(is_pinned), &[0, 1, 3])
+            .await
+            .unwrap();
+        let lease = network.follower().lock("held").acquire().await.unwrap();
+        network.servers[0].begin_anew();
+        sleep(2 * TTL).await;
+        let lock = || network.without(&[1]).client(&[0, 1, 3]).lock("r");
+        assert_eq!(lock().acquire().await.is_err(), is_pinned);
+        network.change(&[0, 1, 3]).await.unwrap();
+        drop(lock().acquire().await.unwrap());
+        assert!(lease.is_held());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_that_an_undone_change_has_left_end_no_lease() {
+    let network = Network::new();
+    let client = network.follower();
+    network.begin(&NEW).await.unwrap();
+    let first = client.lock("r").acquire().await.unwrap();
+    network.proposer().undo().await.unwrap();
+    first.extend().await.unwrap();
+    assert_eq!(first.release().await, ReleaseOutcome::Released);
+    let second = client.lock("r").ttl(TTL / 6).acquire().await.unwrap();
+    network.change(&NEW).await.unwrap();
+    assert!(second.is_held());
+}

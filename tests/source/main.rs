@@ -1,0 +1,11 @@
+//! Tests that read the source, and run none of it.
+
+mod mutants;
+mod purity;
+
+use std::path::Path;
+
+/// Returns the root of the repository.
+fn root() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
+}
