@@ -152,7 +152,7 @@ lint:
 	$(CARGO) clippy --quiet --package quorlock --package quorlock-released -- -D warnings
 	$(CARGO) clippy --quiet --workspace --all-targets --all-features -- -D warnings
 	shellcheck $(SCRIPTS)
-	ruff check --no-cache scripts
+	ruff check --no-cache --target-version py311 scripts
 	mypy --strict --cache-dir /dev/null scripts/*.py
 	$(CARGO) deny check licenses bans sources
 

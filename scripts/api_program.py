@@ -105,7 +105,7 @@ class Api:
             if "use" in bound:
                 return f"use<{', '.join(next(iter(each.values())) for each in bound['use'])}>"
             if trait := bound.get("trait_bound"):
-                return "?" * (trait["modifier"] == "maybe") + self.path(trait["trait"])
+                return ("?" if trait["modifier"] == "maybe" else "") + self.path(trait["trait"])
             return str(bound["outlives"])
 
         return " + ".join(map(one, bounds))
