@@ -4,10 +4,12 @@ CARGO ?= cargo
 export PATH := $(PATH):$(CURDIR)/target/tools/bin
 
 # The build that all tests share, as in scripts/test.
-ALL := --workspace --exclude quorlock-benches --all-features
+ALL := --workspace --all-features
 WITHOUT_SERVERS := --lib --bins --test simulated --test source
 # The worlds of `behaviour`, and `stores`.
 SHARING := ::n1 ::n3 ::n4 ::n5 stores::
+# Without nextest, the time limit is that of a whole test binary.
+LIMITED := $(CARGO) test --quiet $(ALL) --config 'target."cfg(unix)".runner = "timeout --foreground 5m"'
 SIMULATED := scripts/test --config tests/optimised.toml --test simulated
 # One trial for as long as it is told, with its output.
 TRIAL := scripts/test --profile longest --no-capture
@@ -64,8 +66,8 @@ quick: setup-nextest
 # releases compile with all features in the first line, and with none in the last.
 test: setup-tests
 	scripts/test $(WITHOUT_SERVERS) --test servers --test cli -- $(addprefix --skip ,$(SHARING))
-	timeout --foreground 5m $(CARGO) test --quiet $(ALL) --test servers -- --test-threads 24 $(SHARING)
-	$(CARGO) test --quiet $(ALL) --doc
+	$(LIMITED) --test servers -- --test-threads 24 $(SHARING)
+	$(LIMITED) --doc
 	$(CARGO) check --quiet --package quorlock-released
 
 # The trials on real servers mostly wait, so the others can have the processors meanwhile.
@@ -73,8 +75,9 @@ test-all: test setup-long
 	scripts/test --test long --no-run
 	$(MAKE) --jobs 2 --output-sync --no-print-directory test-long test-computing
 
+# `observed` runs the tool, which cargo builds only beside its own tests.
 test-long: setup-long
-	scripts/test --profile long --test long --test-threads 1
+	scripts/test --profile long --test long --test cli --filterset 'binary(long)' --test-threads 1
 	QUORLOCK_MUTATIONS=1000 scripts/test --profile long --test servers lies_neither many_resources
 
 test-computing: setup-nextest

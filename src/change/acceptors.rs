@@ -133,9 +133,7 @@ impl Acceptors {
     async fn read(&self, address: &str, swap: Option<Swap>) -> Result<Reading, Fault> {
         let node = self.in_time(self.node(address)?.agreement(swap)).await?;
         let acceptor = Acceptor::decode(&node.state).ok_or_else(|| Fault::Protocol {
-            detail:
-                "its record has a list of nodes of an unknown format: a later version's, or a damaged one"
-                    .into(),
+            detail: "its record has a damaged list of nodes".into(),
         })?;
         Ok(Reading { node, acceptor })
     }

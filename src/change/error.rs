@@ -59,6 +59,14 @@ pub enum ChangeError {
     /// Other proposers kept outbidding this one.
     #[error("other processes are changing the set at the same time: stop them, and try again")]
     Outbid,
+    /// A node has a counter or a mark that this version cannot carry over, or may not replace.
+    #[error("the change was not finished, because of {node}: {fault}")]
+    UnknownFormat {
+        /// Its address.
+        node: Arc<str>,
+        /// A [`Fault::UnknownFormat`].
+        fault: Fault,
+    },
     /// Fencing tokens are ahead of the new nodes' clocks, so a counter that expires there could repeat a token.
     #[error("fencing tokens are {} ahead of the new nodes' clocks: correct the clocks, or finish that much later", short(*by))]
     ClocksBehind {

@@ -10,7 +10,7 @@ use super::acceptors::Acceptors;
 use super::error::ChangeError;
 use super::survey::{Survey, require_quorum};
 use crate::node::{Fault, StoredMark};
-use crate::protocol::agreed_view::Member;
+use crate::protocol::agreed_view::{List, Member};
 use crate::protocol::fencing::TEN_YEARS;
 use crate::protocol::quorum::quorum;
 
@@ -31,6 +31,7 @@ pub(super) async fn transfer(
             .map(|member| export(acceptors, survey, member)),
     )
     .await;
+    require_known_formats(members, &exports)?;
     let exports = match may_force && survey.deciders().is_err() {
         true => exports.into_iter().flatten().collect(),
         false => require_quorum(members, exports)?,
@@ -49,7 +50,9 @@ pub(super) async fn transfer(
         .nodes
         .iter()
         .map(|member| import(acceptors, survey, member, &marks));
-    let mut clocks = require_quorum(target, join_all(imports).await)?;
+    let imports = join_all(imports).await;
+    require_known_formats(target, &imports)?;
+    let mut clocks = require_quorum(target, imports)?;
     clocks.sort_unstable_by(|one, other| other.cmp(one));
     let by = Duration::from_micros(floor.saturating_sub(clocks[quorum(target.nodes.len()) - 1]));
     // The clocks catch up during the wait for leases. Any counter may start a second ahead of them.
@@ -57,6 +60,20 @@ pub(super) async fn transfer(
         true => Err(ChangeError::ClocksBehind { by }),
         false => Ok(floor),
     }
+}
+
+/// Fails if any node has met data of an unknown format. A quorum of other nodes does not make up for it: one mark is enough to say
+/// that work is done.
+fn require_known_formats<T>(list: &List, outcomes: &[Result<T, Fault>]) -> Result<(), ChangeError> {
+    for (node, outcome) in list.addresses().into_iter().zip(outcomes) {
+        if let Err(fault @ Fault::UnknownFormat { .. }) = outcome {
+            return Err(ChangeError::UnknownFormat {
+                node,
+                fault: fault.clone(),
+            });
+        }
+    }
+    Ok(())
 }
 
 /// Returns the largest counter and the marks of a member that refuses earlier views.

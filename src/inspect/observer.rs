@@ -161,6 +161,7 @@ impl Observer {
             match (lock.status, lock.owner()) {
                 (LockStatus::Unknown, _) => {}
                 (LockStatus::Held, Some(owner)) => return Some(self.held_by(owner, &lock, sent).await),
+                (LockStatus::Held, None) => return Some(without_term(&lock)),
                 _ => return Some(ElectionState::Vacant),
             }
         }
@@ -186,11 +187,7 @@ impl Observer {
                 .filter(|state| state.value == KeyValue::Owner(owner))
         };
         let Some(term) = keys().find_map(|state| state.term) else {
-            let mut unknown = keys().flat_map(|state| &state.unknown_format);
-            return match unknown.any(|key| key.ends_with(TERM_SUFFIX)) {
-                true => ElectionState::Unknown,
-                false => ElectionState::Vacant,
-            };
+            return without_term(lock);
         };
         if keys().filter_map(|state| state.term).any(|other| other != term) {
             return ElectionState::Unknown;
@@ -204,6 +201,15 @@ impl Observer {
             term,
             until: (sent + remaining).into_std(),
         })
+    }
+}
+
+/// Returns the state of an election whose lock is held, and has no term that this version can read.
+fn without_term(lock: &Inspection) -> ElectionState {
+    let mut unknown = lock.states().flat_map(|state| &state.unknown_format);
+    match unknown.any(|key| key.ends_with(TERM_SUFFIX)) {
+        true => ElectionState::Unknown,
+        false => ElectionState::Vacant,
     }
 }
 

@@ -23,25 +23,26 @@ if operation == 'state' then
   return { state, time[1] * 1000000 + time[2], math.max(redis.call('PTTL', KEYS[2]), 0) }
 end
 
-local COUNTER, MARK = '^%-?%d+$', '^%d+:%d+$'
+-- A pattern, and the most digits of a number in it.
+local COUNTER, MARK = { '^%-?%d+$', 16 }, { '^%d+:%d+$', 15 }
 
 -- Returns a key's value, or '' if there is none; nil if it does not match. Fails if the key may not be read: a counter must not
 -- be overlooked.
-local function text(key, pattern)
+local function text(key, format)
   local value = redis.pcall('GET', key)
   if type(value) == 'table' then return not value.err:find('^WRONGTYPE') and redis.call('GET', key) or nil end
-  return not value and '' or #value <= 31 and value:match(pattern) or nil
+  return not value and '' or not value:find(('%d'):rep(format[2] + 1)) and value:match(format[1]) or nil
 end
 
 if operation == 'export' then
   local page, counters, marks = redis.call('SCAN', ARGV[3], 'MATCH', ARGV[4], 'COUNT', 200), {}, {}
   for _, key in ipairs(page[2]) do
-    local pattern = key:find('#fence$') and COUNTER or key:find('#done$') and MARK
-    local value = pattern and text(key, pattern)
-    if pattern and not value then return { err = 'FORMAT ' .. key } end
-    if pattern == COUNTER then
+    local format = key:find('#fence$') and COUNTER or key:find('#done$') and MARK
+    local value = format and text(key, format)
+    if format and not value then return { err = 'FORMAT ' .. key } end
+    if format == COUNTER then
       counters[#counters + 1] = value
-    elseif pattern == MARK then
+    elseif format == MARK then
       local n = #marks
       marks[n + 1], marks[n + 2], marks[n + 3] = key, value, redis.call('PTTL', key)
     end

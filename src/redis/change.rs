@@ -11,6 +11,7 @@ use super::resp::{self, Value};
 use super::script::OTHER_MEMORY;
 use crate::node::{Agreement, Export, Fault, NodeState, StoredMark, Swap};
 use crate::options::{DONE_SUFFIX, RECORD_SUFFIX, VIEWS_SUFFIX, literal};
+use crate::protocol::acceptor::Acceptor;
 use crate::protocol::memory::{MemoryId, Record};
 use crate::protocol::view::View;
 
@@ -45,9 +46,11 @@ impl ChangeScript {
         else {
             return Err(nonsense());
         };
+        let state = state.as_str().ok_or_else(nonsense)?;
+        Acceptor::decode(state).ok_or_else(|| fault::unknown_format(&self.key(RECORD_SUFFIX)))?;
         Ok(Agreement {
             memory: record.id,
-            state: state.as_str().ok_or_else(nonsense)?.to_owned(),
+            state: state.to_owned(),
             age: Duration::from_micros(clock.saturating_sub(record.since).try_into().unwrap_or(0)),
             clock: clock.unsigned_abs(),
             oldest_counter: record.oldest_counter().try_into().unwrap_or(0),

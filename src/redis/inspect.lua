@@ -15,11 +15,12 @@ local function beginning(key)
   return value or ''
 end
 
--- A value that matches the pattern; '' if there is none or the user may not read it; '?' for other data.
-local function matching(key, pattern)
+-- A value that matches the pattern, with no number longer than `digits`; '' if there is none or the user may not read it; '?' for
+-- other data.
+local function matching(key, pattern, digits)
   local value = redis.pcall('GET', key)
   if type(value) == 'table' then return value.err:find('^WRONGTYPE') and '?' or '' end
-  return not value and '' or #value <= 52 and value:match(pattern) or '?'
+  return not value and '' or #value <= 52 and not value:find(('%d'):rep(digits + 1)) and value:match(pattern) or '?'
 end
 
 local answer = {}
@@ -28,11 +29,11 @@ for i, key in ipairs(KEYS) do
   local value, left = beginning(key), redis.call('PTTL', key)
   if type(value) == 'table' then return value end
   local kind = left == -2 and 0 or value and 1 or 2
-  local count = matching(counter, '^%-?%d+$')
+  local count = matching(counter, '^%-?%d+$', 16)
   answer[n + 1], answer[n + 2], answer[n + 3] = kind, kind == 1 and value:sub(1, 64) or '', left
   answer[n + 4], answer[n + 5] = count, count ~= '' and redis.call('PTTL', counter) or -2
-  answer[n + 6] = matching(key .. '#done', '^%d+:%d+$')
-  local term = kind == 1 and matching(key .. '#term', '^' .. ('[%x-]'):rep(36) .. ('%d'):rep(16) .. '$') or ''
+  answer[n + 6] = matching(key .. '#done', '^%d+:%d+$', 15)
+  local term = matching(key .. '#term', '^' .. ('[%x-]'):rep(36) .. ('%d'):rep(16) .. '$', 52)
   answer[n + 7] = term == '?' and term or term:sub(1, 36) == value and term:sub(37) or ''
 end
 return answer

@@ -19,6 +19,7 @@ const PAGE: &str = "64";
 
 /// Reads the state of each key.
 pub(super) async fn inspect(pipeline: &Pipeline, keys: &[Arc<str>]) -> Result<Vec<KeyState>, Fault> {
+    pipeline.check_readable()?;
     let names: Vec<String> = keys.iter().map(|key| key.to_string()).collect();
     let Value::List(entries) = pipeline.ask_one(resp::eval(INSPECT, &names, &[])).await? else {
         return Err(nonsense());
@@ -36,6 +37,7 @@ pub(super) async fn inspect(pipeline: &Pipeline, keys: &[Arc<str>]) -> Result<Ve
 
 /// Lists keys that match a pattern: those of one page.
 pub(super) async fn scan(pipeline: &Pipeline, pattern: &str, from: u64) -> Result<KeyPage, Fault> {
+    pipeline.check_readable()?;
     let from = from.to_string();
     let command = resp::command(&["SCAN", &from, "MATCH", pattern, "COUNT", PAGE]);
     let Value::List(answer) = pipeline.ask_one(command).await.map_err(fault::of_scan)? else {

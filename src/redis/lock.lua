@@ -122,7 +122,8 @@ for i = 1, last - 1 do
           -- Counts the grant (F1).
           reply = try('INCR', counter)
           if type(reply) == 'table' then
-            reply = reply.err:find('not an integer') and 'FORMAT ' .. counter or reply.err
+            local is_unknown = reply.err:find('not an integer') or reply.err:find('^WRONGTYPE')
+            reply = is_unknown and 'FORMAT ' .. counter or reply.err
           elseif reply < oldest then
             reply = start(counter, now, seed, oldest, retention)
           else
@@ -151,7 +152,7 @@ for i = 1, last - 1 do
               reply = count < raise_to and raise(counter, count, raise_to) or count
             end
           end
-          if type(reply) == 'table' then reply = reply.err end
+          if type(reply) == 'table' then reply = reply.err:find('^WRONGTYPE') and 'FORMAT ' .. counter or reply.err end
         else
           reply = DONE
         end

@@ -359,6 +359,11 @@ impl Pipeline {
         }
     }
 
+    /// Fails if the last look has met data of an unknown format. It may say that locks are held on other nodes.
+    pub(super) fn check_readable(&self) -> Result<(), Fault> {
+        self.state().admission.unreadable.clone().map_or(Ok(()), Err)
+    }
+
     /// Returns a number that rises whenever earlier votes do not count any more.
     pub(super) fn epoch(&self) -> u64 {
         self.epoch.load(SeqCst)

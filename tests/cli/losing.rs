@@ -128,7 +128,7 @@ async fn max_hold_ends_the_command() {
 #[tokio::test]
 async fn a_command_of_another_user_is_said_to_go_on() {
     if !rustix::process::geteuid().is_root() {
-        return eprintln!("not tested: only root can become another user");
+        return common::not_run("only root can become another user");
     }
     let testbed = testbed().await;
     let mut command = program("setpriv", &testbed.urls());

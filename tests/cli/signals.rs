@@ -167,7 +167,7 @@ async fn as_the_first_process_it_waits_for_orphans_and_ends_by_signals() {
         .arg("true")
         .status();
     if !possible.await.is_ok_and(|status| status.success()) {
-        return eprintln!("not tested: this user cannot have a PID namespace of its own");
+        return common::not_run("this user cannot have a PID namespace of its own");
     }
     let testbed = testbed().await;
     let script = "

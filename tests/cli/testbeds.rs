@@ -93,7 +93,7 @@ async fn a_full_folder_for_temporary_files_is_named() {
     let said = text(&output.stderr);
     let code = output.status.code();
     if code == Some(99) || !rustix::process::geteuid().is_root() {
-        return eprintln!("not tested: this user cannot mount anything");
+        return common::not_run("this user cannot mount anything");
     }
     assert_eq!(code, Some(69), "{said}");
     let words = ["No space left", folder.path().to_str().unwrap()];

@@ -152,3 +152,16 @@ pub fn assert_one_passed(output: &std::process::Output) {
         "{out}{err}"
     );
 }
+
+/// Says that this machine cannot run the current test. `scripts/test` repeats that after its summary.
+pub fn not_run(reason: &str) {
+    let line = format!(
+        "NOT RUN: {}: {reason}\n",
+        std::thread::current().name().unwrap_or_default()
+    );
+    eprint!("{line}");
+    if let Some(file) = std::env::var_os("QUORLOCK_NOT_RUN") {
+        let mut file = std::fs::File::options().append(true).open(file).unwrap();
+        std::io::Write::write_all(&mut file, line.as_bytes()).unwrap();
+    }
+}

@@ -35,7 +35,12 @@ async fn refused(testbed: &Testbed, words: &str, key: &str) {
 #[tokio::test]
 async fn a_mark_on_any_node_keeps_the_work_from_running() {
     let key = "quorlock:job#done";
-    for (nodes, mark) in [(3, LATER), (1, LATER), (1, "2:1829088000000:31536000000")] {
+    for (nodes, mark) in [
+        (3, LATER),
+        (1, LATER),
+        (1, "2:1829088000000:31536000000"),
+        (1, "1829088000000000:1000"),
+    ] {
         let testbed = testbed().await;
         let nodes = &testbed.nodes()[..nodes];
         set(nodes, key, mark).await;
@@ -72,6 +77,12 @@ async fn a_term_is_no_vacancy() {
     let mut leader = Running::start(with(&testbed.urls(), &["lead", "job", "--", "cat"]));
     while !leader.said().await.contains(key) {}
     refused(&testbed, "leader job", key).await;
+    leader.close_input();
+    leader.end().await;
+    refused(&testbed, "show job", key).await;
+    // A later version's leader.
+    set(testbed.nodes(), "quorlock:job", LATER).await;
+    refused(&testbed, "leader job", key).await;
     assert_kept(testbed.nodes(), key, LATER).await;
 }
 
@@ -96,10 +107,12 @@ async fn a_counter_gives_no_token_and_is_not_healed() {
     .await;
     let _ = lease.release().await;
 
-    set(testbed.nodes(), key, LATER).await;
-    refused(&testbed, "run --no-wait job -- true", key).await;
-    refused(&testbed, "show job", key).await;
-    assert_kept(testbed.nodes(), key, LATER).await;
+    for counter in [LATER, "99999999999999999999"] {
+        set(testbed.nodes(), key, counter).await;
+        refused(&testbed, "run --no-wait job -- true", key).await;
+        refused(&testbed, "show job", key).await;
+        assert_kept(testbed.nodes(), key, counter).await;
+    }
 }
 
 #[tokio::test]
@@ -118,8 +131,9 @@ async fn registrations_leave_a_node_without_a_vote() {
     for lists in [LATER, "1 1 5000 99999999999999 - v2 a b c"] {
         let testbed = testbed().await;
         set(testbed.nodes(), key, lists).await;
-        refused(&testbed, "run job -- true", key).await;
-        refused(&testbed, "members", key).await;
+        for command in ["run job -- true", "members", "show job", "locks"] {
+            refused(&testbed, command, key).await;
+        }
         assert_kept(testbed.nodes(), key, lists).await;
     }
 }
@@ -150,7 +164,14 @@ async fn a_record_leaves_a_node_without_a_vote() {
     let record = value(&testbed.nodes()[0], key).await;
     let with_later_view = format!("{record}\n{LATER}");
     set(testbed.nodes(), key, &with_later_view).await;
-    refused(&testbed, "run job -- true", key).await;
+    for command in [
+        "run job -- true",
+        "show job",
+        "locks",
+        "members change --pin --yes",
+    ] {
+        refused(&testbed, command, key).await;
+    }
     assert_kept(testbed.nodes(), key, &with_later_view).await;
 
     let later = record.replacen('1', "2", 1);
@@ -162,26 +183,31 @@ async fn a_record_leaves_a_node_without_a_vote() {
 
 #[tokio::test]
 async fn a_change_of_the_set_neither_drops_nor_replaces_it() {
-    for (node, key) in [
-        (0, "quorlock:job#done"),
-        (0, "quorlock:job#fence"),
-        (1, "quorlock:job#done"),
-    ] {
-        let testbed = Testbed::start(2).await.unwrap();
+    // The other two members are a quorum.
+    let [member, new] = [0, 3];
+    let cases = [
+        (member, "quorlock:job#done", LATER),
+        (member, "quorlock:job#done", "1829088000000000:1000"),
+        (member, "quorlock:job#fence", LATER),
+        (new, "quorlock:job#done", LATER),
+    ];
+    let tried = cases.map(async |(node, key, value)| {
+        let testbed = Testbed::start(4).await.unwrap();
         let urls = testbed.urls();
         ends(
-            &urls[..1],
+            &urls[..3],
             "run --guard-window 3s --ttl 3s --once-per 365d job -- true",
             0,
         )
         .await;
         let nodes = &testbed.nodes()[node..=node];
-        set(nodes, key, LATER).await;
-        let change = format!("members change --guard-window 3s --yes --to {}", urls[1]);
-        let said = ends(&urls[..1], &change, 69).await;
+        set(nodes, key, value).await;
+        let change = format!("members change --guard-window 3s --yes --to {}", urls[new]);
+        let said = ends(&urls[..3], &change, 69).await;
         assert!(said.contains(key) && said.contains("a later version"), "{said}");
-        assert_kept(nodes, key, LATER).await;
-    }
+        assert_kept(nodes, key, value).await;
+    });
+    futures_util::future::join_all(tried).await;
 }
 
 #[tokio::test]

@@ -54,7 +54,7 @@ fn go_inside() {
     };
     let options: [&[&str]; 2] = [&["--mount"], &["--mount", "--map-root-user"]];
     let Some(options) = options.iter().find(is_allowed) else {
-        return eprintln!("NOT RUN: namespaces are not allowed here (run as root, or allow them to users)");
+        return common::not_run("namespaces are not allowed here (run as root, or allow them to users)");
     };
     let mut command = inside(options, env::current_exe().unwrap().as_os_str());
     // A test's thread has the name of the test.

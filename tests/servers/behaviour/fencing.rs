@@ -182,7 +182,7 @@ async fn counters_that_are_no_numbers_are_a_fault_and_leave_no_lock(world: &Worl
     for (write, nonsense, named) in [
         ("SET", "seven", "#fence\" holds data of an unknown format"),
         ("SET", "9007199254740991", "fencing counter"),
-        ("RPUSH", "seven", "WRONGTYPE"),
+        ("RPUSH", "seven", "#fence\" holds data of an unknown format"),
     ] {
         let resource = world.resource("job");
         let counter = format!("{resource}#fence");

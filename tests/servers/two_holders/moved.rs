@@ -56,8 +56,12 @@ async fn clients_of_old_and_new_servers_do_not_both_get_a_lock() {
         first.succeed("warm", &Holders::default()).await;
         move_two(&testbed).await;
         let mut second = Client::new("the client of the new servers", || short(&urls));
-        // A connection that was slow is replaced by one to the new server, which gives no locks yet.
-        let lease = first.try_acquire("job", &holders).await.ok()?;
+        let lease = first.try_acquire("job", &holders).await;
+        // A connection that was slow is replaced by one to the new server.
+        for new in &testbed.nodes()[3..] {
+            (common::calls(new, "script|load").await == 0).then_some(())?;
+        }
+        let lease = lease.unwrap();
         let taken = second.contest(&lease, &holders).await;
         drop((lease, taken));
         first.end(&holders).await;

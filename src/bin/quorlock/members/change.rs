@@ -197,7 +197,9 @@ fn failure(error: ChangeError) -> Failure {
             fault: Fault::Unfit(_),
             ..
         } => exit::MISCONFIGURED,
-        ChangeError::NoQuorum { .. } | ChangeError::Unavailable { .. } => exit::NO_QUORUM,
+        ChangeError::NoQuorum { .. }
+        | ChangeError::Unavailable { .. }
+        | ChangeError::UnknownFormat { .. } => exit::NO_QUORUM,
         ChangeError::OtherChange(_) | ChangeError::Outbid => exit::HELD,
         _ => exit::MISCONFIGURED,
     };

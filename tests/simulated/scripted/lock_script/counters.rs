@@ -13,7 +13,9 @@ fn a_grant_that_cannot_be_counted_leaves_no_key() {
         (
             "a list",
             |script| drop(script.command(&["RPUSH", COUNTER, "item"])),
-            Fault::WrongType,
+            Fault::UnknownFormat {
+                key: "lock#fence".into(),
+            },
         ),
         (
             "no number",
@@ -61,7 +63,12 @@ fn a_heal_that_cannot_raise_the_counter_leaves_no_key() {
     let mut script = Script::new();
     script.command(&["RPUSH", COUNTER, "item"]);
     let answer = script.ask(heal(fencing(NOW, None), NOW));
-    assert_eq!(answer, Err(Fault::WrongType));
+    assert_eq!(
+        answer,
+        Err(Fault::UnknownFormat {
+            key: "lock#fence".into()
+        })
+    );
     assert_eq!(script.state().0, None);
 }
 
