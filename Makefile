@@ -83,7 +83,7 @@ test-long: setup-long
 test-computing: setup-nextest
 	QUORLOCK_SIM_SECONDS=30 nice -n 19 $(SIMULATED) --profile long
 	QUORLOCK_MUTATIONS=20000 nice -n 19 scripts/test --test servers urls_are_read
-	nice -n 19 scripts/test --profile long --test models --run-ignored all
+	nice -n 19 scripts/test --profile long --test models --run-ignored all -- --skip largest_worlds
 
 compat: setup-tests
 	scripts/compat

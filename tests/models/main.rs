@@ -1,6 +1,7 @@
 //! The rules of the design in every interleaving of small worlds, and that weaker rules fail.
 //!
-//! Ignored tests have larger worlds. `make model` runs all, and prints the sizes and how weaker rules fail.
+//! Ignored tests have larger worlds. `make test-all` runs all but the largest. `make model` runs all, and prints
+//! the sizes and how weaker rules fail.
 
 mod fencing;
 mod identity;

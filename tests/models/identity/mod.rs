@@ -17,13 +17,13 @@ mod worlds;
 use search::Outcome;
 use std::fmt::Write;
 use std::time::Instant;
-use world::World;
+use world::{Size, World};
 
 const LIMIT: usize = 20_000_000;
 
-/// Checks the small worlds, or the larger ones.
-fn check(worlds: Vec<World>, larger: bool, check: fn(&World) -> Result<(), String>) {
-    let chosen: Vec<&World> = worlds.iter().filter(|world| world.is_larger == larger).collect();
+/// Checks the worlds of one size.
+fn check(worlds: Vec<World>, size: Size, check: fn(&World) -> Result<(), String>) {
+    let chosen: Vec<&World> = worlds.iter().filter(|world| world.size == size).collect();
     assert!(!chosen.is_empty());
     let failures: Vec<String> = chosen
         .into_iter()
@@ -34,29 +34,35 @@ fn check(worlds: Vec<World>, larger: bool, check: fn(&World) -> Result<(), Strin
 
 #[test]
 fn the_rules_never_give_two_holders() {
-    check(worlds::safe(), false, exhaust);
+    check(worlds::safe(), Size::Small, exhaust);
 }
 
 #[test]
 #[ignore = "larger worlds: make model"]
 fn the_rules_never_give_two_holders_in_larger_worlds() {
-    check(worlds::safe(), true, exhaust);
+    check(worlds::safe(), Size::Larger, exhaust);
+}
+
+#[test]
+#[ignore = "minutes for each world: make model"]
+fn the_rules_never_give_two_holders_in_the_largest_worlds() {
+    check(worlds::safe(), Size::Largest, exhaust);
 }
 
 #[test]
 fn weaker_rules_give_two_holders() {
-    check(worlds::weaker(), false, refute);
+    check(worlds::weaker(), Size::Small, refute);
 }
 
 #[test]
 #[ignore = "larger worlds: make model"]
 fn weaker_rules_give_two_holders_in_larger_worlds() {
-    check(worlds::weaker(), true, refute);
+    check(worlds::weaker(), Size::Larger, refute);
 }
 
 #[test]
 fn the_known_limits_give_two_holders() {
-    check(worlds::uncovered(), false, refute);
+    check(worlds::uncovered(), Size::Small, refute);
 }
 
 /// Searches all states: two clients must never hold the lock.

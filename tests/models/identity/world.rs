@@ -23,8 +23,15 @@ pub(crate) struct World {
     pub(crate) frail: Set,
     /// A client looks at all nodes in one step, which leaves fewer interleavings.
     pub(crate) looks_at_once: bool,
-    /// Runs only with `make model`.
-    pub(crate) is_larger: bool,
+    pub(crate) size: Size,
+}
+
+/// How long a search takes: a second, several, or minutes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Size {
+    Small,
+    Larger,
+    Largest,
 }
 
 impl World {
@@ -40,7 +47,7 @@ impl World {
             faults: Faults::default(),
             frail: Set::EMPTY,
             looks_at_once: true,
-            is_larger: false,
+            size: Size::Small,
         }
     }
 

@@ -4,7 +4,7 @@
 
 use crate::identity::rules::Omitted;
 use crate::identity::state::{Faults, Set};
-use crate::identity::world::World;
+use crate::identity::world::{Size, World};
 
 const SMALL: &[usize] = &[0, 1, 2];
 const LARGE: &[usize] = &[0, 1, 2, 3, 4];
@@ -125,7 +125,14 @@ impl World {
 
     fn larger(self) -> World {
         World {
-            is_larger: true,
+            size: Size::Larger,
+            ..self
+        }
+    }
+
+    fn largest(self) -> World {
+        World {
+            size: Size::Largest,
             ..self
         }
     }
@@ -150,7 +157,7 @@ pub(crate) fn safe() -> Vec<World> {
             .moved(1)
             .led_back()
             .stopped()
-            .larger(),
+            .largest(),
         lists("{0,1,2} beside {0,..,4}", SMALL, LARGE),
         lists("{0,..,4} beside {0,..,3,5}", LARGE, &[0, 1, 2, 3, 5]),
         lists("{0,1,2} beside {2,3,4}", SMALL, &[2, 3, 4]),
@@ -215,12 +222,12 @@ pub(crate) fn safe() -> Vec<World> {
             .apart()
             .stopped()
             .larger(),
-        same("two memories lost").lost(2).larger(),
-        same("two addresses moved").moved(2).larger(),
+        same("two memories lost").lost(2).largest(),
+        same("two addresses moved").moved(2).largest(),
         same("two addresses moved, B is lied to")
             .moved(2)
             .lied_to()
-            .larger(),
+            .largest(),
     ]
 }
 
