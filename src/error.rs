@@ -429,7 +429,7 @@ pub enum PeriodError {
         votes: Votes,
     },
     /// A node has a mark that this version cannot read. It may say that the work is done.
-    #[error("the mark of the period cannot be read: {votes}")]
+    #[error("a node has a mark that cannot be read, and that may say that the work is done: {votes}")]
     UnknownFormat {
         /// The nodes' answers. At least one is [`Fault::UnknownFormat`].
         votes: Votes,

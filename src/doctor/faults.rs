@@ -4,6 +4,8 @@ use super::finding::Finding;
 use crate::node::{Fault, Unfit};
 
 pub(super) const GIVE_MEMORY: &str = "give it memory, and look for keys without an expiry";
+const UPGRADE: &str =
+    "upgrade this client, or use another key prefix; delete the key only if no later version has written it";
 pub(super) const REPAIR_DISK: &str = "repair the server's disk, or free space on it; its log has the reason";
 
 /// Returns the finding about a node that does not vote for this reason.
@@ -44,13 +46,11 @@ fn advice(fault: &Fault) -> &'static str {
             Unfit::ClusterMember | Unfit::Sentinel => "name a master of its own",
             Unfit::Duplicate { .. } => "name each server once, and run each node on a machine of its own",
             Unfit::TooOld { .. } => "upgrade it",
-            Unfit::OtherRecord { .. } => "use another key prefix, or delete the key",
+            Unfit::OtherRecord { .. } => UPGRADE,
             Unfit::NoScripts { .. } => "remove rename-command from the server's configuration",
             Unfit::Unreadable { .. } => "name a Redis or Valkey master",
         },
-        Fault::UnknownFormat { .. } => {
-            "upgrade this client; delete the key only if no later version has written it"
-        }
+        Fault::UnknownFormat { .. } => UPGRADE,
         Fault::OutOfMemory => GIVE_MEMORY,
         Fault::ReadOnly | Fault::MasterDown => {
             "make it a master again with REPLICAOF NO ONE, or name another node"

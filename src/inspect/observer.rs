@@ -12,6 +12,7 @@ use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
 use crate::node::{Fault, Holder, KeyState, KeyValue, OwnerToken, ReleaseNotice, ReleaseSink, listen_to_all};
 use crate::options::{MAX_TTL, TERM_SUFFIX};
+use crate::protocol::format::later_format;
 use crate::protocol::quorum::quorum;
 use crate::protocol::token::FencingToken;
 
@@ -207,7 +208,9 @@ impl Observer {
 /// Returns the state of an election whose lock is held, and has no term that this version can read.
 fn without_term(lock: &Inspection) -> ElectionState {
     let mut unknown = lock.states().flat_map(|state| &state.unknown_format);
-    match unknown.any(|key| key.ends_with(TERM_SUFFIX)) {
+    let is_later =
+        |state: &KeyState| matches!(&state.value, KeyValue::Other(text) if later_format(text).is_some());
+    match unknown.any(|key| key.ends_with(TERM_SUFFIX)) || lock.states().any(is_later) {
         true => ElectionState::Unknown,
         false => ElectionState::Vacant,
     }

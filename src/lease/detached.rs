@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::OwnerToken;
+use crate::protocol::format::later_format;
 use crate::protocol::token::FencingToken;
 
 /// A lease that was [detached](crate::Lease::detach): its lock stays held until its TTL is over. Any process may
@@ -102,10 +103,7 @@ impl FromStr for DetachedLease {
     type Err = NotAHandle;
 
     fn from_str(text: &str) -> Result<Self, NotAHandle> {
-        let format = text
-            .strip_prefix('v')
-            .and_then(|rest| rest.split_once(':')?.0.parse().ok());
-        if let later @ Some(2..) = format {
+        if let later @ Some(_) = later_format(text) {
             return Err(NotAHandle { later });
         }
         let mut parts = text.splitn(4, ':');

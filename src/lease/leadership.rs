@@ -92,7 +92,7 @@ async fn proclaim(lease: Arc<LeaseState>, term: FencingToken) {
             round.settle(|_| false).await;
             if let Some(fault) = round.votes().unknown_format().filter(|_| !has_warned) {
                 has_warned = true;
-                tracing::warn!(%fault, "term not stored: observers may not see this leader");
+                tracing::warn!("observers may not see this leader, because its term was not stored: {fault}");
             }
             std::future::pending::<()>().await;
         };

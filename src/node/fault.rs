@@ -340,7 +340,8 @@ pub enum Unfit {
     },
     /// Other data stands where the node's record should.
     #[error(
-        "the key {key:?} holds other data than the record of a node: another version's, or not quorlock's; use another key prefix, or delete it"
+        "the key {key:?} holds other data than the record of a node: it is from a later version of quorlock or from another program; \
+         upgrade this client, or use another key prefix"
     )]
     OtherRecord {
         /// The record's key.

@@ -11,6 +11,7 @@ pub(crate) mod backoff;
 pub(crate) mod election;
 pub(crate) mod expiry;
 pub(crate) mod fencing;
+pub(crate) mod format;
 pub(crate) mod memory;
 pub(crate) mod node_clock;
 pub(crate) mod quorum;

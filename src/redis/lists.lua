@@ -3,7 +3,9 @@
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local answer = {}
-for line in (redis.call('GET', KEYS[1]) or ''):gmatch('[^\n]+') do
+local stored = redis.pcall('GET', KEYS[1])
+if type(stored) == 'table' then return stored.err:find('^WRONGTYPE') and { err = 'FORMAT ' .. KEYS[1] } or stored end
+for line in (stored or ''):gmatch('[^\n]+') do
   local ends, view = line:match('^%d+ %d+ %d+ (%d+) %S+ (.+)$')
   if not view then return { err = 'FORMAT ' .. KEYS[1] } end
   if tonumber(ends) > now then

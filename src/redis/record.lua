@@ -4,7 +4,13 @@
 --   ARGV   the record that was read, or ''; the new record, or none to read only. If a third part follows, the node's time goes
 --          between the second and the third.
 --
--- Returns the record as it is now, or ''; 1 if lists are in use, otherwise 0; and the node's time in microseconds.
+-- Returns the record as it is now, or ''; 1 if lists are in use, otherwise 0; and the node's time in microseconds. Fails with
+-- "FORMAT" and the key if one holds no string.
+
+for _, key in ipairs(KEYS) do
+  local value = redis.pcall('GET', key)
+  if type(value) == 'table' and value.err:find('^WRONGTYPE') then return { err = 'FORMAT ' .. key } end
+end
 
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]

@@ -29,7 +29,9 @@ local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local lines, others, strange = {}, {}, false
 local added, oldest, last = now, now, now + lease
 local longest = last
-for line in (redis.call('GET', KEYS[1]) or ''):gmatch('[^\n]+') do
+local stored = redis.pcall('GET', KEYS[1])
+if type(stored) == 'table' then return stored.err:find('^WRONGTYPE') and { err = 'FORMAT ' .. KEYS[1] } or stored end
+for line in (stored or ''):gmatch('[^\n]+') do
   local since, confirmed, locks, ends, user, view = line:match('^(%d+) (%d+) (%d+) (%d+) (%S+) (.+)$')
   if not view then return { err = 'FORMAT ' .. KEYS[1] } end
   since, confirmed, locks, ends = tonumber(since), tonumber(confirmed), tonumber(locks), tonumber(ends)

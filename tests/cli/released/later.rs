@@ -121,7 +121,26 @@ async fn a_lock_is_held() {
     set(testbed.nodes(), "quorlock:job", LATER).await;
     ends(&testbed.urls(), "run --wait 3s job -- true", 75).await;
     assert_eq!(json(&testbed.urls(), &["show", "job"]).await["status"], "held");
+    ends(&testbed.urls(), "leader job", 69).await;
     assert_kept(testbed.nodes(), "quorlock:job", LATER).await;
+}
+
+#[tokio::test]
+async fn data_that_is_no_string_is_named_too() {
+    for key in ["quorlock:#node", "quorlock:#views"] {
+        let testbed = Testbed::start(1).await.unwrap();
+        let node = &testbed.nodes()[0];
+        tell(node, &["DEL", key]).await;
+        tell(node, &["HSET", key, "format", "2"]).await;
+        for command in ["run job -- true", "status", "members"] {
+            let said = ends(&testbed.urls(), command, 69).await;
+            assert!(
+                said.contains(key) && said.contains("a later version"),
+                "{command}: {said}"
+            );
+        }
+        assert_eq!(tell(node, &["HGET", key, "format"]).await.as_str(), Some("2"));
+    }
 }
 
 #[tokio::test]
@@ -168,6 +187,7 @@ async fn a_record_leaves_a_node_without_a_vote() {
         "run job -- true",
         "show job",
         "locks",
+        "members",
         "members change --pin --yes",
     ] {
         refused(&testbed, command, key).await;
@@ -177,7 +197,11 @@ async fn a_record_leaves_a_node_without_a_vote() {
     let later = record.replacen('1', "2", 1);
     set(testbed.nodes(), key, &later).await;
     let said = ends(&testbed.urls(), "run job -- true", 78).await;
-    assert!(said.contains(key) && said.contains("another version"), "{said}");
+    assert!(
+        said.contains(key) && said.contains("upgrade this client"),
+        "{said}"
+    );
+    refused(&testbed, "members", key).await;
     assert_kept(testbed.nodes(), key, &later).await;
 }
 

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use quorlock::change::Survey;
-use quorlock::node::Fault;
+use quorlock::node::{Fault, Unfit};
 use quorlock::{NodeList, Registrations};
 use serde_json::{Value, json};
 
@@ -25,7 +25,16 @@ pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, F
     let asked = nodes::urls(&existing.nodes)?.len();
     let mut proposer = change::proposer(&arguments, Vec::new(), report)?;
     let (found, survey) = tokio::join!(nodes::builder_for(existing)?.registrations(), proposer.survey());
-    let found = found.map_err(Failure::usage)?;
+    let mut found = found.map_err(Failure::usage)?;
+    // What such a node says of lists is not the whole truth.
+    for node in survey.nodes() {
+        if let Some(fault @ (Fault::UnknownFormat { .. } | Fault::Unfit(Unfit::OtherRecord { .. }))) =
+            &node.fault
+            && found.faults.iter().all(|(other, _)| *other != node.address)
+        {
+            found.faults.push((node.address.clone(), fault.clone()));
+        }
+    }
     out::print(
         report,
         || document(&found, &survey),
@@ -36,7 +45,7 @@ pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, F
 
 fn code(found: &Registrations, asked: usize) -> u8 {
     match found.lists.len() {
-        _ if found.faults.len() == asked => exit::NO_QUORUM,
+        _ if found.faults.len() >= asked => exit::NO_QUORUM,
         _ if found.has_conflict => exit::MISCONFIGURED,
         _ => exit::OK,
     }
@@ -96,7 +105,7 @@ fn text(found: &Registrations, survey: &Survey, asked: usize) -> String {
         return text + &set::text(survey);
     }
     let verdict = match found.lists.len() {
-        _ if found.faults.len() == asked => "no node could be asked",
+        _ if found.faults.len() >= asked => "no node could be asked",
         0 => "no list of nodes is in use: no client takes locks on these nodes",
         1 => "one list of nodes is in use",
         _ if found.has_conflict => {
