@@ -80,9 +80,10 @@ test-long: setup-long
 	scripts/test --profile long --test long --test cli --filterset 'binary(long)' --test-threads 1
 	QUORLOCK_MUTATIONS=1000 scripts/test --profile long --test servers lies_neither many_resources
 
+# The first line builds nothing, so `test-long` need not wait for cargo to start.
 test-computing: setup-nextest
-	QUORLOCK_SIM_SECONDS=30 nice -n 19 $(SIMULATED) --profile long
 	QUORLOCK_MUTATIONS=20000 nice -n 19 scripts/test --test servers urls_are_read
+	QUORLOCK_SIM_SECONDS=30 nice -n 19 $(SIMULATED) --profile long
 	nice -n 19 scripts/test --profile long --test models --run-ignored all -- --skip largest_worlds
 
 compat: setup-tests

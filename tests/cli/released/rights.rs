@@ -12,7 +12,7 @@ const RIGHTS: &str = "~quorlock:* &quorlock:* +evalsha +eval +script|load +info 
 async fn the_rights_of_0_1_are_enough() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
-    let user = format!("ACL SETUSER locker on >pw {RIGHTS}");
+    let user = format!("ACL SETUSER locker on >pw resetchannels {RIGHTS}");
     tell(node, &Vec::from_iter(user.split(' '))).await;
     let urls = [format!("redis://locker:pw@{}", node.addr())];
 
