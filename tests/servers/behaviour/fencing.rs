@@ -127,6 +127,8 @@ async fn counters_agree_and_expire(world: &World) {
 }
 
 async fn counters_are_kept_as_long_as_asked_for(world: &World) {
+    // A counter that is raised to agree with the others lives longer.
+    settled(world).await;
     for (ttl, retention, kept) in [
         (30, Some(Duration::from_secs(300)), Some(300)),
         (30, Some(Duration::MAX), None),
