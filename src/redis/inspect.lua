@@ -23,6 +23,8 @@ local function matching(key, pattern, digits)
   return not value and '' or #value <= 52 and not value:find(('%d'):rep(digits + 1)) and value:match(pattern) or '?'
 end
 
+local TERM = '^' .. ('[%x-]'):rep(36) .. ('%d'):rep(16) .. '$'
+
 local answer = {}
 for i, key in ipairs(KEYS) do
   local n, counter = 7 * i - 7, key .. '#fence'
@@ -33,7 +35,7 @@ for i, key in ipairs(KEYS) do
   answer[n + 1], answer[n + 2], answer[n + 3] = kind, kind == 1 and value:sub(1, 64) or '', left
   answer[n + 4], answer[n + 5] = count, count ~= '' and redis.call('PTTL', counter) or -2
   answer[n + 6] = matching(key .. '#done', '^%d+:%d+$', 15)
-  local term = matching(key .. '#term', '^' .. ('[%x-]'):rep(36) .. ('%d'):rep(16) .. '$', 52)
+  local term = matching(key .. '#term', TERM, 52)
   answer[n + 7] = term == '?' and term or term:sub(1, 36) == value and term:sub(37) or ''
 end
 return answer

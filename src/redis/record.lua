@@ -7,18 +7,20 @@
 -- Returns the record as it is now, or ''; 1 if lists are in use, otherwise 0; and the node's time in microseconds. Fails with
 -- "FORMAT" and the key if one holds no string.
 
-for _, key in ipairs(KEYS) do
+local stored = {}
+for i, key in ipairs(KEYS) do
   local value = redis.pcall('GET', key)
-  if type(value) == 'table' and value.err:find('^WRONGTYPE') then return { err = 'FORMAT ' .. key } end
+  if type(value) == 'table' then return value.err:find('^WRONGTYPE') and { err = 'FORMAT ' .. key } or value end
+  stored[i] = value
 end
 
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
 -- Further lines are about changes of the set (change.lua). They stay: a view that was decided is true for a new memory, too.
-local found, rest = (redis.call('GET', KEYS[1]) or ''):match('^(.?[^\n]*)(.*)$')
+local found, rest = (stored[1] or ''):match('^(.?[^\n]*)(.*)$')
 if ARGV[2] and found == ARGV[1] then
   found = ARGV[2]
   if ARGV[3] then found = ('%s%016.0f%s'):format(ARGV[2], now, ARGV[3]) end
   redis.call('SET', KEYS[1], found .. rest)
 end
-return { found, redis.call('GET', KEYS[2]) and 1 or 0, now }
+return { found, stored[2] and 1 or 0, now }
