@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorlock::node::NodeState;
-use quorlock::testbed::{TestNode, Testbed};
+use quorlock::testbed::{TestNode, Testbed, Value};
 use quorlock::{Lease, NodeStatus, Redlock, RedlockBuilder};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, FromRedisValue};
@@ -33,6 +33,13 @@ pub fn root() -> &'static Path {
 pub fn build_folder() -> PathBuf {
     let test = std::env::current_exe().unwrap();
     test.ancestors().nth(2).unwrap().to_owned()
+}
+
+/// Returns a node's answer to a command. Panics if it is an error.
+pub async fn tell(node: &TestNode, command: &[&str]) -> Value {
+    let answer = node.command(command).await.unwrap();
+    assert!(!answer.is_error(), "{command:?}: {answer:?}");
+    answer
 }
 
 /// Waits until `is` is true. Panics after `PATIENCE`.

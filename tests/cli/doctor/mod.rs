@@ -47,8 +47,7 @@ async fn finds(what: &str, urls: &[String], options: &[&str], code: i32, expecte
 }
 
 async fn tell(node: &TestNode, command: &[&str]) -> String {
-    let answer = node.command(command).await.unwrap();
-    assert!(!answer.is_error(), "{command:?}: {answer:?}");
+    let answer = common::tell(node, command).await;
     answer.as_str().unwrap_or_default().to_owned()
 }
 

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::{env, fs};
 
+use common::tell;
 use quorlock::testbed::TestNode;
 
 use crate::support::{finish, text, with};
@@ -53,12 +54,6 @@ async fn ends(urls: &[String], words: &str, code: i32) -> String {
     let said = text(&output.stdout) + &text(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{words}: {said}");
     said
-}
-
-async fn tell(node: &TestNode, command: &[&str]) -> quorlock::testbed::Value {
-    let answer = node.command(command).await.unwrap();
-    assert!(!answer.is_error(), "{command:?}: {answer:?}");
-    answer
 }
 
 /// Returns a key's value; empty if there is none.

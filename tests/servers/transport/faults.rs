@@ -84,8 +84,7 @@ impl World {
 
 /// Returns the answer if it is a text.
 async fn tell(node: &TestNode, command: &[&str]) -> Option<String> {
-    let answer = node.command(command).await.unwrap();
-    assert!(!answer.is_error(), "{command:?}: {answer:?}");
+    let answer = common::tell(node, command).await;
     answer.as_str().map(str::to_owned)
 }
 
