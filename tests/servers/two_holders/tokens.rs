@@ -8,7 +8,8 @@ use quorlock::ReleaseOutcome;
 use quorlock::testbed::{TestNode, Testbed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::sleep;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 
 use crate::two_holders::{flush, info};
 use common::{PATIENCE, connect, eventually, unguarded};
@@ -50,21 +51,34 @@ async fn a_longer_retention_lengthens_the_life_of_the_counter_and_no_shorter_one
     }
 }
 
-/// Returns an address that leads to a server, with delayed answers.
+/// Returns an address that leads to a server, whose answers each arrive `delay` late.
 async fn slow_answers(server: SocketAddr, delay: Duration) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            let server = TcpStream::connect(server).await.unwrap();
+            let Ok(server) = TcpStream::connect(server).await else {
+                continue;
+            };
             let (mut requests, mut answers) = client.into_split();
             let (mut from, mut to) = server.into_split();
             tokio::spawn(async move { copy(&mut requests, &mut to).await });
+            // Reading goes on while answers wait, so that their delays do not add up.
+            let (read_answers, mut waiting) = mpsc::unbounded_channel();
             tokio::spawn(async move {
                 let mut bytes = vec![0; 64 * 1024];
-                while let Ok(read @ 1..) = from.read(&mut bytes).await {
-                    sleep(delay).await;
-                    answers.write_all(&bytes[..read]).await.unwrap();
+                while let Ok(read @ 1..) = from.read(&mut bytes).await
+                    && read_answers
+                        .send((Instant::now() + delay, bytes[..read].to_vec()))
+                        .is_ok()
+                {}
+            });
+            tokio::spawn(async move {
+                while let Some((due, bytes)) = waiting.recv().await {
+                    sleep_until(due).await;
+                    if answers.write_all(&bytes).await.is_err() {
+                        break;
+                    }
                 }
             });
         }
@@ -76,15 +90,16 @@ async fn slow_answers(server: SocketAddr, delay: Duration) -> SocketAddr {
 /// just after its start.
 #[tokio::test]
 async fn memory_that_is_lost_just_after_counters_were_started() {
+    // Well below the 500 ms of silence after which a client opens a second connection (T4).
+    const DELAY: Duration = Duration::from_millis(300);
     let testbed = Testbed::start(3).await.unwrap();
     let mut far = Vec::new();
     for node in testbed.nodes() {
         far.push(format!(
             "redis://{}",
-            slow_answers(node.direct_addr(), Duration::from_millis(900)).await
+            slow_answers(node.direct_addr(), DELAY).await
         ));
     }
-    // One that waits that long for answers.
     let far = unguarded(&far).connect().await.unwrap();
     let near = connect(&testbed).await;
     let before = near.lock("job").acquire().await.unwrap();
