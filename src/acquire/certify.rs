@@ -94,7 +94,7 @@ pub(super) async fn certify(claim: &mut Claim, settings: &LockSettings) -> (Opti
         .into_iter()
         .for_each(|(node, answer)| votes.replace_answer(node, answer));
     if let Some(token) = token {
-        claim.certified(token, &votes);
+        claim.certified(token);
     }
     (token, votes)
 }

@@ -11,7 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Span;
 
 use super::cleanup::Cleanup;
-use super::late_grants::{LateGrants, counter};
+use super::late_grants::LateGrants;
 use super::pending_delete::DeleteHorizon;
 use crate::context::Context;
 use crate::node::{Action, Answer, Fencing, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, Request};
@@ -22,7 +22,7 @@ use crate::protocol::quorum::Vote;
 use crate::protocol::token::FencingToken;
 use crate::round::{NodeBaseline, Round};
 use crate::sys::clock::Moment;
-use crate::votes::{NodeVote, Votes};
+use crate::votes::Votes;
 
 /// Shortest time for a node to confirm a release (the TTL, if that is shorter). A late confirmation is better than an
 /// uncertain outcome.
@@ -48,9 +48,7 @@ pub(crate) struct Claim {
     won_on: Option<Vec<PossibleKey>>,
     /// The lease's fencing token, once there is one.
     token: Option<FencingToken>,
-    /// The largest known counter of each node. Empty before there is a token.
-    counters: Vec<Option<FencingToken>>,
-    /// Collects the grants of nodes that the attempt did not wait for.
+    /// Collects the grants of nodes that the attempt did not wait for. Dropping it cancels acquires that are still queued.
     collecting: Option<AbortOnDropHandle<()>>,
     late_grants: LateGrants,
     /// The release, once it is sent. Its answers tell where the key is gone.
@@ -123,7 +121,6 @@ impl Claim {
             action,
             won_on: None,
             token: None,
-            counters: Vec::new(),
             collecting: None,
             late_grants: LateGrants::default(),
             release: None,
@@ -148,7 +145,7 @@ impl Claim {
             guarded: settings.guard.is_some(),
         };
         let mut claim = Claim::unsent(nodes, cleanup, key, owner, unsent, settings);
-        (claim.token, claim.counters) = (token, vec![None; nodes.len()]);
+        claim.token = token;
         claim.won_on = Some(Vec::new());
         claim
     }
@@ -248,10 +245,8 @@ impl Claim {
         self.cleanup.is_deleting(&self.nodes[node], &self.key, owner)
     }
 
-    /// A quorum has certified this fencing token, with these answers.
-    pub(crate) fn certified(&mut self, token: FencingToken, votes: &Votes) {
-        let counter = |vote: &NodeVote| vote.answer.as_ref().and_then(counter);
-        self.counters = votes.iter().map(counter).collect();
+    /// A quorum has certified this fencing token.
+    pub(crate) fn certified(&mut self, token: FencingToken) {
         self.token = Some(token);
     }
 
@@ -280,14 +275,6 @@ impl Claim {
     pub(crate) fn keep_for(&mut self, least: Duration) {
         self.keep_until = self.keep_until.max(Some(self.acquire.started + least));
     }
-
-    /// Keeps the node's counter, if it is larger than the known one: answers may come out of order (F4). Without a fencing token,
-    /// keeps nothing.
-    fn record_counter(&mut self, node: usize, counter: Option<FencingToken>) {
-        if let Some(known) = self.counters.get_mut(node) {
-            *known = counter.max(*known);
-        }
-    }
 }
 
 /// A node where the key may stand.
@@ -302,7 +289,7 @@ fn late_by(known: Option<Duration>) -> Duration {
     known.unwrap_or_default().max(LATE_BY)
 }
 
-/// Returns how a node is to count this grant, and to start a missing counter.
+/// Returns how a node is to move its counter.
 fn counting(nodes: &Nodes, settings: &LockSettings) -> Fencing {
     Fencing {
         seed: seed(nodes),
@@ -310,11 +297,15 @@ fn counting(nodes: &Nodes, settings: &LockSettings) -> Fencing {
     }
 }
 
-/// Returns the value from which missing counters start: one for all nodes, from the median of their clocks (F5).
+/// Returns the proposed time: one for all nodes, from the median of their clocks (F4).
 fn seed(nodes: &Nodes) -> FencingToken {
     let clocks = nodes.iter().filter_map(|node| node.clock()).collect();
     let own = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    fencing::seed(clocks, u64::try_from(own.as_micros()).unwrap_or(u64::MAX))
+    fencing::seed(
+        clocks,
+        nodes.len(),
+        u64::try_from(own.as_micros()).unwrap_or(u64::MAX),
+    )
 }
 
 /// Returns when a key has expired by itself. A request that sets or extends it is executed at most a budget late (A9), and the key

@@ -63,8 +63,7 @@ pub enum Action {
     Heal {
         /// Expiry to set.
         ttl: Duration,
-        /// How to start a missing counter, and the lease's token, to which a lower counter is raised. `None` if the lease has no
-        /// token.
+        /// The proposed time and the lease's token. A lower counter is raised to both. `None` if the lease has no token.
         fencing: Option<(Fencing, FencingToken)>,
     },
     /// If the key holds the owner token, raise its counter to `token`, if it is lower. A missing counter stays missing.
@@ -80,10 +79,9 @@ pub enum Action {
         /// [`Fault::Restarted`], although it has extended the key. Other clients may still use the server that was there before.
         guarded: bool,
     },
-    /// If the key holds the owner token, delete it, or let it expire at `keep_until`. Raise its counter to `counter` in any case,
-    /// if it is there and lower.
+    /// If the key holds the owner token, delete it, or let it expire at `keep_until`.
     Release {
-        /// The largest counter that is known; `None` where no token was issued.
+        /// Always `None`, and ignored: a release changes no counter. Kept so that programs which name it compile.
         counter: Option<FencingToken>,
         /// The announcement, if the key was deleted, or expires earlier now. `None` announces nothing: the lock was never held.
         notice: Option<ReleaseNotice>,
@@ -136,9 +134,9 @@ pub struct SetMark {
 /// How a node counts the grants of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fencing {
-    /// The value that a missing counter starts from, unless the node's clock differs by more than a second. The same for all nodes.
+    /// The proposed time, in microseconds since 1970: a grant leaves the counter at least this large. The same for all nodes.
     pub seed: FencingToken,
-    /// How long a counter lives from when it is started; `None`: for ever.
+    /// How long a counter lives after a grant; `None`: for ever.
     pub retention: Option<Duration>,
 }
 

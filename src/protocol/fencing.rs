@@ -1,6 +1,6 @@
-//! Which fencing token may be issued, and when (F2, F3).
+//! Which fencing token may be issued, and when (F2 to F4).
 //!
-//! Each node counts the grants of a resource. The largest counter among the grants is not enough: nodes that are behind may
+//! A grant raises the node's counter of the resource. The largest counter among the grants is not enough: nodes that are behind may
 //! grant the next lock, and give it a smaller one. So a token is issued only once a quorum of nodes is *certified* for it. A
 //! node is certified if, at one moment of this attempt, its counter was the token and it held the attempt's key. Any later
 //! quorum contains one of these nodes, which counts on from there.
@@ -109,7 +109,7 @@ impl Certification {
     }
 }
 
-/// Returns whether a counter can have started from a clock's time. A counter that cannot is a fault of its node: passed on to
+/// Returns whether a counter can have followed a clock. A counter that cannot is a fault of its node: passed on to
 /// all nodes, it would use up the tokens.
 pub(crate) fn credible(counter: FencingToken, seed: FencingToken) -> bool {
     counter.get() < seed.get().saturating_add(TEN_YEARS)
@@ -118,9 +118,13 @@ pub(crate) fn credible(counter: FencingToken, seed: FencingToken) -> bool {
 /// In microseconds.
 pub(crate) const TEN_YEARS: u64 = 10 * 365 * 24 * 3_600 * 1_000_000;
 
-/// Returns the value that missing counters start from, in microseconds since 1970: the median of the known node clocks (F5).
-/// This client's clock, `own`, is added if their number is even.
-pub(crate) fn seed(mut clocks: Vec<u64>, own: u64) -> FencingToken {
+/// Returns the time to propose to `nodes` nodes, in microseconds since 1970: the median of their known clocks (F4). This client's
+/// clock, `own`, is added if their number is even.
+pub(crate) fn seed(mut clocks: Vec<u64>, nodes: usize, own: u64) -> FencingToken {
+    // The only node in reach may be ahead. Its counter would keep that time, and pass it on when the others return.
+    if let ([only], 2..) = (clocks.as_mut_slice(), nodes) {
+        *only = own.min(*only);
+    }
     // Of a wrong and a right clock, the later must not simply win: other clients would not believe its counters.
     if clocks.len().is_multiple_of(2) {
         clocks.push(own);
@@ -282,16 +286,18 @@ mod tests {
 
     #[test]
     fn the_seed_is_a_time_that_most_nodes_agree_with() {
-        assert_eq!(seed(vec![30, 10, 20], 7).get(), 20);
+        assert_eq!(seed(vec![30, 10, 20], 3, 7).get(), 20);
         assert_eq!(
-            seed(vec![1, u64::MAX, 500, 501, 502], 7).get(),
+            seed(vec![1, u64::MAX, 500, 501, 502], 5, 7).get(),
             501,
             "one node is wrong"
         );
-        assert_eq!(seed(vec![], 7).get(), 7);
-        assert_eq!(seed(vec![], 0).get(), 1, "0 is never issued");
-        assert_eq!(seed(vec![u64::MAX], 0), FencingToken::MAX);
-        assert_eq!(seed(vec![900, 30], 31).get(), 31, "one of two is wrong");
-        assert_eq!(seed(vec![30, 31, 900, 32], 7).get(), 31, "ours is, too");
+        assert_eq!(seed(vec![], 3, 7).get(), 7);
+        assert_eq!(seed(vec![], 3, 0).get(), 1, "0 is never issued");
+        assert_eq!(seed(vec![u64::MAX], 1, 0), FencingToken::MAX);
+        assert_eq!(seed(vec![900], 3, 31).get(), 31, "the only known clock is ahead");
+        assert_eq!(seed(vec![30], 3, 900).get(), 30, "ours is ahead");
+        assert_eq!(seed(vec![900, 30], 3, 31).get(), 31, "one of two is wrong");
+        assert_eq!(seed(vec![30, 31, 900, 32], 5, 7).get(), 31, "ours is, too");
     }
 }

@@ -1,15 +1,15 @@
 -- Executes the requests of one call in order: KEYS[i] is a lock, ARGV[i] the request for it. A request is one string, because each
 -- argument costs the server time. The string holds the operation's letter, the owner token, a zero-terminated text, and numbers as
--- little-endian doubles. The first number is a fencing token to raise the counter to, or zero.
+-- little-endian doubles. The first number is the least value that the counter is to have, or zero.
 --
 --   operation                                                                   text           further numbers
---   a  acquire   set the key if it is free, and count                           TTL (ms)       window, start
+--   a  acquire   set the key if it is free, and count                           TTL (ms)       window, counting
 --   s  set       set the key if it is free                                      TTL            window
---   m  mend      set the key if it is free, and raise the counter               TTL            window, start
+--   m  mend      set the key if it is free, and raise the counter               TTL            window, counting
 --   e  extend    if the key is ours, let it live for the TTL from now           TTL            window
 --   f  fence     if the key is ours, raise the counter
---   r  release   if the key is ours, delete it and announce that;               announcement,
---                raise the counter, whoever holds the key                       or nothing
+--   r  release   if the key is ours, delete it and announce that                announcement,
+--                                                                               or nothing
 --   k  keep      as r, but let the key expire earlier instead of deleting it    as r           for how long (ms)
 --   d  done      if the key is ours, return the mark; first store the given                    the mark's end, or zero; its length;
 --                one, unless the stored one ends later                                         its life (ms); the latest plausible end
@@ -18,8 +18,8 @@
 --   w  wait      announce that a process waits                                  announcement
 --
 -- "window" is two moments, in microseconds of the node's clock: latest, earliest. After the latest, a request is refused. Before the
--- earliest, no key is set, and an extension is executed but not confirmed. "start" tells how a counter starts: its seed, the oldest
--- counter that is trusted, and its retention (ms; zero: for ever).
+-- earliest, no key is set, and an extension is executed but not confirmed. "counting" is the proposed time, the end of the
+-- memory's first second, and the counter's retention (ms; zero: for ever).
 --
 -- The last entry of KEYS is the node's record. The entry of ARGV beside it is the record's beginning as the client knows it (34
 -- characters), and the suffix of this database's channels. If the record begins otherwise, the node has another memory: it
@@ -42,21 +42,28 @@
 -- All of this text runs with each call, mostly for a single "a" or "r". Each function, and each local that a function captures, is
 -- allocated anew. So there are two functions, and they capture nothing.
 
--- Starts a counter that is missing, or older than this memory, at "least" or above (F5). Returns it, or an error.
-local function start(counter, now, seed, least, retention)
-  -- A seed that is more than a second off is replaced by the node's time.
-  if math.abs(seed - now) > 1000000 then seed = now end
-  seed = math.max(seed, least)
-  local text, set = ('%.0f'):format(seed), nil
-  if retention > 0 then
-    set = redis.pcall('SET', counter, text, 'PX', ('%.0f'):format(retention))
-  else
-    set = redis.pcall('SET', counter, text)
+-- Moves a counter to the proposed time and to "least", and renews its life (F1, E4, F5). Returns it, or an error's text.
+local function count(counter, is_grant, now, least, proposed, first_second, retention)
+  -- A memory's first second counts as over. A node whose clock is wrong adds only the rest of that second.
+  local lead = math.min(first_second - now, 1000001)
+  local time = math.max(proposed, (math.abs(proposed - now) > 1000000 and proposed or now) + lead)
+  local left = redis.pcall('PTTL', counter)
+  if type(left) == 'table' then return left.err end
+  -- The server checks the format, and leaves what it cannot read.
+  local value = is_grant and redis.pcall('INCR', counter) or redis.pcall('INCRBY', counter, '0')
+  if type(value) == 'table' then
+    return (value.err:find('not an integer') or value.err:find('^WRONGTYPE')) and 'FORMAT ' .. counter or value.err
   end
-  return set.err or seed
+  -- Ten years ahead: the client refuses this counter, so its attempts must not keep it alive.
+  if value - time >= 315360000000000 then return value end
+  value = math.max(value, time, least)
+  local text = ('%.0f'):format(value)
+  if retention == 0 or left == -1 then return redis.pcall('SET', counter, text).err or value end
+  local life = math.max(left, retention + (value - time) / 1000)
+  return redis.pcall('SET', counter, text, 'PX', ('%.0f'):format(life)).err or value
 end
 
--- Raises a counter, and moves its expiry by as much: the counter must not start anew before the clocks are well past it (F5).
+-- Raises a counter, and moves its expiry by as much: it must not expire before the clocks are well past it (F5).
 -- INCRBY runs even with 0, so that a replica refuses the request.
 local function raise(counter, from, to)
   local left = to - from >= 1000 and redis.pcall('PTTL', counter) or -1
@@ -79,9 +86,9 @@ for i = 1, last - 1 do
   local operation, token, text, raise_to, numbers_at = unpack('<c1c36sd', item)
   local releases = operation == 'r' or operation == 'k'
   local uses_counter = operation == 'a' or operation == 'm'
-  local reply, announcement, latest, earliest, seed, oldest, retention
+  local reply, announcement, latest, earliest, proposed, first_second, retention
   if uses_counter then
-    latest, earliest, seed, oldest, retention = unpack('<ddddd', item, numbers_at)
+    latest, earliest, proposed, first_second, retention = unpack('<ddddd', item, numbers_at)
   elseif operation == 's' or operation == 'e' then
     latest, earliest = unpack('<dd', item, numbers_at)
   end
@@ -117,45 +124,7 @@ for i = 1, last - 1 do
         reply = set.err
       elseif set or holder == token then
         -- The own token counts as granted (A7).
-        local counter = uses_counter and key .. COUNTER
-        if operation == 'a' then
-          -- Counts the grant (F1).
-          reply = try('INCR', counter)
-          if type(reply) == 'table' then
-            local is_unknown = reply.err:find('not an integer') or reply.err:find('^WRONGTYPE')
-            reply = is_unknown and 'FORMAT ' .. counter or reply.err
-          elseif reply < oldest then
-            reply = start(counter, now, seed, oldest, retention)
-          else
-            -- Another client may have started the counter with a shorter retention. The counter itself shows when it was
-            -- started, unless it is ahead of the clock.
-            local left, life = try('PTTL', counter), retention - (now - reply) / 1000
-            if type(left) == 'number' and left >= 0 then
-              if retention == 0 then
-                -- Removes the expiry. PERSIST would need one more right.
-                reply = try('SET', counter, ('%.0f'):format(reply)).err or reply
-              elseif life > left + 1000 and reply < now + 1000000 then
-                try('PEXPIRE', counter, ('%.0f'):format(math.ceil(life)))
-              end
-            end
-          end
-        elseif operation == 'm' then
-          -- This is no grant, so the counter is raised and not counted (E4).
-          reply = try('GET', counter)
-          if type(reply) ~= 'table' then
-            local count = tonumber((reply or '0'):match('^%-?%d+$') or '')
-            if not count then
-              reply = 'FORMAT ' .. counter
-            elseif count < oldest then
-              reply = start(counter, now, seed, math.max(oldest, raise_to), retention)
-            else
-              reply = count < raise_to and raise(counter, count, raise_to) or count
-            end
-          end
-          if type(reply) == 'table' then reply = reply.err:find('^WRONGTYPE') and 'FORMAT ' .. counter or reply.err end
-        else
-          reply = DONE
-        end
+        reply = uses_counter and count(key .. COUNTER, operation == 'a', now, raise_to, proposed, first_second, retention) or DONE
         -- A grant that is not counted does not stand.
         if set and type(reply) == 'string' then try('DEL', key) end
       elseif not holder then
@@ -169,15 +138,8 @@ for i = 1, last - 1 do
       end
     end
   else
-    -- The other operations need the key to be ours. A release raises the counter in any case.
-    local holder, counter, count
-    if raise_to > 0 then
-      counter = key .. COUNTER
-      local both = try('MGET', key, counter)
-      holder, count = both.err and both or both[1], tonumber(both[2])
-    end
-    -- MGET returns nothing for data other than a string. GET returns the error (R5).
-    holder = holder or try('GET', key)
+    -- The other operations need the key to be ours.
+    local holder = try('GET', key)
     if holder ~= token then
       reply = not holder and MISSING or type(holder) == 'table' and holder or FOREIGN
     elseif operation == 'r' then
@@ -199,7 +161,8 @@ for i = 1, last - 1 do
       if type(reply) ~= 'table' then reply = now < earliest and TOO_EARLY or DONE end
     elseif operation == 'f' then
       -- Without the counter, the node certifies nothing (F3).
-      reply = count and raise(counter, count, raise_to) or MISSING
+      local value = tonumber(try('GET', key .. COUNTER))
+      reply = value and raise(key .. COUNTER, value, raise_to) or MISSING
     elseif operation == 't' then
       local term = ('%s%016.0f'):format(token, (unpack('<d', item, numbers_at)))
       local before = try('GET', key .. TERM)
@@ -237,8 +200,6 @@ for i = 1, last - 1 do
     elseif releases and holder == token then
       reply, announcement = DONE, text ~= '' and text
     end
-    -- This only saves the next acquire a round trip (F4), so it may fail.
-    if releases and count and count < raise_to then raise(counter, count, raise_to) end
   end
 
   if announcement then

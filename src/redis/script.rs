@@ -164,38 +164,39 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         head(operation, to);
         resp::digits(millis(ttl) as u64, to);
     };
-    let timed = |operation, ttl, raise_to: Option<FencingToken>, to: &mut BytesMut| {
+    let timed = |operation, ttl, raise_to, to: &mut BytesMut| {
         head_with_ttl(operation, ttl, to);
         let window = [item.latest, item.earliest(target)].map(|moment| moment.clamp(0, LATEST) as u64);
         end_of_text(raise_to, to);
         numbers(window, to);
     };
+    let above_floor = request.floor + 1;
     match request.action {
         Action::Acquire {
             ttl, fencing: None, ..
         }
-        | Action::Heal { ttl, fencing: None } => timed(b's', ttl, None, to),
+        | Action::Heal { ttl, fencing: None } => timed(b's', ttl, 0, to),
         Action::Acquire {
             ttl,
             fencing: Some(fencing),
             ..
         } => {
-            timed(b'a', ttl, None, to);
-            start(fencing, request.floor, target, to);
+            timed(b'a', ttl, above_floor, to);
+            counting(fencing, target, to);
         }
         Action::Heal {
             ttl,
             fencing: Some((fencing, token)),
         } => {
-            timed(b'm', ttl, Some(token), to);
-            start(fencing, request.floor, target, to);
+            timed(b'm', ttl, token.get().max(above_floor), to);
+            counting(fencing, target, to);
         }
-        Action::Extend { ttl, .. } => timed(b'e', ttl, None, to),
+        Action::Extend { ttl, .. } => timed(b'e', ttl, 0, to),
         Action::Raise { token } => {
             head(b'f', to);
-            end_of_text(Some(token), to);
+            end_of_text(token.get(), to);
         }
-        Action::Release { counter, notice, .. } => {
+        Action::Release { notice, .. } => {
             let keep = item.request.action.keeps_for();
             head(if keep.is_some() { b'k' } else { b'r' }, to);
             if let Some(ReleaseNotice { kind, turn }) = notice {
@@ -208,13 +209,13 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
                     }
                 }
             }
-            end_of_text(counter, to);
+            end_of_text(0, to);
             // Rounded up, so that the key is never gone early.
             numbers(keep.map(|keep| (millis(keep) + 1).clamp(0, LATEST) as u64), to);
         }
         Action::Mark { set } => {
             head(b'd', to);
-            end_of_text(None, to);
+            end_of_text(0, to);
             let (mark, life, last) = set.map_or((DoneMark::default(), 0, 0), |set| {
                 (set.mark, millis(set.ttl).min(LATEST), set.latest_plausible_ms)
             });
@@ -222,7 +223,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         }
         Action::Proclaim { term, ttl } => {
             head_with_ttl(b't', ttl, to);
-            end_of_text(None, to);
+            end_of_text(0, to);
             numbers([term.get()], to);
         }
         Action::Announce(WaitNotice { from, slot }) => {
@@ -230,15 +231,15 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             to.put_u8(b'w');
             sender(from, to);
             let _ = write!(to, "{:03}", slot_millis(slot));
-            end_of_text(None, to);
+            end_of_text(0, to);
         }
     }
 }
 
-/// Ends a request's text, and appends the number that every request has: the token to raise the counter to.
-fn end_of_text(raise_to: Option<FencingToken>, to: &mut BytesMut) {
+/// Ends a request's text, and appends the number that every request has: the value to raise the counter to, or zero.
+fn end_of_text(raise_to: u64, to: &mut BytesMut) {
     to.put_u8(0);
-    numbers([raise_to.map_or(0, FencingToken::get)], to);
+    numbers([raise_to], to);
 }
 
 /// Appends numbers as Lua keeps them, so that the script has no digits to parse. They are exact below 2^53.
@@ -248,12 +249,11 @@ fn numbers(numbers: impl IntoIterator<Item = u64>, to: &mut BytesMut) {
         .for_each(|number| to.put_f64_le(number as f64));
 }
 
-/// Appends how a counter is started: seed, oldest counter, retention.
-fn start(fencing: Fencing, floor: u64, target: &Target, to: &mut BytesMut) {
-    // At least 2: INCR makes 1 of a missing counter, which must count as too old.
-    let oldest = target.record.oldest_counter().clamp(2, LATEST) as u64;
+/// Appends how a counter moves: the proposed time, the end of the memory's first second, the retention (F5).
+fn counting(fencing: Fencing, target: &Target, to: &mut BytesMut) {
+    let first_second = target.record.oldest_counter().clamp(0, LATEST) as u64;
     let retention = fencing.retention.map_or(0, millis).min(LATEST) as u64;
-    numbers([fencing.seed.get(), oldest.max(floor + 1), retention], to);
+    numbers([fencing.seed.get(), first_second, retention], to);
 }
 
 fn letter(kind: ReleaseKind) -> u8 {

@@ -143,12 +143,12 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Sets how long each node keeps a resource's counter after it was started. Default 24 hours, or ten TTLs if that is
+    /// Sets how long each node keeps a resource's counter after its last grant. Default 24 hours, or ten TTLs if that is
     /// longer; at least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it for ever: one small key for each resource that was
     /// ever locked.
     ///
-    /// An expired counter starts again from the node's clock, ahead of its old value. Tokens then rise only if clocks agree to
-    /// within this time.
+    /// The next grant follows the nodes' clocks, which are ahead of an expired counter. Tokens then rise only if clocks
+    /// agree to within this time.
     pub fn counter_retention(mut self, retention: Duration) -> Self {
         self.options.retention = Some(retention);
         self

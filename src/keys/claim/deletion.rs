@@ -16,11 +16,11 @@ impl Claim {
     /// confirmed by then go on in the background, also if this future is dropped.
     pub(crate) async fn release(mut self) -> ReleaseOutcome {
         self.acquire.abandon();
-        self.stop_acquiring();
+        self.collecting = None;
         self.move_to_latest_view();
         let mut round = Round::new(&self.nodes, self.release_budget, self.cleanup.context());
         self.give_up();
-        round.send(|node| self.release_request(node));
+        round.send(|_| self.release_request());
         self.notify_local_waiters();
         let round = self.release.insert(round);
         // Nodes that are joining may never have had the key.
@@ -57,27 +57,12 @@ impl Claim {
         possible.collect()
     }
 
-    /// Returns the deletion for one node. It carries the largest known counter, unless the node is known to have it (F4). So all
-    /// counters agree afterwards, and the next acquire takes one round trip.
-    fn release_request(&self, node: usize) -> Request {
-        // A lease that was taken over knows its token only.
-        let highest = self.counters.iter().copied().flatten().chain(self.token).max();
-        let known = self.counters.get(node).copied().flatten();
+    fn release_request(&self) -> Request {
         self.request(Action::Release {
-            counter: highest.filter(|_| known != highest),
+            counter: None,
             notice: self.given_up.flatten(),
             keep_until: self.keep_until,
         })
-    }
-
-    /// Cancels acquires that are still queued, and records the counters of late grants.
-    pub(super) fn stop_acquiring(&mut self) {
-        if self.collecting.take().is_none() {
-            return;
-        }
-        for (node, counter) in self.late_grants.so_far() {
-            self.record_counter(node, counter);
-        }
     }
 
     /// Decides what the deletion announces. A lost attempt that cannot have had a quorum announces nothing: waiters elsewhere would
@@ -117,7 +102,7 @@ impl Drop for Claim {
         let left = self.won_on.take().unwrap_or_else(|| self.possible_keys());
         // First, so that no acquire is sent once more behind the deletion.
         self.acquire.abandon();
-        self.stop_acquiring();
+        self.collecting = None;
         let mut release = self.release.take();
         // A release has woken the next waiter already.
         let observer = self.observer.clone().filter(|_| release.is_none());
@@ -137,7 +122,7 @@ impl Drop for Claim {
                 continue;
             }
             let pending = PendingDelete {
-                request: Arc::new(self.release_request(node)),
+                request: Arc::new(self.release_request()),
                 in_flight: in_flight
                     .iter()
                     .position(|call| call.number == node)

@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Claim, PossibleKey, counting, expired_at, late_by};
-use crate::keys::late_grants::counter;
 use crate::keys::pending_delete::DeleteHorizon;
 use crate::node::{Action, Answer, Node};
 use crate::options::LockSettings;
+use crate::protocol::fencing::credible;
 use crate::round::{Outstanding, Round, ask};
 
 impl Claim {
@@ -25,9 +25,18 @@ impl Claim {
     /// Sets the key again on a node that has lost it (E4). Only for a lease whose extension a quorum has just confirmed. The
     /// request is ordered before the deletion, as everything that is sent under this owner token.
     pub(crate) fn heal(&mut self, node: usize, settings: &LockSettings) -> Outstanding {
+        let fencing = counting(&self.nodes, settings);
+        // The token of a detached lease may be mistyped. A counter that is years ahead would make its node useless (F5).
+        let checked = |token| {
+            if credible(token, fencing.seed) {
+                token
+            } else {
+                fencing.seed
+            }
+        };
         let action = Action::Heal {
             ttl: settings.ttl,
-            fencing: self.token.map(|token| (counting(&self.nodes, settings), token)),
+            fencing: self.token.map(|token| (fencing, checked(token))),
         };
         let (sent, budget) = (Instant::now(), settings.node_budget);
         if let Some(won_on) = &mut self.won_on {
@@ -54,19 +63,15 @@ impl Claim {
         )
     }
 
-    /// Takes in a node's answer to that.
-    pub(crate) fn healed(&mut self, node: &Arc<dyn Node>, answer: &Answer) {
-        if let Some(number) = self.nodes.number_of(node) {
-            self.record_counter(number, counter(answer));
-        }
-    }
+    /// Takes in a node's answer to that. The claim needs nothing of it.
+    pub(crate) fn healed(&mut self, _node: &Arc<dyn Node>, _answer: &Answer) {}
 
     /// Moves a won claim to the nodes of the latest view. Keys on nodes that have left expire.
     pub(crate) fn move_to_latest_view(&mut self) {
         if self.won_on.is_none() || self.context().set.version() == self.nodes.version() {
             return;
         }
-        self.stop_acquiring();
+        self.collecting = None;
         let (nodes, before) = (self.context().nodes(), self.won_on.take().unwrap_or_default());
         // Also a node that has joined may have the key, from an earlier time as a member.
         let place = |node: usize| {
@@ -80,8 +85,6 @@ impl Claim {
             }
         };
         self.won_on = Some((0..nodes.len()).map(place).collect());
-        let known = |node| *self.counters.get(self.nodes.number_of(node)?)?;
-        self.counters = nodes.iter().map(known).collect();
         self.nodes = nodes;
     }
 

@@ -15,6 +15,8 @@ pub(crate) enum Rules {
     RaisedForAnybody,
     /// A node that is ahead counts like any other (without half of F2).
     AheadCounts,
+    /// A grant ignores the proposed time (without half of F1).
+    OnlyCounts,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -80,8 +80,8 @@ fn any<const N: usize, const A: usize>(state: &State<N, A>, is: impl Fn(&Stage) 
 pub(crate) fn exhaust<const N: usize, const A: usize>(world: World<N, A>, at_least: usize) {
     let started = Instant::now();
     println!(
-        "\n{N} nodes, {A} attempts, counters from 0..={}, releases: {}",
-        world.spread, world.releases
+        "\n{N} nodes, {A} attempts, counters from 0..={}, times {:?}, losses: {}, releases: {}",
+        world.spread, world.times, world.loses, world.releases
     );
     let checker = world.checker().threads(2).spawn_bfs().join();
     println!(
@@ -108,7 +108,16 @@ pub(crate) fn exhaust<const N: usize, const A: usize>(world: World<N, A>, at_lea
         println!("  {verdict:<24} {}", property.name);
     }
     assert!(checker.is_done());
-    checker.assert_properties();
+    for property in checker.model().properties() {
+        // A loss between two attempts that overlap can give them one token.
+        let is_conceded = checker.model().loses && property.name == DIFFER;
+        let is_expected = !property.expectation.discovery_is_failure();
+        assert!(
+            is_conceded || found.contains_key(property.name) == is_expected,
+            "{}",
+            property.name
+        );
+    }
     assert!(checker.unique_state_count() >= at_least, "the model has shrunk");
 }
 

@@ -17,6 +17,8 @@ fn complete<const N: usize, const A: usize>(spread: u8, releases: bool) -> World
     World {
         rules: Rules::Complete,
         spread,
+        times: std::array::from_fn(|_| 0..=0),
+        loses: false,
         releases,
     }
 }
@@ -27,8 +29,52 @@ fn two_attempts_on_three_nodes() {
 }
 
 #[test]
-fn two_attempts_on_three_nodes_with_releases() {
+fn two_attempts_on_three_nodes_with_releases_that_raise_counters() {
     exhaust(complete::<3, 2>(2, true), 50_000);
+}
+
+/// While nodes keep their counters, the order of tokens does not depend on clocks.
+#[test]
+fn proposed_times_may_be_anything() {
+    let world = World {
+        times: [0..=4, 0..=4],
+        ..complete::<3, 2>(1, false)
+    };
+    exhaust(world, 20_000);
+}
+
+/// Returns a world whose nodes lose data unseen. Counters begin at up to 2, and the attempts propose these times.
+fn losing(rules: Rules, first: u8, second: u8) -> World<3, 2> {
+    World {
+        times: [first..=first, second..=second],
+        loses: true,
+        ..weaker(rules)
+    }
+}
+
+/// The second attempt begins 3 after the first. Its clock is behind by less than that.
+#[test]
+fn tokens_rise_over_unseen_losses() {
+    for behind in 0..3 {
+        exhaust(losing(Rules::Complete, 3, 6 - behind), 10_000);
+    }
+}
+
+/// The attempt with the earlier time counts on from the other's, so the clock does not keep them apart.
+#[test]
+fn a_loss_while_two_attempts_overlap_can_give_them_one_token() {
+    refute(&losing(Rules::Complete, 3, 6), DIFFER);
+}
+
+#[test]
+fn counting_alone_does_not_survive_an_unseen_loss() {
+    refute(&losing(Rules::OnlyCounts, 3, 6), ORDERED);
+}
+
+#[test]
+fn an_unseen_loss_needs_clocks_that_agree_and_no_counter_ahead() {
+    refute(&losing(Rules::Complete, 3, 3), ORDERED);
+    refute(&losing(Rules::Complete, 1, 2), ORDERED);
 }
 
 #[test]
@@ -56,8 +102,7 @@ fn three_attempts_on_three_nodes_with_unequal_counters() {
 fn weaker(rules: Rules) -> World<3, 2> {
     World {
         rules,
-        spread: 2,
-        releases: false,
+        ..complete(2, false)
     }
 }
 

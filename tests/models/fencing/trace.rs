@@ -3,6 +3,7 @@
 use crate::fencing::attempt::{Stage, Work};
 use crate::fencing::world::{State, Step};
 use stateright::Path;
+use std::cmp::Ordering;
 use std::fmt::Write;
 
 fn name(attempt: usize) -> char {
@@ -20,9 +21,10 @@ fn told<const N: usize, const A: usize>(before: &State<N, A>, step: &Step) -> Ve
         });
         told.collect()
     };
-    let released = |node: usize, from: u8| match from > before.nodes[node].counter {
-        true => format!(", which a release has raised to {from},"),
-        false => String::new(),
+    let moved = |node: usize, from: u8| match from.cmp(&before.nodes[node].counter) {
+        Ordering::Greater => format!(", which a release has raised to {from},"),
+        Ordering::Less => format!(", which has gone back to {from},"),
+        Ordering::Equal => String::new(),
     };
     match step {
         Step::Grant {
@@ -30,15 +32,16 @@ fn told<const N: usize, const A: usize>(before: &State<N, A>, step: &Step) -> Ve
             node,
             late,
             from,
+            ..
         } => {
             let gone: String = before
                 .late(*node)
                 .take(*late)
                 .map(|gone| format!("{} (too late), then ", name(gone)))
                 .collect();
-            let released = released(*node, *from - *late as u8);
+            let moved = moved(*node, *from);
             vec![format!(
-                "node {}{released} grants {gone}{} the lock",
+                "node {}{moved} grants {gone}{} the lock",
                 node + 1,
                 name(*attempt)
             )]
@@ -47,7 +50,7 @@ fn told<const N: usize, const A: usize>(before: &State<N, A>, step: &Step) -> Ve
             vec![format!(
                 "node {}{} grants too late",
                 node + 1,
-                released(*node, *from)
+                moved(*node, *from)
             )]
         }
         Step::Raise {
@@ -58,7 +61,7 @@ fn told<const N: usize, const A: usize>(before: &State<N, A>, step: &Step) -> Ve
             from,
         } => {
             let mut told = works(*attempt, work);
-            let node = format!("node {}{}", node + 1, released(*node, *from));
+            let node = format!("node {}{}", node + 1, moved(*node, *from));
             told.push(format!("{}'s raise to {to} reaches {node}", name(*attempt)));
             told
         }

@@ -1,6 +1,6 @@
 //! The protocol as a model: nodes, attempts, and the possible steps.
 //!
-//! There is no clock: keys may expire, and messages be late or lost, at any moment. Some events are not steps of their own:
+//! Clocks show only in proposed times. Keys may expire, and messages be late or lost, at any moment. Some events are not steps of their own:
 //!
 //! * A key expires when another attempt is granted it. An earlier expiry shows only in raises that do nothing, and a raise may be
 //!   late for ever. An attempt's own deletions are expiries, too.
@@ -8,6 +8,8 @@
 //!   may have acted, or may act later.
 //! * A client that gives up or crashes does nothing more.
 //! * An attempt begins with its first grant. If it began earlier, fewer attempts could have won before.
+
+use std::ops::RangeInclusive;
 
 use crate::fencing::attempt::{Attempt, Rules, Stage, Work};
 use crate::fencing::set::Set;
@@ -18,7 +20,11 @@ pub(crate) struct World<const N: usize, const A: usize> {
     pub(crate) rules: Rules,
     /// Counters begin in all combinations of 0 up to this.
     pub(crate) spread: u8,
-    /// Whether winners release, which raises counters even where another attempt holds the key (F4).
+    /// The times that the grants of each attempt may follow (F1). With 0, a grant only counts, as those of version 0.2.0 do.
+    pub(crate) times: [RangeInclusive<u8>; A],
+    /// Whether a node may go back to an earlier state without any client seeing it.
+    pub(crate) loses: bool,
+    /// Whether winners release as version 0.2.0 does: it raises counters, even where another attempt holds the key.
     pub(crate) releases: bool,
 }
 
@@ -37,13 +43,14 @@ pub(crate) struct Node {
 
 /// A possible step.
 ///
-/// Three kinds of events are part of the step that first shows them. They are as possible then as before:
+/// Four kinds of events are part of the step that first shows them. They are as possible then as before:
 ///
 /// * A client's own decisions, [`Work`], show when a raise that they have sent takes effect, or when the attempt ends.
-/// * A winner's release shows in the node's next answer (F4): `from` is the counter before that. It is any number from the
+/// * A winner's release shows in the node's next answer: `from` is the counter before that. It is any number from the
 ///   smallest issued token up to the largest counter, which is more than a release carries. So the model keeps only a winner's
 ///   token.
 /// * A late grant that is not waited for shows in the next grant: `late` of them came before it.
+/// * A loss of data shows in the node's next grant: `from` is below the counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// An acquire reaches the node and finds the key free or expired.
@@ -52,6 +59,7 @@ pub(crate) enum Step {
         node: usize,
         late: usize,
         from: u8,
+        time: u8,
     },
     /// A late grant by itself, where it may show in a release.
     Late { node: usize, from: u8 },
@@ -159,17 +167,24 @@ impl<const N: usize, const A: usize> World<N, A> {
             let reaches =
                 |node: &usize| idle || attempt.acquires.contains(*node) && attempt.listens_to(*node);
             for node in (0..N).filter(|node| reaches(node) && !state.is_like_one_before(*node)) {
-                for late in 0..=state.late(node).count() {
-                    let grant = |from| Step::Grant {
-                        attempt: number,
-                        node,
-                        late,
-                        from: from + late as u8,
-                    };
-                    steps.extend(self.counters(state, node).map(grant));
+                let lost = (0..state.nodes[node].counter).filter(|_| self.loses);
+                for from in lost.chain(self.counters(state, node)) {
+                    for late in 0..=state.late(node).count() {
+                        // Times that the counter has reached are all alike.
+                        let times = self.times[number].clone();
+                        let times =
+                            times.filter(|time| time == self.times[number].start() || *time > from + 1);
+                        steps.extend(times.map(|time| Step::Grant {
+                            attempt: number,
+                            node,
+                            late,
+                            from,
+                            time,
+                        }));
+                    }
                 }
             }
-            // All attempts are alike, so they begin in order.
+            // Attempts are numbered in the order in which they begin.
             if idle {
                 break;
             }
@@ -182,6 +197,14 @@ impl<const N: usize, const A: usize> World<N, A> {
             let larger = |from: &u8| late > 0 && from + late > state.largest_counter();
             let grant = |from| Step::Late { node, from };
             steps.extend(self.counters(state, node).filter(larger).map(grant));
+        }
+    }
+
+    /// Returns the counter after a grant (F1).
+    fn granted(&self, counter: u8, time: u8) -> u8 {
+        match self.rules {
+            Rules::OnlyCounts => counter + 1,
+            _ => time.max(counter + 1),
         }
     }
 
@@ -254,10 +277,12 @@ impl<const N: usize, const A: usize> World<N, A> {
                 attempt,
                 node,
                 late,
-                from,
+                mut from,
+                time,
             } => {
                 for gone in before.late(node).take(late) {
                     state.attempts[gone].acquires.remove(node);
+                    from = self.granted(from, *self.times[gone].start());
                 }
                 let last_won = state.won().max().unwrap_or(0);
                 let (number, attempt) = (attempt, &mut state.attempts[attempt]);
@@ -265,7 +290,7 @@ impl<const N: usize, const A: usize> World<N, A> {
                     attempt.begin(last_won);
                 }
                 attempt.acquires.remove(node);
-                let counter = from + 1;
+                let counter = self.granted(from, time);
                 state.nodes[node] = Node {
                     counter,
                     key: Some(number),

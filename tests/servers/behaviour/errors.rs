@@ -137,32 +137,25 @@ async fn a_server_that_forgot_the_script_is_sent_it_again(world: &World) {
     }
 }
 
-/// The release reports WRONGTYPE, whether or not it carries a counter (F4, R5).
+/// The release reports WRONGTYPE (R5).
 async fn a_lock_overwritten_by_other_data_is_a_fault_to_its_release(world: &World) {
     let redlock = world.redlock().await;
     let resource = world.resource("overwritten");
-    let counter = format!("quorlock:{resource}#fence");
-    for _ in 0..20 {
-        let request = redlock.lock(resource.as_str()).ttl(TTL).node_budget(PATIENCE);
-        // A renewal between the deletion and the new data would end the lease.
-        let lease = request.watchdog(false).acquire().await.unwrap();
-        world.spread(&resource).await;
-        world.delete(&resource).await;
-        world.tell::<i64>("RPUSH", &resource, &["data"]).await;
-        match lease.release().await {
-            ReleaseOutcome::Uncertain(votes) => {
-                assert!(
-                    votes.no() == 0 && count(&votes, &Fault::WrongType) >= 1,
-                    "{votes}"
-                );
-            }
-            other => panic!("{other:?}"),
+    let request = redlock.lock(resource.as_str()).ttl(TTL).node_budget(PATIENCE);
+    // A renewal between the deletion and the new data would end the lease.
+    let lease = request.watchdog(false).acquire().await.unwrap();
+    world.spread(&resource).await;
+    world.delete(&resource).await;
+    world.tell::<i64>("RPUSH", &resource, &["data"]).await;
+    match lease.release().await {
+        ReleaseOutcome::Uncertain(votes) => {
+            assert!(
+                votes.no() == 0 && count(&votes, &Fault::WrongType) >= 1,
+                "{votes}"
+            );
         }
-        world.delete(&resource).await;
-        // This counter is ahead now, so the next release carries a counter to the other nodes.
-        let _: i64 = ask(&world.live()[0], &[b"INCRBY", counter.as_bytes(), b"1000"])
-            .await
-            .unwrap();
+        other => panic!("{other:?}"),
     }
+    world.delete(&resource).await;
     nothing_is_left(&redlock, world).await;
 }

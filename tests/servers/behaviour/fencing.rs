@@ -13,6 +13,7 @@ behaviours![
     tokens_rise_over_expired_and_dropped_leases,
     a_token_is_the_same_from_beginning_to_end,
     a_lock_without_fencing_has_no_token_and_leaves_no_counter,
+    a_release_with_a_wrong_token_changes_no_counter,
     counters_agree_and_expire,
     counters_are_kept_as_long_as_asked_for,
     lost_counters_start_ahead_of_every_token,
@@ -111,7 +112,24 @@ async fn a_lock_without_fencing_has_no_token_and_leaves_no_counter(world: &World
     assert!(world.counters(&resource).await.iter().all(Option::is_none));
 }
 
-/// All nodes start a counter from one seed, and counters expire (F5).
+async fn a_release_with_a_wrong_token_changes_no_counter(world: &World) {
+    let resource = world.resource("job");
+    let lease = fenced(world, &resource).await.acquire().await.unwrap();
+    world.spread(&resource).await;
+    let (token, counters) = (value(&lease), world.counters(&resource).await);
+    let handle = lease.detach().unwrap().to_string();
+    let mistyped = handle.replace(&token.to_string(), &(token + 10u64.pow(15)).to_string());
+    assert_ne!(mistyped, handle);
+    let (redlock, mistyped) = (world.redlock().await, mistyped.parse().unwrap());
+    // With the key, and without it.
+    for outcome in [ReleaseOutcome::Released, ReleaseOutcome::AlreadyGone] {
+        assert_eq!(redlock.release_detached(&mistyped).await.unwrap(), outcome);
+        world.gone(&resource).await;
+        assert_eq!(world.counters(&resource).await, counters);
+    }
+}
+
+/// All nodes follow one proposed time, and counters expire (F1, F5).
 async fn counters_agree_and_expire(world: &World) {
     settled(world).await;
     let resource = world.resource("job");

@@ -1,15 +1,15 @@
 //! Nodes with wrong clocks.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorlock::node::Fault;
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{LockRequest, LossReason, Redlock};
 use tokio::time::timeout;
 
-use crate::data_loss::{LONG, WINDOW, all_up, flush, grant, masters, unguarded};
+use crate::data_loss::{LONG, WINDOW, all_up, flush, grant, lease, masters, settled, unguarded};
 use common::server::{shift, shifted, tampered};
-use common::{self, PATIENCE, eventually};
+use common::{self, PATIENCE, calls, eventually, tell};
 
 /// A server whose clock can be set while it runs.
 struct ShiftedServer {
@@ -75,23 +75,54 @@ async fn a_node_whose_clock_is_wrong() {
     }
 }
 
-/// A counter goes on from its value after the node's clock was set.
+#[tokio::test]
+async fn one_wrong_clock_neither_drags_tokens_nor_costs_a_second_round() {
+    let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    for seconds in [-3_600, 3_600] {
+        let (good, bad) = (masters(2).await, ShiftedServer::start().await);
+        bad.set(seconds).await;
+        let builder = common::unguarded([bad.testbed.urls(), good.urls()].concat());
+        let redlock = builder.connect().await.unwrap();
+        all_up(&redlock, &bad.testbed).await;
+        settled(&redlock, &good).await;
+        let nodes = || bad.testbed.nodes().iter().chain(good.nodes());
+        for _ in 0..10 {
+            let earliest = now() - Duration::from_secs(1);
+            let (lease, token) = lease(&redlock.lock("job").watchdog(false)).await;
+            let around = earliest..now() + Duration::from_secs(1);
+            assert!(
+                around.contains(&Duration::from_micros(token.get())),
+                "{token} in {around:?}"
+            );
+            for node in nodes() {
+                eventually("the node's counter is the token", async || {
+                    let counter = tell(node, &["GET", "quorlock:job#fence"]).await;
+                    counter.as_str() == Some(&token.to_string())
+                })
+                .await;
+            }
+            let _ = lease.release().await;
+        }
+        for node in nodes() {
+            assert_eq!(calls(node, "incrby").await, 0, "a counter was raised");
+        }
+    }
+}
+
+/// A counter goes on from its value while the node's clock is behind it.
 #[tokio::test]
 async fn clocks_that_are_set_back_do_not_set_back_counters() {
     let bad = ShiftedServer::start().await;
     bad.set(10).await;
     let redlock = unguarded(&bad.testbed).await;
     let request = redlock.lock("job").within(Duration::from_secs(30));
-    let first = grant(&request).await;
+    let mut tokens = vec![grant(&request).await];
     for seconds in [-3_600, 3_600, -7_200, 7_200] {
         bad.set(seconds).await;
-        let next = grant(&request).await;
-        assert!(first < next);
-        assert!(
-            next.get() - first.get() < 10,
-            "{first}, then {next}: the counter was started anew"
-        );
+        // The first answer shows the client the new time, and the second acquire proposes it.
+        tokens.extend([grant(&request).await, grant(&request).await]);
     }
+    assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
 }
 
 /// The node's record is then from the future, but the guard does not last an hour.

@@ -85,7 +85,7 @@ async fn a_majority_flushed_under_a_lease_leaves_two_holders_in_order() {
     }
 }
 
-/// A crashed server may come back with an older state. Its counters are from before the memory began, and not trusted (F5).
+/// A crashed server may come back with an older state. The time is ahead of its counters (F5).
 #[tokio::test]
 async fn nodes_restarted_with_old_data() {
     let testbed = Testbed::builder()
@@ -99,7 +99,7 @@ async fn nodes_restarted_with_old_data() {
     let redlock = unguarded(&testbed).await;
     let request = redlock.lock("job").within(Duration::from_secs(30));
     all_up(&redlock, &testbed).await;
-    // Counters may start at different values. A release makes them agree.
+    // Counters may start at different values. They agree once the time has passed them.
     eventually("the counters agree", async || {
         grant(&request).await;
         let [a, b, c] = [counter(a).await, counter(b).await, counter(c).await];

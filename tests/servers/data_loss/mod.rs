@@ -1,4 +1,4 @@
-//! Tokens rise although nodes lose their memory, or have wrong clocks (F5).
+//! Tokens rise although nodes lose their memory, or have wrong clocks (F1, F5).
 
 mod clocks;
 mod guard;
@@ -6,6 +6,7 @@ mod healing;
 mod losses;
 mod records;
 mod retention;
+mod unseen;
 
 use std::time::Duration;
 
@@ -44,6 +45,12 @@ pub(crate) async fn all_up(redlock: &Redlock, testbed: &Testbed) {
         running.all(|(status, _)| matches!(status.state, NodeState::Up { .. }))
     })
     .await;
+}
+
+/// Waits until all nodes are up, and their memories so old that no counter starts ahead of the clock (F5).
+pub(crate) async fn settled(redlock: &Redlock, testbed: &Testbed) {
+    all_up(redlock, testbed).await;
+    tokio::time::sleep(Duration::from_millis(1_100)).await;
 }
 
 /// Waits until every node knows these clients, and they use all nodes. An emptied node knows no client.

@@ -37,7 +37,7 @@ async fn a_counter_that_has_expired_starts_ahead_of_where_it_was() {
     .await;
     let mut latest = grant(&request).await;
     assert!(before < latest, "{before}, then {latest}");
-    // Long enough for counters in steady use to expire.
+    // Longer than the retention.
     let until = Instant::now() + Duration::from_millis(5_500);
     while Instant::now() < until {
         let token = grant(&request).await;

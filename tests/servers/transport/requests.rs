@@ -314,16 +314,6 @@ async fn a_second_round_survives_scripts_being_flushed() {
         .start()
         .await
         .unwrap();
-    // Before, counters are started anew with each grant, and so agree.
-    for node in testbed.nodes() {
-        eventually("the node has been up for a while", async || {
-            let info = node.command(&["INFO", "server"]).await.unwrap();
-            let mut lines = info.as_str().unwrap().lines();
-            let uptime = lines.find_map(|line| line.strip_prefix("uptime_in_seconds:"));
-            uptime.unwrap().parse::<u64>().unwrap() >= 4
-        })
-        .await;
-    }
     let redlock = connect(&testbed).await;
     let (mut latest, mut raised) = (None, 0);
     for round in 0..200 {
@@ -333,10 +323,10 @@ async fn a_second_round_survives_scripts_being_flushed() {
         let is_raised = |vote: &NodeVote| matches!(vote.answer, Some(Ok(Reply::Raised { .. })));
         raised += lease.votes().iter().filter(|vote| is_raised(vote)).count();
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
-        // One node is ahead of the others from here on, and all forget.
+        // One node is a minute ahead of the others from here on, and all forget.
         let ahead = &testbed.nodes()[round % 3];
         ahead
-            .command(&["INCRBY", "quorlock:job#fence", "5"])
+            .command(&["INCRBY", "quorlock:job#fence", "60000000"])
             .await
             .unwrap();
         for node in testbed.nodes() {

@@ -11,8 +11,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use crate::two_holders::{flush, info};
-use common::{PATIENCE, connect, eventually, unguarded};
+use crate::two_holders::flush;
+use common::{PATIENCE, connect, unguarded};
 
 /// Returns the milliseconds that the counter has left; `None` if it never expires.
 async fn left(node: &TestNode) -> Option<u64> {
@@ -28,11 +28,6 @@ async fn a_longer_retention_lengthens_the_life_of_the_counter_and_no_shorter_one
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
     let redlock = connect(&testbed).await;
-    // Counters from before the start of the node would be started anew.
-    eventually("the node was started a while ago", async || {
-        info(node, "uptime_in_seconds").await.parse::<u32>().unwrap() >= 5
-    })
-    .await;
     let short = Duration::from_secs(60);
     let mut longest = 0;
     for retention in [short, HOUR, short, Duration::MAX, HOUR] {

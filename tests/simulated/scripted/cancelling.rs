@@ -77,7 +77,7 @@ async fn an_acquire_dropped_while_counters_are_raised_leaves_nothing() {
     for polls in 0.. {
         let servers = servers();
         for (server, counter) in servers.iter().zip([7, 3, 9, 8, 1]) {
-            server.set_counter("quorlock:job", counter);
+            server.set_counter_ahead("quorlock:job", counter);
         }
         let manager = redlock(&servers, Redlock::builder().ttl(TTL));
         let acquired = polled(manager.lock("job").acquire(), polls).await;

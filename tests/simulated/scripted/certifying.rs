@@ -263,44 +263,58 @@ fn counters(servers: &[Arc<Server>]) -> Vec<FencingToken> {
     servers.iter().map(counter).collect()
 }
 
-/// After a release, all nodes have the same counter, even if late grants were ahead (F4).
+/// Counters that are behind the time agree after one grant, whatever they were (F1, F4).
 #[tokio::test(start_paused = true)]
-async fn a_release_makes_all_counters_equal() {
+async fn a_grant_makes_all_counters_equal() {
     let servers = servers([7, 3, 9, 8, 1], 3);
     let manager = redlock(&servers, Redlock::builder());
+    let time = servers[0].with_keyspace(|keyspace| token(keyspace.now as u64));
     let lease = manager.lock("job").acquire().await.unwrap();
-    assert_eq!(lease.fencing_token(), Some(token(10)), "9, counted once");
+    assert_eq!(lease.fencing_token(), Some(time));
     sleep(ms(100)).await;
     lease.extend().await.unwrap();
     assert_eq!(
         lease.fencing_token(),
-        Some(token(10)),
+        Some(time),
         "an extension changed the token"
     );
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     manager.shutdown().await;
-    assert_eq!(counters(&servers), [token(10); 5]);
-
-    let raised: usize = servers.iter().map(|server| server.raised()).sum();
-    assert!(raised > 0);
-    let lease = manager.lock("job").acquire().await;
-    assert!(matches!(lease, Err(AcquireError::ShutDown)));
-    let manager = redlock(&servers, Redlock::builder());
-    let lease = manager.lock("job").acquire().await.unwrap();
-    assert_eq!(lease.fencing_token(), Some(token(11)));
-    let again: usize = servers.iter().map(|server| server.raised()).sum();
-    assert_eq!(again, raised, "a second round was needed again");
+    assert_eq!(counters(&servers), [time; 5]);
+    assert!(servers.iter().all(|server| server.raised() == 0));
 }
 
-/// A late grant is ahead of the issued token (F4).
+/// Counters that are ahead of the time only count. A release leaves them, and the time makes them agree (F1, F5).
 #[tokio::test(start_paused = true)]
-async fn a_late_grant_that_is_ahead_is_caught_up_with_on_release() {
-    let servers = servers([4, 4, 20], 10);
+async fn counters_that_are_ahead_agree_once_the_time_has_passed_them() {
+    let ahead = servers([1], 0)[0].with_keyspace(|keyspace| keyspace.now as u64) + 1_000_000;
+    let servers = servers([4, 2, 20].map(|more| ahead + more), 10);
     let manager = redlock(&servers, Redlock::builder());
     let lease = manager.lock("job").acquire().await.unwrap();
-    assert_eq!(lease.fencing_token(), Some(token(5)));
+    assert_eq!(lease.fencing_token(), Some(token(ahead + 5)));
     sleep(ms(100)).await;
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
-    manager.shutdown().await;
-    assert_eq!(counters(&servers), [token(21); 3]);
+    sleep(ms(1_000)).await;
+    assert_eq!(counters(&servers), [5, 5, 21].map(|more| token(ahead + more)));
+    let lease = manager.lock("job").acquire().await.unwrap();
+    sleep(ms(100)).await;
+    assert_eq!(counters(&servers), [lease.fencing_token().unwrap(); 3]);
+}
+
+/// A detached lease's handle has the right owner, and a token that is 31 years ahead (E4).
+#[tokio::test(start_paused = true)]
+async fn a_mistyped_token_is_not_passed_on_by_a_heal() {
+    let servers = servers([1; 3], 0);
+    let manager = redlock(&servers, Redlock::builder().watchdog(false));
+    let lease = manager.lock("job").acquire().await.unwrap();
+    let right = lease.fencing_token().unwrap().get();
+    let wrong = right + 10u64.pow(15);
+    let handle = lease.detach().unwrap().to_string();
+    let handle = handle.replace(&right.to_string(), &wrong.to_string());
+    let lease = manager.attach(&handle.parse().unwrap()).await.unwrap();
+    servers[0].forget();
+    lease.extend().await.unwrap();
+    sleep(ms(100)).await;
+    assert_eq!(servers[0].healed(), 1);
+    assert!((right..right + 1_000_000).contains(&counters(&servers)[0].get()));
 }

@@ -71,9 +71,9 @@ async fn world(nodes: usize, clients: u64, slowest: u64, seed: u64) -> (usize, u
     // The library draws its back-off from this generator.
     fastrand::seed(seed);
     let servers = servers(nodes, seed, slowest);
-    // As after grants of lost attempts: a quorum of counters differs from the others.
+    // Counters that are ahead of the time only count, so lost attempts make them differ.
     for server in &servers[..nodes / 2 + 1] {
-        server.set_counter("quorlock:job", 1 + seed);
+        server.set_counter_ahead("quorlock:job", 1 + seed);
     }
     let watch = Watch::default();
     let started = Instant::now();

@@ -17,7 +17,7 @@ pub(crate) struct LockTimes {
     /// more. Set it to the longest TTL that any client uses on these nodes [default: 30s]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
     pub(crate) guard_window: Option<Duration>,
-    /// How long the nodes keep the counter of the fencing tokens, before it starts again from their clocks: at least ten
+    /// How long the nodes keep the counter of the fencing tokens after the last grant: at least ten
     /// TTLs, or 5s if that is more; or "forever" [default: 24h, or ten TTLs if that is more]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_COUNTER_RETENTION", value_parser = retention)]
     pub(crate) counter_retention: Option<Duration>,

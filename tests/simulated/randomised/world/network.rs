@@ -261,7 +261,7 @@ fn brief(call: &Call) -> String {
         Action::Heal { ttl, .. } => format!("heal {ttl:?}"),
         Action::Raise { token } => format!("raise to {token}"),
         Action::Extend { ttl, .. } => format!("extend {ttl:?}"),
-        Action::Release { counter, .. } => format!("release {counter:?}"),
+        Action::Release { .. } => "release".into(),
         Action::Mark { set } => format!("mark {set:?}"),
         Action::Proclaim { .. } => "proclaim".to_owned(),
         Action::Announce(_) => "wait".to_owned(),

@@ -136,7 +136,6 @@ async fn tokens_rise_across_a_change() {
         let finish = tokio::spawn(async move { proposer.finish().await });
         if is_used_meanwhile {
             sleep(ms(500)).await;
-            // A release would raise all counters.
             let lease = client.lock("r").ttl(ms(500)).acquire().await.unwrap();
             last = lease.detach().unwrap().fencing_token().unwrap().get();
         }

@@ -48,7 +48,7 @@ fn all() -> Vec<(Announcement, String)> {
                     keep_until: None,
                 };
                 assert_eq!(script.ask(release), Ok(Reply::Released { notified: false }));
-                assert_eq!(script.state(), (None, Some(counter.map_or("5", |_| "9"))));
+                assert_eq!(script.state(), (None, Some("5")));
                 let announced = Announcement::Release(owner(1), notice);
                 all.push((announced, published(&mut script)));
             }

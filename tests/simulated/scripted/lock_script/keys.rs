@@ -125,7 +125,7 @@ fn a_release_with_a_minimum_only_shortens() {
         };
         assert!(after <= most && after > most - 10_000, "{left}: {after}");
         let (holder, counter) = script.state();
-        assert_eq!((holder, counter), (Some(&*owner(1).value()), Some("7")));
+        assert_eq!((holder, counter), (Some(&*owner(1).value()), Some("5")));
         let announced = &script.keyspace.effects.published[0].1;
         assert_eq!(**announced, *format!("g{}", owner(1).value()).as_bytes());
     }

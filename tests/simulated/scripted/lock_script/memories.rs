@@ -80,7 +80,7 @@ fn another_memory_releases_and_does_nothing_else() {
         let mut script = changed(Script::held("5"));
         let released = Ok(Reply::Released { notified: false });
         assert_eq!(script.ask(release(Some(9))), released, "{record:?}");
-        assert_eq!(script.state(), (None, Some("9")), "{record:?}");
+        assert_eq!(script.state(), (None, Some("5")), "{record:?}");
     }
 }
 

@@ -84,6 +84,11 @@ impl Server {
         self.state().keyspace.execute(&set);
     }
 
+    /// Sets a counter an hour and `more` ahead of the time, so that grants only count it.
+    pub(crate) fn set_counter_ahead(&self, key: &str, more: u64) {
+        self.set_counter(key, micros() as u64 + 3_600_000_000 + more);
+    }
+
     pub(super) fn latency(&self) -> Duration {
         (self.latency.lock().unwrap())()
     }

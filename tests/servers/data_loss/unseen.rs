@@ -1,0 +1,54 @@
+//! Data goes back behind a connection that stays open, so no client can see the loss. Tokens follow the clock (F1).
+
+use quorlock::testbed::Testbed;
+
+use crate::data_loss::{grant, lease, masters, settled};
+use common::{connect, tell};
+
+/// A virtual machine that is reverted with its RAM: the server's process is the same.
+#[tokio::test]
+async fn running_servers_that_are_put_back_to_a_snapshot() {
+    let builder = || Testbed::builder().nodes(3).arg("appendonly", "no");
+    let testbed = match builder().arg("enable-debug-command", "local").start().await {
+        Ok(testbed) => testbed,
+        // Redis 6.2 allows DEBUG, and does not know the setting.
+        Err(_) => builder().start().await.unwrap(),
+    };
+    let redlock = connect(&testbed).await;
+    settled(&redlock, &testbed).await;
+    let request = redlock.lock("job");
+    let mut tokens = vec![grant(&request).await];
+    for node in testbed.nodes() {
+        assert_eq!(tell(node, &["SAVE"]).await.as_str(), Some("OK"));
+    }
+    for _ in 0..3 {
+        tokens.push(grant(&request).await);
+    }
+    for node in testbed.nodes() {
+        assert_eq!(
+            tell(node, &["DEBUG", "RELOAD", "NOSAVE"]).await.as_str(),
+            Some("OK")
+        );
+    }
+    tokens.push(grant(&request).await);
+    assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
+}
+
+/// A proxy keeps its clients' connections over a fail-over, and shows one `run_id`. Database 1 stands for the promoted replica,
+/// which lacks the last lock only.
+#[tokio::test]
+async fn a_fail_over_that_a_proxy_hides_leaves_two_holders_in_order() {
+    const REPLICATE: &str =
+        "for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', 1) end";
+    let testbed = masters(1).await;
+    let node = &testbed.nodes()[0];
+    let (one, other) = (connect(&testbed).await, connect(&testbed).await);
+    settled(&one, &testbed).await;
+    grant(&one.lock("job")).await;
+    tell(node, &["EVAL", REPLICATE, "0"]).await;
+    let (first, before) = lease(&one.lock("job").watchdog(false)).await;
+    tell(node, &["SWAPDB", "0", "1"]).await;
+    let (second, after) = lease(&other.lock("job").watchdog(false)).await;
+    assert!(first.is_held() && second.is_held());
+    assert!(before < after, "{before}, then {after}");
+}
