@@ -267,6 +267,7 @@ impl RedlockBuilder {
     /// registered, so it cannot conflict with other lists. A node without a record gets one, which starts its guard.
     pub fn observe(mut self) -> Self {
         self.participation = Participation::Observer;
+        self.defaults.only_observes = true;
         self
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::node::{Fault, Holder, ListConflict};
 use crate::options::ConfigError;
+use crate::protocol::token::FencingToken;
 use crate::sys::running_calls::End;
 use crate::sys::runtime::Unfit;
 use crate::votes::{Votes, short};
@@ -286,9 +287,22 @@ pub enum AttachError {
         /// The nodes' answers.
         votes: Votes,
     },
-    /// The lease is lost: it expired, was released, or another client holds the lock.
+    /// The lease is lost: it expired, was released, has reached its maximum hold, or another client holds the lock.
     #[error(transparent)]
     Lost(#[from] Lost),
+    /// The lock is this lease's, but the nodes have not counted up to the handle's fencing token. It can still be released.
+    #[error(
+        "the nodes have not issued the handle's fencing token {token}: give the handle as it was printed, or release it"
+    )]
+    NotIssued {
+        /// The handle's token.
+        token: FencingToken,
+    },
+    /// The manager was connected to [`observe`](crate::RedlockBuilder::observe). Nothing was sent.
+    #[error(
+        "this client is connected only to observe, and holds no locks: attach with a client that is built without observe()"
+    )]
+    Observer,
 }
 
 /// A lease is lost: stop the work that it protects.
@@ -389,7 +403,8 @@ pub enum ReleaseOutcome {
     Released,
     /// The lease had ended before: the deadline had passed, or a quorum no longer knew it.
     AlreadyGone,
-    /// Too few nodes answered to tell. The others are asked again in the background until the TTL has passed.
+    /// Too few nodes answered to tell, of either list if the set is [changing](crate::change). The others are asked again in the
+    /// background until the TTL has passed.
     Uncertain(Votes),
     /// Another lease of the same [`Scope`](crate::Scope) still has the lock. Nothing was sent.
     StillHeld,
@@ -413,7 +428,13 @@ impl fmt::Display for ReleaseOutcome {
             ReleaseOutcome::Released => f.write_str("released"),
             ReleaseOutcome::StillHeld => f.write_str("still held by another lease of its scope"),
             ReleaseOutcome::AlreadyGone => f.write_str("already gone: another client may hold the lock now"),
-            ReleaseOutcome::Uncertain(votes) => write!(f, "release not confirmed by a quorum: {votes}"),
+            ReleaseOutcome::Uncertain(votes) => match votes.conflict() {
+                Some(conflict) => write!(
+                    f,
+                    "release not confirmed by a quorum: {conflict}; then release it again"
+                ),
+                None => write!(f, "release not confirmed by a quorum: {votes}"),
+            },
         }
     }
 }

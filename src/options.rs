@@ -55,6 +55,8 @@ pub(crate) struct LockOptions {
     /// The longest TTL of a lock. Nodes that may have forgotten locks are left out for that long (W).
     pub(crate) longest_ttl: Duration,
     pub(crate) backoff: Backoff,
+    /// Whether the manager holds no locks, because its list of nodes is not registered.
+    pub(crate) only_observes: bool,
     /// The label of metrics and of the log.
     pub(crate) label: Label,
     /// The place in the source where the request was made.
@@ -80,6 +82,7 @@ impl Default for LockOptions {
             guard_window: DEFAULT_GUARD_WINDOW,
             longest_ttl: MAX_TTL,
             backoff: Backoff::default(),
+            only_observes: false,
             label: None,
             location: None,
         }

@@ -8,10 +8,14 @@ use futures_util::future::{BoxFuture, join_all};
 use super::inspection::{Inspection, NodeInspection};
 use crate::clients::Clients;
 use crate::context::Context;
-use crate::node::{Action, Fault, KeyState, Node, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, Request};
+use crate::node::{
+    Action, Fault, KeyState, Node, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, Reply, Request,
+};
+use crate::protocol::fencing::TEN_YEARS;
+use crate::protocol::quorum::quorum;
 use crate::round::{Round, ask};
 use crate::sys::timer::timeout;
-use crate::votes::Votes;
+use crate::votes::{NodeVote, Votes};
 
 /// How long a node may take to answer.
 const BUDGET: Duration = Duration::from_secs(2);
@@ -51,7 +55,41 @@ impl Inspector {
         );
         let mut round = Round::start(&self.nodes, &request, BUDGET, &self.context);
         round.settle(|_| false).await;
-        Votes::new(round.votes().of_members().to_vec())
+        // Keys on either list block the lock (N3).
+        let lists = self.nodes.lists();
+        let answered = lists.target().filter(|node| round.reply(*node).is_some()).count();
+        let list = match answered >= quorum(lists.target().len()) {
+            true => lists.members(),
+            false => lists.target(),
+        };
+        Votes::new(
+            round
+                .votes()
+                .iter()
+                .skip(list.start)
+                .take(list.len())
+                .cloned()
+                .collect(),
+        )
+    }
+
+    /// Deletes the lock's counter where no client believes it (F5).
+    pub(crate) async fn break_counter(&self, key: Arc<str>) -> Votes {
+        let least = self.nodes.time().get().saturating_add(TEN_YEARS);
+        let reply = |is_deleted| match is_deleted {
+            true => Reply::Released { notified: false },
+            false => Reply::Missing,
+        };
+        let deletions = self
+            .nodes
+            .iter()
+            .map(|node| self.in_time(node.delete_counter(key.clone(), least)));
+        let answers = join_all(deletions).await;
+        let votes = self.nodes.iter().zip(answers).map(|(node, answer)| NodeVote {
+            node: node.name().clone(),
+            answer: Some(answer.map(reply)),
+        });
+        Votes::new(votes.collect())
     }
 
     /// Writes to each node. Returns how long that took, or why the node refuses writes, in the order of the nodes.

@@ -5,9 +5,14 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::state::LeaseState;
 use crate::node::OwnerToken;
 use crate::protocol::format::later_format;
 use crate::protocol::token::FencingToken;
+use crate::sys::millis;
+
+/// Begins the handle of a lease with limits.
+const WITH_LIMITS: &str = "v2:";
 
 /// A lease that was [detached](crate::Lease::detach): its lock stays held until its TTL is over. Any process may
 /// [go on with it](crate::Redlock::attach), or [release](crate::Redlock::release_detached) it.
@@ -23,15 +28,42 @@ use crate::protocol::token::FencingToken;
 /// assert_eq!((lease.resource(), lease.to_string().as_str()), ("nightly", handle));
 /// # Ok::<(), quorlock::NotAHandle>(())
 /// ```
+///
+/// # Limits
+/// The handle of a lease with a [`min_hold`](crate::LockRequest::min_hold) that is not over, or with a
+/// [`max_hold`](crate::LockRequest::max_hold), begins with `v2:`. Version 0.2 cannot read it. It has both limits as moments of the
+/// nodes' clocks, so the clocks of the clients play no part. A limit may be off by as much as the nodes' clocks differ, or are set
+/// meanwhile.
+///
+/// After its maximum hold, the lease cannot be attached. Its lock stays held until it is released, or its last TTL is over.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DetachedLease {
     pub(crate) resource: Arc<str>,
     pub(crate) owner: OwnerToken,
     pub(crate) token: Option<FencingToken>,
     pub(crate) ttl: Duration,
+    /// When the minimum hold is over, in milliseconds since 1970 by the nodes' clocks.
+    pub(crate) min_until: Option<u64>,
+    /// The same for the maximum hold.
+    pub(crate) max_until: Option<u64>,
 }
 
 impl DetachedLease {
+    pub(super) fn of(state: &LeaseState) -> DetachedLease {
+        let (now, time) = (state.now(), Duration::from_micros(state.nodes().time().get()));
+        let on_nodes = |left: Duration| millis(time.saturating_add(left));
+        let least = (state.started + state.settings().min_hold).since(now);
+        DetachedLease {
+            resource: state.resource.clone(),
+            owner: state.owner,
+            token: state.token,
+            ttl: state.ttl(),
+            // Rounded up, so that the lock is never free early.
+            min_until: (!least.is_zero()).then(|| on_nodes(least) + 1),
+            max_until: state.cap().map(|cap| on_nodes(cap.since(now))),
+        }
+    }
+
     /// Returns the locked resource.
     pub fn resource(&self) -> &str {
         &self.resource
@@ -78,13 +110,11 @@ impl fmt::Display for NotAHandle {
 impl fmt::Display for DetachedLease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let token = self.token.map_or(0, FencingToken::get);
-        write!(
-            f,
-            "{}:{token}:{}:{}",
-            self.owner.value(),
-            self.ttl.as_millis(),
-            self.resource
-        )
+        let (owner, ttl, resource) = (self.owner.value(), self.ttl.as_millis(), &self.resource);
+        match (self.min_until.unwrap_or(0), self.max_until.unwrap_or(0)) {
+            (0, 0) => write!(f, "{owner}:{token}:{ttl}:{resource}"),
+            (min, max) => write!(f, "{WITH_LIMITS}{owner}:{token}:{ttl}:{min}:{max}:{resource}"),
+        }
     }
 }
 
@@ -103,22 +133,34 @@ impl FromStr for DetachedLease {
     type Err = NotAHandle;
 
     fn from_str(text: &str) -> Result<Self, NotAHandle> {
-        if let later @ Some(_) = later_format(text) {
+        let limited = text.strip_prefix(WITH_LIMITS);
+        if let (None, later @ Some(_)) = (limited, later_format(text)) {
             return Err(NotAHandle { later });
         }
-        let mut parts = text.splitn(4, ':');
-        let mut part = || parts.next().ok_or(MALFORMED);
-        let (owner, token, ttl, resource) = (part()?, part()?, part()?, part()?);
-        let number = |digits: &str| digits.parse::<u64>().map_err(|_| MALFORMED);
-        let token = match number(token)? {
+        let mut parts = limited.map_or(text.splitn(4, ':'), |rest| rest.splitn(6, ':'));
+        let owner = parts.next().and_then(OwnerToken::from_value).ok_or(MALFORMED)?;
+        let mut number = || {
+            parts
+                .next()
+                .and_then(|digits| digits.parse::<u64>().ok())
+                .ok_or(MALFORMED)
+        };
+        let token = match number()? {
             0 => None,
             token => Some(FencingToken::new(token).ok_or(MALFORMED)?),
         };
+        let ttl = Duration::from_millis(number()?);
+        let (min, max) = match limited {
+            Some(_) => (number()?, number()?),
+            None => (0, 0),
+        };
         Ok(DetachedLease {
-            resource: resource.into(),
-            owner: OwnerToken::from_value(owner).ok_or(MALFORMED)?,
+            resource: parts.next().ok_or(MALFORMED)?.into(),
+            owner,
             token,
-            ttl: Duration::from_millis(number(ttl)?),
+            ttl,
+            min_until: (min > 0).then_some(min),
+            max_until: (max > 0).then_some(max),
         })
     }
 }
@@ -129,13 +171,24 @@ mod tests {
 
     #[test]
     fn a_handle_is_read_as_it_was_written() {
-        for (resource, token) in [("nightly", 17), ("a:b:c", 0), ("with a blank", 1)] {
+        for (resource, token, min_until, max_until) in [
+            ("nightly", 17, None, None),
+            ("1:2:c", 0, None, None),
+            ("with a blank", 1, Some(5), None),
+            ("1:2:c", 0, None, Some(u64::MAX)),
+        ] {
             let lease = DetachedLease {
                 resource: resource.into(),
                 owner: OwnerToken::from(7),
                 token: FencingToken::new(token),
                 ttl: Duration::from_millis(30_000),
+                min_until,
+                max_until,
             };
+            assert_eq!(
+                lease.to_string().starts_with("v2:"),
+                min_until.or(max_until).is_some()
+            );
             assert_eq!(lease.to_string().parse(), Ok(lease.clone()));
             assert!(!format!("{lease:?}").contains(&OwnerToken::from(7).value()));
         }
@@ -147,6 +200,8 @@ mod tests {
             format!("{owner}:x:1:r"),
             format!("{owner}:1:-1:r"),
             format!("{owner}:99999999999999999999:1:r"),
+            format!("v2:{owner}:1:1:r"),
+            format!("v2:{owner}:1:1:1:1"),
             "me:1:1:r".to_owned(),
         ] {
             assert_eq!(wrong.parse::<DetachedLease>(), Err(MALFORMED), "{wrong}");

@@ -4,6 +4,7 @@
 //! that renews, `deletion.rs` listens for deletions by other clients, `detached.rs` is a lease that no process has, `period.rs`
 //! marks work that is done once in a period. `multi.rs` has the leases of a set, `provisional.rs` one whose set is incomplete,
 //! `nested.rs` one with several owners. `scoped.rs` runs work under leases. `leadership.rs` is the lease of a leader.
+//! `release.rs` is a release while the set of nodes is changing.
 //! This folder knows nothing of waiting: the lock has been acquired. Rules: E, L, H5, C5, C6, S1, S2, V2.
 
 mod deletion;
@@ -13,7 +14,8 @@ pub(crate) mod multi;
 mod nested;
 mod period;
 mod provisional;
-mod renew;
+pub(crate) mod release;
+pub(crate) mod renew;
 pub(crate) mod scoped;
 pub(crate) mod state;
 mod watchdog;
@@ -113,7 +115,7 @@ impl Lease {
     /// or if another lease of its [`Scope`](crate::Scope) still has the lock.
     ///
     /// For locks that outlive a process, such as the steps of a script. If no process goes on with it, the lock blocks the
-    /// resource for the rest of the TTL.
+    /// resource for the rest of the TTL. The minimum and the maximum hold [stay in force](DetachedLease#limits).
     pub fn detach(mut self) -> Option<DetachedLease> {
         // Its work goes on elsewhere.
         self.mark_unused();
@@ -123,12 +125,7 @@ impl Lease {
         let state = &self.handle.state;
         state.end()?.detach();
         metrics::released(state.settings().label, "detached");
-        Some(DetachedLease {
-            resource: state.resource.clone(),
-            owner: state.owner,
-            token: state.token,
-            ttl: state.ttl(),
-        })
+        Some(DetachedLease::of(state))
     }
 }
 
@@ -343,7 +340,9 @@ impl LeaseHandle {
             return ReleaseOutcome::AlreadyGone;
         };
         let span = spans::release(claim.span());
-        let outcome = claim.release().instrument(span.clone()).await;
+        let kept_until = state.instant(state.started + state.settings().min_hold);
+        let release = release::on_all_lists(claim, state.is_of_joint_view(), kept_until);
+        let outcome = release.instrument(span.clone()).await;
         pending.ended(outcome.kind());
         span.in_scope(|| report_release(state, &outcome));
         outcome

@@ -10,10 +10,10 @@ use tracing::{Instrument, Span};
 
 use super::state::{LeaseState, Phase};
 use crate::error::ExtendError;
-use crate::node::Reply;
+use crate::node::{Answer, Node, Reply};
 use crate::options::LockSettings;
 use crate::protocol::quorum::Standing;
-use crate::round::Round;
+use crate::round::{Outstanding, Round};
 use crate::sys::clock::Moment;
 use crate::sys::timer::timeout;
 use crate::sys::{metrics, millis, spans};
@@ -100,11 +100,29 @@ async fn extension(lease: &Arc<LeaseState>, settings: &LockSettings) -> Result<R
     Ok(round)
 }
 
-/// Hears nodes that the renewal did not wait for, and sets the key again where it is missing. Ends when all have answered, or
-/// their budget is over, or the lease has ended.
+/// Follows a renewal up, until the lease has ended at the latest.
 async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration) {
-    let budget = round.budget;
     let mut changes = lease.subscribe();
+    let heal = |round: &Round, node| lease.heal(round.nodes(), node);
+    let confirmed = |round: &Round, node| lease.renewed_late(node, round, validity);
+    let healed = |node: &Arc<dyn Node>, answer: &Answer| lease.healed(node, answer);
+    tokio::select! {
+        biased;
+        _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => {}
+        () = heal_missing(&lease.resource, &mut round, heal, confirmed, healed) => {}
+    }
+}
+
+/// Hears the nodes that a confirmed extension did not wait for, and sends `heal` to those that lack the key (E4). Ends when all have
+/// answered, or their budget is over.
+pub(crate) async fn heal_missing(
+    resource: &str,
+    round: &mut Round,
+    mut heal: impl FnMut(&Round, usize) -> Option<Outstanding>,
+    confirmed: impl Fn(&Round, usize),
+    healed: impl Fn(&Arc<dyn Node>, &Answer),
+) {
+    let (budget, context) = (round.budget, round.context().clone());
     let mut heals = FuturesUnordered::new();
     let mut known: Vec<usize> = (0..round.answers().len()).collect();
     known.retain(|node| round.answer(*node).is_some());
@@ -113,13 +131,11 @@ async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration)
     loop {
         for node in known.drain(..) {
             match round.reply(node) {
-                Some(Reply::Extended) if !round.is_stale(node) => lease.renewed_late(node, &round, validity),
+                Some(Reply::Extended) if !round.is_stale(node) => confirmed(round, node),
                 // A node that has failed may have the key.
-                Some(Reply::Missing) => heals.extend(
-                    lease
-                        .heal(round.nodes(), node)
-                        .map(|asked| timeout(lease.runtime(), budget, asked)),
-                ),
+                Some(Reply::Missing) => {
+                    heals.extend(heal(round, node).map(|asked| timeout(&context.runtime, budget, asked)));
+                }
                 _ => {}
             }
         }
@@ -128,13 +144,24 @@ async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration)
         }
         tokio::select! {
             biased;
-            _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => return,
-            Some(healed) = heals.next() => match healed {
-                Some((node, answer)) => lease.healed(&round.nodes()[node], &answer),
+            Some(answered) = heals.next() => match answered {
+                Some((node, answer)) => {
+                    log_heal(resource, round.nodes()[node].name(), &answer);
+                    healed(&round.nodes()[node], &answer);
+                }
                 None => metrics::heal("failed"),
             },
             Some(node) = round.next_answer() => known.push(node),
             () = &mut end, if !round.is_over() => round.abandon(),
         }
+    }
+}
+
+fn log_heal(resource: &str, node: &str, answer: &Answer) {
+    let is_set = matches!(answer, Ok(Reply::Granted { .. }));
+    metrics::heal(if is_set { "healed" } else { "failed" });
+    match is_set {
+        true => tracing::info!(resource, node, "key set again"),
+        false => tracing::debug!(resource, node, ?answer, "key not set again"),
     }
 }

@@ -21,7 +21,7 @@ use crate::protocol::token::FencingToken;
 use crate::round::{NodeBaseline, Outstanding, Round, may_retry};
 use crate::sys::changes::ChangeCount;
 use crate::sys::clock::{LeaseCount, Moment};
-use crate::sys::metrics::{self, GaugeGuard};
+use crate::sys::metrics::GaugeGuard;
 use crate::sys::millis;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
@@ -209,6 +209,11 @@ impl LeaseState {
         self.context.set.version() > self.state.borrow().nodes.version()
     }
 
+    /// Returns whether the last confirmed round needed a quorum of two lists (N3).
+    pub(super) fn is_of_joint_view(&self) -> bool {
+        self.state.borrow().nodes.lists().is_joint()
+    }
+
     pub(crate) fn now(&self) -> Moment {
         self.context.clock.now()
     }
@@ -255,7 +260,7 @@ impl LeaseState {
         self.cap().is_some_and(|cap| self.deadline() >= cap)
     }
 
-    fn cap(&self) -> Option<Moment> {
+    pub(super) fn cap(&self) -> Option<Moment> {
         self.settings()
             .max_hold
             .and_then(|most| self.started.checked_add(most))
@@ -276,7 +281,8 @@ impl LeaseState {
     }
 
     /// Keeps the keys for this time from `t0` on (L4). Does nothing once the lease has ended.
-    pub(super) fn keep_for(&self, least: Duration) {
+    pub(crate) fn keep_for(&self, least: Duration) {
+        self.change_settings(|own| own.min_hold = own.min_hold.max(least));
         if let Some(claim) = self.claim().as_mut() {
             claim.keep_for(least);
         }
@@ -373,13 +379,6 @@ impl LeaseState {
 
     /// Takes in a node's answer to that.
     pub(crate) fn healed(&self, node: &Arc<dyn Node>, answer: &Answer) {
-        let (resource, node_name) = (&*self.resource, &**node.name());
-        let is_set = matches!(answer, Ok(Reply::Granted { .. }));
-        metrics::heal(if is_set { "healed" } else { "failed" });
-        match answer {
-            Ok(Reply::Granted { .. }) => tracing::info!(resource, node = node_name, "key set again"),
-            other => tracing::debug!(resource, node = node_name, answer = ?other, "key not set again"),
-        }
         if let Some(claim) = self.claim().as_mut() {
             claim.healed(node, answer);
         }

@@ -6,15 +6,17 @@ use std::ops::Deref;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
 use super::announcement::{Listener, Listening, ReleaseSink};
 use super::port::Node;
 use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::fencing;
 use crate::protocol::memory::MemoryId;
 use crate::protocol::quorum::Lists;
+use crate::protocol::token::FencingToken;
 
 /// The nodes of one view, in the order of [`Lists`]. A node's number is valid within its view only.
 #[derive(Clone)]
@@ -80,6 +82,12 @@ impl Nodes {
     /// Returns the nodes without those that are joining. Each holder has a quorum of them, so waiters and observers need no others.
     pub(crate) fn members(&self) -> &[Arc<dyn Node>] {
         &self[self.lists().members()]
+    }
+
+    /// Returns the median of the nodes' clocks, in microseconds since 1970 (F5).
+    pub(crate) fn time(&self) -> FencingToken {
+        let own = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        fencing::seed(self.iter().filter_map(|node| node.clock()).collect(), micros(own))
     }
 
     /// Returns the number of a node; `None` if it is not in this view.

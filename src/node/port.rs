@@ -104,6 +104,12 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         std::future::ready(Err(cannot_inspect())).boxed()
     }
 
+    /// Deletes the counter of the lock with this key, if it is `least` or more. Returns whether it was.
+    fn delete_counter(&self, key: Arc<str>, least: u64) -> BoxFuture<'static, Result<bool, Fault>> {
+        let _ = (key, least);
+        std::future::ready(Err(cannot_inspect())).boxed()
+    }
+
     /// Lists the node's keys that match `pattern`: the page that begins at `from`, which is zero for the first one.
     fn scan(&self, pattern: &str, from: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
         let _ = (pattern, from);

@@ -1,4 +1,4 @@
-//! Reads what a node has of locks, and lists its keys (H4).
+//! Reads what a node has of locks, and lists its keys (H4). Deletes counters that no client believes (F5).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -11,6 +11,10 @@ use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, TERM_SUFFIX};
 use crate::period::{self, DoneMark};
 
 const INSPECT: &str = include_str!("inspect.lua");
+/// Deletes the counter `KEYS[1]` if it is `ARGV[1]` or more. Data of another format stays.
+const DELETE_COUNTER: &str = "\
+    local count = tonumber((redis.call('GET', KEYS[1]) or ''):match('^%d+$') or '0') \
+    return count >= tonumber(ARGV[1]) and redis.call('DEL', KEYS[1]) or 0";
 /// The script's word for data that it cannot read.
 const UNKNOWN: &str = "?";
 const ENTRIES: usize = 7;
@@ -33,6 +37,17 @@ pub(super) async fn inspect(pipeline: &Pipeline, keys: &[Arc<str>]) -> Result<Ve
                 .ok_or_else(nonsense)
         })
         .collect()
+}
+
+/// Deletes a lock's counter if it is `least` or more. Returns whether it was.
+pub(super) async fn delete_counter(pipeline: &Pipeline, key: &str, least: u64) -> Result<bool, Fault> {
+    let command = resp::eval(
+        DELETE_COUNTER,
+        &[format!("{key}{COUNTER_SUFFIX}")],
+        &[least.to_string()],
+    );
+    let deleted = pipeline.ask_one(command).await?.as_i64().ok_or_else(nonsense)?;
+    Ok(deleted > 0)
 }
 
 /// Lists keys that match a pattern: those of one page.

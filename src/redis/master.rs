@@ -168,6 +168,11 @@ impl Node for RedisNode {
         async move { inspection::inspect(&pipeline, &keys).await }.boxed()
     }
 
+    fn delete_counter(&self, key: Arc<str>, least: u64) -> BoxFuture<'static, Result<bool, Fault>> {
+        let pipeline = self.member.pipeline.clone();
+        async move { inspection::delete_counter(&pipeline, &key, least).await }.boxed()
+    }
+
     fn scan(&self, pattern: &str, from: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
         let (pipeline, pattern) = (self.member.pipeline.clone(), pattern.to_owned());
         async move { inspection::scan(&pipeline, &pattern, from).await }.boxed()

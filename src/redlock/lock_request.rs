@@ -122,7 +122,7 @@ impl<R> LockRequest<R> {
     /// released or dropped. Off by default; at most the TTL.
     ///
     /// For a scheduled job that is shorter than the difference between the hosts' clocks. The process need not live on: nodes let
-    /// the lock expire. [Detaching](crate::Lease::detach) a lease ends its minimum hold.
+    /// the lock expire. A [detached](crate::Lease::detach) lease keeps its minimum hold.
     pub fn min_hold(mut self, least: Duration) -> Self {
         self.options.min_hold = least;
         self

@@ -61,7 +61,8 @@ impl Redlock {
     ///
     /// Returns each node's answer, after two seconds at most: [`Released`](crate::node::Reply::Released) if it deleted the key,
     /// [`Missing`](crate::node::Reply::Missing), or [`Foreign`](crate::node::Reply::Foreign) for another owner's key. If less than
-    /// a quorum deleted it, the lease goes on, and sets the key again.
+    /// a quorum deleted it, the lease goes on, and sets the key again. While the set is [changing](crate::change), these are the old
+    /// nodes, or the new ones if no quorum of them has answered.
     ///
     /// # Errors
     /// [`ConfigError`] if the name is invalid.
@@ -77,6 +78,23 @@ impl Redlock {
         Ok(self.inner.inspector().break_lock(key, owner).await)
     }
 
+    /// Deletes a lock's counters of fencing tokens where they are ten years or more ahead of the nodes' clocks. No client takes a token
+    /// from such a counter, so a quorum of them blocks the lock. The next grant starts from the clock. Other counters, and the lock's
+    /// keys, stay.
+    ///
+    /// Returns each node's answer, after two seconds at most: [`Released`](crate::node::Reply::Released) if it deleted the counter,
+    /// [`Missing`](crate::node::Reply::Missing) if it has no such counter.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if the name is invalid.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not take the deletions back.
+    pub async fn break_counter(&self, resource: impl AsRef<str>) -> Result<Votes, ConfigError> {
+        let key = options::key(&self.inner.prefix, resource.as_ref())?;
+        Ok(self.inner.inspector().break_counter(key).await)
+    }
+
     /// Writes a key that expires to each node, and deletes it. Returns how long the write took, or why the node refuses writes now,
     /// in the order of [`nodes`](Self::nodes). A node that does not answer within two seconds is a fault.
     ///
@@ -88,28 +106,44 @@ impl Redlock {
     }
 
     /// Goes on with a lease that was [detached](Lease::detach), here or in another process: asks the nodes to keep the lock for its
-    /// TTL from now. The lease has the same fencing token.
+    /// TTL from now. The lease has the same fencing token, and the same [limits](DetachedLease#limits).
+    ///
+    /// Nodes that have lost the key have it again when this returns. A node that hangs delays that by about half a second.
     ///
     /// Use it in one process at a time. If two go on with one lease, both hold the lock.
     ///
     /// # Errors
     /// [`AttachError::Lost`] if the lock is no longer this lease's; [`AttachError::NoQuorum`] if too few nodes answered.
+    /// [`AttachError::NotIssued`] if the handle's token is too large; [`AttachError::Config`] if its TTL is longer than the guard
+    /// window; [`AttachError::Observer`] if this manager only observes.
     ///
     /// # Cancel safety
     /// Cancel safe: nodes may keep the lock for longer.
     pub async fn attach(&self, detached: &DetachedLease) -> Result<Lease, AttachError> {
-        self.detached(detached)?.attach().await
+        if self.inner.defaults.only_observes {
+            return Err(AttachError::Observer);
+        }
+        let options = LockOptions {
+            ttl: Some(detached.ttl()),
+            fencing: detached.fencing_token().is_some(),
+            ..self.inner.defaults.clone()
+        };
+        self.detached(detached, &options)?.attach().await
     }
 
-    /// Releases a lease that was [detached](Lease::detach), here or in another process.
+    /// Releases a lease that was [detached](Lease::detach), here or in another process. The handle's TTL and token play no part:
+    /// nodes that fail are asked again for this manager's own TTL.
+    ///
+    /// If the set has [changed](crate::change) to nodes that this manager may not connect to, nothing is deleted, and the outcome is
+    /// [`Uncertain`](ReleaseOutcome::Uncertain).
     ///
     /// # Errors
-    /// [`ConfigError`] if its name or TTL is invalid for this manager.
+    /// [`ConfigError`] if its name is invalid for this manager.
     ///
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
     pub async fn release_detached(&self, detached: &DetachedLease) -> Result<ReleaseOutcome, ConfigError> {
-        let release = self.detached(detached)?;
+        let release = self.detached(detached, &self.inner.defaults)?;
         let pending = OutcomeGuard::release(None);
         let outcome = release.release().await;
         pending.ended(outcome.kind());
@@ -117,13 +151,12 @@ impl Redlock {
         Ok(outcome)
     }
 
-    fn detached<'a>(&'a self, detached: &'a DetachedLease) -> Result<Attach<'a>, ConfigError> {
+    fn detached<'a>(
+        &'a self,
+        detached: &'a DetachedLease,
+        options: &LockOptions,
+    ) -> Result<Attach<'a>, ConfigError> {
         let inner = &self.inner;
-        let options = LockOptions {
-            ttl: Some(detached.ttl()),
-            fencing: detached.fencing_token().is_some(),
-            ..inner.defaults.clone()
-        };
         Ok(Attach {
             cleanup: &inner.cleanup,
             queues: &inner.queues,

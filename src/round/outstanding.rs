@@ -152,7 +152,11 @@ fn granted(reply: Reply, fencing: Option<Fencing>) -> Answer {
                 Ok(reply)
             } else {
                 Err(Fault::Protocol {
-                    detail: format!("fencing counter {counter}: years ahead of the clock").into(),
+                    detail: format!(
+                        "fencing counter {counter}: years ahead of the clock; \
+                         `quorlock break --counter NAME` deletes it"
+                    )
+                    .into(),
                 })
             }
         }

@@ -1,11 +1,15 @@
 //! Locks that outlive a process: acquired, extended and released by steps of a script.
 
 use std::process::Stdio;
+use std::time::Duration;
 
+use common::tell;
+use quorlock::Redlock;
+use quorlock::testbed::{Data, Testbed};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::support::{PATIENCE, finish, free, program, text, with};
+use crate::support::{PATIENCE, eventually, finish, free, json, program, text, with};
 use crate::testbed;
 
 #[tokio::test]
@@ -104,4 +108,144 @@ async fn a_lock_whose_handle_cannot_be_printed_is_released() {
         );
         free(&testbed).await;
     }
+}
+
+/// Runs the tool with these words, and checks its exit code. Returns standard output, and standard error unless the code is 0.
+async fn ends(urls: &[String], words: &str, code: i32) -> String {
+    let output = finish(with(urls, &Vec::from_iter(words.split(' ')))).await;
+    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    assert_eq!(output.status.code(), Some(code), "{words}: {out}{err}");
+    (out + if code == 0 { "" } else { &err }).trim().to_owned()
+}
+
+#[tokio::test]
+async fn a_lock_that_is_extended_outlives_a_rolling_restart() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    let redlock = common::connect(&testbed).await;
+    let handle = common::acquire_on_all(&redlock, "job").await.detach().unwrap();
+    for node in testbed.nodes() {
+        eventually("the node has the key", async || common::keys(node).await == 1).await;
+    }
+    drop(redlock);
+    for node in testbed.nodes() {
+        node.restart(Data::Wipe).await.unwrap();
+        // A process does not wait for a node that is slow to connect.
+        eventually("an extension gives the node the key", async || {
+            ends(&urls, &format!("extend --no-restart-guard {handle}"), 0).await;
+            tell(node, &["EXISTS", "quorlock:job"]).await.as_int() == Some(1)
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn the_limits_of_a_lease_are_in_its_handle() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    let handle = ends(&urls, "acquire --min-hold 30s --max-hold 20s job", 0).await;
+    let extended = json(&urls, &["extend", &handle]).await;
+    assert!(extended["valid_ms"].as_u64().unwrap() <= 20_000, "{extended}");
+    ends(&urls, &format!("release {handle}"), 0).await;
+    ends(&urls, "acquire --no-wait job", 75).await;
+}
+
+#[tokio::test]
+async fn a_mistyped_handle_lengthens_neither_the_lock_nor_the_window() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    let handle = ends(&urls, "acquire --ttl 5m job", 0).await;
+    let long = handle.replace(":300000:", ":3000000:");
+    for (words, code, said) in [
+        (format!("extend {handle}"), 0, "valid for another 4m"),
+        (format!("extend {long}"), 2, "acquired with"),
+        (format!("extend --guard-window 5m {long}"), 2, "--guard-window 5m"),
+        (format!("extend {long}s"), 79, "lost"),
+        (
+            format!("extend {}", handle.replacen(":1", ":2", 1)),
+            2,
+            "not issued",
+        ),
+    ] {
+        let output = ends(&urls, &words, code).await;
+        assert!(output.contains(said), "{words}: {output}");
+    }
+    let shown = json(&urls, &["show", "job"]).await;
+    assert!(shown["remaining_ms"].as_u64().unwrap() <= 300_000, "{shown}");
+    ends(&urls, &format!("release --guard-window 5m {long}"), 0).await;
+    let registered = Redlock::builder().urls(&urls).registrations().await.unwrap();
+    assert!(
+        registered
+            .lists
+            .iter()
+            .all(|list| list.remaining < Duration::from_secs(400)),
+        "{registered:?}"
+    );
+}
+
+#[tokio::test]
+async fn only_counters_that_are_not_believed_are_broken() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    let token = json(&urls, &["acquire", "other"]).await["fencing_token"]
+        .as_u64()
+        .unwrap();
+    let (believed, absurd) = ((token + 1_000_000_000).to_string(), (2 * token).to_string());
+    for (node, counter) in testbed.nodes().iter().zip([&believed, &absurd, &absurd]) {
+        tell(node, &["SET", "quorlock:job#fence", counter]).await;
+    }
+    let said = ends(&urls, "acquire --no-wait job", 69).await;
+    assert!(said.contains("quorlock break --counter"), "{said}");
+    let broken = json(&urls, &["break", "--counter", "job"]).await;
+    let outcomes = [0, 1, 2].map(|node| broken["nodes"][node]["outcome"].as_str().unwrap());
+    assert_eq!(outcomes, ["no such counter", "deleted", "deleted"]);
+    ends(&urls, "acquire job", 0).await;
+    let again = json(&urls, &["break", "--counter", "job"]).await;
+    assert_eq!(again["outcome"], "nothing_to_break");
+    ends(&urls, "acquire --no-wait job", 75).await;
+}
+
+#[tokio::test]
+async fn during_a_change_a_lock_is_released_only_if_both_lists_answer() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let urls = testbed.urls();
+    let (old, new, times) = (&urls[..1], &urls[1], "--ttl 20s --guard-window 20s");
+    ends(
+        old,
+        &format!("members change --to {new} --yes --no-finish --guard-window 20s"),
+        0,
+    )
+    .await;
+    let acquire = format!("acquire --follow-changes --wait 1m {times} job");
+    let handle = ends(old, &acquire, 0).await;
+    let said = ends(old, &format!("release {handle}"), 69).await;
+    assert!(said.contains("--follow-changes"), "{said}");
+    ends(old, &format!("release --follow-changes {handle}"), 0).await;
+    free(&testbed).await;
+
+    let follower = Redlock::builder()
+        .urls(old)
+        .follow_changes(true)
+        .guard_window(Duration::from_secs(20));
+    let follower = follower.connect().await.unwrap();
+    let take = async |name| follower.lock(name).within(PATIENCE).acquire().await.unwrap();
+    let (lease, detached) = (take("held").await, take("detached").await.detach().unwrap());
+    let broken = take("broken").await.detach().unwrap();
+    ends(
+        old,
+        &format!("break broken --owner {}", broken.owner().value()),
+        69,
+    )
+    .await;
+    testbed.nodes()[1].stop().unwrap();
+    assert_eq!(lease.release().await.kind(), "uncertain");
+    assert_eq!(
+        follower.release_detached(&detached).await.unwrap().kind(),
+        "uncertain"
+    );
+    testbed.nodes()[1].resume().unwrap();
+    eventually("the deletions arrive", async || {
+        common::keys(&testbed.nodes()[1]).await <= 1
+    })
+    .await;
 }

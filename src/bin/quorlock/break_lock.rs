@@ -1,8 +1,8 @@
-//! `quorlock break`: takes a lock away from its holder.
+//! `quorlock break`: takes a lock away from its holder, or deletes counters that block it.
 
 use std::io::{Write, stderr};
 
-use quorlock::node::{Fault, OwnerToken, Reply};
+use quorlock::node::{OwnerToken, Reply};
 use quorlock::{LockStatus, NodeVote, Redlock, Votes};
 use serde_json::json;
 
@@ -16,31 +16,34 @@ use crate::{out, question};
 pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, Failure> {
     let given = arguments.owner.as_deref().map(owner).transpose()?;
     let redlock = connect(&arguments.existing).await?;
-    let owner = match given {
-        Some(owner) => owner,
-        None => match confirmed(&redlock, &arguments.resource, report).await? {
-            Some(owner) => owner,
-            None => return Ok(exit::OK),
-        },
-    };
-    let votes = redlock
-        .break_lock(&arguments.resource, owner)
-        .await
-        .map_err(Failure::usage)?;
-    let outcome = Outcome::of(&votes);
     let resource = &*arguments.resource;
+    let owner = match given {
+        None if !arguments.counter => match confirmed(&redlock, resource, report).await? {
+            None => return Ok(exit::OK),
+            owner => owner,
+        },
+        given => given,
+    };
+    let votes = match owner {
+        Some(owner) => redlock.break_lock(resource, owner).await,
+        None => redlock.break_counter(resource).await,
+    };
+    let votes = votes.map_err(Failure::usage)?;
+    let outcome = Outcome::of(&votes);
+    let (summary, missing) = match owner {
+        Some(_) => (outcome.words(&votes), "no key"),
+        None => (outcome.words_for_counters(&votes), "no such counter"),
+    };
     out::print(
         report,
         || {
-            let nodes: Vec<_> = votes
-                .iter()
-                .map(|vote| node_document(&vote.node, vote.answer.as_ref()))
-                .collect();
-            json!({"resource": resource, "owner": owner.value(), "outcome": outcome.name(), "nodes": nodes})
+            let nodes: Vec<_> = votes.iter().map(|vote| node_document(vote, missing)).collect();
+            let owner = owner.map(|owner| owner.value());
+            json!({"resource": resource, "owner": owner, "outcome": outcome.name(), "nodes": nodes})
         },
         || {
-            let mut lines = vec![format!("{resource}: {}", outcome.words(&votes))];
-            let node = |vote: &NodeVote| format!("  {}: {}", vote.node, words(vote.answer.as_ref()));
+            let mut lines = vec![format!("{resource}: {summary}")];
+            let node = |vote: &NodeVote| format!("  {}: {}", vote.node, words(vote, missing));
             lines.extend(votes.iter().map(node));
             let line = |line: &String| escape_control_characters(line) + "\n";
             lines.iter().map(line).collect()
@@ -154,6 +157,19 @@ impl Outcome {
         }
     }
 
+    fn words_for_counters(self, votes: &Votes) -> String {
+        let (deleted, nodes) = (votes.yes(), votes.iter().count());
+        match self {
+            Outcome::Nothing => {
+                "there was nothing to break: no node has a counter that is years ahead".to_owned()
+            }
+            Outcome::Broken => format!("counter deleted on {deleted} of {nodes} nodes"),
+            Outcome::OtherOwner | Outcome::Unclear => {
+                format!("counter deleted on {deleted} of {nodes} nodes, but too few answered: run this again")
+            }
+        }
+    }
+
     fn code(self) -> u8 {
         match self {
             Outcome::Broken | Outcome::Nothing => exit::OK,
@@ -163,19 +179,21 @@ impl Outcome {
     }
 }
 
-fn node_document(node: &str, answer: Option<&Result<Reply, Fault>>) -> serde_json::Value {
-    match answer {
+fn node_document(vote: &NodeVote, missing: &str) -> serde_json::Value {
+    let node = &*vote.node;
+    match &vote.answer {
         Some(Err(trouble)) => {
             json!({"node": node, "outcome": null, "reason": trouble.kind(), "trouble": trouble.to_string()})
         }
-        answer => json!({"node": node, "outcome": words(answer)}),
+        _ => json!({"node": node, "outcome": words(vote, missing)}),
     }
 }
 
-fn words(answer: Option<&Result<Reply, Fault>>) -> String {
-    match answer {
+/// Describes a node's answer. `missing` is the text for a node that had nothing to delete.
+fn words(vote: &NodeVote, missing: &str) -> String {
+    match &vote.answer {
         Some(Ok(Reply::Released { .. })) => "deleted".to_owned(),
-        Some(Ok(Reply::Missing)) => "no key".to_owned(),
+        Some(Ok(Reply::Missing)) => missing.to_owned(),
         Some(Ok(Reply::Foreign)) => "another owner's key".to_owned(),
         Some(Err(trouble)) => trouble.to_string(),
         Some(Ok(_)) | None => "no answer".to_owned(),

@@ -1,11 +1,14 @@
 //! `quorlock acquire`, `extend` and `release`: locks that outlive a process.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use quorlock::{AttachError, DetachedLease, FencingToken, Lease, Redlock, ReleaseOutcome};
+use quorlock::node::KeyValue;
+use quorlock::{
+    AttachError, DetachedLease, FencingToken, Lease, LockStatus, Redlock, RedlockBuilder, ReleaseOutcome,
+};
 use serde_json::{Value, json};
 
-use crate::args::{Acquire, Handle};
+use crate::args::{Acquire, Extend, Handle};
 use crate::end::End;
 use crate::exit::{self, Failure};
 use crate::format::{at, millis, short};
@@ -15,26 +18,29 @@ use crate::signals::Signals;
 use crate::variables::{FENCING_TOKEN, HANDLE, RESOURCE};
 use crate::{acquire, locking, out};
 
+/// How far this machine's clock may be behind that of the machine that has acquired a lock.
+const CLOCKS_DIFFER: Duration = Duration::from_secs(5);
+
 pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, Failure> {
     locking::check(&arguments.resource, &arguments.lock, report)?;
     let urls = nodes::urls(&arguments.nodes)?;
     let mut signals = Signals::for_command()?;
     let connecting = async {
         let name = "a handle of quorlock acquire".to_owned();
-        let builder = locking::builder(&arguments.nodes, &urls, &arguments.lock, name)?.watchdog(false);
-        builder
-            .connect()
-            .await
-            .map_err(|error| nodes::not_connected(&error))
+        connect(locking::builder(&arguments.nodes, &urls, &arguments.lock, name)?).await
     };
     let redlock = match signals.or(connecting).await {
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
+    let mut request = redlock.lock(&arguments.resource).min_hold(arguments.min_hold);
+    if let Some(most) = arguments.max_hold {
+        request = request.max_hold(most);
+    }
     let acquiring = acquire::acquire(
         &redlock,
         &arguments.resource,
-        redlock.lock(&arguments.resource),
+        request,
         locking::wait(&arguments.lock),
         report,
     );
@@ -102,11 +108,15 @@ fn exported(detached: &DetachedLease) -> String {
     )
 }
 
-pub(crate) async fn extend(arguments: Handle, report: &Report) -> Result<u8, Failure> {
-    let handle = &arguments.lease()?;
-    let redlock = connect(&arguments, false).await?;
+pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Failure> {
+    let handle = &arguments.handle.lease()?;
+    check_ttl(&arguments.handle, handle).await?;
+    let builder = builder(&arguments.handle)?
+        .name("quorlock extend")
+        .ttl(handle.ttl());
+    let redlock = connect(builder.restart_guard(!arguments.no_restart_guard)).await?;
     let lease = redlock.attach(handle).await.map_err(|error| match error {
-        AttachError::Config(error) => Failure::usage(error),
+        AttachError::Config(_) | AttachError::NotIssued { .. } => Failure::usage(error),
         AttachError::Lost(gone) => lost(&gone.to_string()),
         other => Failure::new(exit::NO_QUORUM, other.to_string()),
     })?;
@@ -123,9 +133,57 @@ pub(crate) async fn extend(arguments: Handle, report: &Report) -> Result<u8, Fai
     printed.map(|()| exit::OK)
 }
 
+/// Refuses a TTL that looks mistyped, before a client registers it as its guard window.
+///
+/// Without `--guard-window`, the nodes tell: a lock's keys never expire earlier than a TTL after its owner token was made.
+async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Failure> {
+    if handle.ttl() <= arguments.guard_window.unwrap_or(locking::USUAL_WINDOW) {
+        return Ok(());
+    }
+    let ttl = humantime::format_duration(handle.ttl());
+    let refused = |limit: String| {
+        Failure::usage(format!(
+            "the handle's TTL of {ttl} is longer than {limit}: give the handle as it was printed. If the TTL is right, give all \
+             clients of these nodes --guard-window '{ttl}', this one too"
+        ))
+    };
+    if let Some(window) = arguments.guard_window {
+        return Err(refused(format!(
+            "--guard-window {}",
+            humantime::format_duration(window)
+        )));
+    }
+    let observer = nodes::connect(&arguments.existing).await?;
+    let lock = observer
+        .inspect(handle.resource())
+        .await
+        .map_err(Failure::usage)?;
+    let keys = lock.nodes.iter().filter_map(|node| node.key.as_ref().ok());
+    let own = keys.filter(|key| key.value == KeyValue::Owner(handle.owner()));
+    let Some(remaining) = own.map(|key| key.remaining.unwrap_or_default()).max() else {
+        return Err(match lock.status {
+            LockStatus::Unknown => Failure::new(
+                exit::NO_QUORUM,
+                "too few nodes answered to tell who holds the lock",
+            ),
+            _ => lost(&format!(
+                "lease on {:?} lost: no node has its key",
+                handle.resource()
+            )),
+        });
+    };
+    let now = SystemTime::now();
+    let age = now.duration_since(handle.owner().began().unwrap_or(now));
+    match handle.ttl() <= age.unwrap_or_default() + remaining + CLOCKS_DIFFER {
+        true => Ok(()),
+        false => Err(refused("the one that the lock was acquired with".to_owned())),
+    }
+}
+
 pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Failure> {
     let handle = &arguments.lease()?;
-    let redlock = connect(&arguments, true).await?;
+    // A client that only deletes need not register.
+    let redlock = connect(builder(&arguments)?.observe()).await?;
     let outcome = redlock.release_detached(handle).await.map_err(Failure::usage)?;
     let code = match outcome {
         ReleaseOutcome::Released => exit::OK,
@@ -145,22 +203,15 @@ fn lost(what: &str) -> Failure {
     Failure::new(exit::LOST, what)
 }
 
-/// Connects to the handle's nodes. A client that only `deletes` need not register.
-async fn connect(arguments: &Handle, deletes: bool) -> Result<Redlock, Failure> {
-    let mut builder = nodes::builder_for(&arguments.existing)?
-        .name("quorlock extend")
-        .ttl(arguments.lease()?.ttl())
-        .watchdog(false);
-    if let Some(window) = arguments.guard_window {
-        builder = builder.guard_window(window);
-    }
-    if deletes {
-        builder = builder.observe();
-    }
-    builder
-        .connect()
-        .await
-        .map_err(|error| nodes::not_connected(&error))
+/// Returns a builder for the handle's nodes.
+fn builder(arguments: &Handle) -> Result<RedlockBuilder, Failure> {
+    let builder = nodes::builder_for(&arguments.existing)?;
+    Ok(builder.guard_window(arguments.guard_window.unwrap_or(locking::USUAL_WINDOW)))
+}
+
+async fn connect(builder: RedlockBuilder) -> Result<Redlock, Failure> {
+    let connected = builder.watchdog(false).connect().await;
+    connected.map_err(|error| nodes::not_connected(&error))
 }
 
 #[cfg(test)]

@@ -71,18 +71,19 @@ Exit codes:
 
 pub(crate) const OF_EXTEND: &str = "\
 Exit codes:
-    0  the lock is held for another TTL
-    2  usage error: options, URLs, the handle
+    0  the lock is held for another TTL, or until its --max-hold
+    2  usage error: options, URLs, the handle, its token or its TTL
    69  no quorum of nodes confirmed it; the lock may be held until its TTL is over
    71  the result could not be printed
    78  a node may not vote, or other clients use another list of nodes
-   79  the lease was lost: it expired, was released, or another client holds the lock";
+   79  the lease was lost: it expired, was released, reached its --max-hold, or another client holds
+       the lock";
 
 pub(crate) const OF_RELEASE: &str = "\
 Exit codes:
     0  the lock was released
     2  usage error: options, URLs, the handle
-   69  too few nodes answered; the lock ends when its TTL is over
+   69  too few nodes answered, or are known to this client; the lock ends when its TTL is over
    71  the result could not be printed
    78  a node may not vote
    79  the lease had ended before: another client may have held the lock meanwhile";

@@ -11,7 +11,7 @@ use crate::nodes;
 use crate::report::Report;
 
 /// The guard window of clients that set none.
-const USUAL_WINDOW: Duration = Duration::from_secs(30);
+pub(crate) const USUAL_WINDOW: Duration = Duration::from_secs(30);
 
 /// Returns a builder for clients that acquire locks. `name` is the default name.
 pub(crate) fn builder(

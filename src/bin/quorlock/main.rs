@@ -123,7 +123,7 @@ fn work(arguments: Arguments, report: &Report) -> Result<End, Failure> {
             Command::Lead(lead) => lead::lead(lead, report).await,
             Command::Leader(leader) => leader::leader(leader, report).await.map(End::Code),
             Command::Acquire(acquire) => detached::acquire(acquire, report).await,
-            Command::Extend(extend) => detached::extend(extend.handle, report).await.map(End::Code),
+            Command::Extend(extend) => detached::extend(extend, report).await.map(End::Code),
             Command::Release(release) => detached::release(release.handle, report).await.map(End::Code),
             Command::Status(status) => status::status(status, report).await.map(End::Code),
             Command::Doctor(doctor) => doctor::doctor(doctor, report).await.map(End::Code),

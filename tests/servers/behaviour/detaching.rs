@@ -1,11 +1,13 @@
 //! Leases that outlive a process: another one goes on with them.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use quorlock::testbed::Testbed;
 use quorlock::{AttachError, DetachedLease, ExtendError, LossReason, ReleaseOutcome};
 
-use crate::behaviour::world::{World, behaviours};
+use crate::behaviour::world::{World, behaviours, in_one_world};
 use common::polled::polled;
+use common::{acquire_on_all, ask, connect};
 
 behaviours![
     another_client_goes_on_with_a_detached_lease,
@@ -13,6 +15,15 @@ behaviours![
     a_detached_lease_that_was_lost_is_not_attached,
     a_dropped_attach_deletes_nothing,
     a_lease_that_has_ended_cannot_be_detached,
+    nodes_that_lack_the_key_have_it_when_attach_returns,
+];
+
+in_one_world![
+    a_detached_lease_keeps_its_maximum,
+    a_token_that_was_not_issued_is_refused_and_raises_no_counter,
+    a_lease_whose_counters_are_gone_is_attached,
+    a_release_needs_neither_the_right_token_nor_the_right_ttl,
+    an_observer_attaches_nothing,
 ];
 
 /// Acquires a lock with a client of its own, which then ends.
@@ -112,4 +123,126 @@ async fn a_lease_that_has_ended_cannot_be_detached(world: &World) {
     world.delete(&resource).await;
     assert!(matches!(lease.extend().await, Err(ExtendError::Lost(_))));
     assert_eq!(lease.detach(), None);
+}
+
+/// Deletes the key on as many nodes as the lease survives.
+async fn lose_a_minority(world: &World, resource: &str) {
+    let key = format!("quorlock:{resource}");
+    for url in &world.live()[world.quorum()..] {
+        let _: i64 = ask(url, &[b"DEL", key.as_bytes()]).await.unwrap();
+    }
+}
+
+/// Returns the lease with another number in its handle: the token is part 1, the TTL part 2.
+fn mistyped(detached: &DetachedLease, part: usize, number: u64) -> DetachedLease {
+    let mut parts: Vec<String> = detached.to_string().split(':').map(str::to_owned).collect();
+    parts[part] = number.to_string();
+    parts.join(":").parse().unwrap()
+}
+
+async fn nodes_that_lack_the_key_have_it_when_attach_returns(world: &World) {
+    let resource = world.resource("job");
+    let detached = detached(world, &resource).await;
+    lose_a_minority(world, &resource).await;
+    let other = world.redlock().await;
+    let again = other.attach(&detached).await.unwrap().detach();
+    assert_eq!(again, Some(detached));
+    assert_eq!(world.copies(&resource).await, world.live().len());
+    world.delete(&resource).await;
+}
+
+async fn a_detached_lease_keeps_its_maximum(world: &World) {
+    let (resource, most) = (world.resource("job"), Duration::from_secs(3));
+    let other = world.redlock().await;
+    let lock = world.redlock().await.lock(&resource).max_hold(most);
+    let handle = lock.acquire().await.unwrap().detach().unwrap().to_string();
+    let lease = other.attach(&handle.parse().unwrap()).await.unwrap();
+    assert!(lease.remaining() <= most, "{lease:?}");
+    let again = lease.detach().unwrap();
+    tokio::time::sleep(most).await;
+    for detached in [&handle.parse().unwrap(), &again] {
+        let error = other.attach(detached).await.unwrap_err();
+        assert!(
+            matches!(&error, AttachError::Lost(lost) if lost.reason == LossReason::MaxHold),
+            "{error}"
+        );
+    }
+    assert_eq!(
+        other.release_detached(&again).await.unwrap(),
+        ReleaseOutcome::Released
+    );
+}
+
+async fn a_token_that_was_not_issued_is_refused_and_raises_no_counter(world: &World) {
+    let resource = world.resource("job");
+    let detached = detached(world, &resource).await;
+    lose_a_minority(world, &resource).await;
+    let (other, counters) = (world.redlock().await, world.counters(&resource).await);
+    let highest = counters.iter().flatten().max().unwrap();
+    for token in [highest + 1, highest + 1_000_000_000_000_000] {
+        let error = other.attach(&mistyped(&detached, 1, token)).await.unwrap_err();
+        assert!(matches!(error, AttachError::NotIssued { .. }), "{error}");
+        assert_eq!(world.counters(&resource).await, counters);
+        assert_eq!(world.copies(&resource).await, world.quorum());
+    }
+    world.delete(&resource).await;
+}
+
+/// A lease may be extended for longer than counters are retained.
+async fn a_lease_whose_counters_are_gone_is_attached(world: &World) {
+    let resource = world.resource("job");
+    let detached = detached(world, &resource).await;
+    world.lose(&resource, u32::MAX).await;
+    let other = world.redlock().await;
+    let an_hour_ahead = detached.fencing_token().unwrap().get() + 3_600_000_000;
+    let error = other
+        .attach(&mistyped(&detached, 1, an_hour_ahead))
+        .await
+        .unwrap_err();
+    assert!(matches!(error, AttachError::NotIssued { .. }), "{error}");
+    let lease = other.attach(&detached).await.unwrap();
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+}
+
+async fn a_release_needs_neither_the_right_token_nor_the_right_ttl(world: &World) {
+    let other = world.redlock().await;
+    for (part, number) in [(1, 8_000_000_000_000_000), (2, 0), (2, u64::MAX)] {
+        let resource = world.resource("job");
+        let wrong = mistyped(&detached(world, &resource).await, part, number);
+        let counters = world.counters(&resource).await;
+        assert_eq!(other.release_detached(&wrong).await, Ok(ReleaseOutcome::Released));
+        world.gone(&resource).await;
+        assert_eq!(world.counters(&resource).await, counters);
+    }
+}
+
+async fn an_observer_attaches_nothing(world: &World) {
+    let resource = world.resource("job");
+    let detached = detached(world, &resource).await;
+    let observer = world.connect(world.builder().observe()).await;
+    let error = observer.attach(&detached).await.unwrap_err();
+    assert!(matches!(error, AttachError::Observer), "{error}");
+    assert_eq!(
+        observer.release_detached(&detached).await,
+        Ok(ReleaseOutcome::Released)
+    );
+}
+
+#[tokio::test]
+async fn a_node_that_hangs_does_not_hold_up_an_attach_for_its_budget() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let detached = acquire_on_all(&connect(&testbed).await, "job")
+        .await
+        .detach()
+        .unwrap();
+    let budget = detached.ttl() / 2;
+    let other = common::unguarded(testbed.urls())
+        .node_budget(budget)
+        .connect()
+        .await
+        .unwrap();
+    testbed.nodes()[0].stop().unwrap();
+    let began = Instant::now();
+    let _lease = other.attach(&detached).await.unwrap();
+    assert!(began.elapsed() < budget / 3, "{:?}", began.elapsed());
 }

@@ -10,7 +10,7 @@ behaviours![
     a_lock_that_is_released_early_stays_for_its_minimum,
     a_lock_that_was_held_for_its_minimum_is_deleted,
     a_waiter_gets_the_lock_when_the_minimum_is_over,
-    a_detached_lease_has_no_minimum,
+    a_detached_lease_keeps_its_minimum,
 ];
 
 fn lock(world: &World, redlock: &Redlock, resource: &str) -> LockRequest {
@@ -84,11 +84,27 @@ async fn a_waiter_gets_the_lock_when_the_minimum_is_over(world: &World) {
     }
 }
 
-async fn a_detached_lease_has_no_minimum(world: &World) {
-    let resource = world.resource("job");
-    let detached = held(world, &resource, world.ttl()).await.detach().unwrap();
-    let other = world.redlock().await;
-    let released = other.release_detached(&detached).await.unwrap();
-    assert_eq!(released, ReleaseOutcome::Released);
-    world.gone(&resource).await;
+async fn a_detached_lease_keeps_its_minimum(world: &World) {
+    let least = world.ttl() * 4 / 5;
+    for attaches in [false, true] {
+        let resource = world.resource("job");
+        let lease = held(world, &resource, Duration::ZERO).await;
+        lease.min_hold(least).unwrap();
+        let detached = lease.detach().unwrap().to_string().parse().unwrap();
+        let other = world.redlock().await;
+        let released = match attaches {
+            true => other.attach(&detached).await.unwrap().release().await,
+            false => other.release_detached(&detached).await.unwrap(),
+        };
+        assert_eq!(released, ReleaseOutcome::Released);
+        let error = lock(world, &other, &resource).try_acquire().await.unwrap_err();
+        let AcquireError::Held { votes, .. } = &error else {
+            panic!("{error}")
+        };
+        assert!(
+            votes.longest_remaining().unwrap() < world.ttl() * 9 / 10,
+            "{error}"
+        );
+        world.delete(&resource).await;
+    }
 }

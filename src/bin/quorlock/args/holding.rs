@@ -109,6 +109,12 @@ pub(crate) struct Acquire {
     pub(crate) nodes: Nodes,
     #[command(flatten)]
     pub(crate) lock: Locking,
+    /// Let the lease end after this time, however often it is extended
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) max_hold: Option<Duration>,
+    /// Keep the lock for at least this time, at most the TTL, however early it is released
+    #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = duration)]
+    pub(crate) min_hold: Duration,
     /// Print a line for the shell to evaluate: QUORLOCK_HANDLE, QUORLOCK_RESOURCE, QUORLOCK_FENCING_TOKEN
     #[arg(long, conflicts_with = "json")]
     pub(crate) export: bool,
@@ -120,6 +126,9 @@ pub(crate) struct Acquire {
 pub(crate) struct Extend {
     #[command(flatten)]
     pub(crate) handle: Handle,
+    /// Use nodes whose memory has just begun: as for acquire
+    #[arg(long)]
+    pub(crate) no_restart_guard: bool,
 }
 
 /// Release a lock of `quorlock acquire`

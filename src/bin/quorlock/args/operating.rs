@@ -93,6 +93,10 @@ pub(crate) struct Break {
     /// The owner, as `quorlock show` prints it
     #[arg(long, value_name = "OWNER")]
     pub(crate) owner: Option<String>,
+    /// Leave the lock's keys, and delete its counters of fencing tokens that are ten years or more ahead of the nodes' clocks. No
+    /// client takes a token from these, so they block the lock. Other counters stay
+    #[arg(long, conflicts_with = "owner")]
+    pub(crate) counter: bool,
     #[command(flatten)]
     pub(crate) existing: Existing,
 }

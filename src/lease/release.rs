@@ -1,0 +1,43 @@
+//! A release while the set of nodes is changing: keys on either list block the lock (N3, L1).
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::error::ReleaseOutcome;
+use crate::keys::claim::Claim;
+use crate::node::{Action, Request};
+use crate::round::Round;
+use crate::sys::timer::timeout;
+
+/// How long the target's nodes have to answer.
+const BUDGET: Duration = Duration::from_secs(1);
+
+/// Releases a claim, whose keys stay until `kept_until`. If the target of a change `may_have_copies`, a quorum of it must answer, too.
+pub(crate) async fn on_all_lists(claim: Claim, may_have_copies: bool, kept_until: Instant) -> ReleaseOutcome {
+    if !may_have_copies || !claim.context().nodes().lists().is_joint() {
+        return claim.release().await;
+    }
+    let context = claim.context().clone();
+    let action = Action::Release {
+        counter: None,
+        notice: None,
+        keep_until: Some(kept_until),
+    };
+    let request = Request::new(claim.key().clone(), claim.owner(), action);
+    let outcome = claim.release().await;
+    if outcome != ReleaseOutcome::Released {
+        return outcome;
+    }
+    // The claim waits for the members only. After any reply to a second deletion, the node does not block the lock.
+    let nodes = context.nodes();
+    let mut round = Round::start(&nodes, &request, BUDGET, &context);
+    let is_free = |round: &Round| nodes.lists().have_quorum(|node| round.reply(node).is_some());
+    let answers = async { while !is_free(&round) && round.next_answer().await.is_some() {} };
+    timeout(&context.runtime, BUDGET, answers).await;
+    if is_free(&round) {
+        return outcome;
+    }
+    round.give_up();
+    ReleaseOutcome::Uncertain(round.votes())
+}
