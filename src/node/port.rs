@@ -49,8 +49,8 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         0
     }
 
-    /// Returns the node's clock, in microseconds since 1970; `None` if it is not known. It need not be exact: missing counters start
-    /// from it.
+    /// Returns the node's clock, in microseconds since 1970; `None` if it is not known. It need not be exact: counters follow the
+    /// median of all nodes' clocks.
     fn clock(&self) -> Option<u64> {
         None
     }
