@@ -87,7 +87,8 @@ impl Nodes {
     /// Returns the median of the nodes' clocks, in microseconds since 1970 (F5).
     pub(crate) fn time(&self) -> FencingToken {
         let own = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        fencing::seed(self.iter().filter_map(|node| node.clock()).collect(), micros(own))
+        let clocks = self.iter().filter_map(|node| node.clock()).collect();
+        fencing::seed(clocks, self.len(), micros(own))
     }
 
     /// Returns the number of a node; `None` if it is not in this view.
