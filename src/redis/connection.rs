@@ -22,12 +22,22 @@ use crate::node::Fault;
 /// How soon the kernel probes a silent peer, and how often from then on.
 pub(super) const KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// A socket: TCP, Unix, or TLS.
-trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+/// A socket: TCP, Unix, TLS, or a simulation's stream.
+pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
 type BoxSocket = Box<dyn Socket>;
+
+/// Returns a stream to this host.
+#[cfg(feature = "simulation")]
+pub(super) type Dial = Box<dyn Fn(&str) -> BoxSocket>;
+
+#[cfg(feature = "simulation")]
+thread_local! {
+    /// Replaces this thread's TCP sockets.
+    pub(super) static DIAL: std::cell::RefCell<Option<Dial>> = const { std::cell::RefCell::new(None) };
+}
 
 pub(super) struct Reader(FramedRead<ReadHalf<BoxSocket>, Replies>);
 
@@ -213,6 +223,10 @@ async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<BoxSocket,
         ServerConfig::Unix { path } => return Ok(Box::new(UnixStream::connect(path).await.map_err(failed)?)),
         _ => return Err(fault::disconnected("more than one server configured".into())),
     };
+    #[cfg(feature = "simulation")]
+    if let Some(stream) = DIAL.with_borrow(|dial| Some(dial.as_ref()?(&server.host))) {
+        return Ok(stream);
+    }
     let stream = match peer {
         Some(peer) => TcpStream::connect(peer).await,
         None => TcpStream::connect((&*server.host, server.port)).await,

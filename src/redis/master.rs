@@ -126,6 +126,11 @@ impl Node for RedisNode {
     }
 
     fn listen(&self, key: &Arc<str>, listener: Listener) -> Option<Listening> {
+        // Announcements would need a real socket.
+        #[cfg(feature = "simulation")]
+        if super::connection::DIAL.with_borrow(Option::is_some) {
+            return None;
+        }
         Some(self.announcements.listen(key, listener))
     }
 

@@ -123,6 +123,17 @@ impl NodeConfig {
         }
     }
 
+    /// Gives this thread's connections for locks a stream from `dial`, which is told the host, instead of a TCP socket. Its nodes
+    /// offer no announcements. For simulations on runtimes with one thread; not covered by semantic versioning.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn simulate_on_this_thread<S>(dial: impl Fn(&str) -> S + 'static)
+    where
+        S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
+    {
+        super::connection::DIAL.set(Some(Box::new(move |host| Box::new(dial(host)))));
+    }
+
     /// Refuses a user name without a password, and an acknowledgement that is out of bounds.
     pub(crate) fn check(self) -> Result<Self, ConfigError> {
         // To a server, a limit of 0 ms is no limit.

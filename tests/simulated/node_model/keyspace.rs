@@ -1,4 +1,4 @@
-//! A Redis keyspace in memory: the lock script's commands with Redis' answers, on a clock that the caller sets.
+//! A Redis keyspace in memory: the scripts' commands with Redis' answers, on a clock that the caller sets.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -67,6 +67,8 @@ pub(crate) struct Keyspace {
     /// By channel.
     pub(crate) subscribers: BTreeMap<String, u32>,
     pub(crate) effects: Effects,
+    /// The sections of `INFO`, by their names in lower case.
+    pub(crate) info: BTreeMap<&'static str, String>,
 }
 
 const WRONG_TYPE: Error = Cow::Borrowed("WRONGTYPE Operation against a key holding the wrong kind of value");
@@ -88,6 +90,15 @@ impl Keyspace {
         keys.iter().for_each(|key| {
             self.live(key);
         });
+    }
+
+    /// Deletes the keys for which `goes` holds, which is told whether a key has an expiry. Returns their number.
+    pub(crate) fn evict(&mut self, goes: impl Fn(&[u8], bool) -> bool) -> usize {
+        self.sweep();
+        let before = self.entries.len();
+        self.entries_mut()
+            .retain(|key, entry| !goes(key, entry.expires.is_some()));
+        before - self.entries.len()
     }
 
     /// Returns the strings that have not expired.
@@ -192,6 +203,27 @@ impl Keyspace {
                 let (channel, message) = (channel.as_ref(), message.as_ref());
                 self.effects.published.push((channel.into(), message.into()));
                 Resp::Integer(self.subscribers(channel))
+            }
+            (b"INFO", _) => {
+                let is_named = |name: &str| {
+                    args.iter()
+                        .any(|arg| arg.as_ref().eq_ignore_ascii_case(name.as_bytes()))
+                };
+                let sections = self
+                    .info
+                    .iter()
+                    .filter(|(name, _)| args.is_empty() || is_named(name));
+                let text: String = sections
+                    .map(|(name, text)| format!("# {name}\r\n{text}\r\n"))
+                    .collect();
+                Resp::Bulk(text.as_bytes().into())
+            }
+            // All keys come in one page.
+            (b"SCAN", [_, _, pattern, ..]) => {
+                self.sweep();
+                let keys = self.entries.keys().filter(|key| is_match(pattern.as_ref(), key));
+                let keys = keys.cloned().map(Resp::Bulk).collect();
+                Resp::Array(vec![Resp::Bulk(b"0"[..].into()), Resp::Array(keys)])
             }
             _ => return Err("ERR unknown command, or wrong number of arguments".into()),
         })
@@ -300,5 +332,17 @@ fn integer(text: &[u8]) -> Option<i64> {
         [b'0'] if digits.len() < text.len() => None,
         [b'0', _, ..] | [b'+', ..] => None,
         _ => std::str::from_utf8(text).ok()?.parse().ok(),
+    }
+}
+
+/// Matches a pattern of `SCAN`, without classes of characters.
+fn is_match(pattern: &[u8], key: &[u8]) -> bool {
+    match (pattern, key) {
+        ([b'*', rest @ ..], _) => (0..=key.len()).any(|from| is_match(rest, &key[from..])),
+        ([b'?', rest @ ..], [_, key @ ..]) => is_match(rest, key),
+        ([b'\\', wanted, rest @ ..] | [wanted, rest @ ..], [found, key @ ..]) => {
+            wanted == found && is_match(rest, key)
+        }
+        _ => pattern.is_empty() && key.is_empty(),
     }
 }

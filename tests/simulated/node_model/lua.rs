@@ -28,7 +28,7 @@ const AROUND: &str = r"
     end
 ";
 
-pub(super) struct Runner {
+pub(crate) struct Runner {
     keyspace: Rc<RefCell<Keyspace>>,
     keys: Arguments,
     args: Arguments,
@@ -37,7 +37,7 @@ pub(super) struct Runner {
 }
 
 impl Runner {
-    pub(super) fn new(text: &str) -> Runner {
+    pub(crate) fn new(text: &str) -> Runner {
         Runner::build(text).expect("the script does not compile")
     }
 
@@ -79,7 +79,7 @@ impl Runner {
         })
     }
 
-    pub(super) fn run<'a>(
+    pub(crate) fn run<'a>(
         &self,
         keyspace: &mut Keyspace,
         keys: impl Iterator<Item = &'a [u8]>,

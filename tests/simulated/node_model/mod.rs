@@ -9,7 +9,7 @@ use quorlock::node::Fault;
 use quorlock::simulation::lock_script::{self, Exchange, Memory, Replies, Value};
 
 pub(crate) use keyspace::{Effects, Keyspace, Resp, Snapshot, Trouble};
-use lua::Runner;
+pub(crate) use lua::Runner;
 
 thread_local! {
     static LOCK: Runner = Runner::new(lock_script::TEXT);
