@@ -3,3 +3,4 @@
 mod node_model;
 mod randomised;
 mod scripted;
+mod seeds;

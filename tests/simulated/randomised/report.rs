@@ -72,16 +72,6 @@ impl Report {
         self.events += outcome.events;
     }
 
-    pub(crate) fn merge(&mut self, other: Report) {
-        for (profile, runs) in other.runs {
-            *self.runs.entry(profile).or_default() += runs;
-        }
-        self.tally.merge(&other.tally);
-        self.simulated += other.simulated;
-        self.events += other.events;
-        self.failures.extend(other.failures);
-    }
-
     /// Returns an error if a run has failed, or if something is missing after [`MANY`] runs.
     pub(crate) fn verdict(&self, has_changes: bool) -> Result<(), String> {
         if !self.failures.is_empty() {
