@@ -4,7 +4,7 @@ mod deletion;
 mod extension;
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -17,7 +17,6 @@ use crate::context::Context;
 use crate::node::{Action, Answer, Fencing, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, Request};
 use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
-use crate::protocol::fencing;
 use crate::protocol::quorum::Vote;
 use crate::protocol::token::FencingToken;
 use crate::round::{NodeBaseline, Round};
@@ -292,20 +291,9 @@ fn late_by(known: Option<Duration>) -> Duration {
 /// Returns how a node is to move its counter.
 fn counting(nodes: &Nodes, settings: &LockSettings) -> Fencing {
     Fencing {
-        seed: seed(nodes),
+        seed: nodes.time(),
         retention: settings.retention,
     }
-}
-
-/// Returns the proposed time: one for all nodes, from the median of their clocks (F4).
-fn seed(nodes: &Nodes) -> FencingToken {
-    let clocks = nodes.iter().filter_map(|node| node.clock()).collect();
-    let own = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    fencing::seed(
-        clocks,
-        nodes.len(),
-        u64::try_from(own.as_micros()).unwrap_or(u64::MAX),
-    )
 }
 
 /// Returns when a key has expired by itself. A request that sets or extends it is executed at most a budget late (A9), and the key

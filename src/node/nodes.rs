@@ -84,7 +84,7 @@ impl Nodes {
         &self[self.lists().members()]
     }
 
-    /// Returns the median of the nodes' clocks, in microseconds since 1970 (F5).
+    /// Returns the median of the nodes' clocks, in microseconds since 1970 (F4).
     pub(crate) fn time(&self) -> FencingToken {
         let own = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let clocks = self.iter().filter_map(|node| node.clock()).collect();

@@ -9,7 +9,6 @@ use super::{Claim, PossibleKey, counting, expired_at, late_by};
 use crate::keys::pending_delete::DeleteHorizon;
 use crate::node::{Action, Answer, Node};
 use crate::options::LockSettings;
-use crate::protocol::fencing::credible;
 use crate::round::{Outstanding, Round, ask};
 
 impl Claim {
@@ -25,18 +24,9 @@ impl Claim {
     /// Sets the key again on a node that has lost it (E4). Only for a lease whose extension a quorum has just confirmed. The
     /// request is ordered before the deletion, as everything that is sent under this owner token.
     pub(crate) fn heal(&mut self, node: usize, settings: &LockSettings) -> Outstanding {
-        let fencing = counting(&self.nodes, settings);
-        // The token of a detached lease may be mistyped. A counter that is years ahead would make its node useless (F5).
-        let checked = |token| {
-            if credible(token, fencing.seed) {
-                token
-            } else {
-                fencing.seed
-            }
-        };
         let action = Action::Heal {
             ttl: settings.ttl,
-            fencing: self.token.map(|token| (fencing, checked(token))),
+            fencing: self.token.map(|token| (counting(&self.nodes, settings), token)),
         };
         let (sent, budget) = (Instant::now(), settings.node_budget);
         if let Some(won_on) = &mut self.won_on {

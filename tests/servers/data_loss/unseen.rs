@@ -1,9 +1,16 @@
 //! Data goes back behind a connection that stays open, so no client can see the loss. Tokens follow the clock (F1).
 
+use std::time::Duration;
+
 use quorlock::testbed::Testbed;
+use tokio::time::sleep;
 
 use crate::data_loss::{grant, lease, masters, settled};
 use common::{connect, tell};
+
+/// The time between the last grant that is lost and the next. It must exceed the error of both proposed times: half a round trip
+/// each, which is milliseconds on a busy machine.
+const APART: Duration = Duration::from_millis(500);
 
 /// A virtual machine that is reverted with its RAM: the server's process is the same.
 #[tokio::test]
@@ -30,6 +37,7 @@ async fn running_servers_that_are_put_back_to_a_snapshot() {
             Some("OK")
         );
     }
+    sleep(APART).await;
     tokens.push(grant(&request).await);
     assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
 }
@@ -48,6 +56,7 @@ async fn a_fail_over_that_a_proxy_hides_leaves_two_holders_in_order() {
     tell(node, &["EVAL", REPLICATE, "0"]).await;
     let (first, before) = lease(&one.lock("job").watchdog(false)).await;
     tell(node, &["SWAPDB", "0", "1"]).await;
+    sleep(APART).await;
     let (second, after) = lease(&other.lock("job").watchdog(false)).await;
     assert!(first.is_held() && second.is_held());
     assert!(before < after, "{before}, then {after}");

@@ -300,21 +300,3 @@ async fn counters_that_are_ahead_agree_once_the_time_has_passed_them() {
     sleep(ms(100)).await;
     assert_eq!(counters(&servers), [lease.fencing_token().unwrap(); 3]);
 }
-
-/// A detached lease's handle has the right owner, and a token that is 31 years ahead (E4).
-#[tokio::test(start_paused = true)]
-async fn a_mistyped_token_is_not_passed_on_by_a_heal() {
-    let servers = servers([1; 3], 0);
-    let manager = redlock(&servers, Redlock::builder().watchdog(false));
-    let lease = manager.lock("job").acquire().await.unwrap();
-    let right = lease.fencing_token().unwrap().get();
-    let wrong = right + 10u64.pow(15);
-    let handle = lease.detach().unwrap().to_string();
-    let handle = handle.replace(&right.to_string(), &wrong.to_string());
-    let lease = manager.attach(&handle.parse().unwrap()).await.unwrap();
-    servers[0].forget();
-    lease.extend().await.unwrap();
-    sleep(ms(100)).await;
-    assert_eq!(servers[0].healed(), 1);
-    assert!((right..right + 1_000_000).contains(&counters(&servers)[0].get()));
-}
