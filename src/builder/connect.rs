@@ -156,7 +156,13 @@ impl RedlockBuilder {
             is_guarded: defaults.restart_guard,
             timeout: self.connect_timeout,
         };
-        Proposer::new(Acceptors::new(own_list, connector, times, runtime))
+        Proposer::new(Acceptors::new(
+            own_list,
+            (*self.prefix).into(),
+            connector,
+            times,
+            runtime,
+        ))
     }
 
     /// Checks all settings. Returns those of the nodes.

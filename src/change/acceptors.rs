@@ -29,6 +29,9 @@ pub(crate) struct Acceptors {
     /// The latest view that is known to be decided.
     pub(super) view: Arc<AgreedView>,
     pub(super) times: Times,
+    pub(super) prefix: Arc<str>,
+    /// Whether the user has asked for force. [`Survey::may_force`] tells whether it has an effect.
+    pub(super) is_forced: bool,
     own_list: Arc<AgreedView>,
     /// All addresses that were needed so far. Nodes that have left stay connected, to be told so.
     addresses: Vec<Arc<str>>,
@@ -40,6 +43,7 @@ pub(crate) struct Acceptors {
 impl Acceptors {
     pub(crate) fn new(
         own_list: Vec<Arc<str>>,
+        prefix: Arc<str>,
         connector: Arc<dyn Connector>,
         times: Times,
         runtime: Runtime,
@@ -51,6 +55,8 @@ impl Acceptors {
             own_list: view.clone(),
             view,
             times,
+            prefix,
+            is_forced: false,
             connector,
             runtime,
         }
@@ -87,19 +93,43 @@ impl Acceptors {
         }
     }
 
+    /// Reads every node that this proposer has met, also those that have left.
+    pub(super) async fn survey_all(&self) -> Survey {
+        self.update(self.addresses.clone(), |_| None).await
+    }
+
     /// Moves to a decided view, and installs it on its nodes and on those of the view before (N5).
+    ///
+    /// Force replaces the view of another set that a node has left (N14). It also tells nodes that have left this set, which would
+    /// otherwise lead clients to the lost members.
     pub(super) async fn install(&mut self, view: Arc<AgreedView>) -> Survey {
-        let addresses = self.connect_with(&view.addresses());
+        let listed = self.connect_with(&view.addresses());
         self.view = view;
-        self.update(addresses, |acceptor| acceptor.install(&self.view))
-            .await
+        let (view, may_force) = (&self.view, self.may_force());
+        let install = |reading: &Reading| match listed.contains(&reading.address) {
+            true if may_force && reading.has_left_other_set(view) => Acceptor::default().install(view),
+            false if reading.acceptor.view.is_none() => None,
+            _ => reading.acceptor.install(view),
+        };
+        let addresses = if may_force { &self.addresses } else { &listed };
+        self.update(addresses.clone(), install).await
+    }
+
+    /// A node that this client may not connect to is not known to be lost.
+    pub(super) fn may_force(&self) -> bool {
+        self.is_forced && self.knows_all()
+    }
+
+    fn knows_all(&self) -> bool {
+        let addresses = self.view.addresses();
+        addresses.iter().all(|address| self.node(address).is_ok())
     }
 
     /// Applies `change` to each node's state, unless it returns `None`. Returns the states afterwards.
     pub(super) async fn update(
         &self,
         addresses: Vec<Arc<str>>,
-        change: impl Fn(&Acceptor) -> Option<Acceptor>,
+        change: impl Fn(&Reading) -> Option<Acceptor>,
     ) -> Survey {
         let readings = join_all(addresses.iter().map(|address| self.update_one(address, &change))).await;
         Survey {
@@ -107,17 +137,19 @@ impl Acceptors {
             readings: addresses.into_iter().zip(readings).collect(),
             window: self.times.window,
             is_guarded: self.times.is_guarded,
+            knows_all: self.knows_all(),
+            may_force: self.may_force(),
         }
     }
 
     async fn update_one(
         &self,
-        address: &str,
-        change: &impl Fn(&Acceptor) -> Option<Acceptor>,
+        address: &Arc<str>,
+        change: &impl Fn(&Reading) -> Option<Acceptor>,
     ) -> Result<Reading, Fault> {
         let mut reading = self.read(address, None).await?;
         for _ in 0..MOST_SWAPS {
-            let Some(new) = change(&reading.acceptor).filter(|new| *new != reading.acceptor) else {
+            let Some(new) = change(&reading).filter(|new| *new != reading.acceptor) else {
                 break;
             };
             let swap = Swap {
@@ -130,12 +162,16 @@ impl Acceptors {
         Ok(reading)
     }
 
-    async fn read(&self, address: &str, swap: Option<Swap>) -> Result<Reading, Fault> {
+    async fn read(&self, address: &Arc<str>, swap: Option<Swap>) -> Result<Reading, Fault> {
         let node = self.in_time(self.node(address)?.agreement(swap)).await?;
         let acceptor = Acceptor::decode(&node.state).ok_or_else(|| Fault::Protocol {
             detail: "its record has a damaged list of nodes".into(),
         })?;
-        Ok(Reading { node, acceptor })
+        Ok(Reading {
+            address: address.clone(),
+            node,
+            acceptor,
+        })
     }
 
     pub(super) fn node(&self, address: &str) -> Result<&Arc<dyn Node>, Fault> {

@@ -24,7 +24,7 @@ pub(super) async fn decide(
     let ballot = largest.unwrap_or_default().next(fastrand::u64(..));
 
     let promises = acceptors
-        .update(view.members(), |acceptor| acceptor.promise(view, ballot))
+        .update(view.members(), |reading| reading.acceptor.promise(view, ballot))
         .await;
     let promised = agreeing(&promises, |acceptor| acceptor.promised == ballot)?;
     let next = possibly_decided(&promised, view.members.nodes.len()).unwrap_or(proposal);
@@ -33,7 +33,9 @@ pub(super) async fn decide(
     }
 
     let accepts = acceptors
-        .update(view.members(), |acceptor| acceptor.accept(view, ballot, &next))
+        .update(view.members(), |reading| {
+            reading.acceptor.accept(view, ballot, &next)
+        })
         .await;
     agreeing(&accepts, |acceptor| {
         acceptor.accepted == Some((ballot, next.clone()))

@@ -67,6 +67,16 @@ pub enum ChangeError {
         /// A [`Fault::UnknownFormat`].
         fault: Fault,
     },
+    /// A node answers, but its marks cannot be read. A forced step does not go on without them.
+    #[error(
+        "the marks of {node} cannot be copied: {fault}; mend that, or stop the node to go on without them"
+    )]
+    MarksUnread {
+        /// Its address.
+        node: Arc<str>,
+        /// The reason.
+        fault: Fault,
+    },
     /// Fencing tokens are ahead of the new nodes' clocks, so a counter that expires there could repeat a token.
     #[error("fencing tokens are {} ahead of the new nodes' clocks: correct the clocks, or finish that much later", short(*by))]
     ClocksBehind {
@@ -80,7 +90,10 @@ impl ChangeError {
     pub(super) fn is_transient(&self) -> bool {
         matches!(
             self,
-            ChangeError::NoQuorum { .. } | ChangeError::Unavailable { .. } | ChangeError::Outbid
+            ChangeError::NoQuorum { .. }
+                | ChangeError::Unavailable { .. }
+                | ChangeError::MarksUnread { .. }
+                | ChangeError::Outbid
         )
     }
 }

@@ -23,9 +23,11 @@ mod acceptors;
 mod ballot;
 mod error;
 mod plan;
+mod prefixes;
 mod proposer;
 mod survey;
 mod transfer;
+mod way_out;
 
 pub use crate::protocol::agreed_view::AgreedView;
 pub(crate) use acceptors::{Acceptors, Times};
@@ -33,3 +35,4 @@ pub use error::ChangeError;
 pub use plan::Plan;
 pub use proposer::{Proposer, Step};
 pub use survey::{Survey, SurveyedNode};
+pub use way_out::WayOut;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::error::ChangeError;
-use super::survey::{Reading, Survey, quorum_of};
+use super::survey::{Reading, Survey, guard_left, quorum_of};
 use crate::node::{Fault, Unfit};
 use crate::protocol::agreed_view::{AgreedView, List, Member};
 use crate::protocol::quorum::quorum;
@@ -29,53 +29,75 @@ pub struct Plan {
     pub lease_wait: Duration,
     /// Whether the change goes on without a quorum of the old nodes, by [force](super::Proposer::force).
     pub needs_force: bool,
+    /// The other key prefixes on the old and the new nodes. Each is a set of its own, and needs its own change before its clients
+    /// get the new list. Empty if no address changes.
+    pub other_prefixes: Vec<Arc<str>>,
+    /// The nodes that answer, but could not be searched for other prefixes, and why.
+    pub unsearched: Vec<(Arc<str>, Fault)>,
+    /// Whether the change takes the place of one that is stuck (N15).
+    pub(super) replaces_change: bool,
     pub(super) made_at: Instant,
 }
 
 impl Plan {
-    pub(super) fn new(
-        survey: Survey,
-        target: Vec<Arc<str>>,
-        is_pinned: bool,
-        may_force: bool,
-    ) -> Result<Plan, ChangeError> {
+    pub(super) fn new(survey: Survey, target: Vec<Arc<str>>, is_pinned: bool) -> Result<Plan, ChangeError> {
         let mut plan = Plan {
             lease_wait: survey.longest_lease(),
             guard_wait: Duration::ZERO,
             leftover_wait: survey.longest_leftover(),
-            needs_force: false,
+            needs_force: survey.needs_force(),
+            other_prefixes: Vec::new(),
+            unsearched: Vec::new(),
+            replaces_change: false,
             made_at: Instant::now(),
             survey,
             target,
             is_pinned,
         };
         let (survey, view) = (&plan.survey, &plan.survey.view);
-        if view.target.is_some() && !plan.is_destination_of(view) {
-            return Err(ChangeError::OtherChange(view.clone()));
+        if let Some(under_way) = &view.target {
+            let is_ours = plan.is_destination_of(view);
+            if !is_ours && !plan.needs_force {
+                return Err(ChangeError::OtherChange(view.clone()));
+            }
+            plan.replaces_change = plan.needs_force && !(is_ours && survey.has_voters(under_way));
         }
-        let members_wait = match quorum_wait(&view.members, |member| survey.decider(member)) {
-            Err(_) if may_force => None,
-            wait => Some(wait?),
+        let members_wait = match plan.needs_force {
+            true => Duration::ZERO,
+            false => quorum_wait(&view.members, |member| survey.decider(member))?,
         };
-        let added_wait = match view.target {
-            Some(_) => Duration::ZERO,
-            None => plan.check_nodes()?,
+        let added_wait = match plan.has_begun() {
+            true => Duration::ZERO,
+            false => plan.check_nodes()?,
         };
         let target_wait = quorum_wait(&plan.new_list(), |member| survey.past_guard(&member.address))?;
-        plan.guard_wait = added_wait.max(target_wait).max(members_wait.unwrap_or_default());
-        plan.needs_force = members_wait.is_none();
+        plan.guard_wait = added_wait.max(target_wait).max(members_wait);
+        if plan.replaces_change {
+            plan.lease_wait *= 2;
+        }
         Ok(plan)
     }
 
     /// Returns whether the set is as planned already.
     pub fn is_done(&self) -> bool {
-        let view = &self.survey.view;
+        let (survey, view) = (&self.survey, &self.survey.view);
         let is_member = |member: &Member| view.members.nodes.contains(member);
         let admits_none = !self.is_pinned || self.new_list().nodes.iter().all(is_member);
+        let is_taken_back = |address: &Arc<str>| {
+            let reading = survey.available(address);
+            reading.is_ok_and(|reading| reading.other_set(view).is_some())
+        };
         view.target.is_none()
             && self.is_destination_of(view)
             && admits_none
-            && self.survey.proposed().is_none()
+            && !self.needs_force
+            && !self.target.iter().any(is_taken_back)
+            && survey.proposed().is_none()
+    }
+
+    /// Returns whether the surveyed view is the joint view of this change.
+    pub(super) fn has_begun(&self) -> bool {
+        self.survey.view.target.is_some() && !self.replaces_change
     }
 
     /// Returns whether the view has the planned list, or is changing to it.
@@ -118,7 +140,7 @@ impl Plan {
         let view = &self.survey.view;
         let mut wait = Duration::ZERO;
         for (node, reading) in self.survey.readings.clone() {
-            let is_added = view.members.find(&node).is_none();
+            let is_added = view.members.find(&node).is_none() && self.target.contains(&node);
             let is_needed = is_added || self.is_pinned && !view.is_pinned() && self.target.contains(&node);
             let reading = match reading {
                 Ok(reading) => reading,
@@ -128,13 +150,7 @@ impl Plan {
                 }
                 Err(_) => continue,
             };
-            let is_foreign = |stored: &Arc<AgreedView>| !stored.is_of_same_set(view);
-            if let Some(view) = reading
-                .acceptor
-                .view
-                .clone()
-                .filter(|stored| is_added && is_foreign(stored))
-            {
+            if is_added && let Err(Fault::OtherView(view)) = self.survey.available(&node) {
                 return Err(ChangeError::OtherSet { node, view });
             }
             // A node with a view refuses clients that know of none.
@@ -162,11 +178,4 @@ fn quorum_wait<'a>(
     let mut waits = quorum_of(list, |member| guard_left(part(member)))?;
     waits.sort_unstable();
     Ok(waits[quorum(list.nodes.len()) - 1])
-}
-
-fn guard_left(part: Result<&Reading, Fault>) -> Result<Duration, Fault> {
-    part.map_or_else(
-        |fault| fault.gives_locks_in().ok_or(fault),
-        |_| Ok(Duration::ZERO),
-    )
 }

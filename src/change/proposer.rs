@@ -10,7 +10,7 @@ use super::acceptors::Acceptors;
 use super::error::ChangeError;
 use super::plan::Plan;
 use super::survey::{Survey, quorum_of};
-use super::{ballot, transfer};
+use super::{ballot, prefixes, transfer};
 use crate::options::check_addresses;
 use crate::protocol::agreed_view::{AgreedView, List};
 
@@ -25,7 +25,6 @@ const RATE_MARGIN: f64 = 1.02;
 /// Each call may be dropped, and the process may be killed. Locks go on, and any proposer can finish or undo the change.
 pub struct Proposer {
     acceptors: Acceptors,
-    may_force: bool,
     pins: Option<bool>,
     on_step: Box<dyn Fn(Step) + Send + Sync>,
 }
@@ -50,7 +49,6 @@ impl Proposer {
     pub(crate) fn new(acceptors: Acceptors) -> Proposer {
         Proposer {
             acceptors,
-            may_force: false,
             pins: None,
             on_step: Box::new(drop),
         }
@@ -63,13 +61,16 @@ impl Proposer {
         self
     }
 
-    /// Lets a change go on without a quorum of the old nodes, and in spite of [`ChangeError::ClocksBehind`]. Off by default.
+    /// Lets a change, a finish or an undo go on without a quorum of the old nodes, and in spite of [`ChangeError::ClocksBehind`].
+    /// A forced change also replaces one that is stuck, and takes nodes that have left another set. Off by default.
+    /// [`Survey::way_out`] tells which step is needed.
     ///
-    /// **Only for nodes that are lost for good.** If they still serve a client, or return with their data, a lock can have two
-    /// holders. Tokens rise only if the new nodes' clocks are not behind those of the lost ones. Marks of periods may be lost.
+    /// **Only for nodes that are lost for good**, old or new. If they still serve a client, or return with their data, a lock can
+    /// have two holders. Tokens rise only if the remaining nodes' clocks are not behind those of the lost ones. Marks of periods
+    /// are copied from every node that answers; the others are lost.
     #[must_use]
     pub fn force(mut self, on: bool) -> Self {
-        self.may_force = on;
+        self.acceptors.is_forced = on;
         self
     }
 
@@ -98,7 +99,11 @@ impl Proposer {
         check_addresses(&target)?;
         let survey = self.acceptors.survey(&target).await;
         let is_pinned = self.pins.unwrap_or(survey.view.destination().is_pinned);
-        Plan::new(survey, target, is_pinned, self.may_force())
+        let mut plan = Plan::new(survey, target, is_pinned)?;
+        if !plan.survey.view.members.has_addresses(&plan.target) {
+            (plan.other_prefixes, plan.unsearched) = prefixes::search(&self.acceptors, &plan.survey).await;
+        }
+        Ok(plan)
     }
 
     /// Begins the change, unless it has begun, and finishes it. Returns the new view.
@@ -144,11 +149,17 @@ impl Proposer {
 
     /// Returns to the old nodes at once, if a change is under way. Needs none of the new nodes. Returns the view afterwards.
     ///
+    /// With [force](Self::force), it first copies the marks back and waits for leases: the new nodes may have been the set.
+    ///
     /// # Errors
     /// [`ChangeError::NoQuorum`]; [`ChangeError::OtherChange`] if the finish was proposed before.
     pub async fn undo(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.view_to_end().await?;
-        self.end(&view, &view.members, view.floor).await
+        let floor = match self.acceptors.may_force() {
+            true => self.carry_over(&view, &view.members).await?,
+            false => view.floor,
+        };
+        self.end(&view, &view.members, floor).await
     }
 
     /// Returns the latest view. Completes a begin that was only proposed.
@@ -163,22 +174,40 @@ impl Proposer {
     async fn try_begin(&mut self, plan: &Plan) -> Result<(), ChangeError> {
         loop {
             let survey = self.acceptors.survey(&plan.target).await;
-            if survey.view.target.is_some() || survey.view.id != plan.survey.view.id {
+            if plan.has_begun() || survey.view.id != plan.survey.view.id {
                 return Ok(());
             }
-            let plan = Plan::new(survey, plan.target.clone(), plan.is_pinned, self.may_force())?;
-            if plan.is_done() {
+            let plan = Plan::new(survey, plan.target.clone(), plan.is_pinned)?;
+            if plan.is_done() || plan.has_begun() {
                 return Ok(());
             }
             if plan.guard_wait.is_zero() {
-                return self.decide(plan.joint_view().into()).await;
+                return self.decide_begin(&plan).await;
             }
             (self.on_step)(Step::WaitsForGuard(plan.guard_wait));
             self.acceptors.sleep(plan.guard_wait.mul_f64(RATE_MARGIN)).await;
         }
     }
 
+    async fn decide_begin(&mut self, plan: &Plan) -> Result<(), ChangeError> {
+        let (before, mut joint) = (&plan.survey.view, plan.joint_view());
+        // The abandoned target is in no later view, so its marks and leases are dealt with now.
+        if plan.replaces_change {
+            joint.floor = self.carry_over(before, joint.destination()).await?;
+            if self.survey().await.view.id != before.id {
+                return Ok(());
+            }
+        }
+        self.decide(joint.into()).await
+    }
+
     async fn finish_from(&mut self, joint: Arc<AgreedView>) -> Result<Arc<AgreedView>, ChangeError> {
+        let floor = self.carry_over(&joint, joint.destination()).await?;
+        self.end(&joint, joint.destination(), floor).await
+    }
+
+    /// Copies the marks to `list` and waits for earlier leases, unless the change of `joint` has ended. Returns the next floor.
+    async fn carry_over(&mut self, joint: &Arc<AgreedView>, list: &List) -> Result<u64, ChangeError> {
         let (mut give_up, mut floor) = (None, joint.floor);
         while joint.target.is_some() && self.resume().await?.id == joint.id {
             if give_up.is_none() {
@@ -186,10 +215,10 @@ impl Proposer {
             }
             let survey = self.acceptors.install(joint.clone()).await;
             let refuses_since = Instant::now();
-            match transfer::transfer(&self.acceptors, &survey, self.may_force()).await {
+            match transfer::transfer(&self.acceptors, &survey, list).await {
                 Err(error) => self.pause(error, &mut give_up).await?,
                 Ok(largest) => {
-                    floor = largest;
+                    floor = floor.max(largest);
                     let wait = survey
                         .longest_lease()
                         .mul_f64(RATE_MARGIN)
@@ -200,7 +229,7 @@ impl Proposer {
                 }
             }
         }
-        self.end(&joint, joint.destination(), floor).await
+        Ok(floor)
     }
 
     /// Ends the change of `joint` with one of its lists, unless it has ended.
@@ -252,35 +281,39 @@ impl Proposer {
     }
 
     async fn try_resume(&mut self) -> Result<(), ChangeError> {
-        if let Some(proposed) = self.survey().await.proposed() {
+        // Force ends such a change as the user says, whatever was proposed.
+        let is_ended_by_force = |survey: &Survey| survey.view.target.is_some() && survey.needs_force();
+        let survey = self.survey().await;
+        if let Some(proposed) = survey.proposed().filter(|_| !is_ended_by_force(&survey)) {
             self.decide(proposed).await?;
         }
         let survey = self.acceptors.install(self.acceptors.view.clone()).await;
-        let stored_by =
-            |list| quorum_of(list, |member| survey.installed(survey.of(&member.address)?)).map(drop);
-        match stored_by(&survey.view.members) {
-            Err(_) if self.may_force() => stored_by(survey.view.destination()),
-            outcome => outcome,
+        if !is_ended_by_force(&survey) {
+            quorum_of(&survey.view.members, |member| {
+                survey.installed(survey.of(&member.address)?)
+            })?;
         }
+        Ok(())
     }
 
     /// Has the successor of the current view decided, and installs it.
     async fn decide(&mut self, proposal: Arc<AgreedView>) -> Result<(), ChangeError> {
         let survey = self.acceptors.install(self.acceptors.view.clone()).await;
-        let is_lost = quorum_of(&survey.view.members, |member| survey.decider(member)).is_err();
-        let next = match is_lost && self.may_force() {
-            true => survey.proposed().unwrap_or(proposal),
-            false => ballot::decide(&self.acceptors, &survey, proposal).await?,
+        let next = if survey.needs_force() {
+            // The lost nodes may have decided a successor. Skipping its version supersedes it wherever it turns up.
+            let floor = survey.proposed().map_or(0, |proposed| proposed.floor);
+            let (members, target) = (proposal.members.clone(), proposal.target.clone());
+            proposal.next(members, target, floor, fastrand::u64(..)).into()
+        } else {
+            if let Some(finish) = survey.proposed_finish() {
+                // The target may have lost the marks since. The ballot is bound to this finish, even if they cannot be copied.
+                let _ = transfer::transfer(&self.acceptors, &survey, &finish.members).await;
+            }
+            ballot::decide(&self.acceptors, &survey, proposal).await?
         };
         self.acceptors.install(next.clone()).await;
         (self.on_step)(Step::Decided(next));
         Ok(())
-    }
-
-    /// A member that this client may not connect to is not known to be lost.
-    fn may_force(&self) -> bool {
-        let members = self.acceptors.view.members();
-        self.may_force && members.iter().all(|address| self.acceptors.node(address).is_ok())
     }
 
     /// Waits before a failed step is repeated. Returns the error if it is permanent, or if the step has failed for too long.

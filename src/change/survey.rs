@@ -14,8 +14,29 @@ use crate::protocol::quorum::quorum;
 /// One node's answer.
 #[derive(Clone, Debug)]
 pub(super) struct Reading {
+    pub(super) address: Arc<str>,
     pub(super) node: Agreement,
     pub(super) acceptor: Acceptor,
+}
+
+impl Reading {
+    /// Returns the stored view, if it is of another set than `ours`.
+    pub(super) fn other_set(&self, ours: &AgreedView) -> Option<&Arc<AgreedView>> {
+        self.acceptor
+            .view
+            .as_ref()
+            .filter(|stored| !stored.is_of_same_set(ours))
+    }
+
+    /// Returns whether the node stores a view of another set, and is not part of that view under any address.
+    pub(super) fn has_left_other_set(&self, ours: &AgreedView) -> bool {
+        let is_this =
+            |member: &Member| member.address == self.address || member.memory == Some(self.node.memory);
+        self.other_set(ours).is_some_and(|stored| {
+            let mut named = stored.members.nodes.iter().chain(&stored.destination().nodes);
+            !named.any(is_this)
+        })
+    }
 }
 
 /// The state of a set of nodes. Returned by [`Proposer::survey`](super::Proposer::survey).
@@ -26,6 +47,9 @@ pub struct Survey {
     /// The proposer's own guard window, and whether its restart guard is on.
     pub(super) window: Duration,
     pub(super) is_guarded: bool,
+    /// Whether the proposer may connect to all nodes of the view, and whether it is forced, too (N15).
+    pub(super) knows_all: bool,
+    pub(super) may_force: bool,
 }
 
 /// One node in a [`Survey`].
@@ -89,6 +113,17 @@ impl Survey {
             .map_err(Fault::clone)
     }
 
+    /// Returns the answer of a node that no other set keeps from this one (N14).
+    pub(super) fn available(&self, address: &str) -> Result<&Reading, Fault> {
+        let reading = self.of(address)?;
+        match reading.other_set(&self.view) {
+            Some(view) if !(self.may_force && reading.has_left_other_set(&self.view)) => {
+                Err(Fault::OtherView(view.clone()))
+            }
+            _ => Ok(reading),
+        }
+    }
+
     /// Returns how long leases that these nodes have confirmed may last.
     pub(super) fn longest_lease(&self) -> Duration {
         let registered = self
@@ -112,7 +147,7 @@ impl Survey {
 
     /// Returns the answer of a node that the restart guard does not leave out.
     pub(super) fn past_guard(&self, address: &str) -> Result<&Reading, Fault> {
-        let reading = self.of(address)?;
+        let reading = self.available(address)?;
         let ago = reading.node.age;
         match self.longest_lease().saturating_sub(ago) {
             remaining if self.is_guarded && !remaining.is_zero() => Err(Fault::Restarted { ago, remaining }),
@@ -122,15 +157,35 @@ impl Survey {
 
     /// Returns the answer of a node that still has the memory which the view names.
     pub(super) fn same_memory(&self, member: &Member) -> Result<&Reading, Fault> {
-        let reading = self.of(&member.address)?;
+        let reading = self.available(&member.address)?;
         (member.memory == Some(reading.node.memory))
             .then_some(reading)
             .ok_or(Fault::NoMember)
     }
 
+    /// Returns the answer of a node that votes in this list, at the latest after its guard.
+    pub(super) fn voter(&self, list: &List, member: &Member) -> Result<&Reading, Fault> {
+        match list.is_pinned {
+            true => self.same_memory(member),
+            false => self.available(&member.address),
+        }
+    }
+
+    pub(super) fn has_voters(&self, list: &List) -> bool {
+        quorum_of(list, |member| self.voter(list, member)).is_ok()
+    }
+
     /// Returns the answer of a member that may decide the next view. A new memory may have forgotten a promise, so it never helps
     /// to end a change.
     pub(super) fn decider(&self, member: &Member) -> Result<&Reading, Fault> {
+        // The view cannot be installed in place of a rival, so the node would never promise.
+        let is_rival = |stored: &Arc<AgreedView>| {
+            !stored.is_of_same_set(&self.view)
+                || stored.version() == self.view.version() && stored.id != self.view.id
+        };
+        if let Some(rival) = self.of(&member.address)?.acceptor.view.clone().filter(is_rival) {
+            return Err(Fault::OtherView(rival));
+        }
         match self.view.target.is_some() || self.view.is_pinned() {
             true => self.same_memory(member),
             false => self.past_guard(&member.address),
@@ -166,6 +221,14 @@ impl Survey {
         };
         quorum_of(list, ready).map(drop)
     }
+}
+
+/// Returns how long the restart guard leaves a node out. Any other fault stays one.
+pub(super) fn guard_left(part: Result<&Reading, Fault>) -> Result<Duration, Fault> {
+    part.map_or_else(
+        |fault| fault.gives_locks_in().ok_or(fault),
+        |_| Ok(Duration::ZERO),
+    )
 }
 
 /// Returns the successes, if a quorum of the list has one.

@@ -1,14 +1,15 @@
-//! Carries to the new nodes what outlives leases: a floor for tokens, and the marks of periods (N7, N11, N12).
+//! Carries to the next list of nodes what outlives leases: a floor for tokens, and the marks of periods (N7, N11, N12).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
 use super::acceptors::Acceptors;
 use super::error::ChangeError;
-use super::survey::{Survey, require_quorum};
+use super::survey::{Reading, Survey, quorum_of, require_quorum};
 use crate::node::{Fault, StoredMark};
 use crate::protocol::agreed_view::{List, Member};
 use crate::protocol::fencing::TEN_YEARS;
@@ -17,58 +18,98 @@ use crate::protocol::quorum::quorum;
 /// Most marks in one request.
 const PAGE: usize = 200;
 
-/// Copies the marks to a quorum of the target, and returns the floor. The survey must be of a joint view.
+/// Copies the marks to a quorum of `list`, and returns the floor. The survey must be of a joint view.
 pub(super) async fn transfer(
     acceptors: &Acceptors,
     survey: &Survey,
-    may_force: bool,
+    list: &List,
 ) -> Result<u64, ChangeError> {
-    let (members, target) = (&survey.view.members, survey.view.destination());
-    let exports = join_all(
-        members
-            .nodes
-            .iter()
-            .map(|member| export(acceptors, survey, member)),
-    )
-    .await;
-    require_known_formats(members, &exports)?;
-    let exports = match may_force && survey.deciders().is_err() {
-        true => exports.into_iter().flatten().collect(),
-        false => require_quorum(members, exports)?,
+    let survey = match survey.may_force {
+        true => &acceptors.survey_all().await,
+        false => survey,
     };
-    // Any quorum will do. The one with the smallest counters leaves out a node whose clock is far ahead.
-    let mut floors: Vec<u64> = exports.iter().map(|(floor, _)| *floor).collect();
-    floors.sort_unstable();
-    let floor = floors
-        .into_iter()
-        .take(quorum(members.nodes.len()))
-        .max()
-        .unwrap_or(0);
-    let marks = latest(exports.into_iter().flat_map(|(_, marks)| marks).collect());
+    let started = Instant::now();
+    let sources = survey
+        .readings
+        .values()
+        .flatten()
+        .filter(|reading| is_source(survey, reading));
+    let exports =
+        sources.map(|reading| async { (reading.address.clone(), export(acceptors, reading).await) });
+    let exports = BTreeMap::from_iter(join_all(exports).await);
+    require_known_formats(&exports)?;
+    let floor = floor(survey, &exports)?;
+    let mut marks = Vec::new();
+    for (node, export) in exports {
+        match export {
+            Ok((_, found)) => marks.extend(found),
+            // No quorum stands in for this node: it may have the last copy.
+            Err(fault) if survey.may_force => return Err(ChangeError::MarksUnread { node, fault }),
+            Err(_) => {}
+        }
+    }
+    let marks = latest(marks);
 
-    let imports = target
+    let imports = list
         .nodes
         .iter()
-        .map(|member| import(acceptors, survey, member, &marks));
+        .map(|member| import(acceptors, survey.voter(list, member), &marks));
     let imports = join_all(imports).await;
-    require_known_formats(target, &imports)?;
-    let mut clocks = require_quorum(target, imports)?;
+    require_known_formats(list.addresses().iter().zip(&imports))?;
+    let mut clocks = require_quorum(list, imports)?;
     clocks.sort_unstable_by(|one, other| other.cmp(one));
-    let by = Duration::from_micros(floor.saturating_sub(clocks[quorum(target.nodes.len()) - 1]));
-    // The clocks catch up during the wait for leases. Any counter may start a second ahead of them.
-    match by > survey.longest_lease() + Duration::from_secs(1) && !may_force {
+    let by = Duration::from_micros(floor.saturating_sub(clocks[quorum(list.nodes.len()) - 1]));
+    // The clocks were read first. They go on until the wait for leases, or a longer transfer, has ended. Any counter may start a
+    // second ahead of them.
+    let caught_up = survey.longest_lease().max(started.elapsed());
+    match by > caught_up + Duration::from_secs(1) && !survey.may_force {
         true => Err(ChangeError::ClocksBehind { by }),
         false => Ok(floor),
     }
 }
 
+/// A node's largest counter, and its marks.
+type Exported = Result<(u64, Vec<StoredMark>), Fault>;
+
+/// Returns whether a node's marks are copied. Its memory plays no part: a mark that has survived a loss of data is still true.
+/// Force also reads the target, and nodes that have left this set.
+fn is_source(survey: &Survey, reading: &Reading) -> bool {
+    let view = &survey.view;
+    let is_known = || reading.acceptor.view.is_some() || view.destination().find(&reading.address).is_some();
+    reading.other_set(view).is_none()
+        && (view.members.find(&reading.address).is_some() || survey.may_force && is_known())
+}
+
+/// Returns the largest counter of a quorum of members that refuse earlier views; by force, the largest that is left anywhere.
+fn floor(survey: &Survey, exports: &BTreeMap<Arc<str>, Exported>) -> Result<u64, ChangeError> {
+    if survey.needs_force() {
+        return Ok(exports
+            .values()
+            .flatten()
+            .map(|(largest, _)| *largest)
+            .max()
+            .unwrap_or(0));
+    }
+    let largest = |member: &Member| {
+        survey.installed(survey.decider(member)?)?;
+        let export = exports.get(&member.address).ok_or(Fault::NoMember)?;
+        export.as_ref().map(|(largest, _)| *largest).map_err(Fault::clone)
+    };
+    // Any quorum will do. The one with the smallest counters leaves out a node whose clock is far ahead.
+    let mut floors = quorum_of(&survey.view.members, largest)?;
+    floors.sort_unstable();
+    Ok(floors[quorum(survey.view.members.nodes.len()) - 1])
+}
+
 /// Fails if any node has met data of an unknown format. A quorum of other nodes does not make up for it: one mark is enough to say
 /// that work is done.
-fn require_known_formats<T>(list: &List, outcomes: &[Result<T, Fault>]) -> Result<(), ChangeError> {
-    for (node, outcome) in list.addresses().into_iter().zip(outcomes) {
+fn require_known_formats<'a, T: 'a>(
+    outcomes: impl IntoIterator<Item = (&'a Arc<str>, &'a Result<T, Fault>)>,
+) -> Result<(), ChangeError> {
+    for (node, outcome) in outcomes {
         if let Err(fault @ Fault::UnknownFormat { .. }) = outcome {
             return Err(ChangeError::UnknownFormat {
-                node,
+                node: node.clone(),
                 fault: fault.clone(),
             });
         }
@@ -76,16 +117,9 @@ fn require_known_formats<T>(list: &List, outcomes: &[Result<T, Fault>]) -> Resul
     Ok(())
 }
 
-/// Returns the largest counter and the marks of a member that refuses earlier views.
-async fn export(
-    acceptors: &Acceptors,
-    survey: &Survey,
-    member: &Member,
-) -> Result<(u64, Vec<StoredMark>), Fault> {
-    let state = &survey.installed(survey.decider(member)?)?.node;
-    let node = acceptors.node(&member.address)?;
+async fn export(acceptors: &Acceptors, reading: &Reading) -> Exported {
+    let (state, node) = (&reading.node, acceptors.node(&reading.address)?);
     let connection = node.connection();
-    let now = UNIX_EPOCH + Duration::from_micros(state.clock);
     let (mut floor, mut marks, mut next) = (state.oldest_counter, Vec::new(), Some(0));
     while let Some(from) = next {
         let page = acceptors.in_time(node.export(state.memory, from)).await?;
@@ -95,11 +129,7 @@ async fn export(
             .into_iter()
             .filter(|counter| counter.saturating_sub(state.clock) < TEN_YEARS);
         floor = credible.fold(floor, u64::max);
-        marks.extend(
-            page.marks
-                .into_iter()
-                .filter(|stored| stored.mark.is_plausible(now)),
-        );
+        marks.extend(page.marks);
         next = page.next;
     }
     // A new connection may mean a restart, after which the cursor may have skipped keys.
@@ -113,7 +143,7 @@ async fn export(
 
 /// Returns the latest mark of each key.
 fn latest(mut marks: Vec<StoredMark>) -> Vec<StoredMark> {
-    marks.sort_unstable_by_key(|stored| stored.mark.end_ms);
+    marks.sort_unstable_by_key(|stored| (stored.mark.end_ms, stored.ttl));
     let by_key: BTreeMap<Arc<str>, _> = marks
         .into_iter()
         .map(|stored| (stored.key.clone(), stored))
@@ -121,17 +151,14 @@ fn latest(mut marks: Vec<StoredMark>) -> Vec<StoredMark> {
     by_key.into_values().collect()
 }
 
-/// Writes the marks to a node of the target. Returns its clock.
+/// Writes the marks to a node. Returns its clock.
 async fn import(
     acceptors: &Acceptors,
-    survey: &Survey,
-    member: &Member,
+    reading: Result<&Reading, Fault>,
     marks: &[StoredMark],
 ) -> Result<u64, Fault> {
-    let (state, node) = (
-        &survey.of(&member.address)?.node,
-        acceptors.node(&member.address)?,
-    );
+    let reading = reading?;
+    let (state, node) = (&reading.node, acceptors.node(&reading.address)?);
     for page in marks.chunks(PAGE) {
         acceptors
             .in_time(node.import(state.memory, page.to_vec()))

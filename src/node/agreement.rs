@@ -41,7 +41,7 @@ pub struct Swap {
 pub struct Export {
     /// The values of counters.
     pub counters: Vec<u64>,
-    /// The marks of periods.
+    /// The marks of periods that are plausible by the node's clock.
     pub marks: Vec<StoredMark>,
     /// Where the next page begins. `None` after the last one.
     pub next: Option<u64>,
@@ -54,6 +54,6 @@ pub struct StoredMark {
     pub key: Arc<str>,
     /// The mark.
     pub mark: DoneMark,
-    /// How long until it expires.
+    /// How long until it expires. For a mark without an expiry, the life that it would get now.
     pub ttl: Duration,
 }

@@ -5,8 +5,10 @@
 --
 --   state    Takes nothing, or the state that was read and a new one. The state is all behind the record's first line. Returns the
 --            state as it is now, the time in microseconds, and the ms until all registrations have ended.
---   export   Takes a cursor and a pattern. Returns the next cursor, the counters, and the marks as key, value, ms to live.
---   import   Takes marks in that form. A stored mark that ends as late stays.
+--   export   Takes a cursor and a pattern. Returns the next cursor, the counters, the marks as key, value, ms to live (-1: no
+--            expiry), and the time in seconds.
+--   import   Takes marks in that form. A stored mark that ends as late stays. On a node that may evict, marks get no expiry: the
+--            volatile policies would take them.
 --
 -- Returns -4 if the node has another memory. Fails with "FORMAT" and the key if a counter or a mark cannot be read.
 
@@ -47,13 +49,19 @@ if operation == 'export' then
       marks[n + 1], marks[n + 2], marks[n + 3] = key, value, redis.call('PTTL', key)
     end
   end
-  return { page[1], counters, marks }
+  return { page[1], counters, marks, redis.call('TIME')[1] }
 end
 
 local function its_end(mark) return tonumber(mark:match('^(%d+):') or 0) end
+local may_evict = not redis.call('INFO', 'memory'):find('maxmemory_policy:noeviction', 1, true)
 for i = 3, #ARGV, 3 do
   local stored = text(ARGV[i], MARK)
   if not stored then return { err = 'FORMAT ' .. ARGV[i] } end
-  if its_end(stored) < its_end(ARGV[i + 1]) then redis.call('SET', ARGV[i], ARGV[i + 1], 'PX', ARGV[i + 2]) end
+  local is_later = its_end(stored) < its_end(ARGV[i + 1])
+  if may_evict then
+    redis.call('SET', ARGV[i], (is_later or stored == '') and ARGV[i + 1] or stored)
+  elseif is_later then
+    redis.call('SET', ARGV[i], ARGV[i + 1], 'PX', ARGV[i + 2])
+  end
 end
 return {}

@@ -11,11 +11,14 @@ use super::resp::{self, Value};
 use super::script::OTHER_MEMORY;
 use crate::node::{Agreement, Export, Fault, NodeState, StoredMark, Swap};
 use crate::options::{DONE_SUFFIX, RECORD_SUFFIX, VIEWS_SUFFIX, literal};
+use crate::period;
 use crate::protocol::acceptor::Acceptor;
 use crate::protocol::memory::{MemoryId, Record};
 use crate::protocol::view::View;
 
 const CHANGE: &str = include_str!("change.lua");
+/// What `PTTL` says of a key that never expires.
+const NO_EXPIRY: i64 = -1;
 
 /// The script on one node.
 pub(super) struct ChangeScript {
@@ -77,18 +80,25 @@ impl ChangeScript {
             .run(memory, "export", vec![from.to_string(), pattern])
             .await
             .map_err(fault::of_scan)?;
-        let [next, Value::List(counters), Value::List(marks)] = &answer[..] else {
+        let [next, Value::List(counters), Value::List(marks), seconds] = &answer[..] else {
             return Err(nonsense());
         };
         let number = |value: &Value| value.as_str()?.parse::<u64>().ok();
+        let now = number(seconds).and_then(|seconds| period::moment(seconds.checked_mul(1_000)?));
+        let now = now.ok_or_else(nonsense)?;
         let stored = |entries: &[Value]| {
+            let mark = mark(entries[1].as_str()?).filter(|mark| mark.is_plausible(now))?;
             Some(StoredMark {
                 key: entries[0]
                     .as_str()
                     .filter(|key| key.starts_with(&*self.prefix) && key.ends_with(DONE_SUFFIX))?
                     .into(),
-                mark: mark(entries[1].as_str()?)?,
-                ttl: Duration::from_millis(entries[2].as_i64().filter(|ttl| *ttl > 0)?.unsigned_abs()),
+                mark,
+                ttl: match entries[2].as_i64()? {
+                    NO_EXPIRY => mark.ttl(now),
+                    left @ 1.. => Duration::from_millis(left.unsigned_abs()),
+                    _ => return None,
+                },
             })
         };
         Ok(Export {

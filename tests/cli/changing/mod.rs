@@ -1,6 +1,9 @@
-//! `quorlock members change`, while clients hold locks. `recipes.rs` carries out the recipes of `docs/operating.md`.
+//! `quorlock members change`, while clients hold locks. `recipes.rs` carries out the recipes of `docs/operating.md`,
+//! `plans.rs` checks what a plan says, and `ways_out.rs` leads stuck sets back to locks.
 
+mod plans;
 mod recipes;
+mod ways_out;
 
 use std::time::{Duration, SystemTime};
 

@@ -1,11 +1,12 @@
-//! A node's part in a change of the set, without marks of periods. The suites on real servers run `change.lua` itself.
+//! A node's part in a change of the set. The suites on real servers run `change.lua` itself.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorlock::DoneMark;
 use quorlock::change::AgreedView;
 use quorlock::simulation::lock_script::{installed_view, record_key};
-use quorlock::simulation::{Agreement, Export, Fault, MemoryId, Swap};
+use quorlock::simulation::{Agreement, Export, Fault, MemoryId, StoredMark, Swap};
 
 use super::{Keyspace, Resp};
 
@@ -63,7 +64,7 @@ fn registered_for(keyspace: &mut Keyspace) -> Duration {
     Duration::from_millis(locks.iter().map(left).max().unwrap_or(0))
 }
 
-/// Returns one counter in each page.
+/// Returns one counter in each page, and the marks in the first.
 pub(crate) fn export(keyspace: &Keyspace, memory: MemoryId, from: u64) -> Result<Export, Fault> {
     check(keyspace, memory)?;
     // As with SCAN, a key's place does not depend on other keys.
@@ -77,7 +78,35 @@ pub(crate) fn export(keyspace: &Keyspace, memory: MemoryId, from: u64) -> Result
     let first = counters.min_by_key(|(key, _)| place(key));
     Ok(Export {
         counters: Vec::from_iter(first.map(|(_, counter)| counter.parse().unwrap())),
-        marks: Vec::new(),
+        marks: if from == 0 { marks(keyspace) } else { Vec::new() },
         next: first.map(|(key, _)| place(key) + 1),
     })
+}
+
+pub(crate) fn marks(keyspace: &Keyspace) -> Vec<StoredMark> {
+    let stored = |(key, text): (&str, &str)| {
+        let (end, length) = text.split_once(':').filter(|_| key.ends_with("#done"))?;
+        let (end_ms, length_ms) = (end.parse().ok()?, length.parse().ok()?);
+        Some(StoredMark {
+            key: key.into(),
+            mark: DoneMark { end_ms, length_ms },
+            ttl: 2 * Duration::from_millis(length_ms),
+        })
+    };
+    keyspace.strings().filter_map(stored).collect()
+}
+
+pub(crate) fn import(keyspace: &mut Keyspace, memory: MemoryId, new: &[StoredMark]) -> Result<(), Fault> {
+    check(keyspace, memory)?;
+    let stored = marks(keyspace);
+    for StoredMark { key, mark, ttl } in new {
+        if !stored
+            .iter()
+            .any(|old| old.key == *key && old.mark.end_ms >= mark.end_ms)
+        {
+            let text = format!("{}:{}", mark.end_ms, mark.length_ms);
+            keyspace.execute(&["SET", key, &text, "PX", &ttl.as_millis().to_string()]);
+        }
+    }
+    Ok(())
 }

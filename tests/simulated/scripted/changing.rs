@@ -1,7 +1,9 @@
-//! Changes of the set of nodes (N): what clients see (`clients.rs`), and what proposers do (`proposers.rs`).
+//! Changes of the set of nodes (N): what clients see (`clients.rs`), what proposers do (`proposers.rs`), and how a stuck
+//! set gets back to locks (`ways_out.rs`).
 
 mod clients;
 mod proposers;
+mod ways_out;
 
 use std::future::pending;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
@@ -10,7 +12,9 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use quorlock::change::{AgreedView, ChangeError, Proposer};
-use quorlock::simulation::{Agreement, Export, Fault, Listener, Listening, MemoryId, Node, Request, Swap};
+use quorlock::simulation::{
+    Agreement, Export, Fault, Listener, Listening, MemoryId, Node, Request, StoredMark, Swap,
+};
 use quorlock::{Redlock, RedlockBuilder};
 use tokio::time::sleep;
 
@@ -39,6 +43,8 @@ struct Faults {
     cut_off: Mutex<Vec<usize>>,
     /// A proposer's requests are lost once this has run out.
     requests_left: AtomicI64,
+    /// How much longer each page of an export takes.
+    page_time: Mutex<Duration>,
 }
 
 impl Network {
@@ -56,6 +62,7 @@ impl Network {
         let faults = Faults {
             cut_off: cut_off.to_vec().into(),
             requests_left: i64::MAX.into(),
+            page_time: Mutex::default(),
         };
         Network {
             servers: self.servers.clone(),
@@ -190,6 +197,13 @@ impl Node for Wire {
     }
 
     fn export(&self, memory: MemoryId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
-        self.command(move |keyspace| change::export(keyspace, memory, from))
+        let page = self.command(move |keyspace| change::export(keyspace, memory, from));
+        sleep(*self.faults.page_time.lock().unwrap())
+            .then(|()| page)
+            .boxed()
+    }
+
+    fn import(&self, memory: MemoryId, marks: Vec<StoredMark>) -> BoxFuture<'static, Result<(), Fault>> {
+        self.command(move |keyspace| change::import(keyspace, memory, &marks))
     }
 }

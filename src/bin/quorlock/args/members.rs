@@ -50,7 +50,7 @@ pub(crate) struct Members {
     /// change: stop half way, with old and new nodes in use
     #[arg(long, group = "changing")]
     pub(crate) no_finish: bool,
-    /// change, finish: go on without a quorum of the old nodes. Only if they are lost for good
+    /// change, finish, undo: go on without a quorum of the old nodes. Only if the missing nodes are lost for good
     #[arg(long, group = "changing")]
     pub(crate) force: bool,
     /// Do not ask

@@ -29,11 +29,6 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
             "only `members change` takes the options of a change",
         ));
     }
-    if action == MembersAction::Undo && arguments.force {
-        return Err(Failure::usage(
-            "without a quorum of the old nodes, use `members finish --force`",
-        ));
-    }
     if arguments.force {
         report.print(&Event::Log {
             weight: Weight::Warning,
@@ -45,13 +40,20 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
     let plan = match action {
         MembersAction::Change => {
             let target = edit.apply(before.members(), arguments)?;
-            Some(proposer.plan(target).await.map_err(failure)?)
+            match proposer.plan(target).await {
+                Ok(plan) => Some(plan),
+                Err(error) => return Err(failure(error, &mut proposer).await),
+            }
         }
         MembersAction::Finish | MembersAction::Undo => None,
     };
     if let Some(plan) = plan.as_ref().filter(|_| arguments.dry_run) {
         let document = || json!({"outcome": "planned", "plan": set::plan_document(plan), "set": set::document(&plan.survey)});
-        return out::print(report, document, || set::plan_text(plan)).map(|()| exit::OK);
+        let warnings = set::warnings(plan)
+            .into_iter()
+            .map(|text| format!("warning: {text}\n"));
+        let text = || set::plan_text(plan) + &String::from_iter(warnings);
+        return out::print(report, document, text).map(|()| exit::OK);
     }
     if !is_confirmed(plan.as_ref().filter(|plan| !plan.is_done()), arguments, report).await? {
         let _ = writeln!(stderr(), "not changed");
@@ -64,12 +66,19 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
         None => ("finished", proposer.finish().await),
     };
     report.progress(None);
-    let outcome = if after.map_err(failure)? == before {
-        "unchanged"
-    } else {
-        outcome
+    let outcome = match after {
+        Ok(after) if after == before => "unchanged",
+        Ok(_) => outcome,
+        Err(error) => return Err(failure(error, &mut proposer).await),
     };
     let survey = proposer.survey().await;
+    // Again, because the next thing that an operator does is to hand out the new list.
+    for text in &plan.as_ref().map(set::prefix_warnings).unwrap_or_default() {
+        report.event(&Event::Log {
+            weight: Weight::Warning,
+            text,
+        });
+    }
     report.flush();
     let document = || json!({"outcome": outcome, "plan": plan.as_ref().map(set::plan_document), "set": set::document(&survey)});
     out::print(report, document, || format!("{outcome}; {}", set::text(&survey)))?;
@@ -112,11 +121,11 @@ pub(super) fn proposer(
 
 /// Shows the plan. Asks before a change, and before anything that is forced.
 async fn is_confirmed(plan: Option<&Plan>, arguments: &Members, report: &Report) -> Result<bool, Failure> {
-    for text in plan.map(set::plan_text).unwrap_or_default().lines() {
-        let line = Event::Log {
-            weight: Weight::Notice,
-            text,
-        };
+    let text = plan.map(set::plan_text).unwrap_or_default();
+    let warnings = plan.map(set::warnings).unwrap_or_default();
+    let lines = text.lines().map(|text| (Weight::Notice, text));
+    for (weight, text) in lines.chain(warnings.iter().map(|text| (Weight::Warning, &**text))) {
+        let line = Event::Log { weight, text };
         if arguments.yes {
             report.event(&line)
         } else {
@@ -190,7 +199,8 @@ fn addresses(configs: &[NodeConfig]) -> Vec<Arc<str>> {
     configs.iter().map(|config| config.name().clone()).collect()
 }
 
-fn failure(error: ChangeError) -> Failure {
+/// Names the command that leads on from the state which the error has left.
+async fn failure(error: ChangeError, proposer: &mut Proposer) -> Failure {
     let code = match error {
         ChangeError::Config(_) => return Failure::usage(error),
         ChangeError::Unavailable {
@@ -199,12 +209,24 @@ fn failure(error: ChangeError) -> Failure {
         } => exit::MISCONFIGURED,
         ChangeError::NoQuorum { .. }
         | ChangeError::Unavailable { .. }
+        | ChangeError::MarksUnread { .. }
         | ChangeError::UnknownFormat { .. } => exit::NO_QUORUM,
         ChangeError::OtherChange(_) | ChangeError::Outbid => exit::HELD,
         _ => exit::MISCONFIGURED,
     };
+    let advice = match &error {
+        ChangeError::OtherSet { node, view } => {
+            let is_named =
+                view.members().contains(node) || view.target().is_some_and(|list| list.contains(node));
+            (!is_named).then_some("If no client of that set lists the node, --force takes it with its data")
+        }
+        // These say what to do, and no other command gets past them.
+        ChangeError::MarksUnread { .. } | ChangeError::Outbid => None,
+        _ => proposer.survey().await.way_out().map(set::advice),
+    };
+    let advice = advice.map(|advice| format!("{advice}. ")).unwrap_or_default();
     Failure::new(
         code,
-        format!("{error}. `quorlock members` shows the state of the set"),
+        format!("{error}. {advice}`quorlock members` shows the state of the set"),
     )
 }

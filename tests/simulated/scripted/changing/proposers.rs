@@ -149,6 +149,46 @@ async fn no_change_is_finished_while_tokens_are_far_ahead_of_the_clocks() {
     network.change(&NEW).await.unwrap();
 }
 
+/// A counter that follows the clock is at its node's present time.
+#[tokio::test(start_paused = true)]
+async fn old_clocks_may_be_ahead_by_as_much_as_the_wait_makes_up() {
+    for (ahead, finishes) in [(ms(0), true), (ms(900), true), (TTL, true), (2 * TTL, false)] {
+        let network = Network::new();
+        let clock = || network.nodes()[3].clock().unwrap();
+        let token = clock() + ahead.as_micros() as u64;
+        OLD.iter()
+            .for_each(|server| network.servers[*server].set_counter("quorlock:r", token));
+        match network.change(&NEW).await {
+            Ok(_) if finishes => {
+                let lease = network.client(&NEW).lock("r").acquire().await.unwrap();
+                let next = lease.fencing_token().unwrap().get();
+                assert!(token < next && next <= clock() + 1_000_000, "{ahead:?}");
+            }
+            Err(ChangeError::ClocksBehind { .. }) if !finishes => {}
+            other => panic!("{ahead:?}: {other:?}"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn counters_that_follow_the_clock_during_a_long_transfer_are_not_ahead() {
+    let network = Network::new();
+    *network.faults.page_time.lock().unwrap() = ms(500);
+    let grants = async {
+        loop {
+            let now = network.nodes()[0].clock().unwrap();
+            for server in &network.servers[..3] {
+                (0..30).for_each(|lock| server.set_counter(&format!("quorlock:{lock}"), now));
+            }
+            sleep(ms(500)).await;
+        }
+    };
+    tokio::select! {
+        changed = network.change(&NEW) => drop(changed.unwrap()),
+        () = grants => {}
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_node_of_another_set_is_not_added() {
     let network = Network::new();
@@ -157,10 +197,12 @@ async fn a_node_of_another_set_is_not_added() {
         .custom_proposer(addresses(&NEW), Arc::new(network.nodes()))
         .unwrap();
     carry_out(other.pin(true), &NEW).await.unwrap();
-    assert!(matches!(
-        network.change(&[0, 1, 3]).await,
-        Err(ChangeError::OtherSet { .. })
-    ));
+    for is_forced in [false, true] {
+        assert!(matches!(
+            carry_out(network.proposer().force(is_forced), &[0, 1, 3]).await,
+            Err(ChangeError::OtherSet { .. })
+        ));
+    }
 }
 
 #[tokio::test(start_paused = true)]

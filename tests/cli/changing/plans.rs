@@ -1,0 +1,93 @@
+//! What the plan of a change says.
+
+use quorlock::testbed::Testbed;
+use serde_json::json;
+
+use super::{SETTINGS, succeed};
+use crate::support::{finish, text, with};
+
+/// Returns the standard output and the standard error of a change that succeeds.
+async fn said(urls: &[String], arguments: &[&str]) -> (String, String) {
+    let mut command = with(urls, &[&["members", "change"], arguments].concat());
+    command.envs(SETTINGS);
+    let output = finish(command).await;
+    assert!(output.status.success(), "{output:?}");
+    (text(&output.stdout).to_string(), text(&output.stderr).to_string())
+}
+
+#[tokio::test]
+async fn other_prefixes_are_named_before_and_after_a_change() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let urls = testbed.urls();
+    let (old, plan) = (&urls[..1], ["change", "--to", &urls[1], "--dry-run"]);
+    assert_eq!(succeed(old, &plan).await["plan"]["other_prefixes"], json!([]));
+    let prefixes = ["a\u{1b}[2J\n\u{202e}", "billing:"];
+    for (list, prefix) in urls.chunks(1).zip(prefixes) {
+        succeed(list, &["--key-prefix", prefix]).await;
+    }
+    assert_eq!(
+        succeed(old, &plan).await["plan"]["other_prefixes"],
+        json!(prefixes)
+    );
+    let named = r#""a\u{1b}[2J\n\u{202e}", "billing:". Each needs its own change"#;
+    let (planned, _) = said(old, &plan[1..]).await;
+    assert!(planned.contains(named), "{planned}");
+    let (_, told) = said(old, &["--to", &urls[1], "--yes"]).await;
+    assert!(
+        told.matches(named).count() == 2 && told.lines().last().unwrap().contains(named),
+        "{told}"
+    );
+}
+
+#[tokio::test]
+async fn a_plan_says_if_rights_hide_other_prefixes() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let urls = testbed.urls();
+    let (old, plan) = (&urls[..1], ["change", "--to", &urls[1], "--dry-run"]);
+    succeed(old, &["--key-prefix", "billing:"]).await;
+    let allow = async |rights: &[&str]| {
+        let command = [&["ACL", "SETUSER", "default"], rights].concat();
+        testbed.nodes()[0].command(&command).await.unwrap();
+    };
+    // SCAN also lists keys that the user may not read.
+    allow(&["resetkeys", "~quorlock:*"]).await;
+    assert_eq!(
+        succeed(old, &plan).await["plan"]["other_prefixes"],
+        json!(["billing:"])
+    );
+    allow(&["-scan"]).await;
+    assert_eq!(
+        succeed(old, &plan).await["plan"]["unsearched"]
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
+    let (planned, _) = said(old, &plan[1..]).await;
+    assert!(
+        planned.contains("may have other key prefixes") && planned.contains("+scan"),
+        "{planned}"
+    );
+}
+
+#[tokio::test]
+async fn a_plan_says_how_many_failures_the_set_survives() {
+    let testbed = Testbed::start(4).await.unwrap();
+    let urls = testbed.urls();
+    let shrink = ["change", "--remove", &urls[2], "--dry-run"];
+    let plan = succeed(&urls[..3], &shrink).await["plan"].take();
+    assert_eq!(
+        (&plan["survives"], &plan["survived_before"]),
+        (&json!(0), &json!(1))
+    );
+    let (fewer, _) = said(&urls[..3], &shrink[1..]).await;
+    assert!(
+        fewer.contains("warning: the new set survives fewer failed nodes: 0 instead of 1"),
+        "{fewer}"
+    );
+    let (same, _) = said(&urls[..3], &["--add", &urls[3], "--dry-run"]).await;
+    assert!(
+        same.contains("survives 1 failed node, the old one 1") && !same.contains("warning"),
+        "{same}"
+    );
+}
