@@ -1,7 +1,7 @@
 //! Checks the rules for changing the set of nodes (N) in every interleaving of small worlds, and that weaker rules fail.
 //!
-//! `rules.rs` has the protocol, `world.rs` the properties. The model omits mechanisms that only forbid steps, because
-//! these cannot break safety:
+//! `rules.rs` has the protocol, `world.rs` the properties. Quorums, promises, adoption and installation are the library's own
+//! (`library.rs`). The model omits mechanisms that only forbid steps, because these cannot break safety:
 //!
 //! * A lost message, a crash and a lost memory are steps that are never taken. A new memory is another node.
 //! * Each client makes one round, under any view that was ever decided. A lease rests on its last round alone, so this round also
@@ -9,6 +9,7 @@
 //!   unequal counters that lost rounds leave.
 //! * There is no clock. A node's wait is over once every round has ended that began before the wait.
 
+mod library;
 mod rules;
 mod state;
 mod view;
@@ -64,7 +65,12 @@ fn drawn(state: &State) -> String {
             .zip('A'..)
             .find(|(client, _)| client.keys.contains(number));
         let (node, key) = (state.nodes[number], holder.map_or('.', |(_, name)| name));
-        write!(row, "{number}:[v{} {key} {}]  ", node.view.version, node.counter).unwrap();
+        write!(
+            row,
+            "{number}:[v{} {key} {}]  ",
+            node.stored.view.version, node.counter
+        )
+        .unwrap();
     }
     row
 }

@@ -1,6 +1,7 @@
 //! The rules of a change (N): which steps are possible, and their effects.
 
-use crate::reconfiguration::state::{Ballot, Client, Node, Phase, Proposal, State, Step};
+use crate::reconfiguration::library;
+use crate::reconfiguration::state::{Ballot, Client, Phase, Proposal, State, Step};
 use crate::reconfiguration::view::{Nodes, View};
 
 /// A rule that a world may leave out.
@@ -100,17 +101,23 @@ impl Rules {
 
     /// Returns whether the node executes a request under this view.
     fn serves(self, state: &State, node: usize, view: View) -> bool {
-        state.nodes[node].view.version <= view.version
+        state.nodes[node].stored.view.version <= view.version
             || self.lack(Rule::VersionCheck)
             || self.lack(Rule::VersionCheckInTarget) && !view.members.contains(node)
     }
 
     fn is_quorum(self, votes: Nodes, view: View) -> bool {
-        let Some(target) = view.target else {
-            return votes.has_quorum_of(view.members);
+        let only = |members| View {
+            members,
+            target: None,
+            ..view
         };
-        (votes.has_quorum_of(view.members) || self.lack(Rule::QuorumOfMembers))
-            && (votes.has_quorum_of(target) || self.lack(Rule::QuorumOfTarget))
+        let counted = match view.target {
+            Some(target) if self.lack(Rule::QuorumOfMembers) => only(target),
+            Some(_) if self.lack(Rule::QuorumOfTarget) => only(view.members),
+            _ => view,
+        };
+        library::is_quorum(votes, counted)
     }
 
     fn promise(self, state: &mut State, ballot: Ballot, number: usize) -> Option<()> {
@@ -118,13 +125,17 @@ impl Rules {
             &mut state.nodes[number],
             state.proposals[usize::from(ballot)].as_mut()?,
         );
-        require(!proposal.is_prepared && node.view == proposal.base && node.promised < Some(ballot))?;
-        node.promised = Some(ballot);
-        if let Some((earlier, value)) = node.accepted
-            && Some(earlier) > proposal.adopted_from
+        require(!proposal.is_prepared)?;
+        node.stored = library::promise(node.stored, proposal.base, ballot)?;
+        // The view adopted so far stands for all earlier answers.
+        if let Some((earlier, _)) = node.stored.accepted
             && !self.lack(Rule::Adoption)
         {
-            (proposal.adopted_from, proposal.value) = (Some(earlier), value);
+            let so_far = proposal.adopted_from.map(|ballot| (ballot, proposal.value));
+            let answers = so_far.into_iter().chain(node.stored.accepted);
+            if let Some(value) = library::possibly_decided(answers, self.acceptors(proposal.base)) {
+                (proposal.adopted_from, proposal.value) = (proposal.adopted_from.max(Some(earlier)), value);
+            }
         }
         if proposal.adopted_from.is_none() && finishes(proposal) && !self.lack(Rule::Floor) {
             proposal.value.floor = proposal.value.floor.max(node.counter);
@@ -141,8 +152,10 @@ impl Rules {
             &mut state.nodes[number],
             state.proposals[usize::from(ballot)].as_mut()?,
         );
-        require(proposal.is_prepared && node.view == proposal.base)?;
-        require(node.promised <= Some(ballot) || self.lack(Rule::Promises))?;
+        require(proposal.is_prepared)?;
+        let mut stored = node.stored;
+        stored.promised.take_if(|_| self.lack(Rule::Promises));
+        let accepted = library::accept(stored, proposal.base, ballot, proposal.value)?;
         let has_waited = state
             .clients
             .iter()
@@ -150,7 +163,7 @@ impl Rules {
         let is_excused =
             self.lack(Rule::Wait) || self.lack(Rule::WaitOfEach) && proposal.answers != Nodes::default();
         require(!finishes(proposal) || has_waited || is_excused)?;
-        (node.promised, node.accepted) = (Some(ballot), Some((ballot, proposal.value)));
+        node.stored = accepted;
         proposal.answers.insert(number);
         if proposal.answers.has_quorum_of(self.acceptors(proposal.base)) {
             if let Err(place) = state.decided.binary_search(&proposal.value) {
@@ -163,12 +176,7 @@ impl Rules {
 
     fn install(self, state: &mut State, number: usize, view: View) -> Option<()> {
         let node = &mut state.nodes[number];
-        require(node.view.version < view.version)?;
-        *node = Node {
-            view,
-            counter: node.counter,
-            ..Node::default()
-        };
+        node.stored = library::install(node.stored, view)?;
         if view.target.is_some() && self.acceptors(view).contains(number) {
             for client in &mut state.clients {
                 if matches!(client.phase, Phase::Asking | Phase::Holding) {

@@ -24,10 +24,16 @@ impl State {
 
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
 pub(crate) struct Node {
+    pub(crate) stored: Stored,
+    pub(crate) counter: u8,
+}
+
+/// A node's state as an acceptor.
+#[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
+pub(crate) struct Stored {
     pub(crate) view: View,
     pub(crate) promised: Option<Ballot>,
     pub(crate) accepted: Option<(Ballot, View)>,
-    pub(crate) counter: u8,
 }
 
 pub(crate) type Ballot = u8;

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::protocol::quorum::quorum;
+
 /// The number of nodes in the largest world.
 pub(crate) const NODES: usize = 6;
 
@@ -25,8 +27,12 @@ impl Nodes {
         (0..NODES).filter(move |node| self.contains(*node))
     }
 
+    pub(crate) fn bits(self) -> u8 {
+        self.0
+    }
+
     pub(crate) fn has_quorum_of(self, list: Nodes) -> bool {
-        (self.0 & list.0).count_ones() > list.0.count_ones() / 2
+        (self.0 & list.0).count_ones() as usize >= quorum(list.0.count_ones() as usize)
     }
 }
 

@@ -149,7 +149,9 @@ impl Model for World {
             decided: vec![view],
             ..State::default()
         };
-        self.first.iter().for_each(|node| state.nodes[node].view = view);
+        self.first
+            .iter()
+            .for_each(|node| state.nodes[node].stored.view = view);
         for (node, counter) in state.nodes.iter_mut().zip(self.counters) {
             node.counter = counter;
         }
@@ -184,7 +186,7 @@ impl Model for World {
         // A single proposer has one ballot for each version, so states that differ in promises are alike.
         if self.proposers.len() == 1 {
             for node in &mut next.nodes {
-                (node.promised, node.accepted) = (None, None);
+                (node.stored.promised, node.stored.accepted) = (None, None);
             }
         }
         Some(next)
