@@ -35,6 +35,7 @@ pub struct RedlockBuilder {
     nodes: Vec<Result<NodeConfig, ConfigError>>,
     spare_nodes: Vec<Result<NodeConfig, ConfigError>>,
     follows_changes: bool,
+    accepts_eviction: bool,
     prefix: String,
     connect_timeout: Duration,
     participation: Participation,
@@ -74,6 +75,7 @@ impl RedlockBuilder {
             nodes: Vec::new(),
             spare_nodes: Vec::new(),
             follows_changes: false,
+            accepts_eviction: false,
             prefix: "quorlock:".to_owned(),
             connect_timeout: Duration::from_secs(5),
             participation: Participation::Full,
@@ -218,14 +220,14 @@ impl RedlockBuilder {
         self
     }
 
-    /// Sets whether nodes that may have forgotten locks are left out: new, emptied, replaced or put back ones. On by default.
+    /// Sets whether nodes that may have forgotten locks are left out: new, restarted, emptied or replaced ones. On by default.
     ///
     /// Such a node could help a second client to a lock. So it gives no locks ([`Fault::Restarted`](crate::node::Fault::Restarted)) until all forgotten locks
     /// have expired: for the [`guard_window`](Self::guard_window), and up to 5 s more. A new set of nodes gives its first locks
     /// that long after the first client has connected.
     ///
-    /// A node that restarts within that time with all its data (`appendonly yes`, `appendfsync always`) confirms leases at
-    /// once, and gives new locks after up to 5 s.
+    /// This holds for a restart with data, too: the data may be an old image. With `appendonly yes` and `appendfsync always`, such a
+    /// node confirms leases at once.
     ///
     /// If this is off, every node votes at once, also while other clients use the server that was at its address before. That
     /// is safe only if no lock is held while nodes restart or move.
@@ -235,12 +237,20 @@ impl RedlockBuilder {
     }
 
     /// Sets how long the [restart guard](Self::restart_guard) leaves a node out; a sixth of it (up to 5 s) is added. Default
-    /// 30 s, or the TTL of this builder if that is longer. All clients of a prefix should use the same window.
+    /// 30 s, or the TTL of this builder if that is longer. All clients of a prefix should use the same window: store it on
+    /// the nodes with [`Redlock::set_guard_window`]. This setting can then only lengthen the guard.
     ///
     /// It must be at least the longest TTL that *any* client uses on these nodes. Longer TTLs are refused
     /// ([`ConfigError::TtlBeyondGuard`](crate::ConfigError::TtlBeyondGuard)), also if the guard is off.
     pub fn guard_window(mut self, window: Duration) -> Self {
-        self.defaults.guard_window = window;
+        self.defaults.guard_window = Some(window);
+        self
+    }
+
+    /// Sets whether nodes give locks although they evict keys. Off by default: an evicted lock can have two holders. The restart guard
+    /// then leaves a node out after each eviction ([`Fault::Evicted`](crate::node::Fault::Evicted)). Tokens rise either way.
+    pub fn accept_eviction(mut self, on: bool) -> Self {
+        self.accepts_eviction = on;
         self
     }
 

@@ -65,6 +65,7 @@ pub use redis::{Credentials, CredentialsProvider, NodeConfig, NodeList, Registra
 pub use redis::{TlsError, TlsOptions};
 pub use redlock::election::Election;
 pub use redlock::scope::Scope;
+pub use redlock::window::WindowError;
 pub use redlock::{LockRequest, NodeStatus, One, Redlock, Several};
 pub use sys::metrics::count_stale_write;
 pub use votes::{NodeVote, Votes};

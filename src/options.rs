@@ -12,6 +12,7 @@ pub use self::error::ConfigError;
 pub use self::limits::*;
 pub(crate) use self::suffixes::*;
 pub use crate::protocol::backoff::Backoff;
+use crate::protocol::guard::Window;
 use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
 pub use crate::protocol::validity::Drift;
 use crate::protocol::validity::validity;
@@ -51,9 +52,12 @@ pub(crate) struct LockOptions {
     pub(crate) fencing: bool,
     pub(crate) retention: Option<Duration>,
     pub(crate) restart_guard: bool,
-    pub(crate) guard_window: Duration,
+    /// `None`: the one that the nodes store, or else [`DEFAULT_GUARD_WINDOW`].
+    pub(crate) guard_window: Option<Duration>,
     /// The longest TTL of a lock. Nodes that may have forgotten locks are left out for that long (W).
     pub(crate) longest_ttl: Duration,
+    /// Whether the nodes store that window (M8).
+    pub(crate) is_window_stored: bool,
     pub(crate) backoff: Backoff,
     /// Whether the manager holds no locks, because its list of nodes is not registered.
     pub(crate) only_observes: bool,
@@ -79,8 +83,9 @@ impl Default for LockOptions {
             fencing: true,
             retention: None,
             restart_guard: true,
-            guard_window: DEFAULT_GUARD_WINDOW,
+            guard_window: None,
             longest_ttl: MAX_TTL,
+            is_window_stored: false,
             backoff: Backoff::default(),
             only_observes: false,
             label: None,
@@ -142,9 +147,29 @@ impl LockOptions {
     /// then that TTL: its other locks may live for that long.
     pub(crate) fn of_manager(self) -> LockOptions {
         LockOptions {
-            longest_ttl: self.guard_window.max(self.ttl()),
+            longest_ttl: self.own_window().max(self.ttl()),
             ..self
         }
+    }
+
+    /// Returns a manager's defaults on nodes that may store a window. No TTL changes that one.
+    pub(crate) fn under(self, stored: Option<Window>) -> LockOptions {
+        LockOptions {
+            longest_ttl: stored.map_or(self.longest_ttl, |stored| stored.shortest),
+            is_window_stored: stored.is_some(),
+            ..self
+        }
+    }
+
+    /// Returns the client's own guard window.
+    pub(crate) fn own_window(&self) -> Duration {
+        self.guard_window.unwrap_or(DEFAULT_GUARD_WINDOW)
+    }
+
+    /// Returns for how long nodes that may have forgotten locks are left out. `None`: not at all.
+    pub(crate) fn guard(&self) -> Option<Duration> {
+        let window = self.longest_ttl.max(self.guard_window.unwrap_or_default());
+        self.restart_guard.then_some(window)
     }
 
     fn ttl(&self) -> Duration {
@@ -158,7 +183,12 @@ impl LockOptions {
                 .min(self.longest_ttl)
                 .min(retained);
         }
-        let shorter = || DEFAULT_TTL.min(self.guard_window).max(MIN_TTL);
+        let shorter = || {
+            DEFAULT_TTL
+                .min(self.own_window())
+                .min(self.longest_ttl)
+                .max(MIN_TTL)
+        };
         self.ttl.unwrap_or_else(shorter)
     }
 
@@ -167,15 +197,16 @@ impl LockOptions {
         if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
             return Err(ConfigError::Ttl { ttl });
         }
-        if self.guard_window > MAX_TTL {
+        if self.own_window() > MAX_TTL {
             return Err(ConfigError::GuardWindow {
-                window: self.guard_window,
+                window: self.own_window(),
             });
         }
         if ttl > self.longest_ttl {
-            return Err(ConfigError::TtlBeyondGuard {
-                ttl,
-                window: self.longest_ttl,
+            let window = self.longest_ttl;
+            return Err(match self.is_window_stored {
+                true => ConfigError::TtlBeyondSet { ttl, window },
+                false => ConfigError::TtlBeyondGuard { ttl, window },
             });
         }
         if let Some(hold) = self.expected_hold.filter(|hold| is_tight(*hold, ttl)) {
@@ -211,7 +242,7 @@ impl LockOptions {
             fencing: self.fencing,
             retention: self.retention(ttl)?,
             held_from: Some(Duration::ZERO),
-            guard: self.restart_guard.then_some(self.longest_ttl),
+            guard: self.guard(),
             label: self.label,
             location: self.location,
         })
@@ -370,7 +401,7 @@ mod tests {
             assert_eq!(with(manager.clone(), ttl).unwrap().guard, Some(minute));
         }
         let options = LockOptions {
-            guard_window: second,
+            guard_window: Some(second),
             ..LockOptions::default()
         };
         let settings = options.of_manager().settings().unwrap();

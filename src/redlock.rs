@@ -2,7 +2,7 @@
 //!
 //! Entry point: [`Redlock`]. `lock_request.rs` has the settings of a request; `lock_one.rs` and `lock_several.rs` carry it out.
 //! `scope.rs` makes locks re-entrant, `election.rs` chooses a leader.
-//! `operate.rs` is what operators ask and do, `inner.rs` what all of these share.
+//! `operate.rs` and `window.rs` are what operators ask and do, `inner.rs` what all of these share.
 
 pub(crate) mod election;
 mod inner;
@@ -11,6 +11,7 @@ mod lock_request;
 mod lock_several;
 mod operate;
 pub(crate) mod scope;
+pub(crate) mod window;
 
 use std::fmt;
 use std::sync::Arc;
@@ -46,8 +47,8 @@ pub struct NodeStatus {
     pub state: NodeState,
     /// Why it gives no new locks although it is up, with the manager's own TTL and guard window; `None` if nothing prevents it.
     ///
-    /// The restart guard ([`Fault::Restarted`](crate::node::Fault::Restarted)), or what other clients use
-    /// ([`Fault::Replaced`](crate::node::Fault::Replaced), [`Fault::Unsettled`](crate::node::Fault::Unsettled),
+    /// The restart guard ([`Fault::Restarted`](crate::node::Fault::Restarted), [`Fault::Evicted`](crate::node::Fault::Evicted)), or
+    /// what other clients use ([`Fault::Replaced`](crate::node::Fault::Replaced),
     /// [`Fault::Unregistered`](crate::node::Fault::Unregistered), [`Fault::OtherNodes`](crate::node::Fault::OtherNodes)).
     pub left_out: Option<Fault>,
 }
@@ -87,13 +88,7 @@ impl Redlock {
     /// Returns the nodes' states, in the order in which the nodes were configured. After a [change](crate::change), these are
     /// the [members](AgreedView::members).
     pub fn nodes(&self) -> Vec<NodeStatus> {
-        // The defaults were checked when the manager was made.
-        let guard = self
-            .inner
-            .defaults
-            .settings()
-            .ok()
-            .and_then(|settings| settings.guard);
+        let guard = self.inner.defaults().guard();
         let nodes = self.inner.cleanup.context().nodes();
         let status = |number: usize| NodeStatus {
             name: nodes[number].name().clone(),
@@ -126,6 +121,7 @@ impl Redlock {
         self.inner.acquires.end(End::ShutDown);
         self.inner.queues.close();
         self.inner.cleanup.finished().await;
+        self.inner.cleanup.context().set.connector.leave().await;
     }
 }
 

@@ -14,6 +14,7 @@ pub use crate::node::set::Connector;
 pub use crate::node::{
     ClientId, ClientInfo, Fault, KeyPage, KeyState, ListConflict, NodeState, OwnerToken, Reply, Unfit,
 };
+pub use crate::protocol::guard::Window;
 pub use crate::protocol::memory::MemoryId;
 #[doc(hidden)]
 pub use crate::redis::exchange as lock_script;

@@ -76,7 +76,7 @@ impl Attach<'_> {
             };
             let heal =
                 |_: &Round, node| (clock.now() < valid_until).then(|| claim.heal_detached(node, &settings));
-            let heals = heal_missing(&self.detached.resource, &mut round, heal, |_, _| (), |_, _| ());
+            let heals = heal_missing(&self.detached.resource, &mut round, heal, |_, _| ());
             timeout(&context.runtime, limit, heals).await;
             round.void_stale_votes();
             if needs_copies {

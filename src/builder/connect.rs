@@ -14,9 +14,9 @@ use crate::error::{AcquireError, ConnectError, LossReason};
 use crate::node::owner::OwnerTokens;
 use crate::node::{ClientId, Connector, Fault, LocalClient, Node, NodeSet, Nodes};
 use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, check_count};
+use crate::protocol::guard::look_period;
 use crate::redis::{
-    AddressBook, NodeConfig, RedisConnector, Registrations, Settings, look_period, registrations,
-    this_process,
+    AddressBook, NodeConfig, RedisConnector, Registrations, Rules, Settings, registrations, this_process,
 };
 use crate::redlock::Redlock;
 use crate::sys::clock::Clock;
@@ -52,9 +52,6 @@ impl RedlockBuilder {
 
     /// Connects to all nodes. Returns when a quorum is up and every node has answered, or a quarter of a second after the
     /// quorum. Nodes that are down join when they come up.
-    ///
-    /// If a node is down, `connect` first gives other clients 2.5 s (by default) to object to this client's list of nodes, but
-    /// never waits beyond its timeout.
     ///
     /// # Errors
     /// * [`ConnectError::Config`]: a setting or URL is invalid.
@@ -152,7 +149,7 @@ impl RedlockBuilder {
     ) -> Proposer {
         let defaults = self.defaults.of_manager();
         let times = Times {
-            window: defaults.longest_ttl + look_period(defaults.guard_window),
+            window: defaults.longest_ttl + look_period(defaults.own_window()),
             is_guarded: defaults.restart_guard,
             timeout: self.connect_timeout,
         };
@@ -172,7 +169,7 @@ impl RedlockBuilder {
             return Err(ConfigError::ConnectTimeout { timeout });
         }
         let defaults = self.defaults.clone().of_manager();
-        let guard = defaults.settings()?.guard;
+        defaults.settings()?;
         options::check_prefix(&self.prefix)?;
         options::check_name(self.name.as_deref())?;
         let book = AddressBook {
@@ -184,10 +181,14 @@ impl RedlockBuilder {
         let settings = Settings {
             prefix: (*self.prefix).into(),
             timeout,
-            window: defaults.guard_window,
-            longest_ttl: defaults.longest_ttl,
-            guard,
-            participation: self.participation,
+            rules: Rules {
+                window: defaults.own_window(),
+                is_window_set: defaults.guard_window.is_some(),
+                longest_ttl: defaults.longest_ttl,
+                is_guarded: defaults.restart_guard,
+                accepts_eviction: self.accepts_eviction,
+                participation: self.participation,
+            },
             client: LocalClient {
                 id: ClientId::random(),
                 info: (!self.is_anonymous).then(|| this_process(self.name.clone())),

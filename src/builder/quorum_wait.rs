@@ -24,12 +24,7 @@ pub(super) async fn wait_for_quorum(
     grace: Duration,
     runtime: &Runtime,
 ) -> Result<(), ConnectError> {
-    let Settings {
-        timeout,
-        guard,
-        participation,
-        ..
-    } = *settings;
+    let (timeout, participation) = (settings.timeout, settings.rules.participation);
     let end = started + timeout;
     // A quorum that is lost again does not shorten the wait.
     let mut grace_end = None;
@@ -58,11 +53,8 @@ pub(super) async fn wait_for_quorum(
                 Some(Fault::OtherNodes(conflict)) if participation == Participation::Full => Some(conflict),
                 _ => None,
             }));
-        // Locks must be available on return, so nodes do not count while other clients may still object to the list.
-        let is_unsettled = |node: usize| matches!(nodes[node].left_out(guard), Some(Fault::Unsettled { .. }));
-        let settled = is_quorum(&|node| is_up(node) && !is_unsettled(node));
         grace_end =
-            (settled && conflict.is_none()).then(|| grace_end.unwrap_or_else(|| Instant::now() + grace));
+            (quorum_up && conflict.is_none()).then(|| grace_end.unwrap_or_else(|| Instant::now() + grace));
         let end = grace_end.map_or(end, |grace_end| end.min(grace_end));
         let over = Instant::now() >= end;
         if all_answered || over {
@@ -74,7 +66,7 @@ pub(super) async fn wait_for_quorum(
             }
             match conflict {
                 Some(conflict) if over => return Err(ConnectError::OtherNodes(conflict)),
-                None if settled || quorum_up && over => return Ok(()),
+                None if quorum_up => return Ok(()),
                 _ => {}
             }
             // Waiting does not correct a wrong password or certificate.

@@ -51,7 +51,7 @@ fn advice(fault: &Fault) -> &'static str {
             Unfit::Unreadable { .. } => "name a Redis or Valkey master",
         },
         Fault::UnknownFormat { .. } => UPGRADE,
-        Fault::OutOfMemory => GIVE_MEMORY,
+        Fault::OutOfMemory | Fault::Evicted { .. } => GIVE_MEMORY,
         Fault::ReadOnly | Fault::MasterDown => {
             "make it a master again with REPLICAOF NO ONE, or name another node"
         }

@@ -1,4 +1,4 @@
-//! Settings with which a server may vote, but should not run. Each connection warns about them (R1).
+//! Settings with which a server may vote, but should not run. Each connection finds them (R1).
 
 use super::finding::Finding;
 use super::info::Info;
@@ -14,7 +14,8 @@ pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability
         (Durability::Partial, Some(finding))
     };
     if info.text("aof_enabled") == Some("0") {
-        let seen = "appendonly is off: locks are forgotten in a restart";
+        let seen =
+            "appendonly is off: a restart loses the marks of periods, and the result of a change of the set";
         return partial("appendonly_off", seen.to_owned(), ADVICE);
     }
     let setting = |name| {
@@ -24,13 +25,13 @@ pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability
     match (setting("appendfsync"), setting("no-appendfsync-on-rewrite")) {
         (Some("always"), Some("yes")) => partial(
             "no_appendfsync_on_rewrite",
-            "no-appendfsync-on-rewrite is yes: the latest locks may be forgotten in a crash".to_owned(),
+            "no-appendfsync-on-rewrite is yes: a crash may lose the latest marks of periods".to_owned(),
             &format!("{ADVICE}, and no-appendfsync-on-rewrite no"),
         ),
         (Some("always"), _) => (Durability::Full, None),
         (Some(policy), _) => partial(
             "appendfsync_not_always",
-            format!("appendfsync is {policy}: the latest locks may be forgotten in a crash"),
+            format!("appendfsync is {policy}: a crash may lose the latest marks of periods"),
             ADVICE,
         ),
         (None, _) => (Durability::Unknown, Some(fsync_unreadable())),
@@ -41,17 +42,30 @@ pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability
 pub(super) fn fsync_unreadable() -> Finding {
     Finding::warning(
         "appendfsync_unreadable",
-        "appendfsync cannot be read, so the node is left out after each restart",
+        "appendfsync cannot be read, so each restart counts as a loss of data",
         "give the user +config|get",
     )
 }
 
+/// Returns the policy of a server that may delete keys before they expire.
+pub(crate) fn eviction_policy(info: &Info) -> Option<&str> {
+    info.text("maxmemory_policy")
+        .filter(|policy| *policy != "noeviction")
+}
+
+/// Returns whether the server may also delete keys without an expiry.
+pub(crate) fn may_evict_marks(info: &Info) -> bool {
+    eviction_policy(info).is_some_and(|policy| !policy.starts_with("volatile-"))
+}
+
 /// Returns the finding about a server that may delete locks before they expire.
 pub(crate) fn eviction(info: &Info) -> Option<Finding> {
-    let policy = info
-        .text("maxmemory_policy")
-        .filter(|policy| *policy != "noeviction")?;
-    let seen = format!("maxmemory-policy is {policy}: locks can be evicted before they expire");
+    let policy = eviction_policy(info)?;
+    let marks = match may_evict_marks(info) {
+        true => ", and can evict the marks of periods",
+        false => "",
+    };
+    let seen = format!("maxmemory-policy is {policy}: once it is full, the node gives no locks{marks}");
     let advice = "use noeviction";
     Some(match info.number("maxmemory") {
         // Without a limit, nothing is evicted until somebody sets one.

@@ -123,7 +123,9 @@ impl Lease {
             return None;
         }
         let state = &self.handle.state;
-        state.end()?.detach();
+        let claim = state.end()?;
+        claim.context().clock.lease_detached();
+        claim.detach();
         metrics::released(state.settings().label, "detached");
         Some(DetachedLease::of(state))
     }

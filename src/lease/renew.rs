@@ -10,7 +10,7 @@ use tracing::{Instrument, Span};
 
 use super::state::{LeaseState, Phase};
 use crate::error::ExtendError;
-use crate::node::{Answer, Node, Reply};
+use crate::node::{Answer, Reply};
 use crate::options::LockSettings;
 use crate::protocol::quorum::Standing;
 use crate::round::{Outstanding, Round};
@@ -105,11 +105,10 @@ async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration)
     let mut changes = lease.subscribe();
     let heal = |round: &Round, node| lease.heal(round.nodes(), node);
     let confirmed = |round: &Round, node| lease.renewed_late(node, round, validity);
-    let healed = |node: &Arc<dyn Node>, answer: &Answer| lease.healed(node, answer);
     tokio::select! {
         biased;
         _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => {}
-        () = heal_missing(&lease.resource, &mut round, heal, confirmed, healed) => {}
+        () = heal_missing(&lease.resource, &mut round, heal, confirmed) => {}
     }
 }
 
@@ -120,7 +119,6 @@ pub(crate) async fn heal_missing(
     round: &mut Round,
     mut heal: impl FnMut(&Round, usize) -> Option<Outstanding>,
     confirmed: impl Fn(&Round, usize),
-    healed: impl Fn(&Arc<dyn Node>, &Answer),
 ) {
     let (budget, context) = (round.budget, round.context().clone());
     let mut heals = FuturesUnordered::new();
@@ -145,10 +143,7 @@ pub(crate) async fn heal_missing(
         tokio::select! {
             biased;
             Some(answered) = heals.next() => match answered {
-                Some((node, answer)) => {
-                    log_heal(resource, round.nodes()[node].name(), &answer);
-                    healed(&round.nodes()[node], &answer);
-                }
+                Some((node, answer)) => log_heal(resource, round.nodes()[node].name(), &answer),
                 None => metrics::heal("failed"),
             },
             Some(node) = round.next_answer() => known.push(node),

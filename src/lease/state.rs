@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::error::{ExtendError, LossReason, Lost};
 use crate::keys::claim::Claim;
 use crate::keys::late_grants::LateGrants;
-use crate::node::{Action, Answer, Node, Nodes, OwnerToken, Reply, Request};
+use crate::node::{Action, Nodes, OwnerToken, Reply, Request};
 use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
 use crate::protocol::token::FencingToken;
@@ -375,13 +375,6 @@ impl LeaseState {
             .as_mut()
             .filter(|claim| self.is_held() && claim.nodes().version() == nodes.version())
             .map(|claim| claim.heal(node, &self.settings()))
-    }
-
-    /// Takes in a node's answer to that.
-    pub(crate) fn healed(&self, node: &Arc<dyn Node>, answer: &Answer) {
-        if let Some(claim) = self.claim().as_mut() {
-            claim.healed(node, answer);
-        }
     }
 
     /// Returns the lease's span. A disabled one, once the lease has ended.

@@ -38,18 +38,35 @@ pub enum Fault {
         /// The transport's error.
         reason: Arc<str>,
     },
-    /// The node's memory began or was restored a short while ago, so it may have forgotten locks that are still held: it gives
-    /// none, and confirms none at first.
+    /// The node was started, emptied or added to this list of nodes a short while ago, so it may lack locks that are still held: it
+    /// gives none.
     #[error(
-        "its memory began or was restored {} ago, so it may have forgotten locks: the node grants no locks for another {} (restart guard)",
+        "was started, emptied or added to this list of nodes {} ago, so it may have forgotten locks: the node grants no locks for another {} (restart guard)",
         seconds(*ago),
         seconds(*remaining)
     )]
     Restarted {
-        /// How long ago its memory began, or was restored by a restart that kept the data.
+        /// How long ago a client first found that.
         ago: Duration,
         /// Until what it may have forgotten has expired.
         remaining: Duration,
+    },
+    /// The server has evicted keys, and held locks may have been among them. See
+    /// [`accept_eviction`](crate::RedlockBuilder::accept_eviction).
+    #[error(
+        "is full and has evicted keys, so it may have forgotten locks: the node grants no locks for another {}, and anew after each \
+         eviction. Give it more memory or maxmemory-policy noeviction, or accept two holders (accept_eviction, --accept-eviction)",
+        seconds(*remaining)
+    )]
+    Evicted {
+        /// Until what it may have forgotten has expired, unless it evicts again.
+        remaining: Duration,
+    },
+    /// The TTL is longer than the guard window that the nodes store. The vote does not count.
+    #[error("the set's guard window is {}, and no TTL may be longer", seconds(*window))]
+    BeyondWindow {
+        /// The window.
+        window: Duration,
     },
     /// The node has another memory than this client took it for: it was emptied, replaced or put back to an older state. It
     /// did nothing, and is looked at anew.
@@ -62,8 +79,7 @@ pub enum Fault {
         /// Until the other client's registration ends, unless it goes on.
         remaining: Duration,
     },
-    /// Not all nodes could be told which list of nodes this client uses, so clients with another list get a moment to be met:
-    /// the node gives no locks until then.
+    /// Only version 0.2.0 reports this. A list that is new to a node gets [`Restarted`](Self::Restarted).
     #[error("this client is new, and a client with another list of nodes may not know of it yet: the node gives it no locks for another {}", seconds(*remaining))]
     Unsettled {
         /// Until then.
@@ -245,6 +261,8 @@ impl Fault {
             Fault::Timeout { .. } => "timeout",
             Fault::ConnectionLost { .. } => "connection_lost",
             Fault::Restarted { .. } => "restart_guard",
+            Fault::Evicted { .. } => "evicted",
+            Fault::BeyondWindow { .. } => "beyond_window",
             Fault::OtherMemory => "other_memory",
             Fault::Replaced { .. } => "replaced",
             Fault::Unsettled { .. } => "unsettled",
@@ -278,6 +296,7 @@ impl Fault {
     pub fn gives_locks_in(&self) -> Option<Duration> {
         match self {
             Fault::Restarted { remaining, .. }
+            | Fault::Evicted { remaining }
             | Fault::Replaced { remaining }
             | Fault::Unsettled { remaining } => Some(*remaining),
             _ => None,

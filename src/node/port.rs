@@ -76,8 +76,8 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Returns a future that completes once the node's votes count again, if they do not because this process was stopped for too
-    /// long. `None` otherwise.
+    /// Returns a future that completes once the node has been connected to and looked at again, if this process was stopped for too
+    /// long or a good connection was closed; otherwise at once. `None` if the node does neither by itself.
     fn overdue(&self) -> Option<BoxFuture<'static, ()>> {
         None
     }
@@ -129,6 +129,18 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     /// Carries out the swap, if the node still has what it expects. Returns the node's state afterwards.
     fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
         let _ = swap;
+        std::future::ready(Err(cannot_inspect())).boxed()
+    }
+
+    /// Stores the set's guard window (M8).
+    fn store_window(&self, window: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+        let _ = window;
+        std::future::ready(Err(cannot_inspect())).boxed()
+    }
+
+    /// Lets all registrations end after `longest` at the latest.
+    fn shorten_registrations(&self, longest: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+        let _ = longest;
         std::future::ready(Err(cannot_inspect())).boxed()
     }
 

@@ -22,8 +22,9 @@ pub struct Request {
     pub owner: OwnerToken,
     /// The operation.
     pub action: Action,
-    /// The view of its round (N2), and that view's floor for tokens (N7).
+    /// The view of its round (N2), that view's set, and its floor for tokens (N7).
     pub(crate) view: ViewId,
+    pub(crate) origin: u64,
     pub(crate) floor: u64,
 }
 
@@ -35,6 +36,7 @@ impl Request {
             owner,
             action,
             view: ViewId::default(),
+            origin: 0,
             floor: 0,
         }
     }
@@ -54,7 +56,7 @@ pub enum Action {
         ttl: Duration,
         /// How to count the grant. The key and its counter change in one step. `None` counts nothing.
         fencing: Option<Fencing>,
-        /// A node whose memory began less than this (and up to 5 s more) ago may have forgotten a lock that is still held: it answers
+        /// A node that was started less than this (and up to 5 s more) ago may have forgotten a lock that is still held: it answers
         /// [`Fault::Restarted`]. `None` asks whatever it may have forgotten.
         guard: Option<Duration>,
     },
@@ -88,7 +90,8 @@ pub enum Action {
         /// Until when the key must stay; never longer than it would have. `None`, or a moment that has passed: not at all.
         keep_until: Option<Instant>,
     },
-    /// If the key holds the owner token, return the mark of the last period in which the resource's work was done.
+    /// Return the mark of the last period in which the resource's work was done. Only a node whose key holds the owner token sets a
+    /// mark, or says that it has none.
     Mark {
         /// The mark to set first. `None` only reads.
         set: Option<SetMark>,

@@ -13,6 +13,7 @@ use super::nodes::Nodes;
 use super::port::{Node, NodeState};
 use super::request::{Answer, Request};
 use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::guard::Window;
 use crate::sys::changes::ChangeCount;
 use crate::sys::metrics;
 use crate::sys::mutex::lock;
@@ -22,6 +23,16 @@ pub trait Connector: Send + Sync + 'static {
     /// Returns the nodes at `addresses`, for use under `view`, and disconnects all others. Leaves out the addresses that this client
     /// may not connect to. An address of the last call gets the same node again.
     fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Node>>;
+
+    /// Returns the guard window that the nodes store. `None` if they store none.
+    fn window(&self) -> Option<Window> {
+        None
+    }
+
+    /// Takes back what the client has registered for longer than others should wait for it. It holds no lease, and takes no more.
+    fn leave(&self) -> BoxFuture<'static, ()> {
+        ready(()).boxed()
+    }
 }
 
 /// The nodes of one manager.
@@ -29,7 +40,7 @@ pub(crate) struct NodeSet {
     current: Mutex<Nodes>,
     /// The addresses that the client was configured with.
     own_list: Vec<Arc<str>>,
-    connector: Arc<dyn Connector>,
+    pub(crate) connector: Arc<dyn Connector>,
     changes: ChangeCount,
     published: watch::Sender<Arc<AgreedView>>,
 }

@@ -76,6 +76,18 @@ pub enum ConfigError {
         /// The guard window, or the manager's own TTL if that is longer.
         window: Duration,
     },
+    /// The TTL is longer than the guard window that the nodes store.
+    #[error(
+        "a TTL of {ttl:?} is longer than the set's guard window of {window:?}: use a shorter TTL, which is renewed while the holder \
+         lives, or have the window changed (quorlock window)"
+    )]
+    #[non_exhaustive]
+    TtlBeyondSet {
+        /// The given value.
+        ttl: Duration,
+        /// The stored window.
+        window: Duration,
+    },
     /// No TTL that is allowed covers the expected hold.
     #[error(
         "an expected_hold of {hold:?} takes 80 % or more of the longest TTL allowed, {ttl:?}: use the watchdog instead, or give \

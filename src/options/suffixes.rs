@@ -6,6 +6,8 @@ pub(crate) const COUNTER_SUFFIX: &str = "#fence";
 pub(crate) const RECORD_SUFFIX: &str = "#node";
 /// The end of the key of the lists of nodes in use, after the prefix.
 pub(crate) const VIEWS_SUFFIX: &str = "#views";
+/// The end of the key of a node's set record, after the prefix. Earlier versions know its last part, and take it for no lock.
+pub(crate) const SET_SUFFIX: &str = "#set#views";
 /// The end of the keys that describe clients.
 pub(crate) const CLIENT_SUFFIX: &str = "#client";
 /// The end of the key that tells until when a resource's work counts as done (`redis/lock.lua`).

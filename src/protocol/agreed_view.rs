@@ -31,7 +31,7 @@ impl ViewId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgreedView {
     /// Names the set: a hash of its first addresses.
-    origin: u64,
+    pub(crate) origin: u64,
     pub(crate) id: ViewId,
     /// Tokens of this view are larger (N7).
     pub(crate) floor: u64,
@@ -126,6 +126,14 @@ impl AgreedView {
         voters.append(&mut target);
         let lists = Lists::joint(voters.len(), members, targets);
         (voters, lists)
+    }
+
+    /// Returns whether a proposer has found this memory at this address.
+    pub(crate) fn names(&self, address: &str, memory: MemoryId) -> bool {
+        let mut members = [&self.members, self.destination()]
+            .into_iter()
+            .filter_map(|list| list.find(address));
+        members.any(|member| member.memory == Some(memory))
     }
 
     pub(crate) fn is_of_same_set(&self, other: &AgreedView) -> bool {

@@ -6,7 +6,6 @@
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The first character of records: the format that this version writes and reads.
 const FORMAT: &str = "1";
@@ -77,21 +76,14 @@ pub(crate) enum Durability {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) id: MemoryId,
-    /// When the record was made, in microseconds of the node's clock.
-    pub(crate) since: i64,
-    /// When the record was last given to another process; zero if never.
+    /// When the record was made, or given to its present process, in microseconds of the node's clock. Version 0.2.0 counts its guard
+    /// from this time, and does not move it.
+    since: i64,
+    /// Zero, unless the record was given to another process. Then the other one of the two times.
     resumed: i64,
     /// Whether everything acknowledged was found to be on disk.
     durable: bool,
     process: Process,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Look {
-    /// The data is a copy, or an older state: the memory is known to be elsewhere, or to have been put back.
-    pub(crate) is_taken: bool,
-    /// The data has registrations that have not expired. An old state has none.
-    pub(crate) has_registrations: bool,
 }
 
 /// The result of comparing a server with its record.
@@ -101,7 +93,7 @@ pub(crate) enum Finding {
     Same,
     /// The recorded memory. This record replaces the old one.
     Renamed(Record),
-    /// The recorded memory in another process. This record replaces the old one, resumed now.
+    /// The recorded memory in another process. This record replaces the old one, dated now.
     Resumed(Record),
     /// A memory that begins now. It gets a record with a new id.
     New,
@@ -119,18 +111,15 @@ impl Record {
     }
 
     /// Judges the server on which this record was found.
-    pub(crate) fn judge(&self, process: &Process, durability: Durability, look: Look) -> Finding {
+    pub(crate) fn judge(&self, process: &Process, durability: Durability) -> Finding {
         let restarted = self.process.run_id != process.run_id;
         let stays = match restarted {
             // A new former master shows that the process was a replica meanwhile: its data came from another server.
             false => process.former_master.is_none() || process.former_master == self.process.former_master,
             // The restart must have kept everything acknowledged. A former master shows a promoted replica.
-            true => {
-                let kept = self.durable && durability == Durability::Full && process.former_master.is_none();
-                kept && look.has_registrations
-            }
+            true => self.durable && durability == Durability::Full && process.former_master.is_none(),
         };
-        if look.is_taken || !stays {
+        if !stays {
             return Finding::New;
         }
         // A server that was once seen not to be durable counts as such after its next restart. A server that has become durable
@@ -143,7 +132,10 @@ impl Record {
         };
         match renamed == *self {
             true => Finding::Same,
-            false if restarted => Finding::Resumed(renamed),
+            false if restarted => Finding::Resumed(Record {
+                resumed: self.began().max(1),
+                ..renamed
+            }),
             false => Finding::Renamed(renamed),
         }
     }
@@ -153,27 +145,33 @@ impl Record {
         format!("{FORMAT} {id}")
     }
 
-    /// Returns a new record in two parts; the time at which it is made goes between them.
+    /// Returns the record in two parts; the time at which it is made or resumed goes between them.
     pub(crate) fn around_since(&self) -> (String, String) {
-        let head = format!("{} ", Record::stamp(self.id));
-        (head, format!(" {:0TIME_DIGITS$}{}", self.resumed, self.tail()))
-    }
-
-    /// Returns the record in two parts; the time at which it is resumed goes between them.
-    pub(crate) fn around_resumed(&self) -> (String, String) {
-        let head = format!("{} {:0TIME_DIGITS$} ", Record::stamp(self.id), self.since);
-        (head, self.tail())
-    }
-
-    fn tail(&self) -> String {
         let former = self.process.former_master.as_deref().unwrap_or(NONE);
         let durable = if self.durable { DURABLE } else { NONE };
-        format!(" {durable} {} {former}", self.process.run_id)
+        let (resumed, run_id) = (self.resumed, &self.process.run_id);
+        (
+            format!("{} ", Record::stamp(self.id)),
+            format!(" {resumed:0TIME_DIGITS$} {durable} {run_id} {former}"),
+        )
     }
 
-    /// Returns when the memory began or was last resumed, in microseconds of the node's clock.
+    /// Returns when the id was made, in microseconds of the node's clock.
+    pub(crate) fn began(&self) -> i64 {
+        match self.resumed {
+            0 => self.since,
+            resumed => self.since.min(resumed),
+        }
+    }
+
+    /// Returns when the present process was first met, in microseconds of the node's clock.
     pub(crate) fn began_or_resumed(&self) -> i64 {
         self.since.max(self.resumed)
+    }
+
+    /// Returns whether the memory dates from time zero: whoever made it knew that no lock can have been missed.
+    pub(crate) fn is_from_the_beginning(&self) -> bool {
+        self.began() <= 1
     }
 
     /// Returns whether the record is from after `now`, in microseconds of the node's clock. The clock was then put back, and a
@@ -182,24 +180,7 @@ impl Record {
         self.began_or_resumed() > now.saturating_add(CLOCK_TOLERANCE)
     }
 
-    /// Returns when every client has looked again after a restart, in microseconds of the node's clock, if that takes
-    /// `look_period` at most. Clients have noticed an older state by then.
-    pub(crate) fn looked_at_from(&self, look_period: Duration) -> i64 {
-        let period = i64::try_from(look_period.as_micros()).unwrap_or(i64::MAX);
-        self.resumed.saturating_add(period)
-    }
-
-    /// Returns when all locks from before the record have expired, in microseconds of the node's clock, if no TTL is longer
-    /// than `guard`.
-    pub(crate) fn trusted_from(&self, guard: Duration) -> i64 {
-        let guard = i64::try_from(guard.as_micros()).unwrap_or(i64::MAX);
-        self.since.saturating_add(guard)
-    }
-
-    /// Returns the smallest value that a counter of this memory can have: counters start from the time (F5).
-    ///
-    /// A smaller counter came back with older data. Lost counters may have started a second ahead of the clock, so this value is
-    /// larger.
+    /// Returns the end of the memory's first second. No counter is smaller: lost ones may have been that far ahead of the clock (F5).
     pub(crate) fn oldest_counter(&self) -> i64 {
         self.since.saturating_add(COUNTER_LEAD)
     }
@@ -207,8 +188,8 @@ impl Record {
 
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (head, tail) = self.around_resumed();
-        write!(f, "{head}{:0TIME_DIGITS$}{tail}", self.resumed)
+        let (head, tail) = self.around_since();
+        write!(f, "{head}{:0TIME_DIGITS$}{tail}", self.since)
     }
 }
 
@@ -298,13 +279,9 @@ mod tests {
             same_process.into_iter().chain(restarted)
         {
             let (found, server) = (record(written, former), process(run_id, came_from));
-            let look = Look {
-                is_taken: false,
-                has_registrations: true,
-            };
-            let finding = found.judge(&server, kept, look);
+            let finding = found.judge(&server, kept);
             if let Finding::Renamed(record) | Finding::Resumed(record) = &finding {
-                assert_eq!((record.id, record.since), (found.id, found.since), "{case}");
+                assert_eq!((record.id, record.began()), (found.id, found.since), "{case}");
                 assert_eq!(record.process, server, "{case}");
             }
             let is = match finding {
@@ -316,17 +293,6 @@ mod tests {
                 Finding::New => Is::New,
             };
             assert_eq!(is, expected, "{case}");
-            let copy = Look {
-                is_taken: true,
-                ..look
-            };
-            assert_eq!(found.judge(&server, kept, copy), Finding::New, "{case}");
-            let old = Look {
-                has_registrations: false,
-                ..look
-            };
-            let is_new = found.judge(&server, kept, old) == Finding::New;
-            assert_eq!(is_new, expected == Is::New || run_id == "run2", "{case}");
         }
     }
 
@@ -339,8 +305,6 @@ mod tests {
             assert_eq!(text[..34], Record::stamp(record.id));
             let (head, tail) = record.around_since();
             assert_eq!(text, format!("{head}1700000000000000{tail}"));
-            let (head, tail) = record.around_resumed();
-            assert_eq!(text, format!("{head}0000000000000000{tail}"));
         }
         let good = record(Full, None).to_string();
         for damaged in [
@@ -357,15 +321,24 @@ mod tests {
     }
 
     #[test]
-    fn a_memory_is_trusted_a_guard_after_it_began() {
+    fn a_resumed_record_has_both_times_in_either_order() {
+        let first = record(Full, None);
+        let Finding::Resumed(resumed) = first.judge(&process("run2", None), Full) else {
+            panic!("not resumed");
+        };
+        let (later, (head, tail)) = (first.since + 9, resumed.around_since());
+        let of_0_2 = Record {
+            resumed: later,
+            ..first.clone()
+        };
+        for record in [format!("{head}{later}{tail}").parse().unwrap(), of_0_2] {
+            assert_eq!((record.began(), record.began_or_resumed()), (first.since, later));
+        }
+    }
+
+    #[test]
+    fn a_record_is_from_the_past() {
         let record = record(Full, None);
-        assert_eq!(record.trusted_from(Duration::ZERO), record.since);
-        assert_eq!(
-            record.trusted_from(Duration::from_secs(3)),
-            record.since + 3_000_000
-        );
-        assert_eq!(record.trusted_from(Duration::MAX), i64::MAX);
-        assert_eq!(record.looked_at_from(Duration::from_secs(3)), 3_000_000);
         assert!(record.oldest_counter() > record.since + 1_000_000);
         assert!(
             record.is_from_after(record.since - 2_000_000) && !record.is_from_after(record.since - 500_000)

@@ -61,6 +61,12 @@ impl View {
         addresses
     }
 
+    /// Returns whether the view has this memory at this address.
+    pub(crate) fn has(&self, id: MemoryId, address: &str) -> bool {
+        let is_it = |member: &Member| member.id == Some(id) && *member.address == *address;
+        self.members.iter().any(is_it)
+    }
+
     /// Returns how many nodes the client has reached.
     pub(crate) fn known(&self) -> usize {
         self.members.iter().filter(|member| member.id.is_some()).count()

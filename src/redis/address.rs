@@ -21,8 +21,6 @@ use crate::sys::mutex::lock;
 
 /// How long an attempt to connect may take before the next address is tried beside it (RFC 8305).
 const STAGGER: Duration = Duration::from_millis(250);
-/// Shortest period in which a name is resolved again.
-const SHORTEST_PERIOD: Duration = Duration::from_millis(50);
 
 type Resolver = dyn Fn(Arc<str>, u16) -> BoxFuture<'static, Found> + Send + Sync;
 /// At least one address, or why there is none.
@@ -31,7 +29,6 @@ type Found = Result<Vec<SocketAddr>, Arc<str>>;
 pub(super) struct Addresses {
     /// Host and port. `None` for an IP address or a Unix socket, which cannot move.
     name: Option<(Arc<str>, u16)>,
-    period: Duration,
     resolver: Box<Resolver>,
     /// The latest look-up. While it is in flight, no other one begins: callers share it.
     look_up: Mutex<Option<Shared<BoxFuture<'static, Found>>>>,
@@ -42,12 +39,12 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    /// Takes the name from the configuration. It is resolved again every `period`, less up to half of that at random.
-    pub(super) fn new(config: &Config, period: Duration) -> Addresses {
-        Addresses::resolved_by(Box::new(look_up), config, period)
+    /// Takes the name from the configuration.
+    pub(super) fn new(config: &Config) -> Addresses {
+        Addresses::resolved_by(Box::new(look_up), config)
     }
 
-    fn resolved_by(resolver: Box<Resolver>, config: &Config, period: Duration) -> Addresses {
+    fn resolved_by(resolver: Box<Resolver>, config: &Config) -> Addresses {
         let name = match &config.server {
             // Without the feature, the library's TLS would verify the address in place of the name.
             _ if config.uses_tls() && cfg!(not(feature = "tls")) => None,
@@ -58,7 +55,6 @@ impl Addresses {
         };
         Addresses {
             name,
-            period: period.max(SHORTEST_PERIOD),
             resolver,
             look_up: Mutex::default(),
             unproven: Mutex::default(),
@@ -108,14 +104,15 @@ impl Addresses {
         }
     }
 
-    /// Resolves the name every period. Returns its addresses once `peer` is not among them. Never completes without a name.
-    pub(super) async fn moved(&self, peer: Option<SocketAddr>) -> Vec<SocketAddr> {
+    /// Resolves the name every `period`, less up to half of that at random. Returns its addresses once `peer` is not among them.
+    /// Never completes without a name.
+    pub(super) async fn moved(&self, peer: Option<SocketAddr>, period: Duration) -> Vec<SocketAddr> {
         let (Some(peer), Some((host, _))) = (peer, &self.name) else {
             return std::future::pending().await;
         };
         let mut is_known_to_fail = false;
         loop {
-            sleep(self.period.mul_f64(1.0 - fastrand::f64() / 2.0)).await;
+            sleep(period.mul_f64(1.0 - fastrand::f64() / 2.0)).await;
             match self.find().await {
                 Ok(found) if !found.contains(&peer) => return found,
                 Ok(_) => is_known_to_fail = false,
@@ -249,7 +246,7 @@ mod tests {
                 None => std::future::pending().boxed(),
             }
         };
-        let addresses = Addresses::resolved_by(Box::new(resolver), &config("name"), PERIOD);
+        let addresses = Addresses::resolved_by(Box::new(resolver), &config("name"));
         (addresses, asked)
     }
 
@@ -323,7 +320,7 @@ mod tests {
             Ok(vec![b]),
         ]);
         let start = Instant::now();
-        assert_eq!(addresses.moved(Some(a)).await, [b]);
+        assert_eq!(addresses.moved(Some(a), PERIOD).await, [b]);
         assert_eq!(asked.load(Relaxed), 4);
         let periods = start.elapsed().div_duration_f64(PERIOD);
         assert!((2.0..=4.0).contains(&periods), "{periods}");
@@ -347,11 +344,11 @@ mod tests {
         };
         for config in [config("10.0.0.1"), config("::1"), socket] {
             let unused = |_, _| -> BoxFuture<'static, Found> { panic!("resolved") };
-            let addresses = Addresses::resolved_by(Box::new(unused), &config, PERIOD);
+            let addresses = Addresses::resolved_by(Box::new(unused), &config);
             assert_eq!(addresses.find().await, Ok(Vec::new()));
             assert_eq!(addresses.choose(Vec::new()).await, Ok(None));
             let hours = Duration::from_secs(10_000);
-            timeout(hours, addresses.moved(None)).await.unwrap_err();
+            timeout(hours, addresses.moved(None, PERIOD)).await.unwrap_err();
         }
     }
 

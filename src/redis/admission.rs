@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::{Action, Fault, ListConflict};
+use crate::protocol::guard::Guard;
 use crate::sys::clock::Moment;
 
 #[derive(Clone, Debug)]
@@ -15,8 +16,7 @@ pub(super) struct Admission {
     pub(super) conflict: Option<Arc<ListConflict>>,
     /// Set if the last look has met data of an unknown format. It may tell of another list.
     pub(super) unreadable: Option<Fault>,
-    /// Until when other clients get time to object, because not all nodes know of this client. `None` if they have had it.
-    pub(super) settles_at: Option<Moment>,
+    pub(super) guard: Guard,
     /// Until when a lease may live that another client holds on the memory that was here before.
     pub(super) replaced_until: Option<Moment>,
     /// Until when another client may take locks on the memory that was here before.
@@ -31,7 +31,7 @@ impl Admission {
             fresh_until: None,
             conflict: None,
             unreadable: None,
-            settles_at: None,
+            guard: Guard::default(),
             replaced_until: None,
             in_use_until: None,
         }
@@ -39,7 +39,12 @@ impl Admission {
 
     /// Returns why the node gives no lock, or why its confirmation of an extension does not count. `None` if nothing objects.
     pub(super) fn objection(&self, action: &Action, now: Moment) -> Option<Fault> {
+        let window = self.guard.window.map_or(Duration::MAX, |stored| stored.shortest);
         match action {
+            // The request was made before the client knew this window.
+            Action::Acquire { ttl, .. } | Action::Extend { ttl, .. } if *ttl > window => {
+                Some(Fault::BeyondWindow { window })
+            }
             Action::Acquire { guard, .. } => self.objection_to_locks(guard.is_some(), now),
             Action::Extend { guarded: true, .. } => self.objection_to_renewals(now),
             _ => None,
@@ -54,9 +59,8 @@ impl Admission {
         if self.unreadable.is_some() || !self.registered || self.is_stale(now) {
             return Some(self.why_unregistered());
         }
-        let replaced = || left(self.replaced_until, now).map(|remaining| Fault::Replaced { remaining });
-        let unsettled = || left(self.settles_at, now).map(|remaining| Fault::Unsettled { remaining });
-        guarded.then(|| replaced().or_else(unsettled)).flatten()
+        let replaced = left(self.replaced_until, now).filter(|_| guarded);
+        replaced.map(|remaining| Fault::Replaced { remaining })
     }
 
     fn objection_to_renewals(&self, now: Moment) -> Option<Fault> {
@@ -111,6 +115,7 @@ fn left(until: Option<Moment>, now: Moment) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::guard::Window;
     use crate::sys::clock::Clock;
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -155,7 +160,8 @@ mod tests {
         let now = now();
         let (soon, good) = (now + SECOND, registered(now));
         let replaced = Some(Fault::Replaced { remaining: SECOND });
-        let unsettled = Some(Fault::Unsettled { remaining: SECOND });
+        let window = SECOND / 2;
+        let beyond = Some(Fault::BeyondWindow { window });
         let other = Some(Fault::OtherNodes(conflict()));
         let pending = Some(Fault::Unregistered);
         let cases = [
@@ -196,10 +202,13 @@ mod tests {
             ),
             (
                 Admission {
-                    settles_at: Some(soon),
+                    guard: Guard {
+                        window: Window::of([window, SECOND].into_iter()),
+                        ..good.guard
+                    },
                     ..good.clone()
                 },
-                [unsettled, None, None],
+                [beyond.clone(), beyond.clone(), beyond],
             ),
             (
                 Admission {

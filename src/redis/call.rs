@@ -9,6 +9,7 @@ use super::link::Link;
 use super::resp::Value;
 use super::script::Item;
 use crate::node::{Action, Fault, ReleaseKind, Reply, Request};
+use crate::protocol::guard::Guard;
 
 /// A connection is doubted after half a budget of silence: another one can still answer in time (T4). This is the shortest such
 /// time, however short the budget.
@@ -22,6 +23,7 @@ pub(super) struct PendingRequest {
     /// The last moment, on the node's clock, at which the node may execute it (A9).
     pub(super) latest: i64,
     pub(super) budget: Duration,
+    pub(super) guard: Guard,
     /// Why this node's confirmation of an extension does not count. `None` if it does.
     pub(super) objection: Option<Fault>,
     pub(super) reply: oneshot::Sender<Result<Reply, Fault>>,
@@ -114,6 +116,7 @@ impl Call {
         self.requests.iter().map(|request| Item {
             request: &request.request,
             latest: request.latest,
+            guard: &request.guard,
         })
     }
 
@@ -180,6 +183,7 @@ mod tests {
                 request,
                 latest: 0,
                 budget: Duration::from_secs(1),
+                guard: Guard::default(),
                 objection,
                 reply: sender,
             };

@@ -54,7 +54,12 @@ impl ChangeScript {
         Ok(Agreement {
             memory: record.id,
             state: state.to_owned(),
-            age: Duration::from_micros(clock.saturating_sub(record.since).try_into().unwrap_or(0)),
+            age: Duration::from_micros(
+                clock
+                    .saturating_sub(record.began_or_resumed())
+                    .try_into()
+                    .unwrap_or(0),
+            ),
             clock: clock.unsigned_abs(),
             oldest_counter: record.oldest_counter().try_into().unwrap_or(0),
             registered_for: Duration::from_millis(registered_for.unsigned_abs()),

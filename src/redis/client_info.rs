@@ -1,6 +1,7 @@
 //! Clients' descriptions of themselves, as they stand in registrations: one word.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
@@ -68,6 +69,17 @@ pub(super) fn encode(info: Option<&ClientInfo>, locks: usize) -> String {
     word
 }
 
+/// Returns the field with which a description tells the client's guard window.
+pub(super) fn window_field(window: Duration) -> String {
+    format!("&window={}", window.as_millis())
+}
+
+/// Returns the guard window in a description. `None` if the client does not tell it.
+pub(super) fn window(word: &str) -> Option<Duration> {
+    let millis = word.split('&').find_map(|field| field.strip_prefix("window="))?;
+    millis.parse().ok().map(Duration::from_millis)
+}
+
 /// Decodes a description. `None` if the client does not tell who it is, or tells it in another way.
 pub(super) fn decode(word: &str) -> Option<ClientInfo> {
     let mut info = ClientInfo::default();
@@ -105,7 +117,9 @@ pub(super) fn decode(word: &str) -> Option<ClientInfo> {
 pub(super) fn readable(word: &str) -> String {
     match decode(word) {
         Some(info) => info.to_string(),
-        None if word == ANONYMOUS => "a client that does not tell who it is".to_owned(),
+        None if word.split('&').next() == Some(ANONYMOUS) => {
+            "a client that does not tell who it is".to_owned()
+        }
         None => percent_decode_str(word).decode_utf8_lossy().into_owned(),
     }
 }

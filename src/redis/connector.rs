@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 
+use futures_util::future::{BoxFuture, FutureExt, ready};
 use tokio::runtime::Handle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -18,6 +19,7 @@ use super::settings::Settings;
 use super::time::ServerTime;
 use crate::node::{Connector, ListConflict, Node, NodeSet};
 use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::guard::Window;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
 
@@ -75,19 +77,17 @@ impl RedisConnector {
             number: self.made.fetch_add(1, Relaxed),
             time: Arc::new(ServerTime::new(name.clone(), self.clock.clone())),
             name,
-            // Half a period, so that a new server is also connected to and probed within the period.
-            addresses: Addresses::new(config.config(), settings.look_period() / 2),
+            addresses: Addresses::new(config.config()),
             node: config,
             run_ids: self.run_ids.clone(),
             prefix: settings.prefix.clone(),
             timeout: settings.timeout,
             patience: Patience::new(settings.timeout),
             announcement_patience: Patience::new(settings.timeout),
-            look_period: settings.look_period(),
-            guard: settings.guard,
+            rules: settings.rules,
+            window: self.members.window.subscribe(),
             rejected_memory: Arc::default(),
             last_used: Default::default(),
-            opened: Default::default(),
             client_name: client_info::connection_name(&settings.client).into(),
             warned: Mutex::default(),
         }
@@ -118,5 +118,17 @@ impl Connector for RedisConnector {
             .iter()
             .map(|node| node.clone() as Arc<dyn Node>)
             .collect()
+    }
+
+    fn window(&self) -> Option<Window> {
+        *self.members.window.borrow()
+    }
+
+    fn leave(&self) -> BoxFuture<'static, ()> {
+        match self.members.has_to_leave() {
+            // The caller may be on a runtime without timers.
+            true => self.runtime.spawn(self.members.clone().leave()).map(drop).boxed(),
+            false => ready(()).boxed(),
+        }
     }
 }

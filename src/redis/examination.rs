@@ -38,15 +38,15 @@ pub(crate) async fn examine(
     let one = |config: &NodeConfig| {
         let config = config.clone();
         async move {
-            let examined = timeout(limit, examine_one(&config, prefix, limit)).await;
+            let examined = timeout(limit, examine_one(&config, prefix)).await;
             examined.unwrap_or_else(|_| Err(fault::disconnected("no answer in time".into())))
         }
     };
     join_all(configs.iter().map(one)).await
 }
 
-async fn examine_one(node: &NodeConfig, prefix: &str, limit: Duration) -> Result<ServerFacts, Fault> {
-    let addresses = Addresses::new(node.config(), limit);
+async fn examine_one(node: &NodeConfig, prefix: &str) -> Result<ServerFacts, Fault> {
+    let addresses = Addresses::new(node.config());
     let found = addresses.find().await?;
     let peer = addresses.choose(found.clone()).await?;
     let (config, _) = node.current().await?;

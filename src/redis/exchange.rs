@@ -15,6 +15,7 @@ use crate::node::{Action, Fault, OwnerToken, Reply, Request};
 use crate::options::RECORD_SUFFIX;
 use crate::protocol::acceptor::Acceptor;
 use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::guard::Guard;
 use crate::protocol::memory::{Durability, MemoryId, Process, Record};
 
 const PREFIX: &str = "quorlock:";
@@ -24,7 +25,7 @@ pub const TEXT: &str = script::LOCK;
 
 /// The memory that a call names.
 #[derive(Clone, Debug)]
-pub struct Memory(Target);
+pub struct Memory(Target, Guard);
 
 impl Memory {
     /// Returns the memory that this record names. `None` if the text is no record.
@@ -32,7 +33,11 @@ impl Memory {
     /// For `look_period` after the record was made, the memory counts for no guarded request.
     pub fn of(record: &str, look_period: Duration) -> Option<Memory> {
         let record: Record = record.parse().ok()?;
-        Some(Memory(Target::new(PREFIX, 0, record, look_period)))
+        let guard = Guard {
+            look_period,
+            ..Guard::default()
+        };
+        Some(Memory(Target::new(PREFIX, 0, record), guard))
     }
 
     /// Returns its id.
@@ -70,10 +75,11 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    fn item(&self) -> Item<'_> {
+    fn item<'a>(&'a self, memory: &'a Memory) -> Item<'a> {
         Item {
             request: &self.request,
             latest: self.latest,
+            guard: &memory.1,
         }
     }
 }
@@ -93,7 +99,7 @@ pub fn arguments(memory: &Memory, exchanges: &[Exchange]) -> (Words, Words) {
     script::encode(
         Some(""),
         &memory.0,
-        exchanges.iter().map(Exchange::item),
+        exchanges.iter().map(|exchange| exchange.item(memory)),
         &mut call,
     );
     // A command is encoded like a reply that is a list of strings.
@@ -105,7 +111,7 @@ pub fn arguments(memory: &Memory, exchanges: &[Exchange]) -> (Words, Words) {
         _ => None,
     };
     let mut keys: Words = words.into_iter().skip(3).filter_map(text).collect();
-    let args = keys.split_off(keys.len() / 2);
+    let args = keys.split_off(exchanges.len() + 1);
     (keys, args)
 }
 
@@ -118,7 +124,11 @@ pub type Replies = (Vec<Result<Reply, Fault>>, Option<i64>);
 ///
 /// [`Fault::Protocol`] if the answer is malformed.
 pub fn read(answer: Value, memory: &Memory, exchanges: &[Exchange]) -> Result<Replies, Fault> {
-    let answer = script::read(answer, &memory.0, exchanges.iter().map(Exchange::item))?;
+    let answer = script::read(
+        answer,
+        &memory.0,
+        exchanges.iter().map(|exchange| exchange.item(memory)),
+    )?;
     Ok((answer.replies, answer.node_time))
 }
 

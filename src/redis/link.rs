@@ -21,12 +21,11 @@ use super::time::ServerTime;
 use super::{fault, script};
 use crate::doctor::{Finding, Info, settings};
 use crate::node::{Fault, Reply};
+use crate::protocol::guard::Guard;
 use crate::protocol::memory::{MemoryId, Process, Record};
 use crate::sys::mutex::lock;
 
 pub(super) struct Link {
-    /// The connection's number. A connection that takes the place of one to the same process takes over that one's number (M8).
-    serial: u64,
     /// The address that its server's name was resolved to. `None` if it has no name.
     peer: Option<SocketAddr>,
     /// The script's digest on this server; `None` if the server would not load it ahead.
@@ -101,12 +100,7 @@ impl Link {
             shortcoming,
             time,
         } = memory::identify(setup, endpoint, &info, &facts).await?;
-        let target = Target::new(
-            &endpoint.prefix,
-            endpoint.database(),
-            record,
-            endpoint.look_period,
-        );
+        let target = Target::new(&endpoint.prefix, endpoint.database(), record);
         let channel = script::channel(&endpoint.prefix, endpoint.database());
         let replies = setup.ask_all(vec![
             resp::command(&["PUBLISH", &channel, ""]),
@@ -114,11 +108,18 @@ impl Link {
         ]);
         let mut replies = replies.await?.into_iter();
         let published = replies.next();
-        let mut findings = Vec::from_iter(settings::eviction(&info));
-        findings.extend(shortcoming);
-        if !matches!(published, Some(Ok(_))) {
-            findings.push(settings::cannot_publish(&endpoint.prefix));
-        }
+        let may_publish = matches!(published, Some(Ok(_)));
+        let cannot_publish = (!may_publish).then(|| settings::cannot_publish(&endpoint.prefix));
+        let eviction = settings::eviction(&info);
+        // The guard makes up for the other findings, so a job that runs every minute need not be told of them.
+        let marks_at_risk = eviction.as_ref().filter(|_| settings::may_evict_marks(&info));
+        let logged = Vec::from_iter(
+            marks_at_risk
+                .into_iter()
+                .chain(&cannot_publish)
+                .map(Finding::to_string),
+        );
+        let findings = Vec::from_iter([eviction, shortcoming, cannot_publish].into_iter().flatten());
         // Without the right to load the script, each call carries its text.
         let digest = match replies.next() {
             // Checked, because the digest becomes part of every call.
@@ -126,7 +127,6 @@ impl Link {
             _ => None,
         };
         let link = Link {
-            serial: endpoint.opened.fetch_add(1, Relaxed),
             peer,
             digest,
             time: endpoint.time.clone(),
@@ -147,12 +147,8 @@ impl Link {
             version = &*facts.version,
             "node connected"
         );
-        for warning in &link.warnings {
-            endpoint.warn_once(warning.clone(), warning);
-        }
-        // Logged once; `left_out` reports it from then on.
-        if let Some(fault) = link.too_early(endpoint.guard) {
-            endpoint.warn_once(format!("{:?}", link.memory().id), &fault);
+        for warning in logged {
+            endpoint.warn_once(warning.clone(), &warning);
         }
         Ok(link)
     }
@@ -176,17 +172,6 @@ impl Link {
         Ok(())
     }
 
-    /// Takes over the number of `before` if both lead to the same process: the registration has stood there all the time (M8).
-    pub(super) fn inherit_serial(&mut self, before: &Link) {
-        if self.process == before.process && self.memory().id == before.memory().id {
-            self.serial = before.serial;
-        }
-    }
-
-    pub(super) fn serial(&self) -> u64 {
-        self.serial
-    }
-
     pub(super) fn run_id(&self) -> &Arc<str> {
         &self.process.run_id
     }
@@ -205,9 +190,10 @@ impl Link {
     }
 
     /// Returns the restart guard's objection to a lock. `None` if there is none, or if the node's clock is not known.
-    pub(super) fn too_early(&self, guard: Option<Duration>) -> Option<Fault> {
+    pub(super) fn too_early(&self, guard: &Guard, own: Option<Duration>) -> Option<Fault> {
         let now = i64::try_from(self.time.estimate()?).unwrap_or(i64::MAX);
-        self.target.too_early(self.target.locks_from(guard), now)
+        self.target
+            .too_early(guard, guard.locks_from(self.memory(), own), now)
     }
 
     /// Appends a call of the script: by its digest, or by its text if `by_text` is set or the digest is unknown.
@@ -272,21 +258,17 @@ impl Link {
         }
     }
 
-    /// Has the server probed again if `INFO replication` shows another role or history: it may have been a replica (R1).
-    pub(super) fn check_role(&self, info: &str) {
+    /// Has the server probed again if `INFO` shows another process, role or history: it may have been a replica (R1).
+    pub(super) fn check_process(&self, info: &Info) -> Result<(), Fault> {
         if !probe::is_still(info, &self.process) {
             self.changed.cancel();
+            return Err(may_have_changed());
         }
+        Ok(())
     }
 
     pub(super) fn target(&self) -> &Target {
         &self.target
-    }
-
-    /// Returns whether the memory is old enough to count for renewals. `false` if the node's clock is not known.
-    pub(super) fn counts(&self) -> bool {
-        let now = self.time.estimate().and_then(|now| i64::try_from(now).ok());
-        now.is_some_and(|now| now >= self.target.renewals_from(true))
     }
 
     /// Rejects the memory in the server's record: its data or its clock was put back. The next probe gives it a new memory.
@@ -303,8 +285,12 @@ impl Link {
     /// Waits until the server must be probed again (R1).
     pub(super) async fn changed(&self) -> Fault {
         self.changed.cancelled().await;
-        fault::disconnected("the server may have changed, so it is probed again".into())
+        may_have_changed()
     }
+}
+
+fn may_have_changed() -> Fault {
+    fault::disconnected("the server may have changed, so it is probed again".into())
 }
 
 /// Chooses one of these addresses, and gets the credentials.

@@ -11,8 +11,9 @@
 --   r  release   if the key is ours, delete it and announce that                announcement,
 --                                                                               or nothing
 --   k  keep      as r, but let the key expire earlier instead of deleting it    as r           for how long (ms)
---   d  done      if the key is ours, return the mark; first store the given                    the mark's end, or zero; its length;
---                one, unless the stored one ends later                                         its life (ms); the latest plausible end
+--   d  done      return the mark; or, if the key is ours, first store the given                the mark's end, or zero; its length;
+--                one, unless the stored one ends later                                         its life (ms; zero: for ever); the
+--                                                                                              latest plausible end
 --   t  term      if the key is ours, store the owner token and the term;        TTL            the term
 --                announce that if it is new
 --   w  wait      announce that a process waits                                  announcement
@@ -23,9 +24,10 @@
 --
 -- The last entry of KEYS is the node's record. The entry of ARGV beside it is the record's beginning as the client knows it (34
 -- characters), and the suffix of this database's channels. If the record begins otherwise, the node has another memory: it
--- executes releases only. The record may end with another view than the call's, of the same or a later version (N2). Then, too,
--- the node executes releases only, and replies "VIEW" and the stored view. The id of the call's view, if it has one, is one more
--- entry of ARGV: a version and a nonce, 8 digits each.
+-- executes releases only. The record may end with another view than the call's, of the same or a later version, or of another set
+-- (N2). Then, too, the node executes releases only, and replies "VIEW" and the stored view. The call's view, if it has one, is one
+-- more entry of ARGV: a version and a nonce, 8 digits each, and the set's origin. On a node that may evict, the next entry is the
+-- count of evicted keys that "earliest" allows for (M2).
 --
 -- Announcements (script.rs) go to the lock's channel. Its name is the lock's name, CHANNEL, and the database's suffix.
 --
@@ -74,12 +76,12 @@ local function raise(counter, from, to)
   return redis.pcall('INCRBY', counter, ('%.0f'):format(math.max(to - from, 0)))
 end
 
-local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_MEMORY, TOO_EARLY = 1, 0, -1, -2, -3, -4, -5
+local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_MEMORY, TOO_EARLY, EVICTED = 1, 0, -1, -2, -3, -4, -5, -6
 local COUNTER, CHANNEL, DONE_MARK, TERM = '#fence', '#free', '#done', '#term'
 
 local try, unpack, type = redis.pcall, struct.unpack, type
 local last, answer = #KEYS, {}
-local now, refusal, channel
+local now, refusal, channel, has_evicted
 
 for i = 1, last - 1 do
   local key, item = KEYS[i], ARGV[i]
@@ -102,7 +104,11 @@ for i = 1, last - 1 do
     -- An "@" stands in front of a view's id.
     if not refusal and record:byte(-17) == 64 then
       local stored, sent = record:sub(-16), ARGV[last + 1] or '0'
-      refusal = stored ~= sent and stored:sub(1, 8) + 0 >= sent:sub(1, 8) + 0 and 'VIEW ' .. record:match('.*\n(.*)')
+      if stored ~= sent:sub(1, 16) then
+        local view = record:match('.*\n(.*)')
+        local is_earlier = stored:sub(1, 8) + 0 < sent:sub(1, 8) + 0 and view:match('^%d+') == sent:sub(17)
+        refusal = not is_earlier and 'VIEW ' .. view
+      end
     end
   end
 
@@ -114,9 +120,14 @@ for i = 1, last - 1 do
   elseif operation == 'w' then
     announcement = text
   elseif uses_counter or operation == 's' then
+    if has_evicted == nil and ARGV[last + 2] then
+      has_evicted = redis.call('INFO', 'stats'):match('\nevicted_keys:(%d+)') ~= ARGV[last + 2]
+    end
     if now < earliest then
       -- A lock from before this memory may still be held (R2).
       reply = TOO_EARLY
+    elseif has_evicted and earliest > 0 then
+      reply = EVICTED
     else
       local set = try('SET', key, token, 'NX', 'PX', text)
       local holder = not set and try('GET', key)
@@ -138,9 +149,10 @@ for i = 1, last - 1 do
       end
     end
   else
-    -- The other operations need the key to be ours.
+    -- The other operations need the key to be ours. But any node's mark shows that the work is done.
     local holder = try('GET', key)
-    if holder ~= token then
+    local tells_mark = holder ~= token and operation == 'd' and unpack('<d', item, numbers_at) == 0 and try('GET', key .. DONE_MARK)
+    if holder ~= token and not tells_mark then
       reply = not holder and MISSING or type(holder) == 'table' and holder or FOREIGN
     elseif operation == 'r' then
       reply = try('DEL', key)
@@ -190,7 +202,8 @@ for i = 1, last - 1 do
         local set
         if new_end > 0 and not is_later then
           stored_end, length = new_end, new_length
-          set = try('SET', mark, ('%.0f:%.0f'):format(new_end, new_length), 'PX', ('%.0f'):format(life))
+          local value = ('%.0f:%.0f'):format(new_end, new_length)
+          set = life > 0 and try('SET', mark, value, 'PX', ('%.0f'):format(life)) or try('SET', mark, value)
         end
         reply = set and set.err or stored_end > 0 and length > 0 and { stored_end, length } or DONE
       end

@@ -79,6 +79,7 @@ struct Ended(Member, CancellationToken);
 impl Drop for Ended {
     fn drop(&mut self) {
         let Ended(Member { endpoint, pipeline }, retired) = self;
+        pipeline.set_returning(false);
         // Once more: on another thread, the task may have connected while the node was retired.
         endpoint.forget_server();
         pipeline.down(&match retired.is_cancelled() {
@@ -153,10 +154,8 @@ impl Node for RedisNode {
     fn overdue(&self) -> Option<BoxFuture<'static, ()>> {
         let pipeline = self.member.pipeline.clone();
         let mut changes = pipeline.status().subscribe();
-        pipeline.is_overdue().then(|| {
-            let looked = async move { while pipeline.is_overdue() && changes.changed().await.is_ok() {} };
-            looked.boxed()
-        })
+        let looked = async move { while pipeline.is_overdue() && changes.changed().await.is_ok() {} };
+        Some(looked.boxed())
     }
 
     fn client_info(&self, client: ClientId) -> BoxFuture<'static, Result<Option<ClientInfo>, Fault>> {
@@ -194,6 +193,18 @@ impl Node for RedisNode {
 
     fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
         self.member.change_script().agreement(swap).boxed()
+    }
+
+    fn store_window(&self, window: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+        self.members
+            .clone()
+            .store_window(self.member.clone(), window)
+            .boxed()
+    }
+
+    fn shorten_registrations(&self, longest: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+        let Member { endpoint, pipeline } = self.member.clone();
+        async move { registrar::shorten(&pipeline, &endpoint.prefix, longest, None).await }.boxed()
     }
 
     fn export(&self, memory: MemoryId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {

@@ -8,21 +8,24 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::change::ChangeScript;
 use super::endpoint::Endpoint;
 use super::link::Link;
-use super::membership::{Beginning, Decision, LookAnswer, Membership, Participation};
+use super::membership::{Beginning, Decision, LookAnswer, Membership};
 use super::pipeline::Pipeline;
 use super::registrar::{Act, Registered, Registrar, Registration};
+use super::rules::{Participation, Rules};
 use super::settings::Settings;
 use crate::node::{Fault, ListConflict, NodeSet, NodeState, Swap};
 use crate::protocol::acceptor::Acceptor;
 use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::guard::{Guard, Window};
 use crate::protocol::memory::MemoryId;
+use crate::protocol::view::View;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
 
@@ -36,14 +39,15 @@ const MOST_TRIES: u32 = 4;
 pub(super) struct Members {
     roster: Mutex<Arc<Roster>>,
     registrar: Registrar,
-    longest_ttl: Duration,
-    guard: Option<Duration>,
-    period: Duration,
-    participation: Participation,
+    rules: Rules,
+    /// The guard window that the nodes store (M8).
+    pub(super) window: watch::Sender<Option<Window>>,
     clock: Clock,
     /// Cancelled once the manager takes no new locks.
     closed: CancellationToken,
     changed: Notify,
+    /// Held during a look, so that none registers behind the client's leave.
+    looking: tokio::sync::Mutex<()>,
     membership: Mutex<Membership>,
 }
 
@@ -78,18 +82,16 @@ impl Member {
 
 impl Members {
     pub(super) fn new(settings: &Settings, clock: Clock, closed: CancellationToken) -> Members {
-        let period = settings.look_period();
-        let membership = Mutex::new(Membership::new(period, settings.participation));
+        let membership = Mutex::new(Membership::new(settings.rules));
         Members {
             roster: Mutex::default(),
             registrar: Registrar::new(&settings.prefix, settings.client.clone()),
-            longest_ttl: settings.longest_ttl,
-            guard: settings.guard,
-            period,
-            participation: settings.participation,
+            rules: settings.rules,
+            window: watch::Sender::default(),
             clock,
             closed,
             changed: Notify::new(),
+            looking: tokio::sync::Mutex::default(),
             membership,
         }
     }
@@ -109,7 +111,52 @@ impl Members {
     }
 
     pub(super) fn only_observes(&self) -> bool {
-        self.participation == Participation::Observer
+        self.rules.participation == Participation::Observer
+    }
+
+    fn stored(&self) -> Option<Window> {
+        *self.window.borrow()
+    }
+
+    fn period(&self) -> Duration {
+        self.rules.look_period(self.stored())
+    }
+
+    /// Returns whether the client has a registration of its own that no lease needs.
+    pub(super) fn has_to_leave(&self) -> bool {
+        self.rules.registers_alone(self.stored()) && !self.clock.may_have_leases()
+    }
+
+    /// Takes that registration back. Where that fails, it ends by itself.
+    pub(super) async fn leave(self: Arc<Self>) {
+        let (_looking, roster) = (self.looking.lock().await, self.roster());
+        let left = |node: &'_ Member| {
+            let (this, pipeline) = (&self, node.pipeline.clone());
+            async move { timeout(this.answer_timeout(), this.registrar.leave(&pipeline)).await }
+        };
+        join_all(Vec::from_iter(roster.nodes.iter().map(left))).await;
+    }
+
+    /// Stores the set's window on one node.
+    pub(super) async fn store_window(self: Arc<Self>, node: Member, window: Duration) -> Result<(), Fault> {
+        let link = node.pipeline.connected()?;
+        let look = self.registration(Act::Look, &View::new([]));
+        for _ in 0..MOST_TRIES {
+            let seen = self.registrar.register(&node.pipeline, &link, &look).await?.node;
+            let mut new = seen.counted();
+            new.window = Some(window);
+            if self
+                .registrar
+                .swap(&node.pipeline, &link, seen.set_record.as_ref(), &new)
+                .await?
+            {
+                self.changed();
+                return Ok(());
+            }
+        }
+        Err(Fault::Server {
+            message: "other clients keep changing its set record".into(),
+        })
     }
 
     /// Looks again and again, until dropped.
@@ -118,18 +165,16 @@ impl Members {
         let mut jumps = self.clock.jumps().count();
         loop {
             let started = Instant::now();
+            let looking = self.looking.lock().await;
             // After a shutdown, leases go on, and other clients must still know of this one.
-            let takes_part = !self.closed.is_cancelled() || self.clock.has_leases();
-            let unsettled = match takes_part {
-                true => self.register(&set).await,
-                false => None,
-            };
-            let measure = |node: &Member| node.pipeline.measure(self.guard);
+            if !self.closed.is_cancelled() || self.clock.has_leases() {
+                self.register(&set).await;
+            }
+            drop(looking);
+            let measure = |node: &Member| node.pipeline.measure(self.rules.guard(self.stored()));
             self.roster().nodes.iter().for_each(measure);
             // Two to four times in a period, so that one look may fail or take long.
-            let pause = self.period.mul_f64(0.25 + fastrand::f64() / 4.0);
-            // When the last unsettled node settles, another look is needed before it gives locks.
-            let pause = unsettled.map_or(pause, |left| pause.min(left + Duration::from_millis(1)));
+            let pause = self.period().mul_f64(0.25 + fastrand::f64() / 4.0);
             tokio::select! {
                 () = self.changed.notified() => {}
                 // The machine was suspended, so the last look is older than the timers show.
@@ -167,12 +212,11 @@ impl Members {
         }
     }
 
-    /// Registers the present list on all connected nodes, and decides whether their votes count. Returns how long it takes until
-    /// the last unsettled node settles; `None` if all have.
-    async fn register(&self, set: &Weak<NodeSet>) -> Option<Duration> {
+    /// Registers the present list on all connected nodes, and decides whether their votes count.
+    async fn register(&self, set: &Weak<NodeSet>) {
         let (started, roster) = (self.clock.now(), self.roster());
         let addresses = roster.nodes.iter().map(|node| node.address().clone());
-        lock(&self.membership).set_nodes(addresses, roster.agreed.is_some());
+        lock(&self.membership).set_nodes(addresses, roster.agreed.clone());
         let links: Vec<(usize, Arc<Link>)> = roster
             .nodes
             .iter()
@@ -186,20 +230,13 @@ impl Members {
             is_new,
             was_stopped,
         } = lock(&self.membership).begin(started, connected.iter().copied());
-        let registers = self.participation.registers();
+        let registers = self.rules.participation.registers();
         // A new client reads the other lists first, so that its own does not get in the way of clients that hold locks.
         let mut act = if is_new || !registers { Act::Look } else { Act::Add };
-        let mut asked = links;
+        let mut asked = links.clone();
         let mut answers = Vec::new();
         for _ in 0..MOST_TRIES {
-            let registration = Registration {
-                act,
-                lease: self.longest_ttl + self.period,
-                fresh: self.period,
-                view: view.to_string(),
-                compatible: lock(&self.membership).compatible(),
-                locks: self.clock.leases(),
-            };
+            let registration = self.registration(act, &view);
             let asking = asked
                 .iter()
                 .map(|(number, link)| self.ask(&roster, *number, link, &registration, was_stopped));
@@ -213,27 +250,32 @@ impl Members {
             // The next look begins at once, with the new nodes.
             if !Arc::ptr_eq(&roster, &self.roster()) {
                 lock(&self.membership).abandon(was_stopped);
-                return None;
+                return;
             }
             // A node that has not answered is left for the next look.
             asked.retain(|(number, _)| answers.iter().any(|answer: &LookAnswer| answer.number == *number));
             let in_conflict = lock(&self.membership).judge(self.clock.now(), &view, &answers);
             let added_or_full = |registered: &Registered| registered.added || registered.is_full;
-            let all_added = answers.iter().all(|answer| added_or_full(&answer.registered));
+            // A registration must last as long as the window allows.
+            let is_window_new = self.adopt_window(&answers);
+            let all_added = !is_window_new && answers.iter().all(|answer| added_or_full(&answer.registered));
+            let waits = || !self.may_hold() && lock(&self.membership).is_newcomer(&view, &answers);
             act = match in_conflict {
                 // Clients that look at this node later must know that a lease may be held.
                 true if self.may_hold() && act != Act::Keep => Act::Keep,
-                false if !all_added && registers => Act::Add,
+                false if !all_added && registers && !waits() => Act::Add,
                 _ => break,
             };
         }
-        let (decisions, unsettled) =
-            lock(&self.membership).decide(started, self.clock.now(), &view, &connected, &answers);
+        // First, because a client may end as soon as it knows that the guard has begun.
+        self.keep_set_records(&roster, &links, &view, &answers).await;
+        let decisions = lock(&self.membership).decide(started, self.clock.now(), &view, &connected, &answers);
         for (number, decision) in decisions {
             let pipeline = &roster.nodes[number].pipeline;
             match decision {
                 Decision::Admit(id, mut admission) => {
                     admission.conflict = admission.conflict.or(roster.conflict.clone());
+                    self.tell_of_guard(&roster.nodes[number], &admission.guard);
                     pipeline.admit(id, admission);
                 }
                 Decision::Full => pipeline.not_admitted(&Fault::OutOfMemory),
@@ -247,7 +289,78 @@ impl Members {
             )
             .await;
         }
-        unsettled
+    }
+
+    fn registration(&self, act: Act, view: &View) -> Registration {
+        let (stored, period) = (self.stored(), self.period());
+        Registration {
+            act,
+            lease: self.rules.longest_ttl(stored) + period,
+            fresh: period,
+            view: view.to_string(),
+            compatible: lock(&self.membership).compatible(),
+            is_own: self.rules.registers_alone(stored),
+            window: if self.rules.is_window_set && stored.is_some() {
+                self.rules.window
+            } else {
+                self.rules.window(stored)
+            },
+            locks: self.clock.leases(),
+        }
+    }
+
+    /// Returns whether the nodes store another window than before.
+    fn adopt_window(&self, answers: &[LookAnswer]) -> bool {
+        let stored = lock(&self.membership).adopt_window(answers);
+        let is_new = self
+            .window
+            .send_if_modified(|known| std::mem::replace(known, stored) != stored);
+        let own = self.rules.window;
+        if let Some(Window { shortest, longest }) = stored.filter(|_| is_new) {
+            if shortest != longest {
+                tracing::warn!(
+                    "the nodes store guard windows from {shortest:?} to {longest:?}: set it again (quorlock window)"
+                );
+            } else if self.rules.is_window_set && own != longest {
+                tracing::warn!(
+                    "this client's guard window is {own:?}, but the set's is {longest:?}: remove the client's setting"
+                );
+            }
+        }
+        is_new
+    }
+
+    /// Writes the set records that have changed. After a failure, the next look tries again.
+    async fn keep_set_records(
+        &self,
+        roster: &Roster,
+        links: &[(usize, Arc<Link>)],
+        view: &View,
+        answers: &[LookAnswer],
+    ) {
+        if self.rules.participation == Participation::Alone {
+            return;
+        }
+        let records = lock(&self.membership).guards(view, answers);
+        let swaps = answers.iter().zip(&records).filter_map(|(answer, (new, _))| {
+            let read = answer.registered.node.set_record.as_ref();
+            let (_, link) = links.iter().find(|(number, _)| *number == answer.number)?;
+            let swap = self
+                .registrar
+                .swap(&roster.nodes[answer.number].pipeline, link, read, new);
+            (read != Some(new)).then(|| timeout(self.answer_timeout(), swap))
+        });
+        join_all(Vec::from_iter(swaps)).await;
+    }
+
+    /// Logs once that the guard leaves a node out. `left_out` reports it from then on.
+    fn tell_of_guard(&self, node: &Member, guard: &Guard) {
+        if let Some(link) = node.pipeline.link()
+            && let Some(fault) = link.too_early(guard, self.rules.guard(self.stored()))
+        {
+            node.endpoint
+                .warn_once(format!("{} {}", link.run_id(), link.memory().id), &fault);
+        }
     }
 
     /// Installs the view on a node that has missed it, or has lost it (N5). After a failure, the next look tries again.
@@ -274,7 +387,7 @@ impl Members {
 
     /// Returns how long a node may take to answer. After that, it is left for the next look.
     fn answer_timeout(&self) -> Duration {
-        SHORTEST_ANSWER_TIMEOUT.max(self.period / 4)
+        SHORTEST_ANSWER_TIMEOUT.max(self.period() / 4)
     }
 
     /// Asks one node. `None` if it gave no answer.
@@ -320,10 +433,7 @@ impl Members {
                 return None;
             }
         };
-        if link
-            .memory()
-            .is_from_after(registered.now_millis.saturating_mul(1_000))
-        {
+        if link.memory().is_from_after(registered.node.now) {
             tracing::info!(
                 node = &**node.address(),
                 "clock was put back to before the node's record was made: its memory begins anew"
@@ -343,9 +453,7 @@ impl Members {
         node.endpoint.record_use(memory);
         Some(LookAnswer {
             number,
-            connection: link.serial(),
             memory,
-            counts: link.counts(),
             registered,
         })
     }

@@ -10,39 +10,25 @@ use std::time::Duration;
 use super::admission::Admission;
 use super::client_info;
 use super::registrar::{Other, Registered};
+use super::rules::{Participation, Rules};
 use crate::node::ListConflict;
+use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::guard::{Guard, Window, after};
 use crate::protocol::memory::MemoryId;
+use crate::protocol::set_record::{SetRecord, Visitor};
 use crate::protocol::view::{Difference, View};
 use crate::sys::clock::Moment;
 
-/// Shortest time for other clients to object. Within it, a client that can reach a node is connected to the node again (R3).
-const SHORTEST_SETTLING: Duration = Duration::from_millis(2_500);
 /// A look is fresh for this part of a period. The rest allows for clocks that tick at different rates.
 const FRESH_PERCENT: u32 = 98;
 
-/// The part that a client takes among the clients of the same nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Participation {
-    /// It registers its list of nodes, and takes no locks if another list is in use.
-    Full,
-    /// It takes no locks, so other clients need not know of it.
-    Observer,
-    /// It takes locks that no other client can want.
-    Alone,
-}
-
-impl Participation {
-    pub(super) fn registers(self) -> bool {
-        self == Participation::Full
-    }
-}
-
 pub(super) struct Membership {
-    period: Duration,
-    participation: Participation,
+    rules: Rules,
+    /// The window that the nodes stored when they last had one (M8).
+    window: Option<Window>,
     nodes: Vec<Node>,
-    /// Whether the nodes come from an agreed view.
-    is_agreed: bool,
+    /// `None` if the nodes are the client's own list.
+    agreed: Option<Arc<AgreedView>>,
     /// Registered lists that are no conflict with this client's, in their written form.
     compatible: HashSet<String>,
     /// A conflicting list, and when its registration ends. It counts until then, also if later looks do not meet it.
@@ -56,16 +42,12 @@ pub(super) struct Membership {
 #[derive(Default)]
 struct Node {
     address: Arc<str>,
-    /// The memory seen last.
+    /// The memory seen last, while its votes may count.
     id: Option<MemoryId>,
     /// The memory whose votes count.
     admitted: Option<MemoryId>,
     /// When the node last answered a look.
     heard: Option<Moment>,
-    /// The number of the current connection, and since when this client is registered over it.
-    connection: Option<(u64, Moment)>,
-    /// The memory that has settled over the current connection: other clients have had time to object (M8).
-    settled: Option<MemoryId>,
     /// The doubt that other clients' lists cast on the memory (M4).
     doubt: Option<Doubt>,
     /// This client's last registration, which the node should know.
@@ -92,10 +74,7 @@ struct LastRegistration {
 
 pub(super) struct LookAnswer {
     pub(super) number: usize,
-    pub(super) connection: u64,
     pub(super) memory: MemoryId,
-    /// Whether the memory is old enough to count for renewals.
-    pub(super) counts: bool,
     pub(super) registered: Registered,
 }
 
@@ -115,12 +94,12 @@ pub(super) enum Decision {
 }
 
 impl Membership {
-    pub(super) fn new(period: Duration, participation: Participation) -> Membership {
+    pub(super) fn new(rules: Rules) -> Membership {
         Membership {
-            period,
-            participation,
+            rules,
+            window: None,
             nodes: Vec::new(),
-            is_agreed: false,
+            agreed: None,
             compatible: HashSet::new(),
             conflict: None,
             started: None,
@@ -128,8 +107,16 @@ impl Membership {
         }
     }
 
+    fn period(&self) -> Duration {
+        self.rules.look_period(self.window)
+    }
+
     /// Sets the nodes of the next look. Those that stay keep their state.
-    pub(super) fn set_nodes(&mut self, addresses: impl Iterator<Item = Arc<str>>, is_agreed: bool) {
+    pub(super) fn set_nodes(
+        &mut self,
+        addresses: impl Iterator<Item = Arc<str>>,
+        agreed: Option<Arc<AgreedView>>,
+    ) {
         let mut before = std::mem::take(&mut self.nodes);
         let node = |address| match before.iter().position(|node| node.address == address) {
             Some(at) => before.swap_remove(at),
@@ -139,8 +126,8 @@ impl Membership {
             },
         };
         self.nodes = addresses.map(node).collect();
-        self.is_agreed = is_agreed;
-        self.conflict.take_if(|_| is_agreed);
+        self.conflict.take_if(|_| agreed.is_some());
+        self.agreed = agreed;
     }
 
     /// Begins a look at the connected nodes, each with the memory that its connection leads to.
@@ -149,17 +136,25 @@ impl Membership {
         now: Moment,
         connected: impl Iterator<Item = (usize, MemoryId)>,
     ) -> Beginning {
+        let period = self.period();
+        // Other clients would doubt the memory that has taken its place, for as long as this client cannot reach it.
+        for node in self.nodes.iter_mut().filter(|node| node.is_silent(now, period)) {
+            node.id = None;
+        }
         for (number, id) in connected {
             self.nodes[number].id = Some(id);
         }
+        for node in &mut self.nodes {
+            node.admitted = node.admitted.filter(|_| node.id.is_some());
+        }
         let last = self.started.replace(now);
         let mut view = View::new(self.nodes.iter().map(|node| (node.id, node.address.clone())));
-        view.is_agreed = self.is_agreed;
+        view.is_agreed = self.agreed.is_some();
         Beginning {
             view,
             is_new: self.conflict.is_some() || !self.is_admitted_anywhere(),
             was_stopped: std::mem::take(&mut self.was_stopped)
-                || last.is_some_and(|last| now.since(last) > self.period),
+                || last.is_some_and(|last| now.since(last) > period),
         }
     }
 
@@ -177,12 +172,66 @@ impl Membership {
         self.compatible.iter().cloned().collect()
     }
 
+    /// Adopts the window that the nodes store, and returns it. Nodes that have lost it get it back from this client.
+    pub(super) fn adopt_window(&mut self, answers: &[LookAnswer]) -> Option<Window> {
+        let stored = answers
+            .iter()
+            .filter_map(|answer| answer.registered.node.set_record.as_ref()?.window);
+        self.window = Window::of(stored).or(self.window);
+        self.window
+    }
+
+    /// Returns the set record that each of these nodes must have now, and its guard (M2, M8).
+    pub(super) fn guards(&self, view: &View, answers: &[LookAnswer]) -> Vec<(SetRecord, Guard)> {
+        let set_is_in_use = answers.iter().any(|answer| answer.registered.node.is_in_use());
+        // A list that is refused must not become the first one of nodes that only version 0.2.0 has used.
+        let takes_locks = self.rules.participation.registers() && self.conflict.is_none();
+        let of = |answer: &LookAnswer| {
+            let address = &self.nodes[answer.number].address;
+            let (mut record, mut guard) = answer.registered.node.judge(Visitor {
+                view,
+                address,
+                takes_locks,
+                is_named: self
+                    .agreed
+                    .as_ref()
+                    .is_some_and(|agreed| agreed.names(address, answer.memory)),
+                set_is_in_use,
+                guard: self.rules.window(self.window) + self.period(),
+            });
+            // An observer may have been given nodes of two sets.
+            if takes_locks || view.is_agreed {
+                record.window = record.window.or(self.window.map(|stored| stored.longest));
+            }
+            if self.rules.accepts_eviction {
+                (guard.evicted, guard.evictions) = (0, None);
+            }
+            (guard.look_period, guard.window) = (self.period(), self.window);
+            (record, guard)
+        };
+        answers.iter().map(of).collect()
+    }
+
+    /// Returns whether the list gets no lock before the next look, because all nodes have just joined it; and they have served another
+    /// list. Its registration would only stop the clients of that one.
+    pub(super) fn is_newcomer(&self, view: &View, answers: &[LookAnswer]) -> bool {
+        let nodes = || answers.iter().map(|answer| &answer.registered.node);
+        let Some(window) = self.rules.guard(self.window) else {
+            return false;
+        };
+        let guards = self.guards(view, answers).into_iter();
+        nodes().any(|node| node.has_served_others(view))
+            && nodes()
+                .zip(guards)
+                .all(|(node, (_, guard))| node.now < after(guard.first_joined, window))
+    }
+
     /// Judges the other lists. Returns whether one of them, or one met earlier, is a conflict.
     pub(super) fn judge(&mut self, now: Moment, view: &View, answers: &[LookAnswer]) -> bool {
         self.compatible.clear();
         let mut met: Option<(Arc<ListConflict>, Moment)> = None;
         for other in others(answers) {
-            if self.participation == Participation::Alone
+            if self.rules.participation == Participation::Alone
                 || view.compare(&other.view) != Difference::OtherNodes
             {
                 self.compatible.insert(other.text.clone());
@@ -208,10 +257,10 @@ impl Membership {
             (met, known) => met.or(known),
         };
         match (&self.conflict, had_any) {
-            (Some((conflict, _)), false) if self.participation.registers() => {
+            (Some((conflict, _)), false) if self.rules.participation.registers() => {
                 tracing::warn!(%conflict, "no new locks are taken")
             }
-            (None, true) if self.participation.registers() => {
+            (None, true) if self.rules.participation.registers() => {
                 tracing::warn!("the other list of nodes is no longer in use: new locks are taken again");
             }
             _ => {}
@@ -219,8 +268,7 @@ impl Membership {
         self.conflict.is_some()
     }
 
-    /// Decides about each node that has answered a look. The look began at `started`, and asked the nodes in `connected`. Also
-    /// returns how long it takes until the last unsettled node settles; `None` if all have.
+    /// Decides about each node that has answered a look. The look began at `started`, and asked the nodes in `connected`.
     pub(super) fn decide(
         &mut self,
         started: Moment,
@@ -228,31 +276,29 @@ impl Membership {
         view: &View,
         connected: &[(usize, MemoryId)],
         answers: &[LookAnswer],
-    ) -> (Vec<(usize, Decision)>, Option<Duration>) {
+    ) -> Vec<(usize, Decision)> {
         for answer in answers {
             self.nodes[answer.number].heard = Some(now);
         }
         let complete = self.is_complete(now, connected);
         let conflict = self.conflict.as_ref().map(|(conflict, _)| conflict.clone());
-        // No client can miss a registration on all nodes, if no memory began within the period (M8).
-        let everywhere = answers.len() == self.nodes.len() && answers.iter().all(|answer| answer.counts);
         let replacing: Vec<(&Other, Vec<Arc<str>>)> = others(answers)
             .filter_map(|other| match view.compare(&other.view) {
                 Difference::SameNodes { replaced } => Some((other, replaced)),
                 Difference::OtherNodes => None,
             })
             .collect();
-        let (registers, settling) = (
-            self.participation.registers(),
-            SHORTEST_SETTLING.max(self.period / 2),
+        let (registers, is_newcomer) = (
+            self.rules.participation.registers(),
+            self.is_newcomer(view, answers),
         );
-        let mut unsettled: Option<Duration> = None;
+        let (period, guards) = (self.period(), self.guards(view, answers));
         let mut decisions = Vec::with_capacity(answers.len());
-        for answer in answers {
+        for (answer, (_, guard)) in answers.iter().zip(guards) {
             let (registered, id) = (&answer.registered, answer.memory);
             let node = &mut self.nodes[answer.number];
             // Other lists changed during the look, so nothing was added: the admission stays until the next look.
-            if !registered.added && !registered.is_full && conflict.is_none() && registers {
+            if !registered.added && !registered.is_full && conflict.is_none() && registers && !is_newcomer {
                 continue;
             }
             if registered.is_full && node.admitted != Some(id) {
@@ -262,18 +308,6 @@ impl Membership {
             // A new memory counts once this client's list with it is on all connected nodes whose votes count (M6).
             if conflict.is_none() && complete && (registered.added || !registers) {
                 node.admitted = Some(id);
-            }
-            let standing = registered
-                .standing
-                .min(node.registered_for(answer.connection, now));
-            let left = settling.saturating_sub(standing);
-            // No client can object to an agreed view.
-            if everywhere || left.is_zero() || !registers || self.is_agreed {
-                node.settled = Some(id);
-            }
-            let is_settled = node.settled == Some(id);
-            if !is_settled {
-                unsettled = unsettled.max(Some(left));
             }
             for (other, replaced) in &replacing {
                 if replaced.contains(&node.address) {
@@ -285,17 +319,16 @@ impl Membership {
             let admission = Admission {
                 registered: node.admitted == Some(id),
                 // Other clients assume that no vote counts later than this.
-                fresh_until: Some(started + self.period * FRESH_PERCENT / 100),
+                fresh_until: Some(started + period * FRESH_PERCENT / 100),
                 conflict: conflict.clone(),
                 unreadable: None,
-                // Beyond the next look, which decides again.
-                settles_at: (!is_settled).then(|| now + left + self.period),
+                guard,
                 replaced_until: doubt.map(|doubt| doubt.replaced_until),
                 in_use_until: doubt.map(|doubt| doubt.in_use_until),
             };
             decisions.push((answer.number, Decision::Admit(id, admission)));
         }
-        (decisions, unsettled)
+        decisions
     }
 
     /// Returns whether all connected nodes with valid votes have answered this look. Votes are valid for a period after an
@@ -303,8 +336,7 @@ impl Membership {
     fn is_complete(&self, now: Moment, connected: &[(usize, MemoryId)]) -> bool {
         connected.iter().all(|(number, id)| {
             let node = &self.nodes[*number];
-            let is_silent = |heard: Moment| now.since(heard) > self.period;
-            node.admitted != Some(*id) || node.heard == Some(now) || node.heard.is_none_or(is_silent)
+            node.admitted != Some(*id) || node.heard == Some(now) || node.is_silent(now, self.period())
         })
     }
 
@@ -317,16 +349,17 @@ impl Membership {
         lease: Duration,
     ) -> bool {
         let node = &mut self.nodes[number];
+        let now_millis = registered.node.now / 1_000;
         let known = node.last_registration.filter(|last| last.memory == memory);
         let remembers = known.is_none_or(|last| {
-            registered.registered_at_millis >= last.at_millis || registered.now_millis >= last.until_millis
+            registered.registered_at_millis >= last.at_millis || now_millis >= last.until_millis
         });
         if registered.added {
             let lease = i64::try_from(lease.as_millis()).unwrap_or(i64::MAX);
             node.last_registration = Some(LastRegistration {
                 memory,
-                at_millis: registered.now_millis,
-                until_millis: registered.now_millis.saturating_add(lease),
+                at_millis: now_millis,
+                until_millis: now_millis.saturating_add(lease),
             });
         }
         remembers
@@ -334,16 +367,9 @@ impl Membership {
 }
 
 impl Node {
-    /// Returns how long this client has been registered over this connection. Over a new one, the node must settle again.
-    fn registered_for(&mut self, connection: u64, now: Moment) -> Duration {
-        match self.connection {
-            Some((known, since)) if known == connection => now.since(since),
-            _ => {
-                self.connection = Some((connection, now));
-                self.settled = None;
-                Duration::ZERO
-            }
-        }
+    /// Returns whether no vote of the node counts any more.
+    fn is_silent(&self, now: Moment, period: Duration) -> bool {
+        self.heard.is_none_or(|heard| now.since(heard) > period)
     }
 
     /// Records that other clients use another memory in place of this one.

@@ -7,8 +7,8 @@ use super::probe::Facts;
 use super::resp::{self, Value};
 use crate::doctor::{self, Info};
 use crate::node::{Fault, Unfit};
-use crate::options::{RECORD_SUFFIX, VIEWS_SUFFIX};
-use crate::protocol::memory::{Finding, Look, MemoryId, Record};
+use crate::options::RECORD_SUFFIX;
+use crate::protocol::memory::{Finding, MemoryId, Record};
 use crate::sys::mutex::lock;
 
 const RECORD: &str = include_str!("record.lua");
@@ -55,18 +55,15 @@ pub(super) async fn identify(
         };
         let finding = found.as_ref().map_or(Finding::New, |record| {
             let is_rejected = *lock(&endpoint.rejected_memory) == Some(record.id);
-            let look = Look {
-                is_taken: is_rejected
-                    || endpoint
-                        .run_ids
-                        .is_taken(endpoint.number, &facts.process.run_id, record.id)
-                    || endpoint.is_outdated(record.id, seen.time.2.saturating_sub(record.since), seen.time.1),
-                has_registrations: seen.has_registrations,
-            };
+            let is_copy = endpoint
+                .run_ids
+                .is_taken(endpoint.number, &facts.process.run_id, record.id);
+            let age = seen.time.2.saturating_sub(record.began());
+            let is_outdated = endpoint.is_outdated(record.id, age, seen.time.1);
             // A guard that counts from a time in the future could last for ever.
-            match record.is_from_after(seen.time.2) {
+            match is_rejected || is_copy || is_outdated || record.is_from_after(seen.time.2) {
                 true => Finding::New,
-                false => record.judge(&facts.process, durability, look),
+                false => record.judge(&facts.process, durability),
             }
         });
         let mut args = vec![seen.record.clone()];
@@ -80,11 +77,11 @@ pub(super) async fn identify(
             }
             Finding::Renamed(record) => args.push(record.to_string()),
             Finding::Resumed(record) => {
-                let (head, tail) = record.around_resumed();
+                let (head, tail) = record.around_since();
                 args.extend([head, tail]);
                 tracing::debug!(
                     node = &*endpoint.name,
-                    "restarted with all its data: gives new locks again after a look period"
+                    "restarted with its data: confirms leases, and gives new locks after the guard"
                 );
             }
             Finding::New => {
@@ -108,25 +105,22 @@ pub(super) async fn identify(
 struct Seen {
     /// Empty if there is none.
     record: String,
-    has_registrations: bool,
     time: (i64, i64, i64),
 }
 
 /// Reads the record, or replaces it if it is still the one that was read.
 async fn exchange(setup: &mut Setup, endpoint: &Endpoint, args: Vec<String>) -> Result<Seen, Fault> {
     let sent = endpoint.time.now();
-    let key = |suffix| format!("{}{suffix}", endpoint.prefix);
-    let keys = [key(RECORD_SUFFIX), key(VIEWS_SUFFIX)];
+    let keys = [format!("{}{RECORD_SUFFIX}", endpoint.prefix)];
     let answer = setup.ask(resp::eval(RECORD, &keys, &args)).await;
     let Value::List(parts) = answer.map_err(fault::of_first_script)? else {
         return Err(nonsense());
     };
-    let [record, Value::Integer(registrations), Value::Integer(now)] = &parts[..] else {
+    let [record, Value::Integer(now)] = &parts[..] else {
         return Err(nonsense());
     };
     Ok(Seen {
         record: record.as_str().ok_or_else(nonsense)?.to_owned(),
-        has_registrations: *registrations == 1,
         time: (sent, endpoint.time.now(), *now),
     })
 }

@@ -10,7 +10,7 @@
 //! | `node_url.rs`, `node_config.rs` | a node's URL; its other settings |
 //! | `credentials.rs`, `tls.rs` | passwords and certificates that change |
 //! | `address.rs`, `blocking.rs` | the addresses of a name; blocking work on threads |
-//! | `settings.rs` | what the nodes of a set have in common |
+//! | `settings.rs`, `rules.rs` | what the nodes of a set have in common |
 //! | `endpoint.rs` | what the connections to one node have in common |
 //! | `reconnect.rs`, `patience.rs` | keeps a node connected; how long a connection may take to open |
 //! | `connection.rs`, `resp.rs` | a connection's bytes, and their protocol |
@@ -23,7 +23,7 @@
 //! | `time.rs` | the node's clock, seen from here |
 //! | `fault.rs` | the servers' errors by their names |
 //! | `members.rs`, `membership.rs` | polls all nodes, and decides which may vote |
-//! | `registrar.rs`, `views.lua` | registers this client's list of nodes on one node |
+//! | `registrar.rs`, `views.lua`, `shorten.lua`, `swap.lua` | one look at one node: registers this client's list of nodes, and keeps the set record |
 //! | `admission.rs` | whether a node's votes count |
 //! | `change.rs`, `change.lua` | a node's part in a change of the set |
 //! | `client_info.rs` | the descriptions that clients give of themselves |
@@ -67,6 +67,7 @@ mod registrar;
 mod registrations;
 mod replicas;
 mod resp;
+mod rules;
 mod script;
 mod settings;
 mod time;
@@ -79,11 +80,11 @@ pub(crate) use connector::RedisConnector;
 pub use credentials::{Credentials, CredentialsProvider};
 pub(crate) use examination::examine;
 pub(crate) use master::RedisNode;
-pub(crate) use membership::Participation;
 pub(crate) use node_config::AddressBook;
 pub use node_config::NodeConfig;
 pub(crate) use registrations::registrations;
 pub use registrations::{NodeList, Registrations};
-pub(crate) use settings::{Settings, look_period};
+pub(crate) use rules::{Participation, Rules};
+pub(crate) use settings::Settings;
 #[cfg(feature = "tls")]
 pub use tls::{TlsError, TlsOptions};

@@ -71,8 +71,11 @@ impl Pipeline {
         let now = Instant::now();
         let moment = self.time.moment(now);
         let objection = state.admission.objection(&request.action, moment);
-        if let (Action::Acquire { .. }, Some(fault)) = (request.action, &objection) {
-            return futures_util::future::ready(Err(fault.clone())).boxed();
+        if let (Action::Acquire { guard, .. }, Some(fault)) = (request.action, &objection) {
+            let fault = state
+                .or_too_early(Some(fault.clone()), guard)
+                .unwrap_or_else(|| fault.clone());
+            return futures_util::future::ready(Err(fault)).boxed();
         }
         let (reply, answer) = oneshot::channel();
         let limit = state.admission.limit(&request.action, budget, moment);
@@ -80,6 +83,7 @@ impl Pipeline {
             request,
             latest: self.time.latest(self.time.at(now), limit),
             budget,
+            guard: state.admission.guard,
             objection,
             reply,
         };
@@ -318,6 +322,7 @@ impl Pipeline {
                 state.admission = Admission::pending();
                 self.epoch.fetch_add(1, SeqCst);
             }
+            state.is_returning &= !is_known;
             (is_known, lost, unsent)
         };
         self.set_doubted(false);
@@ -343,7 +348,7 @@ impl Pipeline {
             if admission.is_worse_than(&state.admission, self.time.moment(Instant::now())) {
                 self.epoch.fetch_add(1, SeqCst);
             }
-            state.admission = admission;
+            (state.admission, state.is_returning) = (admission, false);
             warnings
         };
         self.set_status(NodeState::Up { warnings });
@@ -355,8 +360,14 @@ impl Pipeline {
             self.state().admission.unreadable = Some(fault.clone());
         }
         if !self.state().admission.registered && self.link().is_some() {
+            self.set_returning(false);
             self.set_status(NodeState::Down(fault.clone()));
         }
+    }
+
+    /// Sets whether the next connection is expected in a moment: the last one was good until it was closed.
+    pub(super) fn set_returning(&self, is_returning: bool) {
+        self.state().is_returning = is_returning;
     }
 
     /// Fails if the last look has met data of an unknown format. It may say that locks are held on other nodes.
@@ -420,20 +431,21 @@ impl Pipeline {
     /// Returns the fault that an acquire would get, as far as known without sending it. `None` also without a connection.
     pub(super) fn left_out(&self, guard: Option<Duration>) -> Option<Fault> {
         let state = self.state();
-        let link = state.link()?;
+        state.link()?;
         let refused = state
             .admission
             .objection_to_locks(guard.is_some(), self.time.moment(Instant::now()));
-        refused.or_else(|| link.too_early(guard))
+        state.or_too_early(refused, guard)
     }
 
-    /// Returns whether the node's votes do not count until this client has looked at it, again or for the first time.
+    /// Returns whether the node's votes do not count until this client has connected and looked, again or for the first time.
     pub(super) fn is_overdue(&self) -> bool {
         if *self.status.borrow() == NodeState::Connecting {
             return true;
         }
         let state = self.state();
-        state.up.is_some() && state.admission.is_overdue(self.time.moment(Instant::now()))
+        state.is_returning
+            || state.up.is_some() && state.admission.is_overdue(self.time.moment(Instant::now()))
     }
 
     pub(super) fn time(&self) -> &Arc<ServerTime> {

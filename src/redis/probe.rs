@@ -71,11 +71,12 @@ fn former_master(info: &Info) -> Option<Arc<str>> {
     history.bytes().any(|digit| digit != b'0').then(|| history.into())
 }
 
-/// Returns whether `INFO replication` shows a master that has taken over no other server's data since `process` was read.
-pub(super) fn is_still(info: &str, process: &Process) -> bool {
-    let info = Info::read(info);
-    let former = former_master(&info);
-    info.text("role") == Some("master") && (former.is_none() || former == process.former_master)
+/// Returns whether `INFO` shows this process, as a master that has taken over no other server's data since. A proxy may keep a
+/// connection while the server behind it changes.
+pub(super) fn is_still(info: &Info, process: &Process) -> bool {
+    let former = former_master(info);
+    let has_same_data = former.is_none() || former == process.former_master;
+    info.text("run_id") == Some(&process.run_id) && info.text("role") == Some("master") && has_same_data
 }
 
 /// Returns the major and the minor version. `None` if they are not numbers.
@@ -248,19 +249,20 @@ mod tests {
     #[test]
     fn a_master_whose_data_came_from_another_server_is_told() {
         let facts = |former| Facts::read(&info(&[("master_replid2", former)])).unwrap();
-        let replication = |role: &str, former: &str| format!("role:{role}\r\nmaster_replid2:{former}\r\n");
+        let replication = |role: &str, former: &str| info(&[("role", role), ("master_replid2", former)]);
         let (never, once) = (facts("000").process, facts("0ab0").process);
         assert_eq!(once.former_master.as_deref(), Some("0ab0"));
         for (info, process, still) in [
             (replication("master", "000"), &never, true),
             (replication("slave", "000"), &never, false),
+            (info(&[("run_id", "other")]), &never, false),
             (replication("master", "0ab0"), &never, false),
             (replication("master", "0ab0"), &once, true),
             (replication("master", "cd"), &once, false),
             // The server forgets the history after an hour without replicas.
             (replication("master", "000"), &once, true),
         ] {
-            assert_eq!(is_still(&info, process), still, "{info}");
+            assert_eq!(is_still(&info, process), still, "{info:?}");
         }
     }
 

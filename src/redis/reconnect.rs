@@ -48,6 +48,7 @@ pub(super) async fn keep_connected(endpoint: Arc<Endpoint>, pipeline: Arc<Pipeli
             Err(fault) => (End::Failed, fault, None),
         };
         endpoint.addresses.set_current(None);
+        pipeline.set_returning(matches!(end, End::Served | End::Dropped) && next.is_none());
         pipeline.down(&fault);
         // The loss is announced once: each announcement makes the client look at all nodes.
         if breaker.is_closed() || end == End::Served {
@@ -167,8 +168,7 @@ async fn replacement<'a>(
             biased;
             () = pipeline.wait_until_trusted() => {}
             outcome = &mut opening => match outcome.and_then(|opened| adopt(endpoint, opened, Some(link))) {
-                Ok(mut opened) => {
-                    opened.link.inherit_serial(link);
+                Ok(opened) => {
                     tracing::info!(node = &*endpoint.name, "no answer on the connection: another one replaces it");
                     return Ok(opened);
                 }
@@ -187,9 +187,13 @@ async fn replacement<'a>(
 
 /// Waits until the node's name leads to another server that passes the probe (M3). Until then, the connection stays in use.
 async fn follow(endpoint: &Endpoint, link: &Link) -> Opened {
-    let mut known = None;
+    let (mut known, mut window) = (None, endpoint.window.clone());
     loop {
-        let found = endpoint.addresses.moved(link.peer()).await;
+        let found = tokio::select! {
+            // Half a period, so that a new server is also connected to and probed within the period.
+            found = endpoint.addresses.moved(link.peer(), endpoint.look_period() / 2) => found,
+            Ok(()) = window.changed() => continue,
+        };
         let opened = Link::open_at(endpoint, found).await;
         let fault = match opened.and_then(|opened| adopt(endpoint, opened, Some(link))) {
             Ok(opened) => return opened,

@@ -1,26 +1,21 @@
 -- Replaces the node's record, if it is still the one that was read (M1).
 --
---   KEYS   the record; the lists of nodes in use
+--   KEYS   the record
 --   ARGV   the record that was read, or ''; the new record, or none to read only. If a third part follows, the node's time goes
 --          between the second and the third.
 --
--- Returns the record as it is now, or ''; 1 if lists are in use, otherwise 0; and the node's time in microseconds. Fails with
--- "FORMAT" and the key if one holds no string.
+-- Returns the record as it is now, or ''; and the node's time in microseconds. Fails with "FORMAT" and the key if it holds no string.
 
-local stored = {}
-for i, key in ipairs(KEYS) do
-  local value = redis.pcall('GET', key)
-  if type(value) == 'table' then return value.err:find('^WRONGTYPE') and { err = 'FORMAT ' .. key } or value end
-  stored[i] = value
-end
+local stored = redis.pcall('GET', KEYS[1])
+if type(stored) == 'table' then return stored.err:find('^WRONGTYPE') and { err = 'FORMAT ' .. KEYS[1] } or stored end
 
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
 -- Further lines are about changes of the set (change.lua). They stay: a view that was decided is true for a new memory, too.
-local found, rest = (stored[1] or ''):match('^(.?[^\n]*)(.*)$')
+local found, rest = (stored or ''):match('^(.?[^\n]*)(.*)$')
 if ARGV[2] and found == ARGV[1] then
   found = ARGV[2]
   if ARGV[3] then found = ('%s%016.0f%s'):format(ARGV[2], now, ARGV[3]) end
   redis.call('SET', KEYS[1], found .. rest)
 end
-return { found, stored[2] and 1 or 0, now }
+return { found, now }

@@ -1,4 +1,4 @@
-//! Registers this client's list of nodes on one node, and reads the other lists there (M4).
+//! One look at one node: registers this client's list of nodes, reads the other lists, and keeps the set record (M4, M8).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,13 +9,18 @@ use super::link::Link;
 use super::pipeline::Pipeline;
 use super::resp::{self, Value};
 use super::script::OTHER_MEMORY;
+use crate::doctor::Info;
+use crate::doctor::settings::eviction_policy;
 use crate::node::{ClientId, ClientInfo, Fault, LocalClient};
-use crate::options::{CLIENT_SUFFIX, VIEWS_SUFFIX};
+use crate::options::{CLIENT_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX};
 use crate::protocol::acceptor::Acceptor;
 use crate::protocol::memory::Record;
+use crate::protocol::set_record::{SetRecord, Sighting};
 use crate::protocol::view::View;
 
 const VIEWS: &str = include_str!("views.lua");
+const SHORTEN: &str = include_str!("shorten.lua");
+const SWAP: &str = include_str!("swap.lua");
 
 /// A request to register a list, or to read the other lists only.
 #[derive(Clone)]
@@ -29,6 +34,10 @@ pub(super) struct Registration {
     pub(super) view: String,
     /// Other lists that are no conflict with this one.
     pub(super) compatible: Vec<String>,
+    /// Whether the client may take the registration back.
+    pub(super) is_own: bool,
+    /// The guard window by which the client goes.
+    pub(super) window: Duration,
     /// How many locks this client holds.
     pub(super) locks: usize,
 }
@@ -46,11 +55,9 @@ pub(super) struct Registered {
     pub(super) added: bool,
     /// The list could not be added, because the node is at its memory limit.
     pub(super) is_full: bool,
-    /// How long a list has been there that is this client's, or no conflict with it.
-    pub(super) standing: Duration,
     /// When this client registered there before, in milliseconds of the node's clock. Zero if the node does not know.
     pub(super) registered_at_millis: i64,
-    pub(super) now_millis: i64,
+    pub(super) node: Sighting,
     pub(super) others: Vec<Other>,
     /// The node's state as an acceptor, in its written form (N4).
     pub(super) acceptor: String,
@@ -68,7 +75,10 @@ pub(super) struct Other {
 }
 
 pub(super) struct Registrar {
+    prefix: Arc<str>,
+    id: ClientId,
     views_key: String,
+    set_key: String,
     /// The key of this client's description, and the description. `None` if it does not tell who it is.
     client_key: String,
     client: Option<ClientInfo>,
@@ -77,7 +87,10 @@ pub(super) struct Registrar {
 impl Registrar {
     pub(super) fn new(prefix: &str, client: LocalClient) -> Registrar {
         Registrar {
+            prefix: prefix.into(),
+            id: client.id,
             views_key: format!("{prefix}{VIEWS_SUFFIX}"),
+            set_key: format!("{prefix}{SET_SUFFIX}"),
             client_key: client_key(prefix, client.id),
             client: client.info,
         }
@@ -94,40 +107,141 @@ impl Registrar {
             self.views_key.clone(),
             link.target().record_key.to_string(),
             self.client_key.clone(),
+            self.set_key.clone(),
         ];
         let act = match registration.act {
             Act::Look => "look",
             Act::Add => "add",
             Act::Keep => "keep",
         };
+        let mut who = client_info::encode(self.client.as_ref(), registration.locks);
+        if self.client.is_some() {
+            who += &client_info::window_field(registration.window);
+        }
+        if registration.is_own {
+            who += &self.own_field();
+        }
         let mut args = vec![
             Record::stamp(link.memory().id),
             act.to_owned(),
             registration.lease.as_millis().to_string(),
             registration.view.clone(),
-            client_info::encode(self.client.as_ref(), registration.locks),
+            who,
             registration.fresh.as_millis().to_string(),
         ];
         args.extend(registration.compatible.iter().cloned());
-        let commands = [
-            resp::command(&["INFO", "replication"]),
-            resp::eval(VIEWS, &keys, &args),
-        ];
+        let commands = [resp::command(&["INFO"]), resp::eval(VIEWS, &keys, &args)];
         let mut replies = pipeline.ask(link, &commands).await?.into_iter();
-        if let Some(info) = replies.next() {
-            link.check_role(info.as_str().unwrap_or_default());
-        }
+        let info = replies.next().unwrap_or(Value::Nil);
+        let info = Info::read(info.as_str().unwrap_or_default());
+        link.check_process(&info)?;
         let answer = replies.next().unwrap_or(Value::Nil);
         if answer == Value::Integer(OTHER_MEMORY) {
             return Err(Fault::OtherMemory);
         }
-        let registered = read(answer, &self.views_key)?;
+        let registered = self.read(answer, link.memory(), &info)?;
         match Acceptor::decode(&registered.acceptor) {
             Some(_) => Ok(registered),
             // It may tell of a change of the set.
             None => Err(unknown_format(&link.target().record_key)),
         }
     }
+
+    /// Takes this client's own registrations back.
+    pub(super) async fn leave(&self, pipeline: &Pipeline) -> Result<(), Fault> {
+        let own = (self.client_key.clone(), self.own_field());
+        shorten(pipeline, &self.prefix, Duration::ZERO, Some(own)).await
+    }
+
+    fn own_field(&self) -> String {
+        format!("&own={}", self.id)
+    }
+
+    /// Replaces the set record that a look over this link has read. Returns `false` if another client was faster.
+    pub(super) async fn swap(
+        &self,
+        pipeline: &Pipeline,
+        link: &Arc<Link>,
+        read: Option<&SetRecord>,
+        new: &SetRecord,
+    ) -> Result<bool, Fault> {
+        let args = [
+            read.map(SetRecord::to_string).unwrap_or_default(),
+            new.to_string(),
+        ];
+        let command = resp::eval(SWAP, std::slice::from_ref(&self.set_key), &args);
+        Ok(pipeline.ask(link, &[command]).await? == [Value::Integer(1)])
+    }
+
+    fn read(&self, answer: Value, record: &Record, info: &Info) -> Result<Registered, Fault> {
+        let Value::List(parts) = answer else {
+            return Err(nonsense());
+        };
+        let [
+            added,
+            registered_at,
+            now,
+            Value::List(others),
+            acceptor,
+            set_record,
+        ] = &parts[..]
+        else {
+            return Err(nonsense());
+        };
+        let number = |value: &Value| value.as_i64().ok_or_else(nonsense);
+        let text = |value: &Value| value.as_str().map(str::to_owned).ok_or_else(nonsense);
+        let millis = |value: &Value| {
+            number(value)?
+                .try_into()
+                .map(Duration::from_millis)
+                .map_err(|_| nonsense())
+        };
+        let other = |parts: &[Value]| {
+            let written = text(&parts[0])?;
+            Ok(Other {
+                view: written.parse().map_err(|()| unknown_format(&self.views_key))?,
+                text: written,
+                remaining: millis(&parts[1])?,
+                fresh: millis(&parts[2])?,
+                user: text(&parts[3])?,
+            })
+        };
+        let set_record = Some(text(set_record)?)
+            .filter(|text| !text.is_empty())
+            .map(|text| text.parse());
+        Ok(Registered {
+            added: number(added)? == 1,
+            is_full: false,
+            acceptor: text(acceptor)?,
+            registered_at_millis: number(registered_at)?,
+            node: Sighting {
+                record: record.clone(),
+                set_record: set_record
+                    .transpose()
+                    .map_err(|()| unknown_format(&self.set_key))?,
+                now: number(now)?,
+                may_evict: eviction_policy(info).is_some(),
+                evictions: info.number("evicted_keys"),
+            },
+            others: others.chunks_exact(4).map(other).collect::<Result<_, Fault>>()?,
+        })
+    }
+}
+
+/// Lets registrations end after `longest` at the latest: all, or those of the client with this key and this end of its description.
+pub(super) async fn shorten(
+    pipeline: &Pipeline,
+    prefix: &str,
+    longest: Duration,
+    of: Option<(String, String)>,
+) -> Result<(), Fault> {
+    let (key, field) = of.unzip();
+    let keys = Vec::from_iter([format!("{prefix}{VIEWS_SUFFIX}")].into_iter().chain(key));
+    let args = Vec::from_iter([longest.as_millis().to_string()].into_iter().chain(field));
+    pipeline
+        .ask_one(resp::eval(SHORTEN, &keys, &args))
+        .await
+        .map(drop)
 }
 
 /// Reads a client's description. `None` if there is none.
@@ -141,42 +255,6 @@ pub(super) async fn client_info(pipeline: &Pipeline, key: &str) -> Result<Option
 /// Returns the key of a client's description.
 pub(super) fn client_key(prefix: &str, client: ClientId) -> String {
     format!("{prefix}{client}{CLIENT_SUFFIX}")
-}
-
-fn read(answer: Value, views_key: &str) -> Result<Registered, Fault> {
-    let Value::List(parts) = answer else {
-        return Err(nonsense());
-    };
-    let [added, standing, registered_at, now, Value::List(others), acceptor] = &parts[..] else {
-        return Err(nonsense());
-    };
-    let number = |value: &Value| value.as_i64().ok_or_else(nonsense);
-    let text = |value: &Value| value.as_str().map(str::to_owned).ok_or_else(nonsense);
-    let millis = |value: &Value| {
-        number(value)?
-            .try_into()
-            .map(Duration::from_millis)
-            .map_err(|_| nonsense())
-    };
-    let other = |parts: &[Value]| {
-        let written = text(&parts[0])?;
-        Ok(Other {
-            view: written.parse().map_err(|()| unknown_format(views_key))?,
-            text: written,
-            remaining: millis(&parts[1])?,
-            fresh: millis(&parts[2])?,
-            user: text(&parts[3])?,
-        })
-    };
-    Ok(Registered {
-        added: number(added)? == 1,
-        is_full: false,
-        acceptor: text(acceptor)?,
-        standing: millis(standing)?,
-        registered_at_millis: number(registered_at)?,
-        now_millis: number(now)?,
-        others: others.chunks_exact(4).map(other).collect::<Result<_, Fault>>()?,
-    })
 }
 
 fn nonsense() -> Fault {

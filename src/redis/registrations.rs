@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::address::Addresses;
-use super::client_info::readable;
+use super::client_info::{readable, window};
 use super::fault;
 use super::fred_client::{self, command};
 use super::node_config::NodeConfig;
@@ -48,18 +48,24 @@ pub struct NodeList {
     pub registered_on: Vec<Arc<str>>,
     /// The clients that use it: executable, host, process id. Without those of [`unlisted`](Registrations::unlisted) nodes.
     pub clients: Vec<Arc<str>>,
+    /// The guard window of each of these clients, in the same order. `None` if it does not tell: it is anonymous, or of version 0.2.0,
+    /// which ignores a window that the nodes store.
+    pub windows: Vec<Option<Duration>>,
 }
+
+/// A client's list, its description for people, and its guard window.
+type Described = (View, String, Option<Duration>);
 
 struct Known {
     lists: Vec<(View, Duration)>,
-    clients: Result<Vec<(View, String)>, Fault>,
+    clients: Result<Vec<Described>, Fault>,
 }
 
 #[derive(Default)]
 struct Merged {
     remaining: Duration,
     registered_on: BTreeSet<Arc<str>>,
-    clients: BTreeSet<Arc<str>>,
+    clients: BTreeMap<Arc<str>, Option<Duration>>,
     /// As the nodes know the list: in some, a client may have known fewer memories.
     views: Vec<View>,
 }
@@ -89,9 +95,9 @@ pub(crate) async fn registrations(
                 }
                 match known.clients {
                     Ok(clients) => {
-                        for (view, client) in clients {
+                        for (view, client, window) in clients {
                             let list = lists.entry(view.addresses()).or_default();
-                            list.clients.insert(client.into());
+                            list.clients.insert(client.into(), window);
                         }
                     }
                     Err(fault) => found.unlisted.push((name, fault)),
@@ -111,7 +117,8 @@ pub(crate) async fn registrations(
         nodes,
         remaining: list.remaining,
         registered_on: Vec::from_iter(list.registered_on),
-        clients: Vec::from_iter(list.clients),
+        windows: list.clients.values().copied().collect(),
+        clients: list.clients.into_keys().collect(),
     };
     found.lists = lists.into_iter().map(list).collect();
     found
@@ -128,7 +135,7 @@ fn differ(one: &[View], other: &[View]) -> bool {
 }
 
 async fn ask(config: NodeConfig, prefix: &str, answer_timeout: Duration) -> Result<Known, Fault> {
-    let addresses = Addresses::new(config.config(), answer_timeout);
+    let addresses = Addresses::new(config.config());
     let peer = addresses.choose(addresses.find().await?).await?;
     let (config, _) = config.current().await?;
     let client = fred_client::client(&config, peer, answer_timeout);
@@ -158,7 +165,7 @@ async fn read(client: &Client, prefix: &str) -> Result<Known, Fault> {
 }
 
 /// Returns the registered clients.
-async fn clients(client: &Client, prefix: &str) -> Result<Vec<(View, String)>, Fault> {
+async fn clients(client: &Client, prefix: &str) -> Result<Vec<Described>, Fault> {
     let refusal = |error| fred_client::refusal(&error);
     let pattern = format!("{}*{CLIENT_SUFFIX}", literal(prefix));
     let mut found = Vec::new();
@@ -190,10 +197,10 @@ async fn clients(client: &Client, prefix: &str) -> Result<Vec<(View, String)>, F
 }
 
 /// Reads a client's list and description. `None` if they are damaged.
-fn parse(description: &str) -> Option<(View, String)> {
+fn parse(description: &str) -> Option<Described> {
     let (_, rest) = description.split_once(' ')?;
     let (client, view) = rest.split_once(' ')?;
-    Some((view.parse().ok()?, readable(client)))
+    Some((view.parse().ok()?, readable(client), window(client)))
 }
 
 #[cfg(test)]
@@ -230,7 +237,7 @@ mod tests {
 
     #[test]
     fn clients_are_read_as_they_tell_of_themselves() {
-        let (view, client) = parse("1700000000000 worker%20on%20a%20(pid%201) ?@b:1 ?@a:1").unwrap();
+        let (view, client, _) = parse("1700000000000 worker%20on%20a%20(pid%201) ?@b:1 ?@a:1").unwrap();
         assert_eq!(client, "worker on a (pid 1)");
         assert_eq!(view.addresses(), [Arc::from("a:1"), Arc::from("b:1")]);
         for damaged in ["", "1", "1 who", "1 who damaged"] {

@@ -15,6 +15,7 @@ use crate::node::{
 use crate::options::RECORD_SUFFIX;
 use crate::period::DoneMark;
 use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::guard::Guard;
 use crate::protocol::memory::Record;
 use crate::protocol::token::FencingToken;
 
@@ -28,6 +29,7 @@ const MISSING: i64 = -2;
 const FOREIGN: i64 = -3;
 pub(super) const OTHER_MEMORY: i64 = -4;
 const TOO_EARLY: i64 = -5;
+const EVICTED: i64 = -6;
 
 /// The largest number that is exact in Lua. As a moment, it is in the year 2255.
 const LATEST: i64 = (1 << 53) - 1;
@@ -39,42 +41,25 @@ pub(super) struct Target {
     /// The beginning of the record, and the suffix of this database's channels.
     pub(super) stamp: Arc<str>,
     pub(super) record: Record,
-    /// With a guard, a new memory counts for nothing during this time. Every client looks at its nodes again within it.
-    pub(super) look_period: Duration,
 }
 
 impl Target {
-    pub(super) fn new(prefix: &str, database: u8, record: Record, look_period: Duration) -> Target {
+    pub(super) fn new(prefix: &str, database: u8, record: Record) -> Target {
         Target {
             record_key: format!("{prefix}{RECORD_SUFFIX}").into(),
             stamp: format!("{}{}", Record::stamp(record.id), channel_suffix(database)).into(),
             record,
-            look_period,
-        }
-    }
-
-    /// Returns the first moment, on the node's clock, at which the node gives a lock with this guard.
-    pub(super) fn locks_from(&self, guard: Option<Duration>) -> i64 {
-        guard.map_or(0, |guard| {
-            let trusted = self.record.trusted_from(guard.saturating_add(self.look_period));
-            trusted.max(self.record.looked_at_from(self.look_period))
-        })
-    }
-
-    /// Returns the first moment at which the node's confirmation of an extension counts.
-    pub(super) fn renewals_from(&self, guarded: bool) -> i64 {
-        match guarded {
-            true => self.record.trusted_from(self.look_period),
-            false => 0,
         }
     }
 
     /// Returns the fault of a node that counts only from `earliest` on, while its clock shows `now`. `None` if it counts already.
-    pub(super) fn too_early(&self, earliest: i64, now: i64) -> Option<Fault> {
+    pub(super) fn too_early(&self, guard: &Guard, earliest: i64, now: i64) -> Option<Fault> {
         let micros = |span: i64| Duration::from_micros(u64::try_from(span).unwrap_or(0));
-        (now < earliest).then(|| Fault::Restarted {
-            ago: micros(now.saturating_sub(self.record.began_or_resumed())),
-            remaining: micros(earliest.saturating_sub(now)),
+        let remaining = micros(earliest.saturating_sub(now));
+        let ago = micros(now.saturating_sub(guard.since(&self.record)));
+        (now < earliest).then(|| match guard.is_for_eviction(&self.record) {
+            true => Fault::Evicted { remaining },
+            false => Fault::Restarted { ago, remaining },
         })
     }
 }
@@ -84,6 +69,7 @@ pub(super) struct Item<'a> {
     pub(super) request: &'a Request,
     /// The last moment at which the request may set a key or let it live on, in microseconds of the node's clock (A9).
     pub(super) latest: i64,
+    pub(super) guard: &'a Guard,
 }
 
 impl Item<'_> {
@@ -98,9 +84,17 @@ impl Item<'_> {
     /// Returns the first moment at which the request counts on this memory.
     fn earliest(&self, target: &Target) -> i64 {
         match self.request.action {
-            Action::Acquire { guard, .. } => target.locks_from(guard),
-            Action::Extend { guarded, .. } => target.renewals_from(guarded),
+            Action::Acquire { guard, .. } => self.guard.locks_from(&target.record, guard),
+            Action::Extend { guarded: true, .. } => self.guard.renewals_from(&target.record),
             _ => 0,
+        }
+    }
+
+    /// Returns the client's own window, if the request is an acquire under the guard.
+    fn guarded(&self) -> Option<Duration> {
+        match self.request.action {
+            Action::Acquire { guard, .. } => guard,
+            _ => None,
         }
     }
 }
@@ -116,10 +110,18 @@ pub(super) fn encode<'a>(
     // The earliest view: a request must never pass as one of a later view than its round's.
     let voting = items.clone().filter(|item| !item.request.is_deletion());
     let view = voting
-        .map(|item| item.request.view)
+        .map(|item| (item.request.view, item.request.origin))
         .min()
-        .filter(|view| view.version() > 0);
-    resp::head(3 + 2 * keys + usize::from(view.is_some()), to);
+        .filter(|(view, _)| view.version() > 0);
+    // The earliest count: it fits the guard of each request.
+    let evictions = items
+        .clone()
+        .find_map(|item| item.guarded().and(item.guard.evictions));
+    let has_view = view.is_some() || evictions.is_some();
+    resp::head(
+        3 + 2 * keys + usize::from(has_view) + usize::from(evictions.is_some()),
+        to,
+    );
     match digest {
         Some(digest) => {
             resp::word(b"EVALSHA", to);
@@ -143,9 +145,15 @@ pub(super) fn encode<'a>(
         resp::word(&packed, to);
     }
     resp::word(target.stamp.as_bytes(), to);
-    if let Some(view) = view {
+    if has_view {
         packed.clear();
-        let _ = write!(packed, "{:016}", view.0);
+        let (view, origin) = view.unwrap_or_default();
+        let _ = write!(packed, "{:016}{origin}", view.0);
+        resp::word(&packed, to);
+    }
+    if let Some(evictions) = evictions {
+        packed.clear();
+        resp::digits(evictions, &mut packed);
         resp::word(&packed, to);
     }
 }
@@ -217,7 +225,13 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             head(b'd', to);
             end_of_text(0, to);
             let (mark, life, last) = set.map_or((DoneMark::default(), 0, 0), |set| {
-                (set.mark, millis(set.ttl).min(LATEST), set.latest_plausible_ms)
+                // The usual policies evict only keys that have an expiry.
+                let life = if item.guard.may_evict {
+                    0
+                } else {
+                    millis(set.ttl).clamp(1, LATEST)
+                };
+                (set.mark, life, set.latest_plausible_ms)
             });
             numbers([mark.end_ms, mark.length_ms, life as u64, last], to);
         }
@@ -394,8 +408,11 @@ pub(super) fn read<'a>(
         .zip(items)
         .map(|(entry, item)| match (entry, node_time) {
             (Value::Integer(TOO_EARLY), Some(now)) => Err(target
-                .too_early(item.earliest(target), now)
+                .too_early(item.guard, item.earliest(target), now)
                 .unwrap_or_else(|| nonsense("refused as too early, but it was not".into()))),
+            (Value::Integer(EVICTED), _) if item.guarded().is_some() => Err(Fault::Evicted {
+                remaining: item.guard.length(item.guarded().unwrap_or_default()),
+            }),
             (entry, _) => reply_of(entry, item.request),
         })
         .collect();

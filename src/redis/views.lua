@@ -1,6 +1,6 @@
 -- Registers a client's list of nodes, and returns the other lists in use (M4).
 --
---   KEYS   the lists in use; the node's record; this client's description
+--   KEYS   the lists in use; the node's record; this client's description; the set record
 --   ARGV   the 34 characters that the record begins with; the act; the lease (ms); this client's list; who the client is; for how
 --          long (ms) it may take locks without another look; then the other lists that it knows
 --
@@ -8,14 +8,21 @@
 --
 -- The first key has one line for each list: when it was added, when it was last confirmed, for how long after that locks may be
 -- taken under it, when it ends, who confirmed it last, the list. Times are in ms of the node's clock. A line is never removed
--- before its end: a lease may have been confirmed under its list.
+-- before its end: a lease may have been confirmed under its list. The clients of a list share its line, except those that may take
+-- theirs back (shorten.lua): their "who" ends in "own=" and their number.
 --
 -- Fails with "FORMAT" and the key if a line cannot be read, and writes nothing then.
 --
--- Returns -4 if the node has another memory. Otherwise returns 1 if this client's list is there now, or 0; for how many ms the
--- oldest list has been there that this client knows; when this client last registered, or 0; the time; and a table of the other
--- lists. Each has four entries: the list, for how many ms more it is in use, for how many ms more locks may be taken under it,
--- who confirmed it last. The last entry is the record without its first line (change.lua).
+-- Returns -4 if the node has another memory. Otherwise returns 1 if this client's list is there now, or 0; when this client last
+-- registered, or 0; the time in microseconds; a table of the other lists; the record without its first line (change.lua); and the set
+-- record, or ''. Each other list has four entries: the list, for how many ms more it is in use, for how many ms more locks may be taken
+-- under it, who confirmed it last.
+
+local function text(key)
+  local value = redis.pcall('GET', key)
+  if type(value) ~= 'table' then return value or '' end
+  return nil, value.err:find('^WRONGTYPE') and { err = 'FORMAT ' .. key } or value
+end
 
 local stamp, act, lease, own, who, fresh = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[4], ARGV[5], tonumber(ARGV[6])
 local record = redis.call('GET', KEYS[2])
@@ -27,11 +34,13 @@ for i = 7, #ARGV do known[ARGV[i]] = true end
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local lines, others, strange = {}, {}, false
-local added, oldest, last = now, now, now + lease
+local added, last, owner = now, now + lease, who:match('own=%x+$')
 local longest = last
-local stored = redis.pcall('GET', KEYS[1])
-if type(stored) == 'table' then return stored.err:find('^WRONGTYPE') and { err = 'FORMAT ' .. KEYS[1] } or stored end
-for line in (stored or ''):gmatch('[^\n]+') do
+local stored, failure = text(KEYS[1])
+if failure then return failure end
+local set_record, failure = text(KEYS[4])
+if failure then return failure end
+for line in stored:gmatch('[^\n]+') do
   local since, confirmed, locks, ends, user, view = line:match('^(%d+) (%d+) (%d+) (%d+) (%S+) (.+)$')
   if not view then return { err = 'FORMAT ' .. KEYS[1] } end
   since, confirmed, locks, ends = tonumber(since), tonumber(confirmed), tonumber(locks), tonumber(ends)
@@ -41,14 +50,15 @@ for line in (stored or ''):gmatch('[^\n]+') do
     line = ('%.0f %.0f %.0f %.0f %s %s'):format(since, confirmed, locks, ends, user, view)
   end
   if ends > now then
-    if view == own then
+    if view == own and user:match('own=%x+$') == owner then
       -- Another client of the same list may need it for longer.
       added, last = math.min(since, now), math.max(last, ends)
       fresh = math.max(fresh, confirmed + locks - now)
-      oldest = math.min(oldest, added)
     else
-      if known[view] then oldest = math.min(oldest, since) else strange = true end
       lines[#lines + 1] = line
+    end
+    if view ~= own then
+      strange = strange or not known[view]
       local n = #others
       others[n + 1], others[n + 2] = view, ends - now
       others[n + 3], others[n + 4] = math.max(confirmed + locks - now, 0), user
@@ -64,4 +74,4 @@ if act == 'keep' or act == 'add' and not strange then
   redis.call('SET', KEYS[3], ('%.0f %s %s'):format(now, who, own), 'PX', ('%.0f'):format(lease))
   there = 1
 end
-return { there, now - oldest, tonumber(told), now, others, record:match('\n.*') or '' }
+return { there, tonumber(told), time[1] * 1000000 + time[2], others, record:match('\n.*') or '', set_record }

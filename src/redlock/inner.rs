@@ -24,7 +24,7 @@ tokio::task_local! {
 
 pub(super) struct Inner {
     pub(super) prefix: String,
-    pub(super) defaults: LockOptions,
+    defaults: LockOptions,
     pub(super) cleanup: Cleanup,
     pub(super) acquires: Arc<Acquires>,
     pub(super) queues: Queues<Arc<SharedFailure>>,
@@ -71,6 +71,12 @@ impl Inner {
             queues,
             clients,
         }
+    }
+
+    /// Returns the defaults of a request that is made now.
+    pub(super) fn defaults(&self) -> LockOptions {
+        let stored = self.cleanup.context().set.connector.window();
+        self.defaults.clone().under(stored)
     }
 
     pub(super) fn inspector(&self) -> Inspector {

@@ -37,7 +37,7 @@ impl<R> LockRequest<R> {
     pub(super) fn new(redlock: Arc<Inner>, resources: R) -> Self {
         let options = LockOptions {
             location: Some(Location::caller()),
-            ..redlock.defaults.clone()
+            ..redlock.defaults()
         };
         LockRequest {
             redlock,

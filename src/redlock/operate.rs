@@ -120,13 +120,13 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe: nodes may keep the lock for longer.
     pub async fn attach(&self, detached: &DetachedLease) -> Result<Lease, AttachError> {
-        if self.inner.defaults.only_observes {
+        if self.inner.defaults().only_observes {
             return Err(AttachError::Observer);
         }
         let options = LockOptions {
             ttl: Some(detached.ttl()),
             fencing: detached.fencing_token().is_some(),
-            ..self.inner.defaults.clone()
+            ..self.inner.defaults()
         };
         self.detached(detached, &options)?.attach().await
     }
@@ -143,7 +143,7 @@ impl Redlock {
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
     pub async fn release_detached(&self, detached: &DetachedLease) -> Result<ReleaseOutcome, ConfigError> {
-        let release = self.detached(detached, &self.inner.defaults)?;
+        let release = self.detached(detached, &self.inner.defaults())?;
         let pending = OutcomeGuard::release(None);
         let outcome = release.release().await;
         pending.ended(outcome.kind());

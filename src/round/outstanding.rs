@@ -105,7 +105,8 @@ pub(crate) fn ask(
 ) -> Outstanding {
     let _entered = context.runtime.enter();
     let node = nodes[number].clone();
-    (request.view, request.floor) = (nodes.view().id, nodes.view().floor);
+    let view = nodes.view();
+    (request.view, request.origin, request.floor) = (view.id, view.origin, view.floor);
     Outstanding {
         number,
         context: context.clone(),

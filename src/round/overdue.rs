@@ -1,4 +1,4 @@
-//! Nodes whose votes count in a moment: this process did not run for a while, or the set of nodes has just changed.
+//! Nodes whose votes count in a moment: this process did not run for a while, its connections were closed, or the set of nodes has just changed.
 
 use std::time::Duration;
 
@@ -11,20 +11,32 @@ use crate::sys::timer::sleep_until;
 use crate::votes::Votes;
 
 /// Returns whether another request may have more success. A process that was stopped for longer than other clients rely on looks at
-/// its nodes again as soon as it runs, and until then their votes do not count. Neither do those of nodes that have just joined. If
-/// `votes` are of such a moment, or of an earlier view, this waits until a quorum counts, but not longer than `limit`.
+/// its nodes again as soon as it runs, and until then their votes do not count. Neither do those of nodes that have just joined, or
+/// whose connection was closed. If `votes` are of such a moment, or of an earlier view, this waits until a quorum counts, but not
+/// longer than `limit`.
 pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context) -> bool {
     let nodes = context.nodes();
     let is_outdated =
         |fault: &Fault| matches!(fault, Fault::Unregistered | Fault::OtherView(_) | Fault::NoMember);
-    if !votes.any_fault(is_outdated) && !nodes.lists().is_joint() {
+    let is_closed =
+        |fault: &Fault| matches!(fault, Fault::Disconnected { .. } | Fault::ConnectionLost { .. });
+    let was_outdated = votes.any_fault(is_outdated) || nodes.lists().is_joint();
+    let mut overdue: FuturesUnordered<_> = nodes.iter().filter_map(|node| node.overdue()).collect();
+    if !was_outdated && (overdue.is_empty() || !votes.any_fault(is_closed)) {
         return false;
     }
+    // New connections do not help with a node that has failed in another way.
+    let has_failed = |node: usize| {
+        let vote = votes.iter().find(|vote| vote.node == *nodes[node].name());
+        !was_outdated
+            && vote.is_some_and(|vote| matches!(&vote.answer, Some(Err(fault)) if !is_closed(fault)))
+    };
     let counts = |node: usize| {
-        matches!(nodes[node].status(), NodeState::Up { .. }) && nodes[node].left_out(None).is_none()
+        matches!(nodes[node].status(), NodeState::Up { .. })
+            && nodes[node].left_out(None).is_none()
+            && !has_failed(node)
     };
     let enough = || nodes.lists().have_quorum(counts);
-    let mut overdue: FuturesUnordered<_> = nodes.iter().filter_map(|node| node.overdue()).collect();
     let looked = async { while !enough() && overdue.next().await.is_some() {} };
     tokio::select! {
         biased;

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::ops::Add;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -57,6 +57,7 @@ pub(crate) struct Clock {
     /// The number of clock jumps noticed. After each, deadlines must be computed anew.
     jumps: Arc<ChangeCount>,
     leases: Arc<watch::Sender<usize>>,
+    has_detached: Arc<AtomicBool>,
 }
 
 impl Clock {
@@ -66,6 +67,7 @@ impl Clock {
             last_slept: Arc::default(),
             jumps: Arc::default(),
             leases: Arc::new(watch::Sender::new(0)),
+            has_detached: Arc::default(),
         }
     }
 
@@ -120,6 +122,16 @@ impl Clock {
 
     pub(crate) fn has_leases(&self) -> bool {
         self.leases() > 0
+    }
+
+    /// Records that a lease goes on without being counted.
+    pub(crate) fn lease_detached(&self) {
+        self.has_detached.store(true, Relaxed);
+    }
+
+    /// Returns whether a lease of this manager may be valid, here or in another process.
+    pub(crate) fn may_have_leases(&self) -> bool {
+        self.has_leases() || self.has_detached.load(Relaxed)
     }
 
     /// Looks for suspensions while there are leases. Ends when the manager and all its leases are gone.

@@ -159,7 +159,12 @@ async fn a_mistyped_handle_lengthens_neither_the_lock_nor_the_window() {
     for (words, code, said) in [
         (format!("extend {handle}"), 0, "valid for another 4m"),
         (format!("extend {long}"), 2, "acquired with"),
-        (format!("extend --guard-window 5m {long}"), 2, "--guard-window 5m"),
+        (format!("extend --guard-window 5m {long}"), 2, "acquired with"),
+        (
+            format!("extend --guard-window 1m {handle}"),
+            0,
+            "valid for another 4m",
+        ),
         (format!("extend {long}s"), 79, "lost"),
         (
             format!("extend {}", handle.replacen(":1", ":2", 1)),

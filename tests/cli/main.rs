@@ -29,6 +29,7 @@ mod suspending;
 mod terminal;
 mod testbeds;
 mod top;
+mod window;
 
 use quorlock::testbed::Testbed;
 

@@ -127,7 +127,9 @@ async fn status_tells_the_nodes_that_are_left_out() {
     assert_eq!(output.status.code(), Some(69), "{shown}");
     let node = testbed.nodes()[0].addr();
     assert!(
-        shown.contains(&format!("{node}: up, but its memory began or was restored ")),
+        shown.contains(&format!(
+            "{node}: up, but was started, emptied or added to this list of nodes "
+        )),
         "{shown}"
     );
     assert!(
@@ -262,6 +264,7 @@ async fn each_command_tells_its_own_exit_codes() {
         ("show", &[0, 2, 69, 71, 78]),
         ("break", &[0, 2, 69, 71, 75, 78]),
         ("members", &[0, 2, 69, 71, 75, 78]),
+        ("window", &[0, 2, 69, 71, 75, 78]),
         ("exporter", &[0, 2, 71]),
         ("top", &[0, 2, 71]),
         ("bench", &[0, 2, 69, 71, 78]),

@@ -187,6 +187,7 @@ async fn a_member_that_is_missing_renamed_or_added_is_noticed() {
         ("show", &["r"]),
         ("status", &[]),
         ("members", &[]),
+        ("window", &[]),
         ("locks", &["--holders"]),
     ] {
         let command = [&[name, "--json", "--connect-timeout", "1s"], arguments].concat();

@@ -97,8 +97,9 @@ async fn the_write_leaves_nothing_and_needs_its_rights() {
         "{told}"
     );
     assert_eq!(status(&testbed.urls(), &[]).await.0, Some(0));
-    let keys = node.command(&["EVAL", "return table.concat(redis.call('KEYS', '*'))", "0"]);
-    assert_eq!(keys.await.unwrap().as_str(), Some("quorlock:#node"));
+    let sorted = "local keys = redis.call('KEYS', '*'); table.sort(keys); return table.concat(keys, ' ')";
+    let keys = node.command(&["EVAL", sorted, "0"]).await;
+    assert_eq!(keys.unwrap().as_str(), Some("quorlock:#node quorlock:#set#views"));
 }
 
 /// What is wrong with the other nodes does not depend on whether there is a quorum.

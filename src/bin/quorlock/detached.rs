@@ -22,7 +22,7 @@ use crate::{acquire, locking, out};
 const CLOCKS_DIFFER: Duration = Duration::from_secs(5);
 
 pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, Failure> {
-    locking::check(&arguments.resource, &arguments.lock, report)?;
+    locking::check(&arguments.resource, &arguments.lock)?;
     let urls = nodes::urls(&arguments.nodes)?;
     let mut signals = Signals::for_command()?;
     let connecting = async {
@@ -33,6 +33,12 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
+    locking::check_window(
+        redlock.guard_window(),
+        &arguments.lock.times,
+        !arguments.lock.no_restart_guard,
+        report,
+    );
     let mut request = redlock.lock(&arguments.resource).min_hold(arguments.min_hold);
     if let Some(most) = arguments.max_hold {
         request = request.max_hold(most);
@@ -135,25 +141,16 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
 
 /// Refuses a TTL that looks mistyped, before a client registers it as its guard window.
 ///
-/// Without `--guard-window`, the nodes tell: a lock's keys never expire earlier than a TTL after its owner token was made.
+/// The nodes tell: a lock's keys never expire earlier than a TTL after its owner token was made.
 async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Failure> {
     if handle.ttl() <= arguments.guard_window.unwrap_or(locking::USUAL_WINDOW) {
         return Ok(());
     }
-    let ttl = humantime::format_duration(handle.ttl());
-    let refused = |limit: String| {
-        Failure::usage(format!(
-            "the handle's TTL of {ttl} is longer than {limit}: give the handle as it was printed. If the TTL is right, give all \
-             clients of these nodes --guard-window '{ttl}', this one too"
-        ))
-    };
-    if let Some(window) = arguments.guard_window {
-        return Err(refused(format!(
-            "--guard-window {}",
-            humantime::format_duration(window)
-        )));
-    }
     let observer = nodes::connect(&arguments.existing).await?;
+    // A stored window limits the TTL by itself.
+    if observer.guard_window().is_some() {
+        return Ok(());
+    }
     let lock = observer
         .inspect(handle.resource())
         .await
@@ -176,7 +173,11 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
     let age = now.duration_since(handle.owner().began().unwrap_or(now));
     match handle.ttl() <= age.unwrap_or_default() + remaining + CLOCKS_DIFFER {
         true => Ok(()),
-        false => Err(refused("the one that the lock was acquired with".to_owned())),
+        false => Err(Failure::usage(format!(
+            "the handle's TTL of {ttl} is longer than the one that the lock was acquired with: give the handle as it was printed. If \
+             the TTL is right, give all clients of these nodes --guard-window '{ttl}', this one too",
+            ttl = humantime::format_duration(handle.ttl())
+        ))),
     }
 }
 
@@ -206,7 +207,10 @@ fn lost(what: &str) -> Failure {
 /// Returns a builder for the handle's nodes.
 fn builder(arguments: &Handle) -> Result<RedlockBuilder, Failure> {
     let builder = nodes::builder_for(&arguments.existing)?;
-    Ok(builder.guard_window(arguments.guard_window.unwrap_or(locking::USUAL_WINDOW)))
+    Ok(arguments
+        .guard_window
+        .into_iter()
+        .fold(builder, RedlockBuilder::guard_window))
 }
 
 async fn connect(builder: RedlockBuilder) -> Result<Redlock, Failure> {

@@ -12,7 +12,7 @@ use crate::report::{Report, escape_control_characters};
 use crate::{locking, nodes, out};
 
 pub(crate) async fn doctor(arguments: Doctor, report: &Report) -> Result<u8, Failure> {
-    locking::check_window(&arguments.times, true, report);
+    locking::check_window(None, &arguments.times, true, report);
     let builder = nodes::builder_for(&arguments.existing)?;
     let found = locking::with_times(builder, &arguments.times)
         .check_up()

@@ -143,6 +143,15 @@ Exit codes:
    78  more than one list of nodes is in use; a new node may not vote, is of another set, or its
        clock is behind";
 
+pub(crate) const OF_WINDOW: &str = "\
+Exit codes:
+    0  the window is shown, or stored on all nodes
+    2  usage error: options, URLs, durations
+   69  no quorum of nodes answers; to store it, not all nodes answer
+   71  the result could not be printed
+   75  a client may hold locks for longer than the new window
+   78  a node may not vote; the set was changed to unknown nodes";
+
 pub(crate) const OF_EXPORTER: &str = "\
 Exit codes:
     0  Ctrl-C or TERM ended it

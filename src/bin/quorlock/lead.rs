@@ -31,12 +31,12 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
         &arguments.times,
     );
     builder.check_resource(name).map_err(Failure::usage)?;
-    locking::check_window(&arguments.times, true, report);
     let mut signals = Signals::for_command()?;
     let redlock = match signals.or(nodes::connect_to_any(builder)).await {
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
+    locking::check_window(redlock.guard_window(), &arguments.times, true, report);
     let candidate = Candidate {
         election: redlock.election(name),
         name,

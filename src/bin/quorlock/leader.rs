@@ -14,7 +14,7 @@ use crate::{holder, nodes, out, show};
 
 pub(crate) async fn leader(arguments: Leader, report: &Report) -> Result<u8, Failure> {
     let name = &arguments.election;
-    let redlock = nodes::look(&arguments.existing).await?;
+    let redlock = nodes::look(&arguments.inspected).await?;
     let election = redlock.election(name);
     let print = |state: &ElectionState| {
         let line = || format!("{}\n", escape_control_characters(&words(name, state)));

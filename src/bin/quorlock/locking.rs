@@ -29,7 +29,7 @@ pub(crate) fn builder(
 }
 
 pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> RedlockBuilder {
-    builder = builder.ttl(times.ttl);
+    builder = builder.ttl(times.ttl).accept_eviction(times.accept_eviction);
     if let Some(window) = times.guard_window {
         builder = builder.guard_window(window);
     }
@@ -39,24 +39,24 @@ pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> Redl
     builder
 }
 
-/// Checks what can be checked before connecting. Warns of a window that has no effect, or is too short for other clients.
-pub(crate) fn check(resource: &str, lock: &Locking, report: &Report) -> Result<(), Failure> {
-    Redlock::builder()
-        .key_prefix(&lock.key_prefix)
-        .check_resource(resource)
-        .map_err(Failure::usage)?;
-    check_window(&lock.times, !lock.no_restart_guard, report);
-    Ok(())
+/// Checks what can be checked before connecting.
+pub(crate) fn check(resource: &str, lock: &Locking) -> Result<(), Failure> {
+    let builder = Redlock::builder().key_prefix(&lock.key_prefix);
+    builder.check_resource(resource).map_err(Failure::usage)
 }
 
-/// Warns of a guard window that has no effect, or is too short for other clients.
-pub(crate) fn check_window(times: &LockTimes, is_guarded: bool, report: &Report) {
+/// Warns of a guard window that has no effect, or is too short for other clients. One that is `stored` on the nodes holds for all.
+pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guarded: bool, report: &Report) {
+    if stored.is_some() {
+        return;
+    }
     let shown = humantime::format_duration;
     let ttl = shown(times.ttl);
     let text = match times.guard_window {
         None if is_guarded && times.ttl > USUAL_WINDOW => format!(
             "--ttl {ttl} is longer than the usual guard window of {}: when a node has lost its data, other clients would use it \
-             again while this lock is held. Give all clients of these nodes --guard-window {ttl}, this one too",
+             again while this lock is held. Give all clients of these nodes --guard-window {ttl}, this one too, unless \
+             `quorlock window` has stored one for all",
             shown(USUAL_WINDOW)
         ),
         Some(window) if window < times.ttl => format!(

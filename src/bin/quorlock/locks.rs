@@ -18,7 +18,7 @@ use crate::{holder, nodes, out};
 const UNKNOWN: &str = "clients that their keys do not name (quorlock 0.1, or another library)";
 
 pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failure> {
-    let redlock = look(&arguments.existing).await?;
+    let redlock = look(&arguments.inspected).await?;
     let mut locks = match arguments.leaked {
         true => redlock.locks_and_counters(&arguments.pattern),
         false => redlock.locks(&arguments.pattern),

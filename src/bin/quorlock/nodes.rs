@@ -9,7 +9,7 @@ use quorlock::testbed::{Testbed, TestbedError};
 use quorlock::{ConnectError, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
 use tokio::time::timeout;
 
-use crate::args::{Existing, Nodes};
+use crate::args::{Existing, Inspected, Nodes};
 use crate::credentials;
 use crate::end::End;
 use crate::event::{Event, Weight};
@@ -125,8 +125,9 @@ pub(crate) fn builder_for(existing: &Existing) -> Result<RedlockBuilder, Failure
 }
 
 /// Connects to nodes to look at locks, without taking part. Fewer nodes than a quorum are enough.
-pub(crate) async fn look(existing: &Existing) -> Result<Redlock, Failure> {
-    connect_to_any(observer(existing)?).await
+pub(crate) async fn look(inspected: &Inspected) -> Result<Redlock, Failure> {
+    let (builder, window) = (observer(&inspected.existing)?, inspected.guard_window);
+    connect_to_any(window.into_iter().fold(builder, RedlockBuilder::guard_window)).await
 }
 
 /// Connects. Fewer nodes than a quorum are enough.
@@ -211,7 +212,10 @@ pub(crate) fn forgetful(redlock: &Redlock) -> Vec<(Arc<str>, Fault)> {
 
 /// Returns whether the fault says that the node has lost what it knew.
 pub(crate) fn may_have_forgotten(fault: &Fault) -> bool {
-    matches!(fault, Fault::Restarted { .. } | Fault::Replaced { .. })
+    matches!(
+        fault,
+        Fault::Restarted { .. } | Fault::Evicted { .. } | Fault::Replaced { .. }
+    )
 }
 
 /// Warns of nodes that may have forgotten locks.

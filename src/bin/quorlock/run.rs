@@ -36,7 +36,7 @@ pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure>
         arguments.max_hold,
     )?;
     command::look_for(&arguments.job.command)?;
-    locking::check(&arguments.resource, &arguments.lock, report)?;
+    locking::check(&arguments.resource, &arguments.lock)?;
     let (min_hold, ttl) = (arguments.min_hold, arguments.lock.times.ttl);
     if min_hold > ttl {
         return Err(Failure::usage(format!(
@@ -84,6 +84,12 @@ async fn with_nodes(
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
+    locking::check_window(
+        redlock.guard_window(),
+        &arguments.lock.times,
+        !arguments.lock.no_restart_guard,
+        report,
+    );
     // The guard gets ready while the lock is being acquired.
     let guard = Guard::start(times.kill_after)?;
     let lease = match signals.or(lock(arguments, &redlock, report)).await {

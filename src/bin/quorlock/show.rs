@@ -11,7 +11,7 @@ use crate::report::{Report, escape_control_characters};
 use crate::{holder, locks, nodes, out};
 
 pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure> {
-    let redlock = look(&arguments.existing).await?;
+    let redlock = look(&arguments.inspected).await?;
     let lock = redlock
         .inspect(&arguments.resource)
         .await

@@ -117,12 +117,12 @@ impl Verdict {
 }
 
 pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Failure> {
-    locking::check_window(&arguments.times, true, report);
     let builder = nodes::builder_for(&arguments.existing)?.observe();
     let (redlock, error) = locking::with_times(builder, &arguments.times)
         .connect_without_quorum()
         .await
         .map_err(|error| nodes::not_connected(&error))?;
+    locking::check_window(redlock.guard_window(), &arguments.times, true, report);
     let lines = lines(&redlock).await;
     let view = redlock.watch_nodes().borrow().clone();
     if view.target().is_some() {

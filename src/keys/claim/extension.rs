@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{Claim, PossibleKey, counting, expired_at, late_by};
 use crate::keys::pending_delete::DeleteHorizon;
-use crate::node::{Action, Answer, Node};
+use crate::node::Action;
 use crate::options::LockSettings;
 use crate::round::{Outstanding, Round, ask};
 
@@ -52,9 +52,6 @@ impl Claim {
             self.cleanup.context(),
         )
     }
-
-    /// Takes in a node's answer to that. The claim needs nothing of it.
-    pub(crate) fn healed(&mut self, _node: &Arc<dyn Node>, _answer: &Answer) {}
 
     /// Moves a won claim to the nodes of the latest view. Keys on nodes that have left expire.
     pub(crate) fn move_to_latest_view(&mut self) {

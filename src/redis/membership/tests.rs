@@ -1,4 +1,5 @@
 use super::*;
+use crate::protocol::set_record::Sighting;
 use crate::sys::clock::Clock;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -13,8 +14,15 @@ struct Client {
 
 impl Client {
     fn new() -> Client {
-        let mut membership = Membership::new(PERIOD, Participation::Full);
-        membership.set_nodes(ADDRESSES.into_iter().map(Arc::from), false);
+        let mut membership = Membership::new(Rules {
+            window: 6 * PERIOD,
+            is_window_set: false,
+            longest_ttl: 6 * PERIOD,
+            is_guarded: true,
+            accepts_eviction: false,
+            participation: Participation::Full,
+        });
+        membership.set_nodes(ADDRESSES.into_iter().map(Arc::from), None);
         Client {
             membership,
             now: Clock::new(Arc::new(|| Duration::ZERO)).now(),
@@ -42,9 +50,9 @@ impl Client {
         }
         let beginning = self.membership.begin(self.now, connected.iter().copied());
         self.membership.judge(self.now, &beginning.view, &answers);
-        let (decisions, _) =
-            self.membership
-                .decide(self.now, self.now, &beginning.view, &connected, &answers);
+        let decisions = self
+            .membership
+            .decide(self.now, self.now, &beginning.view, &connected, &answers);
         let admission = |(number, decision)| match decision {
             Decision::Admit(_, admission) => Some((number, admission)),
             Decision::Full => None,
@@ -72,20 +80,25 @@ fn memory(number: usize) -> MemoryId {
     MemoryId::from(number as u128)
 }
 
-/// Returns the answer of a node on which this client's list has stood for long.
+/// Returns the answer of a node that has taken this client's registration.
 fn answer(number: usize) -> LookAnswer {
     LookAnswer {
         number,
-        connection: 0,
         memory: memory(number),
-        counts: true,
         registered: Registered {
             added: true,
             is_full: false,
             acceptor: String::new(),
-            standing: 60 * SECOND,
             registered_at_millis: 0,
-            now_millis: 0,
+            node: Sighting {
+                record: format!("1 {} {1:016} {1:016} + run -", memory(number), 0)
+                    .parse()
+                    .unwrap(),
+                set_record: None,
+                now: 0,
+                may_evict: false,
+                evictions: None,
+            },
             others: Vec::new(),
         },
     }
@@ -109,7 +122,6 @@ fn objection(admission: &Admission, now: Moment) -> Option<&'static str> {
     admission.objection_to_locks(true, now).map(|fault| match fault {
         crate::node::Fault::OtherNodes(_) => "other nodes",
         crate::node::Fault::Replaced { .. } => "replaced",
-        crate::node::Fault::Unsettled { .. } => "unsettled",
         crate::node::Fault::Unregistered => "unregistered",
         _ => "something else",
     })
@@ -152,33 +164,13 @@ fn a_doubt_ends_with_the_memory_that_it_is_about() {
 }
 
 #[test]
-fn others_have_to_be_met_anew_over_a_new_connection() {
-    let mut client = Client::new();
-    let over = |connection| LookAnswer {
-        connection,
-        ..answer(0)
-    };
-    let decisions = client.look_after(SECOND, over(1)).unwrap();
-    assert_eq!(objection(&decisions, client.now), Some("unsettled"));
-    let settled = client.look_after(3 * SECOND, over(1)).unwrap();
-    assert_eq!(objection(&settled, client.now), None);
-    let again = client.look_after(SECOND, over(2)).unwrap();
-    assert_eq!(objection(&again, client.now), Some("unsettled"));
-    let settled = client.look_after(3 * SECOND, over(2)).unwrap();
-    assert_eq!(objection(&settled, client.now), None);
-}
-
-#[test]
-fn a_client_that_is_registered_everywhere_has_been_met() {
-    let mut client = Client::new();
-    let young = |number| LookAnswer {
-        counts: false,
-        ..answer(number)
-    };
-    let decisions = client.look([answer(0), answer(1), young(2)]);
-    assert_eq!(objection(&decisions[0].1, client.now), Some("unsettled"));
-    let decisions = client.look([0, 1, 2].map(answer));
-    assert_eq!(objection(&decisions[0].1, client.now), None);
+fn a_memory_that_cannot_be_reached_is_registered_only_while_its_votes_count() {
+    let mut client = Client::admitted();
+    for (pause, known) in [(PERIOD, 3), (SECOND, 1)] {
+        client.now = client.now + pause;
+        let beginning = client.membership.begin(client.now, [(0, memory(0))].into_iter());
+        assert_eq!(beginning.view.known(), known);
+    }
 }
 
 #[test]
@@ -216,12 +208,9 @@ fn a_node_that_is_full_keeps_what_it_was_told_and_admits_nothing_new() {
 #[test]
 fn a_node_has_forgotten_if_it_knows_less_than_it_was_told() {
     let mut client = Client::new();
-    let mut remembers = |number: usize, registered_at_millis, now_millis| {
-        let registered = Registered {
-            registered_at_millis,
-            now_millis,
-            ..answer(0).registered
-        };
+    let mut remembers = |number: usize, registered_at_millis, now_millis: i64| {
+        let mut registered = answer(0).registered;
+        (registered.registered_at_millis, registered.node.now) = (registered_at_millis, now_millis * 1_000);
         client
             .membership
             .remembers(0, memory(number), &registered, 10 * SECOND)

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
@@ -24,6 +25,8 @@ pub(super) struct State {
     pub(super) up: Option<(Arc<Link>, Writer)>,
     pub(super) down: Fault,
     pub(super) admission: Admission,
+    /// Whether a good connection was closed, and the next one has neither failed nor been admitted.
+    pub(super) is_returning: bool,
     /// The memory that the last connection led to.
     pub(super) memory: Option<MemoryId>,
     pub(super) queue: VecDeque<PendingRequest>,
@@ -51,6 +54,7 @@ impl State {
                 reason: "no answer yet".into(),
             },
             admission: Admission::pending(),
+            is_returning: false,
             memory: None,
             queue: VecDeque::new(),
             prune_at: LONG_QUEUE,
@@ -66,6 +70,16 @@ impl State {
 
     pub(super) fn link(&self) -> Option<&Arc<Link>> {
         self.up.as_ref().map(|(link, _)| link)
+    }
+
+    /// Returns the objection to a lock, or else the guard's. A client need not be registered during the guard, so that says more.
+    pub(super) fn or_too_early(&self, objection: Option<Fault>, own: Option<Duration>) -> Option<Fault> {
+        let too_early = || self.link()?.too_early(&self.admission.guard, own);
+        match objection {
+            None => too_early(),
+            Some(Fault::Unregistered) if self.admission.fresh_until.is_some() => too_early().or(objection),
+            other => other,
+        }
     }
 
     pub(super) fn is_current(&self, link: &Arc<Link>) -> bool {

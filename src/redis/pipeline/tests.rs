@@ -10,7 +10,7 @@ use crate::node::{
 };
 use crate::protocol::agreed_view::AgreedView;
 use crate::protocol::token::FencingToken;
-use crate::redis::{AddressBook, NodeConfig, Participation, RedisConnector, Settings};
+use crate::redis::{AddressBook, NodeConfig, Participation, RedisConnector, Rules, Settings};
 use crate::sys::clock::{Clock, machine};
 use crate::testbed::Testbed;
 
@@ -25,10 +25,14 @@ async fn an_acquire_that_is_sent_again_changes_the_number_of_the_connection() {
     let settings = Settings {
         prefix: "quorlock:".into(),
         timeout: TEST_TIMEOUT,
-        window: TEST_TIMEOUT,
-        longest_ttl: TEST_TIMEOUT,
-        guard: None,
-        participation: Participation::Full,
+        rules: Rules {
+            window: TEST_TIMEOUT,
+            is_window_set: true,
+            longest_ttl: TEST_TIMEOUT,
+            is_guarded: false,
+            accepts_eviction: false,
+            participation: Participation::Full,
+        },
         client: LocalClient {
             id: ClientId::random(),
             info: None,

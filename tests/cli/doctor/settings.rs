@@ -193,9 +193,9 @@ async fn states_that_are_wrong_are_found() {
     for node in testbed.nodes() {
         let keys = tell(
             node,
-            &["EVAL", "return table.concat(redis.call('KEYS', '*'), ' ')", "0"],
+            &["EVAL", "local sorted = redis.call('KEYS', '*'); table.sort(sorted); return table.concat(sorted, ' ')", "0"],
         )
         .await;
-        assert_eq!(keys, "quorlock:#node");
+        assert_eq!(keys, "quorlock:#node quorlock:#set#views");
     }
 }

@@ -265,7 +265,7 @@ async fn nodes_that_are_down_at_first_join_by_themselves() {
     for node in &testbed.nodes()[3..] {
         node.kill().await.unwrap();
     }
-    // No client was registered on these nodes, so they vote only after the guard (M9).
+    // Restarted nodes vote only after the guard (M2).
     let short = Duration::from_secs(1);
     let builder = Redlock::builder().urls(testbed.urls()).guard_window(short);
     let redlock = builder.ttl(short).connect().await.unwrap();
@@ -287,7 +287,8 @@ async fn nodes_that_are_down_at_first_join_by_themselves() {
 #[tokio::test]
 async fn a_node_that_was_killed_rejoins_when_it_is_back() {
     let testbed = Testbed::start(5).await.unwrap();
-    let redlock = Redlock::connect(testbed.urls()).await.unwrap();
+    let builder = Redlock::builder().urls(testbed.urls());
+    let redlock = builder.guard_window(PATIENCE / 10).connect().await.unwrap();
     for round in 0..2 {
         let node = &testbed.nodes()[round];
         node.kill().await.unwrap();
@@ -319,7 +320,8 @@ async fn killed_nodes_forget_nothing_that_was_acknowledged() {
     for node in testbed.nodes() {
         node.restart(Data::Keep).await.unwrap();
     }
-    let second = builder().connect().await.unwrap();
+    // With the guard, the nodes would not be asked.
+    let second = builder().restart_guard(false).connect().await.unwrap();
     eventually("the nodes report the lock as held", || async {
         match second.lock("kept").try_acquire().await {
             Err(AcquireError::Held { .. }) => true,

@@ -5,28 +5,18 @@ use std::time::Duration;
 use quorlock::node::{Fault, NodeState, Unfit};
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{AcquireError, Lease, Redlock};
-use tokio::time::sleep;
 
 use crate::data_loss::records::{configure, durable, id, restart};
 use crate::data_loss::{LONG, WINDOW, all_up, grant, on};
 use common::eventually;
 
-/// Repeats a failing attempt until other lists have had their time (M8). Returns each node's fault; `None` without one.
+/// Makes an attempt that fails. Returns each node's fault; `None` without one.
 async fn faults(redlock: &Redlock) -> Vec<Option<Fault>> {
-    let give_up = tokio::time::Instant::now() + common::PATIENCE;
-    loop {
-        let error = redlock.lock("job").try_acquire().await.unwrap_err();
-        let votes = error.votes().unwrap().iter();
-        let faults: Vec<_> = votes
-            .map(|vote| vote.answer.clone().and_then(Result::err))
-            .collect();
-        let is_unsettled = |fault: &Option<Fault>| matches!(fault, Some(Fault::Unsettled { .. }));
-        if !faults.iter().any(is_unsettled) {
-            return faults;
-        }
-        assert!(tokio::time::Instant::now() < give_up, "{error}");
-        sleep(WINDOW / 10).await;
-    }
+    let error = redlock.lock("job").try_acquire().await.unwrap_err();
+    let votes = error.votes().unwrap().iter();
+    votes
+        .map(|vote| vote.answer.clone().and_then(Result::err))
+        .collect()
 }
 
 /// Returns whether the node is left out for about the locks' lifetime.
@@ -52,10 +42,13 @@ async fn votes(redlock: &Redlock, number: usize) {
 async fn while_a_node_forgets(guard: bool) -> (Testbed, Lease, Result<Lease, AcquireError>) {
     let testbed = durable(3).await;
     let first = on(&testbed).restart_guard(guard).connect().await.unwrap();
-    testbed.nodes()[2].kill().await.unwrap();
-    let lease = first.lock("job").acquire().await.unwrap();
+    let lease = common::acquire_on_all(&first, "job").await;
+    eventually("the last node has had the key", async || {
+        let deleted = testbed.nodes()[2].command(&["DEL", "quorlock:job"]).await;
+        deleted.unwrap().as_int() == Some(1)
+    })
+    .await;
     restart(&testbed, 1, Data::Wipe).await;
-    restart(&testbed, 2, Data::Keep).await;
     let second = on(&testbed).restart_guard(guard).connect().await.unwrap();
     all_up(&second, &testbed).await;
     votes(&second, 2).await;
@@ -90,24 +83,22 @@ async fn without_the_guard_it_does() {
     );
 }
 
-/// The node confirms renewals at once, and gives new locks once all clients could look at it (M9).
+/// The node confirms renewals at once. Its data may be an old image, so new locks wait for the guard (M2).
 #[tokio::test]
-async fn a_node_that_keeps_everything_votes_again_soon() {
+async fn a_node_that_keeps_everything_confirms_leases_and_gives_no_locks() {
     let testbed = durable(1).await;
     let redlock = on(&testbed).connect().await.unwrap();
     let known = id(&testbed.nodes()[0]).await;
+    let lease = redlock.lock("held").acquire().await.unwrap();
     for _ in 0..3 {
-        let lease = redlock.lock("held").acquire().await.unwrap();
         restart(&testbed, 0, Data::Keep).await;
         all_up(&redlock, &testbed).await;
         // A busy client's look may be too old for the vote to count.
         eventually("the lease is renewed", async || lease.extend().await.is_ok()).await;
-        drop(lease.release().await);
-        grant(&redlock.lock("job").within(LONG / 2)).await;
+        assert!(is_left_out(faults(&redlock).await[0].as_ref()));
     }
-    // New clients trust the node, too.
     let other = on(&testbed).connect().await.unwrap();
-    grant(&other.lock("job")).await;
+    assert!(is_left_out(faults(&other).await[0].as_ref()));
     assert_eq!(id(&testbed.nodes()[0]).await, known);
 }
 
@@ -246,7 +237,7 @@ async fn a_server_that_is_seen_to_forget_is_not_trusted_for_what_it_was_before()
     assert!(is_left_out(faults(&other).await[0].as_ref()));
 }
 
-/// The restarted server reads a file that lacks the latest data. A running client finds its registration missing (M9).
+/// The restarted server reads a file that lacks the latest data.
 #[tokio::test]
 async fn a_server_that_was_told_to_write_nothing_for_a_while_is_left_out() {
     let testbed = durable(1).await;

@@ -75,13 +75,13 @@ async fn records_have_keys_that_no_lock_can_have() {
     keys.sort_by_key(|key| key.as_str().map(|key| (key.ends_with("#client"), key.to_owned())));
     let keys: Vec<_> = keys.into_iter().map(|key| key.as_str().unwrap()).collect();
     assert!(
-        matches!(keys[..], ["app:#node", "app:#views", client] if client.ends_with("#client")),
+        matches!(keys[..], ["app:#node", "app:#set#views", "app:#views", client] if client.ends_with("#client")),
         "{keys:?}"
     );
     for (number, key) in keys.into_iter().enumerate() {
         let ttl = node.command(&["PTTL", key]).await.unwrap().as_int().unwrap();
-        // The record stays. Registrations expire soon after their clients.
-        assert_eq!(ttl == -1, number == 0, "{key}: {ttl} ms");
+        // The records stay. Registrations expire soon after their clients.
+        assert_eq!(ttl == -1, number < 2, "{key}: {ttl} ms");
     }
     for name in ["#node", "job#node", "#views", "0#client", "0#probe", "job#memory"] {
         let error = redlock.lock(name).try_acquire().await.unwrap_err();
@@ -201,45 +201,22 @@ async fn a_client_that_may_not_ask_for_settings_leaves_what_others_know() {
     assert_ne!(id(node).await, made[1]);
 }
 
-/// Without registrations, the data may be from long ago.
+/// Clients of version 0.2.0 count their guard from the record's first time.
 #[tokio::test]
-async fn a_restart_is_believed_only_while_clients_are_registered() {
+async fn a_durable_restart_keeps_the_id_and_moves_the_beginning_of_the_guard() {
     let testbed = durable(1).await;
     let node = &testbed.nodes()[0];
-    let short = Duration::from_millis(250);
-    for in_use in [false, true] {
-        let redlock = on(&testbed)
-            .ttl(short)
-            .guard_window(short)
-            .connect()
-            .await
-            .unwrap();
-        let before = parts(node, KEY).await;
-        assert_eq!(before[4], "+");
-        let in_use = in_use.then(|| on(&testbed));
-        let in_use = match in_use {
-            Some(builder) => Some(builder.connect().await.unwrap()),
-            None => None,
-        };
-        drop(redlock);
-        if in_use.is_none() {
-            eventually("no client is registered", async || {
-                let exists = node.command(&["EXISTS", "quorlock:#views"]).await.unwrap();
-                exists.as_int() == Some(0)
-            })
-            .await;
-        }
-        restart(&testbed, 0, Data::Keep).await;
-        let _next = on(&testbed).connect().await.unwrap();
-        let after = parts(node, KEY).await;
-        assert_eq!(
-            after[1] == before[1],
-            in_use.is_some(),
-            "{before:?}, then {after:?}"
-        );
-        let resumed: i64 = after[3].parse().unwrap();
-        assert_eq!(resumed > 0, in_use.is_some(), "{after:?}");
-    }
+    drop(on(&testbed).connect().await.unwrap());
+    let before = parts(node, KEY).await;
+    assert_eq!(before[4], "+");
+    node.command(&["DEL", "quorlock:#views"]).await.unwrap();
+    restart(&testbed, 0, Data::Keep).await;
+    let _next = on(&testbed).connect().await.unwrap();
+    let after = parts(node, KEY).await;
+    assert!(
+        after[1] == before[1] && after[2] > before[2],
+        "{before:?}, then {after:?}"
+    );
 }
 
 /// A full node cannot store registrations, but gives no locks to others, either.

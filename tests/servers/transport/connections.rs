@@ -116,6 +116,7 @@ async fn a_node_is_warned_of_once_and_not_with_each_connection() {
     let testbed = Testbed::builder()
         .nodes(1)
         .arg("appendonly", "no")
+        .arg("maxmemory-policy", "allkeys-lru")
         .start()
         .await
         .unwrap();
@@ -130,7 +131,9 @@ async fn a_node_is_warned_of_once_and_not_with_each_connection() {
     }
     let text = log.text();
     assert!(text.matches("node connected").count() > 3, "{text}");
-    assert_eq!(text.matches("appendonly is off").count(), 1, "{text}");
+    assert_eq!(text.matches("allkeys-lru").count(), 1, "{text}");
+    // Exclusion needs no persistence.
+    assert!(!text.contains("appendonly"), "{text}");
 }
 
 /// One line for each change, however often the nodes are tried meanwhile.

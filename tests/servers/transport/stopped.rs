@@ -1,5 +1,6 @@
 //! After a process was stopped, votes count only once it has looked at its nodes again (M3).
 
+use std::io::{Read, Write};
 use std::thread;
 use std::time::Duration;
 
@@ -52,4 +53,22 @@ async fn a_process_that_was_stopped_extends_its_lease_with_the_first_attempt() {
     }
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     testbed.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_process_whose_connections_were_closed_meanwhile_gets_a_lock_with_its_first_attempt() {
+    let testbed = testbed(3, false).await;
+    // The node budget bounds the wait for new connections.
+    let builder = Redlock::builder().urls(testbed.urls()).guard_window(TTL);
+    let redlock = builder.node_budget(TTL / 2).connect().await.unwrap();
+    for _ in 0..3 {
+        for node in testbed.nodes() {
+            let mut direct = std::net::TcpStream::connect(node.direct_addr()).unwrap();
+            direct.write_all(b"CLIENT KILL TYPE normal\r\n").unwrap();
+            direct.read_exact(&mut [0]).unwrap();
+        }
+        stop();
+        let lease = redlock.lock("r").try_acquire().await.unwrap();
+        assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    }
 }

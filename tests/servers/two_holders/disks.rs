@@ -31,11 +31,11 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn back_up(node: &TestNode) {
+pub(super) fn back_up(node: &TestNode) {
     copy(&data(node), &node.folder().join("backup"));
 }
 
-async fn put_back(node: &TestNode) -> Result<(), TestbedError> {
+pub(super) async fn put_back(node: &TestNode) -> Result<(), TestbedError> {
     node.kill().await?;
     fs::remove_dir_all(data(node)).unwrap();
     fs::rename(node.folder().join("backup"), data(node)).unwrap();

@@ -1,13 +1,16 @@
 //! Known ways to two holders at once, on real servers. Whatever happens to nodes, addresses, data and lists, no other client gets
 //! a held lock, and tokens rise.
 
+mod cold;
 mod databases;
 mod disks;
+mod eviction;
 mod growing;
 mod lists;
 mod losses;
 mod moved;
 mod names;
+mod others;
 mod replaced;
 mod replicas;
 mod tokens;

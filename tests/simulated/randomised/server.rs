@@ -8,11 +8,10 @@ use quorlock::simulation::{Action, OwnerToken, Reply};
 
 use crate::node_model::{self, Keyspace, Snapshot, change};
 use crate::randomised::connections::{Answer, Call, Probe};
-use crate::randomised::memory::{Durability, Finding, Look, MemoryId, Process, Record};
+use crate::randomised::memory::{Durability, Finding, MemoryId, Process, Record};
 use crate::randomised::plan::Plan;
 
 const ONE_SECOND: i64 = 1_000_000;
-const REGISTRATION: &str = "quorlock:#client";
 /// How often the state is saved for restarts with older data, and for how long, in milliseconds.
 const KEEPS_EVERY: u64 = 50;
 const KEEPS_FOR: u64 = 1_100;
@@ -131,7 +130,6 @@ impl Server {
     pub(crate) fn identify(
         &mut self,
         now: u64,
-        client: usize,
         sent_local: i64,
         random: u128,
         plan: &Plan,
@@ -139,21 +137,14 @@ impl Server {
         self.keyspace.now = self.clock.micros(now);
         let time = self.keyspace.now;
         let found: Option<Record> = self.record();
-        let look = Look {
-            is_taken: false,
-            has_registrations: self
-                .keyspace
-                .strings()
-                .any(|(key, _)| key.starts_with(REGISTRATION)),
-        };
         let finding = found.as_ref().map_or(Finding::New, |record| {
-            record.judge(&self.process(), self.durability(), look)
+            record.judge(&self.process(), self.durability())
         });
         let written = match &finding {
             Finding::Same => None,
             Finding::Renamed(record) => Some(record.to_string()),
             Finding::Resumed(record) => {
-                let (head, tail) = record.around_resumed();
+                let (head, tail) = record.around_since();
                 Some(format!("{head}{time:016}{tail}"))
             }
             Finding::New => {
@@ -163,7 +154,6 @@ impl Server {
         if let Some(record) = &written {
             self.write_record(record);
         }
-        self.register(client, plan);
         let (text, _) = change::record(&self.keyspace);
         let probe = Probe {
             run: self.run,
@@ -175,31 +165,8 @@ impl Server {
         (probe, written.map(|_| finding))
     }
 
-    /// Executes a look (M3). Registers the client if it expects this memory.
-    pub(crate) fn look(
-        &mut self,
-        now: u64,
-        client: usize,
-        taken_for: MemoryId,
-        plan: &Plan,
-    ) -> Option<MemoryId> {
-        self.keyspace.now = self.clock.micros(now);
-        let found = self.record().map(|record| record.id);
-        if found == Some(taken_for) {
-            self.register(client, plan);
-        }
-        found
-    }
-
-    fn record(&self) -> Option<Record> {
+    pub(crate) fn record(&self) -> Option<Record> {
         change::record(&self.keyspace).0.parse().ok()
-    }
-
-    /// Registers a client (M4). Only later starts of the server depend on that.
-    fn register(&mut self, client: usize, plan: &Plan) {
-        let life = plan.guard.unwrap_or_default() + plan.look_period();
-        let (key, life) = (format!("{REGISTRATION}{client}"), life.as_millis().to_string());
-        self.keyspace.execute(&["SET", &key, "", "PX", &life]);
     }
 
     pub(crate) fn keyspace(&mut self, now: u64) -> &mut Keyspace {

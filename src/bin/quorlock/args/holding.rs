@@ -148,7 +148,7 @@ pub(crate) struct Handle {
     handle: Option<String>,
     #[command(flatten)]
     pub(crate) existing: Existing,
-    /// How long a node gives no locks after its memory began: as for acquire [default: 30s]
+    /// How long a node gives no locks after its start: as for acquire [default: 30s]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
     pub(crate) guard_window: Option<Duration>,
 }

@@ -1,11 +1,11 @@
-//! The command that shows and changes the set of nodes.
+//! The commands that show and change the set of nodes, and its guard window.
 
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum};
 
 use super::Existing;
-use super::times::duration;
+use super::times::{duration, ttl};
 use crate::exit;
 
 /// Show the set of nodes and its clients, or change it while locks are held
@@ -66,4 +66,23 @@ pub(crate) enum MembersAction {
     Finish,
     /// Return to the old nodes, if a change is under way
     Undo,
+}
+
+/// Show the set's guard window, or store it on all nodes
+///
+/// A node that was started, emptied or found to evict gives no locks for this time, and up to 5s more. No TTL may be longer. Clients
+/// adopt the stored window within 5s. Without one, each client uses its own --guard-window.
+///
+/// Storing needs all nodes. A window is not shortened while a client may hold locks for longer. Listing clients needs the right +scan.
+#[derive(Debug, Args)]
+#[command(after_help = exit::OF_WINDOW)]
+pub(crate) struct Window {
+    /// The window to store, from 10ms to 365days: the longest TTL that any client needs
+    #[arg(value_name = "DURATION", value_parser = ttl)]
+    pub(crate) window: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) existing: Existing,
+    /// Shorten the window at once, and the registrations of all clients. Only if no lock is held for longer
+    #[arg(long, requires = "window")]
+    pub(crate) force: bool,
 }

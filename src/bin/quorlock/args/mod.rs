@@ -14,9 +14,9 @@ use std::path::PathBuf;
 use clap::{ArgAction, Args, Parser, Subcommand};
 
 pub(crate) use holding::{Acquire, Extend, Handle, Lead, Recipient, Release, Run, Supervised};
-pub(crate) use members::{Members, MembersAction};
+pub(crate) use members::{Members, MembersAction, Window};
 pub(crate) use operating::{Break, Doctor, Locks, Show, Status};
-pub(crate) use shared::{Existing, Locking, Nodes};
+pub(crate) use shared::{Existing, Inspected, Locking, Nodes};
 pub(crate) use shell::{Completions, Man};
 pub(crate) use times::{LockTimes, Wait};
 pub(crate) use trials::{Bench, Testbed};
@@ -56,6 +56,7 @@ pub(crate) enum Command {
     Show(Show),
     Break(Break),
     Members(Members),
+    Window(Window),
     Exporter(Exporter),
     Top(Top),
     Bench(Bench),

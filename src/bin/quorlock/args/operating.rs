@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::{Existing, LockTimes};
+use super::{Existing, Inspected, LockTimes};
 use crate::exit;
 
 /// Show which nodes are up, and why the others are not
@@ -52,7 +52,7 @@ pub(crate) struct Locks {
     #[arg(default_value = "*")]
     pub(crate) pattern: String,
     #[command(flatten)]
-    pub(crate) existing: Existing,
+    pub(crate) inspected: Inspected,
     /// Sum up by holder
     #[arg(long)]
     pub(crate) holders: bool,
@@ -74,7 +74,7 @@ pub(crate) struct Show {
     /// The lock's name
     pub(crate) resource: String,
     #[command(flatten)]
-    pub(crate) existing: Existing,
+    pub(crate) inspected: Inspected,
 }
 
 /// Take a lock away from its holder

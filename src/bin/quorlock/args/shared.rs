@@ -63,6 +63,16 @@ pub(crate) struct Existing {
     pub(crate) key_prefix: String,
 }
 
+/// The same, for commands that say whether a lock is free.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Inspected {
+    #[command(flatten)]
+    pub(crate) existing: Existing,
+    /// The guard window of the clients: for so long, a restarted node may lack a held lock [default: 30s]
+    #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
+    pub(crate) guard_window: Option<Duration>,
+}
+
 /// How to acquire a lock.
 #[derive(Debug, Args)]
 pub(crate) struct Locking {
@@ -91,7 +101,7 @@ pub(crate) struct Locking {
     /// Acquire the lock without a fencing token, as other Redlock clients do. QUORLOCK_FENCING_TOKEN is then not set
     #[arg(long, env = "QUORLOCK_NO_FENCING", conflicts_with = "counter_retention")]
     pub(crate) no_fencing: bool,
-    /// Use nodes whose memory has just begun, although they may have forgotten locks that are still held
+    /// Use nodes that have just started, although they may have forgotten locks that are still held
     #[arg(long, conflicts_with = "guard_window")]
     pub(crate) no_restart_guard: bool,
 }

@@ -6,17 +6,20 @@ use std::time::Duration;
 use clap::Args;
 use quorlock::{MAX_TTL, MIN_TTL};
 
-/// The times that matter to other clients, too.
+/// The settings that matter to other clients, too.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LockTimes {
     /// The TTL, from 10ms (run: 40ms) to 365days: how long the lock stays held after a crash of this machine. A node may take a
     /// tenth of it to answer
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_TTL", default_value = "30s", value_parser = ttl)]
     pub(crate) ttl: Duration,
-    /// How long a node that started empty or was restored gives no locks: this time, or the TTL if that is longer, and up to 5s
-    /// more. Set it to the longest TTL that any client uses on these nodes [default: 30s]
+    /// How long a node that was started or emptied gives no locks: this time, or the TTL if that is longer, and up to 5s more. It must
+    /// cover the longest TTL of any client; a window that `quorlock window` has stored replaces the default [default: 30s]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
     pub(crate) guard_window: Option<Duration>,
+    /// Take locks on nodes that evict keys, although an evicted lock can have two holders
+    #[arg(long, env = "QUORLOCK_ACCEPT_EVICTION")]
+    pub(crate) accept_eviction: bool,
     /// How long the nodes keep the counter of the fencing tokens after the last grant: at least ten
     /// TTLs, or 5s if that is more; or "forever" [default: 24h, or ten TTLs if that is more]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_COUNTER_RETENTION", value_parser = retention)]

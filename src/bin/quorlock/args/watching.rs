@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::times::within;
-use super::{Existing, LockTimes};
+use super::{Existing, Inspected, LockTimes};
 use crate::exit;
 
 /// Serve metrics of the nodes and their locks for Prometheus, and a page for people
@@ -76,7 +76,7 @@ pub(crate) struct Leader {
     /// The election's name
     pub(crate) election: String,
     #[command(flatten)]
-    pub(crate) existing: Existing,
+    pub(crate) inspected: Inspected,
     /// Print a line for each change, until Ctrl-C
     #[arg(long)]
     pub(crate) watch: bool,

@@ -24,7 +24,7 @@ const FRESH: Duration = Duration::from_secs(5);
 
 pub(crate) async fn exporter(arguments: Exporter, report: &Report) -> Result<End, Failure> {
     let mut heard = Signals::listen(&signals::END)?;
-    locking::check_window(&arguments.times, true, report);
+    locking::check_window(None, &arguments.times, true, report);
     let listen = async {
         let listener = TcpListener::bind(arguments.listen).await?;
         let address = listener.local_addr()?;

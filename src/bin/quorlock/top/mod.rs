@@ -38,7 +38,7 @@ const REDRAW: Duration = Duration::from_secs(1);
 
 pub(crate) async fn top(arguments: Top, report: &Report) -> Result<End, Failure> {
     let mut heard = Signals::listen(&signals::END)?;
-    locking::check_window(&arguments.times, true, report);
+    locking::check_window(None, &arguments.times, true, report);
     if !has_screen(report) {
         let looked = async { Ok(start(&arguments).await?.survey().await) };
         let survey = match heard.or(looked).await {

@@ -7,7 +7,7 @@ use crate::randomised::memory::Finding;
 impl World {
     pub(super) fn connect(&mut self, client: usize, server: usize, sent_local: i64) {
         let random = self.rng.u128(..);
-        let (probe, made) = self.servers[server].identify(self.now, client, sent_local, random, &self.plan);
+        let (probe, made) = self.servers[server].identify(self.now, sent_local, random, &self.plan);
         if let Some(made) = made {
             self.last_record = self.now;
             self.tally(match made {
@@ -50,7 +50,7 @@ impl World {
         let Event::Looks {
             server,
             connection,
-            taken_for: Some((id, run)),
+            taken_for: Some((_, run)),
             sent_local,
             ..
         } = event
@@ -62,7 +62,7 @@ impl World {
         if !is_reached || self.now < self.wires[client][server].cut_there {
             return;
         }
-        let found = it.look(self.now, client, id, &self.plan);
+        let found = it.record().map(|record| record.id);
         let latency = self.plan.latencies[client][server].draw(&mut self.rng);
         let looked = Event::Looked {
             client,

@@ -177,9 +177,8 @@ fn a_mark_is_the_owners_and_never_falls() {
         assert_eq!(script.ask(action), answer, "{action:?}");
     }
     assert_eq!(script.ttl("lock#done"), Resp::Integer(10_000));
-    for action in [set(END, HOUR), read] {
-        assert_eq!(script.ask_as(owner(2), action), Ok(Reply::Foreign));
-    }
+    assert_eq!(script.ask_as(owner(2), set(END, HOUR)), Ok(Reply::Foreign));
+    assert_eq!(script.ask_as(owner(2), read), done(END - HOUR, HOUR / 2));
     let text = format!("{}:{}", END - HOUR, HOUR / 2);
     assert_eq!(script.keyspace.string("lock#done"), Some(&*text));
     for data in ["0:9", "5:0"] {

@@ -1,4 +1,4 @@
-//! Nodes with another memory than the client expects, or with one that has just begun (M1, M2, M9).
+//! Nodes with another memory than the client expects, or with one that has just begun (M1, M2).
 
 use super::*;
 
@@ -134,18 +134,18 @@ fn a_memory_that_has_just_begun_counts_for_nothing_yet() {
     assert_eq!(script.ask(extend(TTL)), Ok(Reply::Extended));
 }
 
-/// A restart with all data keeps the memory (M9).
+/// A restart with all data keeps the memory (M1).
 #[test]
-fn a_memory_that_goes_on_in_another_process_gives_no_locks_for_a_look_period() {
+fn a_memory_that_goes_on_in_another_process_confirms_at_once_and_gives_locks_after_the_guard() {
     let never = format!(" {:016} ", 0);
     let resumed = format!(" {:016} ", NOW - 4_000 * MILLISECOND);
     let since = NOW - 100_000 * MILLISECOND;
     let record = lock_script::record(1, since).replacen(&never, &resumed, 1);
     let mut script = Script::with_record(&record);
     let seed = Some(fencing(NOW, None));
-    assert_eq!(script.ask(guarded(seed)), restarted(4_000, 6_000));
+    assert_eq!(script.ask(guarded(seed)), restarted(4_000, 36_000));
     script.command(&["SET", KEY, &owner(1).value(), "PX", "10000"]);
     assert_eq!(script.ask(extend(TTL)), Ok(Reply::Extended));
-    script.pass(6_000);
+    script.pass(36_000);
     assert!(script.ask(guarded(seed)).is_ok());
 }

@@ -1,0 +1,85 @@
+//! `quorlock window`: shows the set's guard window and the clients that disagree, or stores it.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use humantime::format_duration;
+use quorlock::WindowError;
+use serde_json::json;
+
+use crate::args::Window;
+use crate::exit::{self, Failure};
+use crate::format::millis;
+use crate::report::Report;
+use crate::{nodes, out};
+
+/// The TTL of commands that are given none.
+const USUAL_TTL: Duration = Duration::from_secs(30);
+
+/// Clients with their windows. `None` if a client does not tell.
+type Clients = BTreeMap<Arc<str>, Option<Duration>>;
+
+pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Failure> {
+    let existing = &arguments.existing;
+    let redlock = nodes::connect(existing).await?;
+    let stored = match arguments.window {
+        Some(window) if arguments.force => redlock.force_guard_window(window).await,
+        Some(window) => redlock.set_guard_window(window).await,
+        None => Ok(()),
+    };
+    let found = nodes::builder_for(existing)?.registrations().await;
+    let lists = found.map_err(Failure::usage)?.lists.into_iter();
+    let mut clients: Clients = lists
+        .flat_map(|list| list.clients.into_iter().zip(list.windows))
+        .collect();
+    let window = arguments.window.or(redlock.guard_window());
+    // Without a stored window, clients disagree with each other.
+    let agreed = window.or(clients.values().next().copied().flatten());
+    if window.is_some() || clients.values().all(|own| *own == agreed) {
+        clients.retain(|_, own| *own != agreed);
+    }
+    stored.map_err(|error| failure(&error, &clients))?;
+    let document = || {
+        let client = |(client, own): (&Arc<str>, &Option<Duration>)| json!({"client": &**client, "window_ms": own.map(millis)});
+        json!({"window_ms": window.map(millis), "disagreeing": Vec::from_iter(clients.iter().map(client))})
+    };
+    out::print(report, document, || text(window, &clients))?;
+    Ok(exit::OK)
+}
+
+fn failure(error: &WindowError, clients: &Clients) -> Failure {
+    match error {
+        WindowError::InUse { .. } => Failure::new(
+            exit::HELD,
+            format!(
+                "{error}. If no lock is held for longer, add --force{}",
+                lines(clients)
+            ),
+        ),
+        _ => Failure::new(exit::NO_QUORUM, error.to_string()),
+    }
+}
+
+fn text(window: Option<Duration>, clients: &Clients) -> String {
+    let mut text = match window.map(|window| (format_duration(window), window < USUAL_TTL)) {
+        Some((window, false)) => format!("the set's guard window is {window}"),
+        Some((window, true)) => {
+            format!("the set's guard window is {window}: commands need --ttl {window}, or less")
+        }
+        None => "the nodes store no guard window: each client uses its own".to_owned(),
+    };
+    if !clients.is_empty() {
+        let _ = write!(text, "\nclients that disagree:{}", lines(clients));
+    }
+    text + "\n"
+}
+
+fn lines(clients: &Clients) -> String {
+    let line = |(client, own): (&Arc<str>, &Option<Duration>)| match own {
+        Some(own) => format!("\n  {client}: {}", format_duration(*own)),
+        None => format!("\n  {client}: does not tell; version 0.2.0 ignores the set's window"),
+    };
+    clients.iter().map(line).collect()
+}

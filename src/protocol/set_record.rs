@@ -1,0 +1,227 @@
+//! What a node knows of its set for good: the lists that its memory has joined, its evictions, and the guard window (M8).
+//!
+//! The node only stores it. A client reads it with each look, and writes what has changed. Moments are in microseconds of the
+//! node's clock.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use super::guard::{Guard, after};
+use super::memory::{MemoryId, Record};
+use super::view::{Difference, View};
+
+const FORMAT: &str = "1";
+const MOST_LISTS: usize = 16;
+/// Clients that start together reach the nodes of a new set in any order. For this long, none takes the set for an older one.
+const FOUNDING: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SetRecord {
+    /// The memory that all but the window is about.
+    memory: MemoryId,
+    pub(crate) window: Option<Duration>,
+    /// The server's count of evicted keys, and when it was last found to have changed.
+    evictions: u64,
+    evicted: i64,
+    lists: Vec<Joined>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Joined {
+    view: View,
+    /// Zero if the memory has missed no lock of this list.
+    at: i64,
+    /// When a client that takes locks first had this list. `None` if only observers had it.
+    used: Option<i64>,
+}
+
+/// One node, as a look finds it.
+#[derive(Clone, Debug)]
+pub(crate) struct Sighting {
+    pub(crate) record: Record,
+    pub(crate) set_record: Option<SetRecord>,
+    pub(crate) now: i64,
+    pub(crate) may_evict: bool,
+    /// `None` if the server does not tell.
+    pub(crate) evictions: Option<u64>,
+}
+
+/// The client that looks at a node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Visitor<'a> {
+    pub(crate) view: &'a View,
+    pub(crate) address: &'a str,
+    pub(crate) takes_locks: bool,
+    /// Whether the client's agreed view names this memory: a change has given it all locks (N6).
+    pub(crate) is_named: bool,
+    /// Whether any node [is in use](Sighting::is_in_use).
+    pub(crate) set_is_in_use: bool,
+    /// How long the client leaves a new node out.
+    pub(crate) guard: Duration,
+}
+
+impl Sighting {
+    fn lists(&self) -> &[Joined] {
+        let own = self
+            .set_record
+            .as_ref()
+            .filter(|stored| stored.memory == self.record.id);
+        own.map_or(&[], |stored| &stored.lists)
+    }
+
+    /// Returns whether the node has served clients for a while. A node without a list is then new to the set.
+    pub(crate) fn is_in_use(&self) -> bool {
+        let mut used = self.lists().iter().filter_map(|list| list.used);
+        used.any(|used| after(used, FOUNDING) <= self.now)
+    }
+
+    /// Returns whether the node has served clients of other nodes than these.
+    pub(crate) fn has_served_others(&self, view: &View) -> bool {
+        let is_other = |list: &Joined| view.compare(&list.view) == Difference::OtherNodes;
+        self.lists()
+            .iter()
+            .any(|list| list.used.is_some() && is_other(list))
+    }
+
+    /// Returns the set record as it must be now, and the node's part of the guard. The guard holds also if the record is not written:
+    /// it then begins again with the next look.
+    pub(crate) fn judge(&self, visitor: Visitor<'_>) -> (SetRecord, Guard) {
+        let mut new = self.counted();
+        let joined = self.join(&mut new.lists, visitor);
+        let is_spelling = |list: &&Joined| {
+            let replaced = Vec::new();
+            list.used.is_some()
+                && !visitor.view.is_agreed
+                && visitor.view.compare(&list.view) == Difference::SameNodes { replaced }
+        };
+        let guard = Guard {
+            joined,
+            first_joined: new
+                .lists
+                .iter()
+                .filter(is_spelling)
+                .fold(joined, |first, list| first.min(list.at)),
+            evicted: new.evicted,
+            evictions: self.evictions.filter(|_| self.may_evict),
+            may_evict: self.may_evict,
+            ..Guard::default()
+        };
+        (new, guard)
+    }
+
+    /// Returns the set record of this memory, with the evictions up to now. No time in it is from the future: a guard that counts
+    /// from there could last for ever.
+    pub(crate) fn counted(&self) -> SetRecord {
+        let stored = self.set_record.as_ref();
+        let known = stored.filter(|stored| stored.memory == self.record.id);
+        let (before, evicted) = known.map_or((0, 0), |known| (known.evictions, known.evicted));
+        let evictions = self.evictions.unwrap_or(before);
+        let has_evicted = match known {
+            // Each process counts from zero.
+            Some(_) if evictions == 0 && evicted <= self.record.began_or_resumed() => false,
+            Some(_) => evictions != before,
+            None => evictions > 0 && self.may_evict,
+        };
+        let in_the_past = |list: &Joined| Joined {
+            at: list.at.min(self.now),
+            ..list.clone()
+        };
+        SetRecord {
+            memory: self.record.id,
+            window: stored.and_then(|stored| stored.window),
+            evictions,
+            evicted: if has_evicted {
+                self.now
+            } else {
+                evicted.min(self.now)
+            },
+            lists: self.lists().iter().map(in_the_past).collect(),
+        }
+    }
+
+    /// Adds the visitor's list if it is new. Returns when the memory joined it.
+    fn join(&self, lists: &mut Vec<Joined>, visitor: Visitor<'_>) -> i64 {
+        let (view, used) = (visitor.view, visitor.takes_locks.then_some(self.now));
+        // A member stays one while changes add and remove other nodes.
+        let is_carried = |list: &Joined| {
+            let is_of_set = view.is_agreed && (visitor.is_named || list.view.is_agreed);
+            is_of_set && list.view.has(self.record.id, visitor.address)
+        };
+        let addresses = view.addresses();
+        if let Some(list) = lists.iter_mut().find(|list| list.view.addresses() == addresses) {
+            list.used = list.used.or(used);
+            list.view.is_agreed |= view.is_agreed;
+            return list.at;
+        }
+        let is_founder = lists.is_empty() && !visitor.set_is_in_use;
+        // An observer may have been given a part of the list. It must not make the clients' list the second one.
+        if is_founder && used.is_none() && after(self.record.began(), visitor.guard) < self.now {
+            return 0;
+        }
+        let carried = lists
+            .iter()
+            .filter(|list| is_carried(list))
+            .map(|list| list.at)
+            .min();
+        let has_missed_nothing = is_founder || visitor.is_named || self.record.is_from_the_beginning();
+        let at = carried.unwrap_or(if has_missed_nothing { 0 } else { self.now });
+        if lists.len() == MOST_LISTS {
+            lists.remove(lists.iter().position(|list| list.used.is_none()).unwrap_or(0));
+        }
+        let view = view.clone();
+        lists.push(Joined { view, at, used });
+        at
+    }
+}
+
+impl fmt::Display for SetRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let window = self.window.unwrap_or_default().as_millis();
+        write!(
+            f,
+            "{FORMAT} {} {window} {} {}",
+            self.memory, self.evictions, self.evicted
+        )?;
+        let line = |list: &Joined| write!(f, "\n{} {} {}", list.at, list.used.unwrap_or(0), list.view);
+        self.lists.iter().try_for_each(line)
+    }
+}
+
+impl FromStr for SetRecord {
+    type Err = ();
+
+    /// Accepts only the text that `Display` writes.
+    fn from_str(text: &str) -> Result<Self, ()> {
+        fn number<T: FromStr>(digits: &str) -> Result<T, ()> {
+            digits.parse().map_err(|_| ())
+        }
+        let list = |line: &str| {
+            let [at, used, view] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+                return Err(());
+            };
+            Ok(Joined {
+                view: view.parse()?,
+                at: number(at)?,
+                used: Some(number(used)?).filter(|used| *used != 0),
+            })
+        };
+        let mut lines = text.split('\n');
+        let [FORMAT, memory, window, evictions, evicted] =
+            lines.next().ok_or(())?.split(' ').collect::<Vec<_>>()[..]
+        else {
+            return Err(());
+        };
+        let record = SetRecord {
+            memory: memory.parse()?,
+            window: Some(Duration::from_millis(number(window)?)).filter(|window| !window.is_zero()),
+            evictions: number(evictions)?,
+            evicted: number(evicted)?,
+            lists: lines.take(MOST_LISTS).map(list).collect::<Result<_, ()>>()?,
+        };
+        (record.to_string() == text).then_some(record).ok_or(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,131 @@
+use super::*;
+
+const HOUR: i64 = 3_600_000_000;
+
+/// Memory 1, whose record was made at hour 1. It is hour 2.
+fn node() -> Sighting {
+    Sighting {
+        record: format!("1 {:032} {HOUR:016} {:016} + run -", 1, 0)
+            .parse()
+            .unwrap(),
+        set_record: None,
+        now: 2 * HOUR,
+        may_evict: false,
+        evictions: Some(0),
+    }
+}
+
+/// Looks at the node an hour later, with one letter for each address; the node is the first. Returns the hours at which it joined
+/// and first joined.
+fn visit(node: &mut Sighting, list: &str, change: impl FnOnce(&mut Visitor<'_>)) -> (i64, i64) {
+    let (addresses, is_agreed) = list.strip_suffix('!').map_or((list, false), |list| (list, true));
+    let member = |(id, address): (u128, char)| (Some(id.into()), address.to_string().into());
+    let mut view = View::new((1..).zip(addresses.chars()).map(member));
+    view.is_agreed = is_agreed;
+    let mut visitor = Visitor {
+        view: &view,
+        address: &list[..1],
+        takes_locks: true,
+        is_named: false,
+        set_is_in_use: false,
+        guard: Duration::from_secs(35),
+    };
+    change(&mut visitor);
+    node.now += HOUR;
+    let (new, guard) = node.judge(visitor);
+    node.set_record = Some(new.to_string().parse().unwrap());
+    (guard.joined / HOUR, guard.first_joined / HOUR)
+}
+
+fn client(_: &mut Visitor<'_>) {}
+
+fn observer(visitor: &mut Visitor<'_>) {
+    visitor.takes_locks = false;
+}
+
+#[test]
+fn the_first_list_needs_no_guard_and_each_other_one_needs_it_once() {
+    let node = &mut node();
+    assert_eq!(visit(node, "a", observer), (0, 0));
+    assert_eq!(visit(node, "abc", client), (0, 0));
+    assert_eq!(visit(node, "abcde", client), (5, 5));
+    assert_eq!(visit(node, "xyz", client), (6, 0), "another spelling");
+    assert_eq!(visit(node, "abcde", client), (5, 5));
+    assert_eq!(visit(node, "abc", client), (0, 0));
+}
+
+#[test]
+fn a_server_that_was_checked_by_itself_is_new_to_a_list() {
+    let mut checked = Sighting { now: 0, ..node() };
+    visit(&mut checked, "x", observer);
+    assert_eq!(visit(&mut checked, "a", client), (2, 2));
+    let beside_others = |visitor: &mut Visitor<'_>| visitor.set_is_in_use = true;
+    assert_eq!(visit(&mut node(), "abc", beside_others), (3, 3));
+}
+
+#[test]
+fn a_member_stays_one_through_changes() {
+    let named = |visitor: &mut Visitor<'_>| visitor.is_named = true;
+    let node = &mut node();
+    visit(node, "x", client);
+    assert_eq!(visit(node, "abc", client), (4, 4));
+    assert_eq!(visit(node, "abcd!", named), (4, 4));
+    assert_eq!(visit(node, "abd!", client), (4, 4));
+    assert_eq!(visit(node, "yz!", named), (0, 0), "added by a change");
+    assert_eq!(visit(node, "xz!", client), (8, 8), "in use by another list");
+}
+
+#[test]
+fn observers_push_no_list_of_clients_out() {
+    let node = &mut node();
+    visit(node, "abc", client);
+    for other in 'd'..='z' {
+        visit(node, &format!("a{other}"), observer);
+    }
+    assert_eq!(node.lists().len(), MOST_LISTS);
+    assert_eq!(visit(node, "abc", client), (0, 0));
+}
+
+#[test]
+fn each_change_of_the_count_is_an_eviction() {
+    let mut node = Sighting {
+        may_evict: true,
+        ..node()
+    };
+    // The last one is a reset of the count.
+    for (evictions, hour) in [(0, 0), (5, 4), (5, 4), (6, 6), (0, 7), (0, 7)] {
+        node.evictions = Some(evictions);
+        visit(&mut node, "a", client);
+        assert_eq!(node.counted().evicted / HOUR, hour, "{evictions}");
+    }
+    node.now = HOUR;
+    assert_eq!(node.counted().evicted, HOUR, "the clock was put back");
+}
+
+#[test]
+fn another_memory_keeps_only_the_window() {
+    let mut node = node();
+    visit(&mut node, "abc", client);
+    let stored = node.set_record.as_mut().unwrap();
+    (stored.memory, stored.window) = (9.into(), Some(FOUNDING));
+    assert_eq!(
+        (node.counted().window, node.counted().lists),
+        (Some(FOUNDING), Vec::new())
+    );
+}
+
+#[test]
+fn damaged_records_are_not_read() {
+    let mut node = node();
+    visit(&mut node, "abc", client);
+    let good = node.counted().to_string();
+    for damaged in [
+        "",
+        "1",
+        &good.replacen('1', "2", 1),
+        &format!("{good}\n"),
+        &good.replace('@', ""),
+    ] {
+        assert!(damaged.parse::<SetRecord>().is_err(), "{damaged:?}");
+    }
+}

@@ -1,0 +1,123 @@
+//! The guard window: stored on the nodes by an operator, or set for each command.
+
+use std::time::Duration;
+
+use common::{eventually, tell};
+use quorlock::testbed::Data;
+use quorlock::{AcquireError, ConfigError, Redlock};
+use serde_json::json;
+
+use crate::support::{PATIENCE, finish, json, text, with};
+use crate::testbed;
+
+const MINUTES: Duration = Duration::from_secs(300);
+
+/// Returns the exit code, and all that was printed.
+async fn said(urls: &[String], arguments: &[&str]) -> (i32, String) {
+    let output = finish(with(urls, arguments)).await;
+    (
+        output.status.code().unwrap(),
+        text(&output.stdout) + &text(&output.stderr),
+    )
+}
+
+#[tokio::test]
+async fn clients_adopt_the_stored_window_and_it_outlives_all_nodes_but_one() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    assert_eq!(json(&urls, &["window", "--json"]).await["window_ms"], json!(null));
+    let running = Redlock::connect(&urls).await.unwrap();
+    assert_eq!(
+        json(&urls, &["window", "--json", "5m"]).await["window_ms"],
+        300_000
+    );
+    eventually("it is adopted", async || running.guard_window() == Some(MINUTES)).await;
+    drop(running.lock("long").ttl(MINUTES).try_acquire().await.unwrap());
+    let refused = running.lock("long").ttl(2 * MINUTES).try_acquire().await;
+    assert!(matches!(
+        refused,
+        Err(AcquireError::Config(ConfigError::TtlBeyondSet { .. }))
+    ));
+    drop(running);
+    assert_eq!(
+        said(&urls, &["run", "--ttl", "5m", "job", "--", "true"]).await,
+        (0, String::new())
+    );
+    let (code, error) = said(&urls, &["run", "--ttl", "5M", "job", "--", "true"]).await;
+    assert!(
+        code == 2 && error.contains("the set's guard window"),
+        "{code}: {error}"
+    );
+
+    for node in testbed.nodes() {
+        node.restart(Data::Wipe).await.unwrap();
+        let cold = Redlock::builder().urls(&urls).connect_timeout(PATIENCE);
+        let cold = cold.connect().await.unwrap();
+        eventually("the emptied node has the window again", async || {
+            let stored = tell(node, &["GET", "quorlock:#set#views"]).await;
+            stored.as_str().is_some_and(|record| record.contains(" 300000 "))
+        })
+        .await;
+        drop(cold);
+    }
+    let status = finish(with(&urls, &["status"])).await;
+    assert!(
+        text(&status.stdout).contains("a quorum does in 5m")
+            || text(&status.stdout).contains("a quorum does in 4m"),
+        "{}",
+        text(&status.stdout)
+    );
+}
+
+#[tokio::test]
+async fn a_window_needs_all_nodes_and_is_not_shortened_under_a_client() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    let client = Redlock::builder()
+        .urls(&urls)
+        .name("billing")
+        .guard_window(MINUTES);
+    let client = client.connect().await.unwrap();
+    let (code, error) = said(&urls, &["window", "1m"]).await;
+    assert!(
+        code == 75 && error.contains("billing") && error.contains("--force"),
+        "{code}: {error}"
+    );
+    let stored = json(&urls, &["window", "--json", "10m"]).await;
+    assert_eq!(stored["disagreeing"][0]["window_ms"], 300_000, "{stored}");
+    drop(client);
+    assert_eq!(said(&urls, &["window", "--force", "1m"]).await.0, 0);
+    let members = json(&urls, &["members", "--json"]).await;
+    assert!(
+        members["lists"][0]["remaining_ms"].as_u64().unwrap() <= 65_000,
+        "{members}"
+    );
+    testbed.nodes()[2].kill().await.unwrap();
+    let (code, error) = said(&urls, &["window", "2m"]).await;
+    assert!(
+        code == 69 && error.contains(&testbed.nodes()[2].addr().to_string()),
+        "{code}: {error}"
+    );
+    assert_eq!(json(&urls, &["window", "--json"]).await["window_ms"], 60_000);
+}
+
+#[tokio::test]
+async fn no_lock_is_shown_as_free_within_the_window_that_the_clients_use() {
+    let testbed = testbed().await;
+    // The nodes were emptied a minute ago.
+    let since = "local time = redis.call('TIME'); local record = redis.call('GET', KEYS[1])
+        return redis.call('SET', KEYS[1], record:sub(1, 35) .. (time[1] - 60) .. '000000' .. record:sub(52))";
+    for node in testbed.nodes() {
+        tell(node, &["EVAL", since, "1", "quorlock:#node"]).await;
+    }
+    for (command, usual) in [
+        (&["show", "job"][..], 0),
+        (&["locks"], 0),
+        (&["leader", "job"], 1),
+    ] {
+        assert_eq!(said(&testbed.urls(), command).await.0, usual, "{command:?}");
+        let mut wide = with(&testbed.urls(), command);
+        wide.env("QUORLOCK_GUARD_WINDOW", "5m");
+        assert_eq!(finish(wide).await.status.code(), Some(69), "{command:?}");
+    }
+}
