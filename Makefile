@@ -109,7 +109,7 @@ model: setup-nextest
 SECONDS ?= 180
 
 simulate: setup-nextest
-	QUORLOCK_SIM_SECONDS=$(SECONDS) $(SIMULATED) --profile longest --no-capture invariants_hold they_also_hold
+	QUORLOCK_SIM_SECONDS=$(SECONDS) $(SIMULATED) --profile longest --no-capture invariants_hold they_also_hold cold::
 
 fairness: setup-nextest
 	$(SIMULATED) --profile longest --no-capture --run-ignored only figures_of_many_worlds

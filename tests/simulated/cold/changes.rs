@@ -1,0 +1,134 @@
+//! Runs in which the set of nodes changes, while some clients still have the first list.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use quorlock::RedlockBuilder;
+use quorlock::change::ChangeError;
+
+use super::faults::Fault;
+use super::process::{Host, address};
+use super::world::World;
+
+impl World {
+    pub(super) fn changes(&mut self) {
+        let first = self.members.clone();
+        let mut left = Vec::new();
+        if self.one_in(3) {
+            self.start_service(&first);
+        }
+        for _ in 0..[1, 2, 2, 2, 2, 2, 2, 3][self.rng.usize(..8)] {
+            let (before, target) = (self.members.clone(), self.target());
+            self.change_under_load(&target);
+            left.extend(before);
+            self.compete(&first);
+        }
+        // Only the members forget, so they found another set; or only nodes that have left, which join again.
+        let (target, founds) = (self.target(), !self.one_in(4));
+        let joining = target
+            .iter()
+            .filter(|node| left.contains(node) && !self.members.contains(node));
+        let forgetting = self.members.iter().filter(|_| founds);
+        let emptied = Vec::from_iter(joining.chain(forgetting).copied());
+        // A quorum of an earlier list may have no trace of a change now (N, "Limits"). So no client with such a list runs until
+        // the emptied nodes store a view again.
+        self.spell();
+        for node in emptied {
+            self.inflict(Fault::Empty, node);
+            self.note(
+                if self.members.contains(&node) {
+                    "member emptied"
+                } else {
+                    "node emptied and used again"
+                },
+                node,
+            );
+        }
+        self.settle();
+        self.change(&target);
+        for _ in 0..2 {
+            self.compete(&first);
+        }
+        self.scene();
+    }
+
+    /// Returns another list, with some of the members or none.
+    fn target(&mut self) -> Vec<usize> {
+        let count = [1, 3, 3, 3, 3, 5][self.rng.usize(..6)];
+        let kept = if self.one_in(2) {
+            0
+        } else {
+            self.rng.usize(..count).min(self.members.len())
+        };
+        let mut others = Vec::from_iter((0..self.nodes.len()).filter(|node| !self.members.contains(node)));
+        self.rng.shuffle(&mut others);
+        [&self.members[..kept], &others[..count - kept]].concat()
+    }
+
+    /// Begins a change among clients and faults, and kills its proposer or lets it finish.
+    fn change_under_load(&mut self, target: &[usize]) {
+        let members = self.members.clone();
+        self.start_holder(&members);
+        let proposer = self.start_proposer(target).0;
+        for _ in 0..self.rng.u8(1..=3) {
+            self.pause();
+            self.disturb();
+            if self.one_in(4) {
+                self.strike();
+            }
+            self.start_once(&members, self.plan.window / 2);
+        }
+        self.heal();
+        self.pass(1_000);
+        if self.one_in(2) {
+            self.pass_until(10 * self.plan.window, World::is_quiet);
+        }
+        if let Some(index) = self.processes.iter().position(|it| it.host.number == proposer) {
+            self.processes.remove(index);
+            self.note("proposer killed", "");
+        }
+        self.change(target);
+    }
+
+    /// Makes a change, or completes it, on healthy nodes.
+    fn change(&mut self, target: &[usize]) {
+        let is_done = self.start_proposer(target).1;
+        self.pass_until(10 * self.plan.window + 20_000, World::is_quiet);
+        assert!(
+            is_done.get(),
+            "the change to {target:?} has failed on healthy nodes at {}",
+            self.now
+        );
+        self.members = target.to_vec();
+        self.note("change", format_args!("to {target:?}"));
+        self.settle();
+    }
+
+    /// Returns the number of its process, and whether it has succeeded.
+    fn start_proposer(&mut self, target: &[usize]) -> (usize, Rc<Cell<bool>>) {
+        let (target, is_done) = (
+            Vec::from_iter(target.iter().copied().map(address)),
+            Rc::new(Cell::new(false)),
+        );
+        let tell = is_done.clone();
+        let job = async move |host: Rc<Host>, builder| match propose(builder, target).await {
+            Ok(()) => tell.set(true),
+            Err(error) => host.note("change failed", error),
+        };
+        (self.start(&self.members.clone(), job).host.number, is_done)
+    }
+
+    /// Lets a client with the first list ask for a lock that a client with the latest list has.
+    fn compete(&mut self, first: &[usize]) {
+        self.start_holder(&self.members.clone());
+        self.note("client with the first list", "");
+        self.start_once(first, self.plan.window / 2);
+        self.pause();
+    }
+}
+
+async fn propose(builder: RedlockBuilder, target: Vec<String>) -> Result<(), ChangeError> {
+    let mut proposer = builder.proposer().unwrap();
+    let plan = proposer.plan(target).await?;
+    proposer.carry_out(&plan).await.map(drop)
+}

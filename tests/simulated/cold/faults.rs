@@ -1,0 +1,134 @@
+//! What happens to servers.
+
+use super::jobs;
+use super::server::Server;
+use super::world::World;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// With all data if the server is durable, otherwise empty.
+    Restart,
+    Empty,
+    /// A restart from an image of any age.
+    Image,
+    /// A replica that lags takes over.
+    Promote,
+    /// The data goes back within one process.
+    Snapshot,
+    /// A replica that lags takes over, behind a proxy that keeps connections and hides the replication.
+    HiddenFailOver,
+    Evict,
+    /// An address never leads back, and breaks its connections when it moves: otherwise clients must meet on a node (M, "Limits").
+    MoveToNew,
+    /// An observer has met the server under another address.
+    MoveToChecked,
+}
+
+impl World {
+    /// Returns the address of the server that stands by for a member.
+    fn spare(&self, node: usize) -> usize {
+        self.plan.nodes + node
+    }
+
+    /// Has each spare server checked under its own address: alone, or in its member's place in the list.
+    ///
+    /// No check is cut short. A server with a record and no list would pass for one that only version 0.2.0 has used (M8).
+    pub(super) fn check_spares(&mut self) {
+        for node in 0..self.plan.nodes {
+            let mut list = self.members.clone();
+            list[node] = self.spare(node);
+            let list = if self.one_in(3) { &list } else { &list[node..=node] };
+            self.start(list, jobs::observe);
+        }
+    }
+
+    pub(super) fn take_images(&mut self) {
+        for node in &mut self.nodes {
+            node.images.push(node.server.keyspace.snapshot());
+        }
+    }
+
+    pub(super) fn inflict(&mut self, fault: Fault, number: usize) {
+        let (mut new, clock, spare) = (
+            self.plan.server(&mut self.rng),
+            self.clock(number),
+            self.spare(number),
+        );
+        if fault == Fault::MoveToChecked {
+            std::mem::swap(&mut new, &mut self.nodes[spare].server);
+            self.nodes[spare].generation += 1;
+        }
+        let (node, rng) = (&mut self.nodes[number], &mut self.rng);
+        let latest = node.images.last().cloned().unwrap_or_default();
+        let any = rng
+            .choice(&node.images)
+            .filter(|_| rng.u8(..3) == 0)
+            .unwrap_or(&latest)
+            .clone();
+        let mut restarted = |data, former_master| {
+            let mut server = Server::new(rng.u64(1..), node.server.is_durable, node.server.policy);
+            server.keyspace.restore(data);
+            Server {
+                former_master,
+                ..server
+            }
+        };
+        let (event, server) = match fault {
+            Fault::Restart if node.server.is_durable => (
+                "durable restart",
+                Some(restarted(node.server.keyspace.snapshot(), 0)),
+            ),
+            Fault::Restart | Fault::Empty => ("empty restart", Some(restarted(Default::default(), 0))),
+            Fault::Image => ("restart from an image", Some(restarted(any, 0))),
+            Fault::Promote => ("promotion", Some(restarted(latest, new.run_id))),
+            Fault::MoveToNew | Fault::MoveToChecked => {
+                node.images.clear();
+                let is_checked = new.keyspace.strings().next().is_some();
+                (
+                    if is_checked {
+                        "move to a checked server"
+                    } else {
+                        "move to a new server"
+                    },
+                    Some(new),
+                )
+            }
+            Fault::Snapshot => {
+                node.server.keyspace.restore(any);
+                ("snapshot", None)
+            }
+            Fault::HiddenFailOver => {
+                node.server.keyspace.restore(latest);
+                node.server.scripts.clear();
+                // Some proxies show one id for all their servers.
+                if rng.u8(..3) == 0 {
+                    node.server.run_id = new.run_id;
+                }
+                ("hidden fail-over", None)
+            }
+            Fault::Evict if node.server.policy == "noeviction" => return,
+            Fault::Evict => {
+                let (takes_any, share) = (node.server.policy == "allkeys-lru", rng.u8(2..=4));
+                node.server.keyspace.now = clock;
+                // Chosen by the suffix, so that random parts of names have no effect.
+                let keys = node.server.keyspace.evict(|key, expires| {
+                    let kind = key.rsplit(|byte| *byte == b'#').next().unwrap();
+                    let draw = kind
+                        .iter()
+                        .fold(new.run_id, |sum, byte| sum.rotate_left(7) ^ u64::from(*byte));
+                    (expires || takes_any) && fastrand::Rng::with_seed(draw).u8(..4) < share
+                });
+                // One of them was another program's.
+                node.server.evicted += keys + 1;
+                ("eviction", None)
+            }
+        };
+        if let Some(server) = server {
+            node.server = server;
+            node.generation += 1;
+            node.down_until = self.now + [0, 0, 50, 700][rng.usize(..4)];
+        }
+        node.server.write_info();
+        self.note(event, format_args!("node {number}"));
+    }
+}

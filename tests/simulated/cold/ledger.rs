@@ -1,0 +1,79 @@
+//! What has happened in a run, and the invariants on its leases.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use quorlock::DetachedLease;
+
+/// A time in which a client may rely on a lease. Times are in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Hold {
+    pub(super) client: usize,
+    pub(super) token: u64,
+    /// The hold that got the grant. An attached lease shares it with the one that was detached.
+    pub(super) grant: usize,
+    /// When the attempt began, at the earliest.
+    pub(super) asked: u64,
+    pub(super) from: u64,
+    pub(super) to: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    pub(super) log: Vec<(u64, &'static str, String)>,
+    pub(super) violations: Vec<String>,
+    pub(super) holds: Vec<Hold>,
+    /// Leases that wait for their next client, each with its grant.
+    pub(super) detached: Vec<(usize, DetachedLease)>,
+}
+
+impl Ledger {
+    pub(super) fn note(&mut self, time: u64, event: &'static str, detail: impl Display) {
+        self.log.push((time, event, detail.to_string()));
+    }
+
+    pub(super) fn add_to(&self, tally: &mut BTreeMap<&'static str, u64>) {
+        for (_, event, _) in &self.log {
+            *tally.entry(event).or_default() += 1;
+        }
+    }
+
+    /// Returns the log in the order of time. Each process notes its events when it runs, which may be ahead of the others.
+    pub(super) fn text(&self) -> String {
+        let mut log = Vec::from_iter(&self.log);
+        log.sort_by_key(|(time, ..)| *time);
+        let line = |(time, event, detail): &(u64, _, _)| format!("{time:>10} {event}: {detail}\n");
+        log.into_iter().map(line).collect()
+    }
+
+    /// Checks that no two leases were valid at once.
+    pub(super) fn check_exclusion(&mut self) {
+        self.check("two holders", |_, a, b| {
+            a.grant != b.grant && b.from < a.to.min(b.to)
+        });
+    }
+
+    /// Checks that a grant's token is larger than those of all grants that were at least `apart` before its attempt.
+    pub(super) fn check_tokens(&mut self, apart: u64) {
+        self.check("a token has not risen", |is_grant, a, b| {
+            is_grant && a.from + apart <= b.asked && b.token <= a.token
+        });
+    }
+
+    /// Reports the first two holds that are wrong together. `is_wrong` is told whether the later one is a grant.
+    fn check(&mut self, what: &str, is_wrong: impl Fn(bool, &Hold, &Hold) -> bool) {
+        let holds = || self.holds.iter().enumerate();
+        let mut pairs = holds().flat_map(|b| holds().map(move |a| (a, b)));
+        let found =
+            pairs.find(|((i, a), (j, b))| i != j && a.from <= b.from && is_wrong(b.grant == *j, a, b));
+        if let Some(((_, a), (_, b))) = found {
+            let show = |hold: &Hold| {
+                format!(
+                    "client {} from {} to {} with token {}",
+                    hold.client, hold.from, hold.to, hold.token
+                )
+            };
+            self.violations.push(format!("{what}: {}; {}", show(a), show(b)));
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! What a seed decides before its run begins.
+
+use fastrand::Rng;
+
+use super::faults::Fault::{self, *};
+use super::server::Server;
+
+/// The faults of a run. Each theme but the last two leaves others out, so that no guard for one fault hides the lack of another.
+pub(super) struct Theme {
+    pub(super) name: &'static str,
+    pub(super) faults: &'static [Fault],
+}
+
+const fn theme(name: &'static str, faults: &'static [Fault]) -> Theme {
+    Theme { name, faults }
+}
+
+pub(super) const THEMES: [Theme; 8] = [
+    theme("images", &[Image, Image, Restart]),
+    theme("snapshots", &[Snapshot]),
+    theme("proxies", &[HiddenFailOver]),
+    theme("evictions", &[Evict]),
+    theme("moves", &[MoveToChecked, MoveToChecked, MoveToNew]),
+    // A member that loses data may forget a promise, or be an earlier list's only trace of a change (N, "Limits").
+    theme("changes", &[Restart]),
+    theme(
+        "seen losses",
+        &[Restart, Empty, Image, Promote, Evict, MoveToNew, MoveToChecked],
+    ),
+    theme(
+        "any losses",
+        &[
+            Restart,
+            Empty,
+            Image,
+            Promote,
+            Evict,
+            MoveToNew,
+            Snapshot,
+            HiddenFailOver,
+        ],
+    ),
+];
+
+/// How far a right clock may be off, in milliseconds.
+pub(super) const SKEW: i64 = 10;
+
+pub(super) struct Plan {
+    pub(super) theme: &'static Theme,
+    /// The length of the first list.
+    pub(super) nodes: usize,
+    /// The guard window of all clients, in milliseconds.
+    pub(super) window: u64,
+    /// How far the clock of node 0 is off, in milliseconds. No clock is set during a run.
+    pub(super) wrong_clock: i64,
+}
+
+impl Plan {
+    pub(super) fn new(seed: u64, rng: &mut Rng) -> Plan {
+        let theme = &THEMES[seed as usize % THEMES.len()];
+        let nodes = [1, 3, 3, 3, 3, 3, 4, 5][rng.usize(..8)];
+        let mut plan = Plan {
+            theme,
+            nodes,
+            window: [3_000, 6_000, 12_000, 30_000][rng.usize(..4)],
+            wrong_clock: 0,
+        };
+        // Right clocks must outvote the wrong one, in every list.
+        if nodes >= 3 && !plan.has_changes() && rng.u8(..4) == 0 {
+            plan.wrong_clock = [-7_200_000, -3_000, 3_000, 7_200_000][rng.usize(..4)];
+        }
+        plan
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        self.theme.name == "changes"
+    }
+
+    pub(super) fn has(&self, fault: Fault) -> bool {
+        self.theme.faults.contains(&fault)
+    }
+
+    /// Returns whether data may go back without a sign. Only tokens are promised then.
+    pub(super) fn has_unseen_loss(&self) -> bool {
+        self.has(Snapshot) || self.has(HiddenFailOver)
+    }
+
+    /// Returns a new server. Its policy never changes: a client would learn of that late (M, "Limits").
+    pub(super) fn server(&self, rng: &mut Rng) -> Server {
+        let is_mixed = self.has(Empty);
+        let evicts = self.has(Evict) && (!is_mixed || rng.bool());
+        let policy = if evicts {
+            ["volatile-lru", "volatile-lru", "allkeys-lru"][rng.usize(..3)]
+        } else {
+            "noeviction"
+        };
+        Server::new(rng.u64(1..), !is_mixed || rng.bool(), policy)
+    }
+
+    /// Returns P.
+    pub(super) fn look_period(&self) -> u64 {
+        (self.window / 6).clamp(500, 5_000)
+    }
+
+    /// Returns the time at which the run begins, in milliseconds since 1970.
+    ///
+    /// Clients read the real wall clock, which decides between two nodes' clocks (F5). So the run is in 2020 or in 2100,
+    /// whichever puts the real clock on the side of the right node.
+    pub(super) fn epoch(&self) -> i64 {
+        if self.wrong_clock > 0 {
+            4_100_000_000_000
+        } else {
+            1_600_000_000_000
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! A server in memory. It speaks RESP, and runs any script on a keyspace.
+
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::Write;
+
+use crate::node_model::{Keyspace, Resp, Runner};
+
+thread_local! {
+    /// The compiled scripts of all servers, by digest.
+    static SCRIPTS: RefCell<HashMap<String, Runner>> = RefCell::default();
+}
+
+pub(super) struct Server {
+    pub(super) keyspace: Keyspace,
+    /// Whether it says that each write is on its disk.
+    pub(super) is_durable: bool,
+    /// Its `maxmemory-policy`.
+    pub(super) policy: &'static str,
+    pub(super) run_id: u64,
+    /// Zero unless it was a replica.
+    pub(super) former_master: u64,
+    pub(super) evicted: usize,
+    /// The digests that this process knows.
+    pub(super) scripts: BTreeSet<String>,
+}
+
+impl Server {
+    pub(super) fn new(run_id: u64, is_durable: bool, policy: &'static str) -> Server {
+        let mut server = Server {
+            keyspace: Keyspace::default(),
+            is_durable,
+            policy,
+            run_id,
+            former_master: 0,
+            evicted: 0,
+            scripts: BTreeSet::new(),
+        };
+        server.write_info();
+        server
+    }
+
+    /// Makes `INFO` show the fields as they are now.
+    pub(super) fn write_info(&mut self) {
+        let Server {
+            run_id,
+            former_master,
+            policy,
+            evicted,
+            ..
+        } = *self;
+        let limit = if policy == "noeviction" { 0 } else { 1 << 23 };
+        self.keyspace.info = [
+            ("server", format!("redis_version:7.0.15\r\nrun_id:{run_id:040x}")),
+            (
+                "memory",
+                format!("maxmemory:{limit}\r\nmaxmemory_policy:{policy}"),
+            ),
+            (
+                "persistence",
+                format!("aof_enabled:{}", u8::from(self.is_durable)),
+            ),
+            ("stats", format!("evicted_keys:{evicted}")),
+            (
+                "replication",
+                format!("role:master\r\nmaster_replid2:{former_master:040x}"),
+            ),
+        ]
+        .into();
+    }
+
+    /// Executes whole commands when its clock shows `now`, in microseconds. Returns the replies.
+    pub(super) fn serve(&mut self, now: i64, mut commands: &[u8]) -> Vec<u8> {
+        self.keyspace.now = now;
+        let mut replies = Vec::new();
+        while !commands.is_empty() {
+            let words = (0..length(&mut commands)).map(|_| {
+                let length = length(&mut commands);
+                &commands.split_off(..length + 2).expect("a whole word")[..length]
+            });
+            encode(&self.execute(&Vec::from_iter(words)), &mut replies);
+        }
+        self.keyspace.effects = Default::default();
+        replies
+    }
+
+    fn execute(&mut self, command: &[&[u8]]) -> Resp {
+        let bulk = |text: &str| Resp::Bulk(text.as_bytes().into());
+        match command {
+            [b"CLIENT", ..] => Resp::Status("OK"),
+            [b"CONFIG", b"GET", b"*appendfsync*"] => Resp::Array(vec![bulk("appendfsync"), bulk("always")]),
+            [b"SCRIPT", b"LOAD", text] => bulk(&self.load(text)),
+            [b"EVAL", text, rest @ ..] => {
+                let digest = self.load(text);
+                self.run(&digest, rest)
+            }
+            [b"EVALSHA", digest, rest @ ..] => self.run(str::from_utf8(digest).unwrap(), rest),
+            _ => match self.keyspace.execute(command) {
+                Resp::Error(error) => panic!("{}: {error}", command[0].escape_ascii()),
+                reply => reply,
+            },
+        }
+    }
+
+    /// Returns the script's digest. It is no SHA-1: clients take it from `SCRIPT LOAD`.
+    fn load(&mut self, text: &[u8]) -> String {
+        let mut hasher = DefaultHasher::new();
+        text.hash(&mut hasher);
+        let digest = format!("{:040x}", hasher.finish());
+        SCRIPTS.with_borrow_mut(|scripts| {
+            let compile = || Runner::new(str::from_utf8(text).unwrap());
+            scripts.entry(digest.clone()).or_insert_with(compile);
+        });
+        self.scripts.insert(digest.clone());
+        digest
+    }
+
+    fn run(&mut self, digest: &str, words: &[&[u8]]) -> Resp {
+        if !self.scripts.contains(digest) {
+            return Resp::Error("NOSCRIPT No matching script. Please use EVAL.".into());
+        }
+        let (keys, args) = words[1..].split_at(number(words[0]));
+        let (keys, args) = (keys.iter().copied(), args.iter().copied());
+        match SCRIPTS.with_borrow(|scripts| scripts[digest].run(&mut self.keyspace, keys, args)) {
+            // Only this library writes here, and it has all rights.
+            Resp::Error(error) => panic!("a script has failed: {error}"),
+            reply => reply,
+        }
+    }
+}
+
+/// Takes the line in front of a list or a word. Returns its number.
+fn length(bytes: &mut &[u8]) -> usize {
+    let end = bytes
+        .iter()
+        .position(|byte| *byte == b'\r')
+        .expect("a whole line");
+    number(&bytes.split_off(..end + 2).unwrap()[1..end])
+}
+
+fn number(digits: &[u8]) -> usize {
+    str::from_utf8(digits).unwrap().parse().unwrap()
+}
+
+fn encode(reply: &Resp, to: &mut Vec<u8>) {
+    match reply {
+        Resp::Nil => write!(to, "$-1\r\n"),
+        Resp::Status(text) => write!(to, "+{text}\r\n"),
+        Resp::Integer(number) => write!(to, ":{number}\r\n"),
+        Resp::Error(text) => write!(to, "-{text}\r\n"),
+        Resp::Bulk(bytes) => {
+            to.write_all(&[format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat())
+        }
+        Resp::Array(items) => {
+            to.extend_from_slice(format!("*{}\r\n", items.len()).as_bytes());
+            return items.iter().for_each(|item| encode(item, to));
+        }
+    }
+    .unwrap();
+}
