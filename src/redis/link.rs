@@ -14,7 +14,7 @@ use super::connection::{Reader, Setup, Writer};
 use super::endpoint::Endpoint;
 use super::memory::{self, Identity};
 use super::patience::too_late;
-use super::probe::{self, Facts};
+use super::probe;
 use super::resp::{self, Value};
 use super::script::Target;
 use super::time::ServerTime;
@@ -31,8 +31,8 @@ pub(super) struct Link {
     /// The script's digest on this server; `None` if the server would not load it ahead.
     digest: Option<String>,
     time: Arc<ServerTime>,
-    /// Our times before and after the server's clock was read, and its reading.
-    first_time: (i64, i64, i64),
+    /// Our times before and after the server's clock was read, and its reading. `None` if the clock is known already.
+    first_time: Option<(i64, i64, i64)>,
     rejected_memory: Arc<Mutex<Option<MemoryId>>>,
     process: Process,
     target: Target,
@@ -52,10 +52,13 @@ pub(super) struct Opened {
 
 impl Link {
     /// Connects and probes (R1). Dropping the future closes what it had opened.
-    pub(super) async fn open(endpoint: &Endpoint) -> Result<Opened, Fault> {
+    ///
+    /// If the server is still that of a link which was `closed` a moment ago, the rest of the probe is left out. So a client gets through
+    /// where connections live for milliseconds.
+    pub(super) async fn open(endpoint: &Endpoint, closed: Option<Arc<Link>>) -> Result<Opened, Fault> {
         let opening = async {
             let (peer, config, valid_for) = resolve(endpoint, endpoint.addresses.find().await?).await?;
-            let opened = Link::connect(endpoint, peer, &config, valid_for);
+            let opened = Link::connect(endpoint, peer, &config, valid_for, closed.as_deref());
             endpoint.patience.wait_for(opened).await
         };
         in_time(endpoint, opening).await
@@ -65,7 +68,7 @@ impl Link {
     pub(super) async fn open_at(endpoint: &Endpoint, found: Vec<SocketAddr>) -> Result<Opened, Fault> {
         let opening = async {
             let (peer, config, valid_for) = resolve(endpoint, found).await?;
-            Link::connect(endpoint, peer, &config, valid_for).await
+            Link::connect(endpoint, peer, &config, valid_for, None).await
         };
         in_time(endpoint, opening).await
     }
@@ -75,9 +78,16 @@ impl Link {
         peer: Option<SocketAddr>,
         config: &Config,
         valid_for: Option<Duration>,
+        closed: Option<&Link>,
     ) -> Result<Opened, Fault> {
         let mut setup = Setup::open(config, peer, &endpoint.client_name).await?;
-        let link = Link::probe(&mut setup, peer, endpoint).await?;
+        let info = setup.ask(resp::command(&["INFO"])).await?;
+        let info = Info::read(info.as_str().unwrap_or_default());
+        let link = match closed.and_then(|closed| closed.again(peer, &info)) {
+            Some(link) => link,
+            None => Link::probe(&mut setup, &info, peer, endpoint).await?,
+        };
+        tracing::debug!(node = &*endpoint.name, version = info.version(), "node connected");
         let (reader, writer) = setup.into_parts();
         Ok(Opened {
             link,
@@ -87,11 +97,31 @@ impl Link {
         })
     }
 
+    /// Returns this link for a new connection. `None` if the server may have changed. Each request checks the record (M1).
+    fn again(&self, peer: Option<SocketAddr>, info: &Info) -> Option<Link> {
+        let is_same = !self.changed.is_cancelled() && probe::is_still(info, &self.process);
+        is_same.then(|| Link {
+            peer,
+            digest: self.digest.clone(),
+            time: self.time.clone(),
+            first_time: None,
+            rejected_memory: self.rejected_memory.clone(),
+            process: self.process.clone(),
+            target: self.target.clone(),
+            warnings: self.warnings.clone(),
+            served: AtomicBool::new(false),
+            changed: CancellationToken::new(),
+        })
+    }
+
     /// Probes a server that has just been connected to: whether it may vote, and which memory it is (R1, R2).
-    async fn probe(setup: &mut Setup, peer: Option<SocketAddr>, endpoint: &Endpoint) -> Result<Link, Fault> {
-        let info = setup.ask(resp::command(&["INFO"])).await?;
-        let info = Info::read(info.as_str().unwrap_or_default());
-        let facts = Facts::read(&info).map_err(Fault::Unfit)?;
+    async fn probe(
+        setup: &mut Setup,
+        info: &Info,
+        peer: Option<SocketAddr>,
+        endpoint: &Endpoint,
+    ) -> Result<Link, Fault> {
+        let process = probe::process(info).map_err(Fault::Unfit)?;
         if info.text("loading") == Some("1") {
             return Err(Fault::Loading);
         }
@@ -99,7 +129,7 @@ impl Link {
             record,
             shortcoming,
             time,
-        } = memory::identify(setup, endpoint, &info, &facts).await?;
+        } = memory::identify(setup, endpoint, info, &process).await?;
         let target = Target::new(&endpoint.prefix, endpoint.database(), record);
         let channel = script::channel(&endpoint.prefix, endpoint.database());
         let replies = setup.ask_all(vec![
@@ -110,9 +140,9 @@ impl Link {
         let published = replies.next();
         let may_publish = matches!(published, Some(Ok(_)));
         let cannot_publish = (!may_publish).then(|| settings::cannot_publish(&endpoint.prefix));
-        let eviction = settings::eviction(&info);
+        let eviction = settings::eviction(info);
         // The guard makes up for the other findings, so a job that runs every minute need not be told of them.
-        let marks_at_risk = eviction.as_ref().filter(|_| settings::may_evict_marks(&info));
+        let marks_at_risk = eviction.as_ref().filter(|_| settings::may_evict_marks(info));
         let logged = Vec::from_iter(
             marks_at_risk
                 .into_iter()
@@ -130,9 +160,9 @@ impl Link {
             peer,
             digest,
             time: endpoint.time.clone(),
-            first_time: time,
+            first_time: Some(time),
             rejected_memory: endpoint.rejected_memory.clone(),
-            process: facts.process,
+            process,
             target,
             warnings: findings.iter().map(Finding::to_string).collect(),
             served: AtomicBool::new(false),
@@ -142,11 +172,6 @@ impl Link {
         let mut call = BytesMut::new();
         link.encode(std::iter::empty(), false, &mut call);
         setup.ask(call).await.map_err(fault::of_first_script)?;
-        tracing::debug!(
-            node = &*endpoint.name,
-            version = &*facts.version,
-            "node connected"
-        );
         for warning in logged {
             endpoint.warn_once(warning.clone(), &warning);
         }
@@ -163,7 +188,9 @@ impl Link {
         );
         entered.map_err(Fault::Unfit)?;
         endpoint.record_use(self.memory().id);
-        let (sent, received, time) = self.first_time;
+        let Some((sent, received, time)) = self.first_time else {
+            return Ok(());
+        };
         // Another server has another clock.
         match before.is_some_and(|before| before.process.run_id != self.process.run_id) {
             true => self.time.start_over(sent, received, time),

@@ -350,7 +350,11 @@ impl Membership {
     ) -> bool {
         let node = &mut self.nodes[number];
         let now_millis = registered.node.now / 1_000;
-        let known = node.last_registration.filter(|last| last.memory == memory);
+        // An evicted registration says nothing of the other data, and evictions have their own guard.
+        let has_evicted = registered.node.evictions.is_some_and(|evictions| evictions > 0);
+        let known = node
+            .last_registration
+            .filter(|last| last.memory == memory && !has_evicted);
         let remembers = known.is_none_or(|last| {
             registered.registered_at_millis >= last.at_millis || now_millis >= last.until_millis
         });

@@ -3,12 +3,11 @@
 use super::connection::Setup;
 use super::endpoint::Endpoint;
 use super::fault;
-use super::probe::Facts;
 use super::resp::{self, Value};
 use crate::doctor::{self, Info};
 use crate::node::{Fault, Unfit};
 use crate::options::RECORD_SUFFIX;
-use crate::protocol::memory::{Finding, MemoryId, Record};
+use crate::protocol::memory::{Finding, MemoryId, Process, Record};
 use crate::sys::mutex::lock;
 
 const RECORD: &str = include_str!("record.lua");
@@ -29,16 +28,16 @@ pub(super) async fn identify(
     setup: &mut Setup,
     endpoint: &Endpoint,
     info: &Info,
-    facts: &Facts,
+    process: &Process,
 ) -> Result<Identity, Fault> {
-    let known = endpoint.run_ids.check(endpoint.number, &facts.process.run_id);
+    let known = endpoint.run_ids.check(endpoint.number, &process.run_id);
     known.map_err(Fault::Unfit)?;
     let (durability, shortcoming) = doctor::settings::durability(info, &fsync_settings(setup).await);
     let new = || {
         Record::new(
             MemoryId::from(uuid::Uuid::new_v4().as_u128()),
             0,
-            facts.process.clone(),
+            process.clone(),
             durability,
         )
     };
@@ -57,13 +56,13 @@ pub(super) async fn identify(
             let is_rejected = *lock(&endpoint.rejected_memory) == Some(record.id);
             let is_copy = endpoint
                 .run_ids
-                .is_taken(endpoint.number, &facts.process.run_id, record.id);
+                .is_taken(endpoint.number, &process.run_id, record.id);
             let age = seen.time.2.saturating_sub(record.began());
             let is_outdated = endpoint.is_outdated(record.id, age, seen.time.1);
             // A guard that counts from a time in the future could last for ever.
             match is_rejected || is_copy || is_outdated || record.is_from_after(seen.time.2) {
                 true => Finding::New,
-                false => record.judge(&facts.process, durability),
+                false => record.judge(process, durability),
             }
         });
         let mut args = vec![seen.record.clone()];

@@ -302,8 +302,8 @@ impl Pipeline {
     }
 
     /// Takes a new connection, perhaps in place of another one. Requests in flight on the other one fail. The node counts as up
-    /// once its memory is admitted; at once, if it was admitted before.
-    pub(super) fn up(&self, link: Arc<Link>, writer: Writer) {
+    /// once its memory is admitted; at once, if it was admitted before. Returns whether its votes count without a look.
+    pub(super) fn up(&self, link: Arc<Link>, writer: Writer) -> bool {
         let id = link.memory().id;
         let warnings = link.warnings().to_vec();
         let (is_known, lost, unsent) = {
@@ -335,6 +335,7 @@ impl Pipeline {
         unsent
             .into_iter()
             .for_each(|request| request.answer(Err(Fault::Unregistered)));
+        is_known && !self.is_overdue()
     }
 
     /// Sets which votes of the node count, if the connection still leads to the memory `id`.

@@ -11,53 +11,42 @@ use crate::sys::mutex::lock;
 /// Major and minor version. Older servers cannot restrict channels, and the tests do not run on them.
 const OLDEST_VERSION: (u32, u32) = (6, 2);
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Facts {
-    pub(super) process: Process,
-    pub(super) version: Arc<str>,
-}
-
-impl Facts {
-    /// Reads the facts. Fails if the server is of a kind that may not vote.
-    pub(super) fn read(info: &Info) -> Result<Facts, Unfit> {
-        let field = |name: &str| info.text(name);
-        let need = |name: &str| {
-            field(name).ok_or_else(|| Unfit::Unreadable {
-                detail: format!("{name} is missing").into(),
-            })
-        };
-
-        if field("redis_mode") == Some("sentinel") {
-            return Err(Unfit::Sentinel);
-        }
-        if field("redis_mode") == Some("cluster") || field("cluster_enabled") == Some("1") {
-            return Err(Unfit::ClusterMember);
-        }
-        if need("role")? != "master" {
-            return Err(Unfit::Replica);
-        }
-        let version = info.version().map_or_else(|| need("redis_version"), Ok)?;
-        if numbers(version).is_none_or(|version| version < OLDEST_VERSION) {
-            return Err(Unfit::TooOld {
-                version: version.into(),
-            });
-        }
-        let run_id = need("run_id")?;
-        let former_master = former_master(info);
-        // They become parts of the record, which is split at spaces.
-        if !is_id(run_id) || !former_master.as_deref().is_none_or(is_id) {
-            return Err(Unfit::Unreadable {
-                detail: "its run_id or master_replid2 is not an id".into(),
-            });
-        }
-        Ok(Facts {
-            process: Process {
-                run_id: run_id.into(),
-                former_master,
-            },
-            version: version.into(),
+/// Reads which process the server is. Fails if it is of a kind that may not vote.
+pub(super) fn process(info: &Info) -> Result<Process, Unfit> {
+    let field = |name: &str| info.text(name);
+    let need = |name: &str| {
+        field(name).ok_or_else(|| Unfit::Unreadable {
+            detail: format!("{name} is missing").into(),
         })
+    };
+
+    if field("redis_mode") == Some("sentinel") {
+        return Err(Unfit::Sentinel);
     }
+    if field("redis_mode") == Some("cluster") || field("cluster_enabled") == Some("1") {
+        return Err(Unfit::ClusterMember);
+    }
+    if need("role")? != "master" {
+        return Err(Unfit::Replica);
+    }
+    let version = info.version().map_or_else(|| need("redis_version"), Ok)?;
+    if numbers(version).is_none_or(|version| version < OLDEST_VERSION) {
+        return Err(Unfit::TooOld {
+            version: version.into(),
+        });
+    }
+    let run_id = need("run_id")?;
+    let former_master = former_master(info);
+    // They become parts of the record, which is split at spaces.
+    if !is_id(run_id) || !former_master.as_deref().is_none_or(is_id) {
+        return Err(Unfit::Unreadable {
+            detail: "its run_id or master_replid2 is not an id".into(),
+        });
+    }
+    Ok(Process {
+        run_id: run_id.into(),
+        former_master,
+    })
 }
 
 /// Returns whether the text can be an id. Redis and Valkey use 40 hexadecimal digits; other servers may differ.
@@ -176,9 +165,9 @@ mod tests {
 
     #[test]
     fn a_plain_master_may_vote() {
-        let facts = Facts::read(&info(&[])).unwrap();
-        assert_eq!(&*facts.process.run_id, "abc");
-        assert_eq!(facts.process.former_master, None);
+        let found = process(&info(&[])).unwrap();
+        assert_eq!(&*found.run_id, "abc");
+        assert_eq!(found.former_master, None);
     }
 
     #[test]
@@ -226,10 +215,10 @@ mod tests {
             ),
         ];
         for (change, unfit) in cases {
-            assert_eq!(Facts::read(&info(&[change])).unwrap_err(), unfit);
+            assert_eq!(process(&info(&[change])).unwrap_err(), unfit);
         }
         assert!(matches!(
-            Facts::read(&Info::default()).unwrap_err(),
+            process(&Info::default()).unwrap_err(),
             Unfit::Unreadable { .. }
         ));
     }
@@ -237,20 +226,18 @@ mod tests {
     #[test]
     fn versions_are_compared_as_numbers_and_valkey_by_its_own() {
         for version in ["6.2.0", "6.10.1", "7.0.15", "10.0.0", "255.255.255"] {
-            assert_eq!(
-                &*Facts::read(&info(&[("redis_version", version)])).unwrap().version,
-                version
-            );
+            assert!(process(&info(&[("redis_version", version)])).is_ok(), "{version}");
         }
-        let valkey = info(&[("redis_version", "7.2.4"), ("valkey_version", "9.1.2")]);
-        assert_eq!(&*Facts::read(&valkey).unwrap().version, "9.1.2");
+        let valkey = info(&[("redis_version", "7.2.4"), ("valkey_version", "6.1.2")]);
+        let version = "6.1.2".into();
+        assert_eq!(process(&valkey), Err(Unfit::TooOld { version }));
     }
 
     #[test]
     fn a_master_whose_data_came_from_another_server_is_told() {
-        let facts = |former| Facts::read(&info(&[("master_replid2", former)])).unwrap();
+        let facts = |former| process(&info(&[("master_replid2", former)])).unwrap();
         let replication = |role: &str, former: &str| info(&[("role", role), ("master_replid2", former)]);
-        let (never, once) = (facts("000").process, facts("0ab0").process);
+        let (never, once) = (facts("000"), facts("0ab0"));
         assert_eq!(once.former_master.as_deref(), Some("0ab0"));
         for (info, process, still) in [
             (replication("master", "000"), &never, true),

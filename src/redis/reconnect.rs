@@ -22,7 +22,9 @@ const FASTEST: Duration = Duration::from_millis(5);
 /// Longest pause between attempts to connect to a node that cannot be connected to.
 const SLOWEST: Duration = Duration::from_millis(500);
 /// Longest pause for a node that passes the probe and then closes the connection: it could have given locks meanwhile.
-const SLOWEST_DROPPED: Duration = Duration::from_millis(50);
+const SLOWEST_DROPPED: Duration = Duration::from_millis(20);
+/// A node that closes connections may close one during its probe. After this many attempts, it is not expected back in a moment.
+const RETURNS_WITHIN: u32 = 3;
 /// Shortest pause for a node that passes the probe and then answers nothing.
 const HUNG_FASTEST: Duration = Duration::from_millis(250);
 /// Longest pause for such a node.
@@ -36,22 +38,27 @@ type Opening<'a> = Pin<Box<dyn Future<Output = Result<Opened, Fault>> + Send + '
 /// Runs until dropped.
 pub(super) async fn keep_connected(endpoint: Arc<Endpoint>, pipeline: Arc<Pipeline>, members: Arc<Members>) {
     let mut breaker = Breaker::default();
-    let mut is_out_of_reach = false;
-    let mut opening: Opening<'_> = Box::pin(Link::open(&endpoint));
+    let (mut is_out_of_reach, mut is_announced) = (false, false);
+    let mut opening: Opening<'_> = Box::pin(Link::open(&endpoint, None));
+    let mut closed = None;
     loop {
         let adopted = opening.await.and_then(|opened| adopt(&endpoint, opened, None));
         let (end, fault, next) = match adopted {
             Ok(opened) => {
+                is_announced = false;
                 let serving = pin!(serve(&endpoint, &pipeline, &members, opened));
                 tell_when_back(&endpoint, &mut is_out_of_reach, serving).await
             }
             Err(fault) => (End::Failed, fault, None),
         };
         endpoint.addresses.set_current(None);
-        pipeline.set_returning(matches!(end, End::Served | End::Dropped) && next.is_none());
+        let delay = breaker.delay(end, fastrand::u32(..));
+        let is_returning = breaker.is_returning() && next.is_none();
+        closed = pipeline.link().or(closed).filter(|_| is_returning);
+        pipeline.set_returning(is_returning);
         pipeline.down(&fault);
         // The loss is announced once: each announcement makes the client look at all nodes.
-        if breaker.is_closed() || end == End::Served {
+        if !is_returning && !std::mem::replace(&mut is_announced, true) {
             members.changed();
         }
         if !std::mem::replace(&mut is_out_of_reach, true) {
@@ -60,8 +67,8 @@ pub(super) async fn keep_connected(endpoint: Arc<Endpoint>, pipeline: Arc<Pipeli
         opening = match next {
             Some(next) => next,
             None => {
-                sleep(breaker.delay(end, fastrand::u32(..))).await;
-                Box::pin(Link::open(&endpoint))
+                sleep(delay).await;
+                Box::pin(Link::open(&endpoint, closed.clone()))
             }
         };
     }
@@ -104,8 +111,9 @@ async fn serve<'a>(
         } = opened;
         let link = Arc::new(link);
         let since = Instant::now();
-        pipeline.up(Arc::clone(&link), writer);
-        members.changed();
+        if !pipeline.up(Arc::clone(&link), writer) {
+            members.changed();
+        }
         endpoint.addresses.set_current(link.peer());
         let closed = || match link.has_served() || since.elapsed() > SLOWEST {
             true => End::Served,
@@ -163,7 +171,7 @@ async fn replacement<'a>(
                 () = sleep_until(end) => return Err(None),
             }
         }
-        let mut opening: Opening<'a> = Box::pin(Link::open(endpoint));
+        let mut opening: Opening<'a> = Box::pin(Link::open(endpoint, None));
         tokio::select! {
             biased;
             () = pipeline.wait_until_trusted() => {}
@@ -264,30 +272,33 @@ enum End {
 /// How long a node is left alone (R3). The time grows with the number of failures in a row.
 #[derive(Debug, Default)]
 struct Breaker {
+    /// Attempts in a row that did not pass the probe.
     failures: u32,
+    /// Connections that were of no use, since the last one that was.
+    drops: u32,
     hangs: u32,
+    was_up: bool,
 }
 
 impl Breaker {
-    /// Returns whether the node has not failed since it last served.
-    fn is_closed(&self) -> bool {
-        self.failures == 0
+    /// Returns whether the next connection is expected in a moment.
+    fn is_returning(&self) -> bool {
+        self.was_up && self.hangs == 0 && self.failures < RETURNS_WITHIN
     }
 
     /// Returns the pause until the next attempt. `random` spreads it.
     fn delay(&mut self, end: End, random: u32) -> Duration {
         match end {
             End::Served => *self = Breaker::default(),
-            End::Dropped | End::Failed => {}
+            End::Dropped => (self.failures, self.drops) = (0, self.drops.saturating_add(1)),
+            End::Failed => self.failures = self.failures.saturating_add(1),
             End::Hung => self.hangs = self.hangs.saturating_add(1),
         }
-        self.failures = self.failures.saturating_add(1);
-        let slowest = if end == End::Dropped {
-            SLOWEST_DROPPED
-        } else {
-            SLOWEST
+        self.was_up |= end != End::Failed;
+        let usual = match end {
+            End::Failed => Backoff::new(FASTEST, SLOWEST).delay(self.failures, random),
+            _ => Backoff::new(FASTEST, SLOWEST_DROPPED).delay(self.drops.saturating_add(1), random),
         };
-        let usual = Backoff::new(FASTEST, slowest).delay(self.failures, random);
         match self.hangs {
             0 => usual,
             hangs => usual.max(Backoff::new(HUNG_FASTEST, HUNG_SLOWEST).delay(hangs, random)),
@@ -321,7 +332,11 @@ mod tests {
         let mut breaker = Breaker::default();
         let delays = (0..20).map(|_| breaker.delay(End::Dropped, u32::MAX));
         assert_eq!(delays.last(), Some(SLOWEST_DROPPED));
-        assert_eq!(breaker.delay(End::Failed, u32::MAX), SLOWEST);
+        // Also if it drops one during the probe.
+        for attempt in 1..=RETURNS_WITHIN {
+            assert!(breaker.delay(End::Failed, u32::MAX) < SLOWEST / 4);
+            assert_eq!(breaker.is_returning(), attempt < RETURNS_WITHIN);
+        }
     }
 
     #[test]
@@ -331,6 +346,6 @@ mod tests {
             breaker.delay(End::Hung, u32::MAX);
         }
         assert!(breaker.delay(End::Served, u32::MAX) <= FASTEST * 2);
-        assert!(!breaker.is_closed());
+        assert!(breaker.is_returning());
     }
 }

@@ -119,7 +119,7 @@ impl Registrar {
             who += &client_info::window_field(registration.window);
         }
         if registration.is_own {
-            who += &self.own_field();
+            who += &format!("&own={}", self.id);
         }
         let mut args = vec![
             Record::stamp(link.memory().id),
@@ -149,12 +149,7 @@ impl Registrar {
 
     /// Takes this client's own registrations back.
     pub(super) async fn leave(&self, pipeline: &Pipeline) -> Result<(), Fault> {
-        let own = (self.client_key.clone(), self.own_field());
-        shorten(pipeline, &self.prefix, Duration::ZERO, Some(own)).await
-    }
-
-    fn own_field(&self) -> String {
-        format!("&own={}", self.id)
+        shorten(pipeline, &self.prefix, Duration::ZERO, Some(self.id)).await
     }
 
     /// Replaces the set record that a look over this link has read. Returns `false` if another client was faster.
@@ -228,16 +223,16 @@ impl Registrar {
     }
 }
 
-/// Lets registrations end after `longest` at the latest: all, or those of the client with this key and this end of its description.
+/// Lets registrations end after `longest` at the latest: all, or one client's own.
 pub(super) async fn shorten(
     pipeline: &Pipeline,
     prefix: &str,
     longest: Duration,
-    of: Option<(String, String)>,
+    of: Option<ClientId>,
 ) -> Result<(), Fault> {
-    let (key, field) = of.unzip();
-    let keys = Vec::from_iter([format!("{prefix}{VIEWS_SUFFIX}")].into_iter().chain(key));
-    let args = Vec::from_iter([longest.as_millis().to_string()].into_iter().chain(field));
+    let keys = [format!("{prefix}{VIEWS_SUFFIX}")];
+    let mut args = vec![longest.as_millis().to_string(), prefix.to_owned()];
+    args.extend(of.map(|client| client.to_string()));
     pipeline
         .ask_one(resp::eval(SHORTEN, &keys, &args))
         .await

@@ -401,3 +401,18 @@ async fn carry_answers(mut client: TcpStream, server: SocketAddr, answers: usize
         }
     }
 }
+
+/// One call waits for the new connections.
+#[tokio::test]
+async fn a_lease_is_renewed_right_after_all_connections_were_killed() {
+    let testbed = testbed(5, false).await;
+    let builder = Redlock::builder().urls(testbed.urls()).connect_timeout(PATIENCE);
+    let redlock = builder.node_budget(PATIENCE / 2).connect().await.unwrap();
+    let lease = redlock.lock("x").acquire().await.unwrap();
+    for _ in 0..20 {
+        for node in testbed.nodes() {
+            node.command(&["CLIENT", "KILL", "TYPE", "normal"]).await.unwrap();
+        }
+        lease.extend().await.unwrap();
+    }
+}

@@ -7,7 +7,7 @@ use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{AcquireError, Period, Redlock};
 
 use crate::two_holders::{short, wide};
-use common::{PATIENCE, calls, info, tell};
+use common::{PATIENCE, calls, eventually, info, tell};
 
 async fn evicting() -> Testbed {
     let builder = Testbed::builder().nodes(1).arg("maxmemory", "8mb");
@@ -77,4 +77,25 @@ async fn a_node_that_never_evicts_is_not_asked() {
         drop(redlock.lock("job").acquire().await.unwrap().release().await);
     }
     assert!(calls(&testbed.nodes()[0], "info").await < GRANTS);
+}
+
+#[tokio::test]
+async fn an_evicted_registration_costs_the_node_no_new_memory() {
+    let testbed = evicting().await;
+    let node = &testbed.nodes()[0];
+    let redlock = short(&testbed.urls())
+        .accept_eviction(true)
+        .connect()
+        .await
+        .unwrap();
+    let record = tell(node, &["GET", "quorlock:#node"]).await;
+    fill(node).await;
+    tell(node, &["CONFIG", "SET", "maxmemory", "64mb"]).await;
+    let looks = calls(node, "eval").await;
+    eventually("the client has looked again", async || {
+        calls(node, "eval").await > looks + 2
+    })
+    .await;
+    assert_eq!(tell(node, &["GET", "quorlock:#node"]).await, record);
+    drop(redlock.lock("job").within(PATIENCE).acquire().await.unwrap());
 }
