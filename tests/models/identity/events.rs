@@ -1,256 +1,135 @@
 //! Steps from outside: time and faults.
-//!
-//! Time is only an order: "P is over" is possible only after everything that takes no longer than P.
 
+use crate::identity::library::Data;
 use crate::identity::rules::Omitted;
-use crate::identity::state::{Client, Faults, Guard, Id, KnownNode, Memory, Phase, Set, Standing, State};
+use crate::identity::search::{Search, Steps};
+use crate::identity::state::{State, Ticks};
 use crate::identity::step::Step;
-use crate::identity::world::World;
+use crate::identity::world::Spare;
 
-impl World {
-    pub(crate) fn time_steps(&self, state: &State, steps: &mut Vec<(Step, State)>) {
-        for id in (0..state.memories.len()).filter(|id| state.memories[*id].alive) {
-            match state.memories[id].guard {
-                Guard::First if self.old_users_have_left(state, id) => {
-                    steps.push((Step::FirstPartOver { id }, self.first_part_over(state, id)));
+impl Search<'_> {
+    pub(crate) fn tick(&mut self, state: &mut State) {
+        for server in &mut state.servers {
+            *server = self.library.aged(*server);
+        }
+        state
+            .registrations
+            .retain_mut(|registration| !ends(&mut registration.left));
+        for client in 0..2 {
+            let known = &mut state.clients[client];
+            ends(&mut known.conflict);
+            for node in &mut known.nodes {
+                ends(&mut node.replaced);
+                ends(&mut node.in_use);
+                if !self.world.omits(Omitted::LooksEnd) && ends(&mut node.fresh) {
+                    node.link = None;
                 }
-                Guard::Second if !older_work(state, id) => {
+                if let Some(link) = &mut node.link {
+                    ends(&mut link.locks_in);
+                    ends(&mut link.renewals_in);
+                }
+            }
+            if ends(&mut known.round.left)
+                || !self.world.omits(Omitted::RoundsEnd) && ends(&mut known.round_left)
+            {
+                state.end_round(client);
+            }
+            if ends(&mut state.leases[client].left) {
+                state.end_lease(client);
+            }
+        }
+    }
+
+    pub(crate) fn fault_steps(&mut self, state: &State, steps: &mut Steps) {
+        for address in state.down.iter() {
+            let next = state.changed(|next| next.down = state.down.without(address));
+            steps.push((Step::ComeUp(address), next));
+        }
+        for address in self.world.frail.iter() {
+            self.server_faults(state, address, steps);
+        }
+        for client in 0..2 {
+            let cut = state.cut[client];
+            for address in self.world.lists[client].iter() {
+                if cut.has(address) && !self.world.unreachable[client].has(address) {
+                    let next = state.changed(|next| next.cut[client] = cut.without(address));
+                    steps.push((Step::Mend(client, address), next));
+                } else if !cut.has(address) && state.faults.cut > 0 {
                     let mut next = state.clone();
-                    next.memories[id].guard = Guard::Over;
-                    steps.push((Step::GuardOver { id }, next));
-                }
-                _ => {}
-            }
-            for number in 0..state.clients.len() {
-                self.registration_steps(state, number, id, steps);
-            }
-        }
-    }
-
-    /// Returns whether every client that runs and is led to the node has left the older memory, which takes P at most.
-    fn old_users_have_left(&self, state: &State, id: Id) -> bool {
-        self.omits(Omitted::GuardForOldUsers)
-            || (0..state.clients.len()).all(|number| self.has_looked(state, number, id))
-    }
-
-    fn first_part_over(&self, state: &State, id: Id) -> State {
-        let mut next = state.clone();
-        next.memories[id].guard = Guard::Second;
-        for client in &mut next.clients {
-            if client.holds() {
-                client.confirmed_before = client.confirmed_before.with(id);
-            }
-            if matches!(client.phase, Phase::Acquiring | Phase::Renewing) {
-                client.begun_before = client.begun_before.with(id);
-            }
-            if client.paused && !self.omits(Omitted::LooksEnd) {
-                look_ends(client);
-            }
-        }
-        next
-    }
-
-    fn registration_steps(&self, state: &State, number: usize, id: Id, steps: &mut Vec<(Step, State)>) {
-        let client = &state.clients[number];
-        let address = usize::from(state.memories[id].address);
-        let known_node = &client.known_nodes[address];
-        let is_connected = known_node.connected == Some(id);
-        let has_to_stand = !self.omits(Omitted::Settling) && !self.is_complete(state, number);
-        if has_to_stand
-            && is_connected
-            && known_node.standing == Standing::Registered
-            && self.all_have_looked(state, number, id)
-        {
-            let mut next = state.clone();
-            next.clients[number].known_nodes[address].standing = Standing::Stood;
-            steps.push((Step::RegistrationStood { client: number, id }, next));
-        }
-        let refreshes = is_connected && !client.paused && (!known_node.conflict || client.holds());
-        // A registration outlives every lease that was confirmed before its last refresh.
-        let leases_are_over = !client.paused || client.phase == Phase::Idle;
-        if state.memories[id].registrations[number].is_some() && !refreshes && leases_are_over {
-            let mut next = state.clone();
-            next.memories[id].registrations[number] = None;
-            if is_connected && !self.omits(Omitted::LooksEnd) {
-                look_ends(&mut next.clients[number]);
-            }
-            steps.push((Step::RegistrationEnds { client: number, id }, next));
-        }
-    }
-
-    fn all_have_looked(&self, state: &State, number: usize, id: Id) -> bool {
-        let mut others = (0..state.clients.len()).filter(|other| *other != number);
-        others.all(|other| self.has_looked(state, other, id))
-    }
-
-    /// Returns whether a client that runs and is led to the node has connected and looked, which takes P at most.
-    fn has_looked(&self, state: &State, number: usize, id: Id) -> bool {
-        let address = usize::from(state.memories[id].address);
-        let client = &state.clients[number];
-        let known_node = &client.known_nodes[address];
-        let runs = !client.paused
-            && client
-                .known_nodes
-                .iter()
-                .any(|known_node| known_node.known.is_some());
-        let is_led = self.lists[number].has(address) && self.resolve(state, number, address) == id;
-        // A client that is led elsewhere leaves within P.
-        if runs && !is_led && known_node.connected == Some(id) && !self.lied_to.has(number) {
-            return false;
-        }
-        if !runs || !is_led || client.cut.has(address) {
-            // Without a connection, no older memory is used either.
-            return true;
-        }
-        let looked = known_node.registered || known_node.conflict || self.omits(Omitted::Registration);
-        known_node.connected == Some(id) && known_node.known == Some(id) && looked
-    }
-
-    pub(crate) fn fault_steps(&self, state: &State, steps: &mut Vec<(Step, State)>) {
-        let left = state.faults;
-        for address in self.frail.union(state.down).iter() {
-            if state.down.has(address) {
-                let mut next = state.clone();
-                next.down = next.down.without(address);
-                steps.push((Step::ComeUp { address }, next));
-                continue;
-            }
-            if left.lost > 0 {
-                let step = Step::Lose { address };
-                steps.push((step, self.memory_lost(state, address)));
-            }
-            if left.moved > 0 {
-                let mut next = self.began(state, address);
-                next.faults = Faults {
-                    moved: left.moved - 1,
-                    ..left
-                };
-                steps.push((Step::Move { address }, next));
-            }
-            if left.led_back > 0 {
-                for id in self.older_servers(state, address) {
-                    let mut next = state.clone();
-                    next.at[address] = id;
-                    next.faults = Faults {
-                        led_back: left.led_back - 1,
-                        ..left
-                    };
-                    steps.push((Step::LeadBack { address, id }, next));
+                    next.faults.cut -= 1;
+                    next.cut[client] = cut.with(address);
+                    next.clients[client].nodes[address].link = None;
+                    steps.push((Step::Cut(client, address), next));
                 }
             }
-            if left.restarted > 0 {
-                let mut next = state.clone();
-                next.faults = Faults {
-                    restarted: left.restarted - 1,
-                    ..left
-                };
+        }
+    }
+
+    fn server_faults(&mut self, state: &State, address: usize, steps: &mut Steps) {
+        let (left, server) = (state.faults, usize::from(state.at[address]));
+        // Each of these faults lowers the sum, so no number is used twice.
+        let unused = 10 + left.lost + left.moved + left.restarted;
+        if left.lost > 0 {
+            let mut next = emptied(state, server);
+            next.faults.lost -= 1;
+            next.servers[server] = self.world.spare(&mut self.library, Spare::Empty, unused);
+            steps.push((Step::Lose(address), next));
+        }
+        if left.moved > 0 {
+            let mut next = state.clone();
+            next.faults.moved -= 1;
+            next.at[address] = next.servers.len() as u8;
+            let data = self.world.spare(&mut self.library, self.world.spare, unused);
+            next.servers.push(data);
+            steps.push((Step::Move(address), next));
+        }
+        if left.led_back > 0 && server != address {
+            let mut next = state.clone();
+            next.faults.led_back -= 1;
+            next.at[address] = address as u8;
+            steps.push((Step::LeadBack(address), next));
+        }
+        if left.evicted > 0 {
+            let mut next = emptied(state, server);
+            next.faults.evicted -= 1;
+            let mut data = self.library.data(state.servers[server]).clone();
+            data.evictions += 1;
+            next.servers[server] = self.library.number(data);
+            steps.push((Step::Evict(address), next));
+        }
+        if left.restarted > 0 {
+            // The records are the present ones, or those of the start.
+            let first = (server == address).then(|| self.world.image(&mut self.library, address));
+            for image in first.into_iter().chain([state.servers[server]]) {
+                let mut next = emptied(state, server);
+                next.faults.restarted -= 1;
+                next.servers[server] = self.library.number(Data {
+                    process: unused,
+                    next_id: unused,
+                    evictions: 0,
+                    ..self.library.data(image).clone()
+                });
                 for client in &mut next.clients {
-                    if client.known_nodes[address].connected == Some(state.at[address]) {
-                        disconnect(&mut client.known_nodes[address]);
-                    }
+                    client.nodes[address].link.take_if(|link| link.server == server);
                 }
-                steps.push((Step::Restart { address }, next));
-            }
-        }
-        for number in 0..state.clients.len() {
-            self.client_faults(state, number, steps);
-        }
-    }
-
-    fn client_faults(&self, state: &State, client: usize, steps: &mut Vec<(Step, State)>) {
-        let left = state.faults;
-        let mut next = state.clone();
-        if state.clients[client].paused {
-            next.clients[client].paused = false;
-            steps.push((Step::Resume { client }, next));
-        } else if left.paused > 0 {
-            next.clients[client].paused = true;
-            next.faults = Faults {
-                paused: left.paused - 1,
-                ..left
-            };
-            steps.push((Step::Pause { client }, next));
-        }
-        for address in self.lists[client].iter() {
-            let is_cut = state.clients[client].cut.has(address);
-            let mut next = state.clone();
-            if is_cut && !self.unreachable[client].has(address) {
-                next.clients[client].cut = state.clients[client].cut.without(address);
-                steps.push((Step::Mend { client, address }, next));
-            } else if !is_cut && left.cut > 0 && self.frail.has(address) {
-                next.clients[client].cut = state.clients[client].cut.with(address);
-                next.faults = Faults {
-                    cut: left.cut - 1,
-                    ..left
-                };
-                disconnect(&mut next.clients[client].known_nodes[address]);
-                steps.push((Step::Cut { client, address }, next));
+                steps.push((Step::Restart(address), next));
             }
         }
     }
-
-    fn older_servers(&self, state: &State, address: usize) -> impl Iterator<Item = Id> {
-        let memories = state.memories.iter().enumerate().take(state.at[address]);
-        let older =
-            memories.filter(move |(_, memory)| memory.alive && usize::from(memory.address) == address);
-        Vec::from_iter(older.map(|(id, _)| id)).into_iter()
-    }
-
-    /// Begins another memory behind the address. Connections to the old one stay.
-    fn began(&self, state: &State, address: usize) -> State {
-        let mut next = state.clone();
-        let guard = if self.omits(Omitted::Guard) {
-            Guard::Over
-        } else {
-            Guard::First
-        };
-        next.at[address] = next.memories.len();
-        next.memories.push(Memory::new(address, guard));
-        next
-    }
-
-    fn memory_lost(&self, state: &State, address: usize) -> State {
-        let mut next = self.begun_anew(state, address);
-        next.faults.lost -= 1;
-        next
-    }
-
-    /// Replaces the memory of the server behind the address.
-    pub(crate) fn begun_anew(&self, state: &State, address: usize) -> State {
-        let old = state.at[address];
-        let mut next = self.began(state, address);
-        next.memories[old].die();
-        for client in &mut next.clients {
-            let known_node = &mut client.known_nodes[address];
-            if known_node.connected == Some(old) {
-                disconnect(known_node);
-                known_node.connected = Some(next.at[address]);
-            }
-        }
-        next
-    }
 }
 
-fn disconnect(known_node: &mut KnownNode) {
-    known_node.connected = None;
-    known_node.admitted = false;
-    known_node.registered = false;
-    known_node.standing = Standing::None;
+/// Counts a tick. Returns whether the span ends with it.
+fn ends(left: &mut Ticks) -> bool {
+    std::mem::replace(left, left.saturating_sub(1)) == 1
 }
 
-/// By the client's clock, its last look was P ago: nothing counts until it looks again.
-fn look_ends(client: &mut Client) {
-    client.settled = false;
-    for known_node in &mut client.known_nodes {
-        known_node.admitted = false;
-        known_node.registered = false;
-        known_node.standing = Standing::None;
+/// Takes the lock and the registrations from a server. No client notices.
+fn emptied(state: &State, server: usize) -> State {
+    let mut next = state.clone();
+    next.registrations.retain(|other| other.server != server);
+    let rounds = next.clients.iter_mut().map(|client| &mut client.round);
+    for votes in rounds.chain(&mut next.leases) {
+        votes.keys = votes.keys.without(server);
     }
-}
-
-/// Returns whether a lease or attempt from before the end of the first P is left. At the end of the guard, it is older than W.
-fn older_work(state: &State, id: Id) -> bool {
-    let older = |set: Set| set.has(id);
-    let is_older = |client: &Client| older(client.confirmed_before) || older(client.begun_before);
-    state.clients.iter().any(is_older)
+    next
 }

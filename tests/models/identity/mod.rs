@@ -1,12 +1,15 @@
 //! Checks the rules of memories (M) exhaustively in small worlds, and that weaker rules fail.
 //!
-//! `rules.rs` has the rules that can be left out, `worlds.rs` the worlds; `lock.rs`, `knowledge.rs` and `events.rs` have the
-//! steps. `search.rs` tries all interleavings.
+//! `rules.rs` has the rules that can be left out, `worlds.rs` the worlds; `lock.rs`, `look.rs` and `events.rs` have the
+//! steps. `library.rs` asks the library's own decisions. `search.rs` tries all interleavings.
+//!
+//! In every world, a client may end at any time, leave its lease behind, and begin anew without any knowledge. The model has none
+//! of the hints by which a running client notices that data went back.
 
 mod events;
-mod judge;
-mod knowledge;
+mod library;
 mod lock;
+mod look;
 mod rules;
 mod search;
 mod state;
@@ -14,7 +17,7 @@ mod step;
 mod world;
 mod worlds;
 
-use search::Outcome;
+use search::{Outcome, Search};
 use std::fmt::Write;
 use std::time::Instant;
 use world::{Size, World};
@@ -68,7 +71,7 @@ fn the_known_limits_give_two_holders() {
 /// Searches all states: two clients must never hold the lock.
 fn exhaust(world: &World) -> Result<(), String> {
     let started = Instant::now();
-    match world.search(LIMIT) {
+    match Search::new(world).run(LIMIT) {
         Outcome::NeverTwoHolders { states } => {
             println!(
                 "{:64} {states:>9} states {:>6.1?}  never two holders",
@@ -84,7 +87,7 @@ fn exhaust(world: &World) -> Result<(), String> {
 
 /// Finds a shortest way to two holders.
 fn refute(world: &World) -> Result<(), String> {
-    let outcome = world.search(LIMIT);
+    let outcome = Search::new(world).run(LIMIT);
     match outcome {
         Outcome::TwoHolders { .. } => {
             println!("{}", table(world, &outcome));
@@ -101,11 +104,8 @@ fn table(world: &World, outcome: &Outcome) -> String {
     };
     let _ = writeln!(table, "{states:>10} states, two holders:");
     for (step, state) in trace {
-        let clients = state.clients.iter().zip('A'..);
-        let holders: String = clients
-            .filter(|(client, _)| client.holds())
-            .map(|(_, name)| name)
-            .collect();
+        let holder = |(client, name)| state.holds(client).then_some(name);
+        let holders: String = (0..2).zip('A'..).filter_map(holder).collect();
         let _ = writeln!(table, "    {:64} {holders}", step.to_string());
     }
     table

@@ -3,36 +3,44 @@
 /// A rule that is left out. For each, there is a world in which two clients then hold the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Omitted {
-    /// Ids are not compared when a lock is granted: any node behind a connection votes.
+    /// Any memory behind a connection grants (M1).
     IdInGrants,
-    /// Ids are not compared when a lease is renewed.
+    /// Any memory behind a connection is healed, and confirms renewals (M1).
     IdInRenewals,
-    /// A new memory votes for new locks at once.
+    /// A new memory grants at once (M2).
     Guard,
-    /// The guard lasts only W, as if every client had left the old server when the memory began.
+    /// The guard lasts only W, as if every client had left the old server when the new one was met (M2).
     GuardForOldUsers,
-    /// A memory counts for renewals in its first P.
+    /// A memory counts for renewals in its first P (M2).
     FirstPart,
-    /// Views are not registered: each client adopts new ids by itself.
-    Registration,
-    /// Conflicts are ignored; views that name another memory are not.
+    /// A durable restart begins no guard (M2).
+    Restart,
+    /// Joining a list begins no guard (M2).
+    Joining,
+    /// An eviction that a look finds begins no guard (M2).
+    EvictionGuard,
+    /// A grant does not compare the count of evicted keys (M2).
+    EvictionCount,
+    /// A look stays fresh for ever (M3).
+    LooksEnd,
+    /// A round of votes outlasts the look under which it began (M3, A9).
+    RoundsEnd,
+    /// Conflicts are ignored (M4).
     Conflict,
-    /// A new id counts before the view with it is registered.
-    Admission,
-    /// A memory votes although a live registration names another one for its address.
+    /// A memory votes although a live registration names another one for its address (M4).
     Doubt,
     /// As `Doubt`, for renewals only.
     DoubtInRenewals,
-    /// A holder that finds a conflict does not register.
+    /// A client takes its registration back at its end, although it leaves a lease behind (M4).
+    RegistrationStays,
+    /// A holder that finds a conflict does not register (M5).
     HoldersRegister,
-    /// A client that was stopped for longer than P counts votes before it has looked again.
-    LooksEnd,
-    /// A client with a new id replaces its old view, under which its lease was confirmed.
+    /// A new id counts before the view with it is registered (M6).
+    Admission,
+    /// A client with a new id replaces its old view, under which its lease was confirmed (M6).
     OldViewStays,
-    /// A node counts for new locks as soon as the client has registered there.
-    Settling,
-    /// A memory that an address leads back to counts, although a newer one was used there.
-    NewerUsed,
-    /// A vote still counts after its client has learnt that the node has another memory.
+    /// A vote still counts after its client has learnt that the node has another memory (M7).
     StaleVotes,
+    /// A memory without a list is a founder, although another node has served clients (M8).
+    InUse,
 }

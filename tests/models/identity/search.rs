@@ -1,5 +1,6 @@
 //! Searches all interleavings, breadth first: the first way to two holders is a shortest one.
 
+use crate::identity::library::Library;
 use crate::identity::state::State;
 use crate::identity::step::Step;
 use crate::identity::world::World;
@@ -12,7 +13,7 @@ pub(crate) enum Outcome {
     },
     TwoHolders {
         states: usize,
-        trace: Vec<(Step, State)>,
+        trace: Steps,
     },
     /// The limit was reached before two holders were found.
     TooLarge {
@@ -20,23 +21,35 @@ pub(crate) enum Outcome {
     },
 }
 
-impl World {
-    fn successors(&self, state: &State) -> Vec<(Step, State)> {
+pub(crate) type Map<K, V> = HashMap<K, V, BuildHasherDefault<Mix>>;
+pub(crate) type Steps = Vec<(Step, State)>;
+
+pub(crate) struct Search<'a> {
+    pub(crate) world: &'a World,
+    pub(crate) library: Library<'a>,
+}
+
+impl Search<'_> {
+    pub(crate) fn new(world: &World) -> Search<'_> {
+        let library = Library::new(world);
+        Search { world, library }
+    }
+
+    fn successors(&mut self, state: &State) -> Steps {
         let mut steps = Vec::new();
-        for number in 0..state.clients.len() {
-            self.lock_steps(state, number, &mut steps);
-            self.knowledge_steps(state, number, &mut steps);
+        for client in 0..2 {
+            self.lock_steps(state, client, &mut steps);
+            self.look_steps(state, client, &mut steps);
         }
-        self.time_steps(state, &mut steps);
+        steps.push((Step::Tick, state.changed(|next| self.tick(next))));
         self.fault_steps(state, &mut steps);
-        steps.iter_mut().for_each(|(_, next)| next.tidy());
         steps
     }
 
     /// Searches the states that can be reached, up to `limit`.
-    pub(crate) fn search(&self, limit: usize) -> Outcome {
-        let start = self.start();
-        let mut seen: HashMap<u64, u64, BuildHasherDefault<Mix>> = HashMap::default();
+    pub(crate) fn run(&mut self, limit: usize) -> Outcome {
+        let start = self.world.start(&mut self.library);
+        let mut seen = Map::default();
         seen.insert(fingerprint(&start), 0);
         let mut queue = VecDeque::from([start]);
         while let Some(state) = queue.pop_front() {
@@ -47,7 +60,7 @@ impl World {
                     continue;
                 }
                 seen.insert(print, parent);
-                if next.holders() > 1 {
+                if next.holds(0) && next.holds(1) {
                     let trace = self.trace(&seen, print);
                     return Outcome::TwoHolders {
                         states: seen.len(),
@@ -64,15 +77,12 @@ impl World {
     }
 
     /// Returns the steps from the start to a state that was seen.
-    fn trace<S>(&self, seen: &HashMap<u64, u64, S>, last: u64) -> Vec<(Step, State)>
-    where
-        S: std::hash::BuildHasher,
-    {
+    fn trace(&mut self, seen: &Map<u64, u64>, last: u64) -> Steps {
         let mut prints = vec![last];
         while let Some(parent) = seen.get(&prints[prints.len() - 1]).filter(|parent| **parent != 0) {
             prints.push(*parent);
         }
-        let mut state = self.start();
+        let mut state = self.world.start(&mut self.library);
         let mut trace = Vec::new();
         for print in prints.iter().rev().skip(1) {
             let mut steps = self.successors(&state).into_iter();
@@ -85,7 +95,7 @@ impl World {
 }
 
 fn fingerprint(state: &State) -> u64 {
-    let mut hasher = Mix::default();
+    let mut hasher = Mix(1);
     state.hash(&mut hasher);
     hasher.finish()
 }

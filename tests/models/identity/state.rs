@@ -1,14 +1,13 @@
-//! A state of the model: memories, and what each client knows of them.
+//! A state of the model: servers, and what each client knows of them.
 
-use std::hash::{Hash, Hasher};
+use crate::identity::library::{DataNumber, ViewNumber};
 
 pub(crate) const ADDRESSES: usize = 6;
-pub(crate) const CLIENTS: usize = 3;
 
-/// A memory's number is its id. The first memory of an address has the number of the address.
-pub(crate) type Id = usize;
+/// The ticks that are left of a span. It is over at zero.
+pub(crate) type Ticks = u8;
 
-/// A small set of addresses or of memories.
+/// A small set of addresses or of servers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Set(pub(crate) u16);
 
@@ -16,7 +15,7 @@ impl Set {
     pub(crate) const EMPTY: Set = Set(0);
 
     pub(crate) fn of(numbers: &[usize]) -> Set {
-        numbers.iter().fold(Set::EMPTY, |set, number| set.with(*number))
+        numbers.iter().copied().collect()
     }
 
     pub(crate) fn has(self, number: usize) -> bool {
@@ -31,278 +30,144 @@ impl Set {
         Set(self.0 & !(1 << number))
     }
 
-    pub(crate) fn union(self, other: Set) -> Set {
-        Set(self.0 | other.0)
-    }
-
     pub(crate) fn len(self) -> u32 {
         self.0.count_ones()
     }
 
-    pub(crate) fn iter(self) -> impl Iterator<Item = usize> {
-        (0..16).filter(move |number| self.has(*number))
+    pub(crate) fn iter(mut self) -> impl Iterator<Item = usize> {
+        std::iter::from_fn(move || {
+            let first = (self.0 != 0).then_some(self.0.trailing_zeros() as usize)?;
+            self.0 &= self.0 - 1;
+            Some(first)
+        })
+    }
+
+    pub(crate) fn subsets(self, len: u32) -> impl Iterator<Item = Set> {
+        let smaller = move |subset: &Set| Some(Set(subset.0.checked_sub(1)? & self.0));
+        std::iter::successors(Some(self), smaller).filter(move |subset| subset.len() == len)
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
-    /// The address is not in the list.
-    Absent,
-    /// The node behind the address was never reached.
-    Unknown,
-    Known(Id),
-}
-
-/// A client's list with the ids that it uses: four bits for each address.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct View(u32);
-
-impl View {
-    pub(crate) fn new(places: impl Iterator<Item = Place>) -> View {
-        View(places.enumerate().fold(0, |bits, (address, place)| {
-            let code = match place {
-                Place::Absent => 0,
-                Place::Unknown => 1,
-                Place::Known(id) => 2 + id as u32,
-            };
-            bits | code << (4 * address)
-        }))
-    }
-
-    pub(crate) fn place(self, address: usize) -> Place {
-        match self.0 >> (4 * address) & 15 {
-            0 => Place::Absent,
-            1 => Place::Unknown,
-            code => Place::Known(code as usize - 2),
-        }
-    }
-
-    /// Returns the addresses of the list.
-    pub(crate) fn labels(self) -> impl Iterator<Item = (usize, Place)> {
-        (0..ADDRESSES)
-            .map(move |address| (address, self.place(address)))
-            .filter(|(_, place)| *place != Place::Absent)
+impl FromIterator<usize> for Set {
+    fn from_iter<I: IntoIterator<Item = usize>>(numbers: I) -> Set {
+        numbers.into_iter().fold(Set::EMPTY, Set::with)
     }
 }
 
+/// The clients of one view share its registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Guard {
-    /// The first P: no vote counts.
-    First,
-    /// Until W + P: renewals count.
-    Second,
-    Over,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Memory {
-    pub(crate) address: u8,
-    pub(crate) alive: bool,
-    pub(crate) guard: Guard,
-    /// The client that holds the lock's key.
-    pub(crate) key: Option<u8>,
-    /// The live registration of each client.
-    pub(crate) registrations: [Option<View>; CLIENTS],
-    /// The earlier view of each client. It stays while a lease depends on it.
-    pub(crate) previous: [Option<View>; CLIENTS],
-}
-
-impl Memory {
-    pub(crate) fn new(address: usize, guard: Guard) -> Memory {
-        Memory {
-            address: address as u8,
-            alive: true,
-            guard,
-            key: None,
-            registrations: [None; CLIENTS],
-            previous: [None; CLIENTS],
-        }
-    }
-
-    pub(crate) fn die(&mut self) {
-        *self = Memory {
-            alive: false,
-            ..Memory::new(self.address.into(), Guard::Over)
-        };
-    }
-}
-
-/// The state of a client's registration on a node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Standing {
-    #[default]
-    None,
-    Registered,
-    /// It has stood for P: every client that reaches the node has looked.
-    Stood,
-    /// As `Stood`, and this client has looked again since.
-    Confirmed,
+pub(crate) struct Registration {
+    pub(crate) server: usize,
+    pub(crate) view: ViewNumber,
+    pub(crate) left: Ticks,
 }
 
 /// A client's knowledge of the node behind one address.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct KnownNode {
-    /// The memory that the connection leads to.
-    pub(crate) connected: Option<Id>,
-    /// The id in the client's view. It stays when the connection is lost.
-    pub(crate) known: Option<Id>,
-    /// The view with this id was registered on all connected nodes.
-    pub(crate) admitted: bool,
-    /// The present view is registered on this node.
-    pub(crate) registered: bool,
-    pub(crate) standing: Standing,
-    /// The last look at this node found a conflict.
-    pub(crate) conflict: bool,
-    /// The addresses for which the last look at this node found another memory.
-    pub(crate) doubted: Set,
-    /// The memory that voted in the attempt or renewal under way.
-    pub(crate) vote: Option<Id>,
-    /// The memory that voted in the lease's last confirmation.
-    pub(crate) held: Option<Id>,
+    /// The id in the client's view, and whether its votes count (M6).
+    pub(crate) id: Option<u8>,
+    pub(crate) is_admitted: bool,
+    /// The doubt: for how long the node counts for no new locks, and for no renewals (M4).
+    pub(crate) replaced: Ticks,
+    pub(crate) in_use: Ticks,
+    /// For how long the last look at the node is fresh (M3).
+    pub(crate) fresh: Ticks,
+    /// `None` also once that look is stale.
+    pub(crate) link: Option<Link>,
 }
 
-/// Hashes all fields as one number, because the search spends its time on hashing.
-impl Hash for KnownNode {
-    fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let ids = [self.connected, self.known, self.vote, self.held];
-        let bits = ids
-            .iter()
-            .fold(0, |bits, id| bits << 4 | id.map_or(0, |id| 1 + id as u64));
-        let flags = [self.admitted, self.registered, self.conflict];
-        let bits = flags.iter().fold(bits, |bits, flag| bits << 1 | u64::from(*flag));
-        (bits << 18 | u64::from(self.doubted.0) << 2 | self.standing as u64).hash(hasher);
-    }
+/// A connection, with the guard that the last look has found.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub(crate) struct Link {
+    pub(crate) server: usize,
+    pub(crate) locks_in: Ticks,
+    pub(crate) renewals_in: Ticks,
+    pub(crate) evictions: Option<u8>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Phase {
-    #[default]
-    Idle,
-    Acquiring,
-    Holding,
-    Renewing,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+/// One running process. It knows nothing of those before it.
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Client {
-    pub(crate) known_nodes: [KnownNode; ADDRESSES],
-    pub(crate) phase: Phase,
-    pub(crate) paused: bool,
-    /// The client may take locks: it has seen the registrations of others (M8).
-    pub(crate) settled: bool,
-    /// Addresses that this client does not reach.
-    pub(crate) cut: Set,
-    /// Memories whose first P ended after the lease's last confirmation.
-    pub(crate) confirmed_before: Set,
-    /// Memories whose first P ended after the attempt or renewal began.
-    pub(crate) begun_before: Set,
+    pub(crate) nodes: Vec<KnownNode>,
+    pub(crate) conflict: Ticks,
+    /// The addresses at which the look under way has still to register.
+    pub(crate) to_visit: Set,
+    /// The attempt or renewal under way.
+    pub(crate) round: Votes,
+    /// For how long its requests may be executed (A9).
+    pub(crate) round_left: Ticks,
 }
 
 impl Client {
-    pub(crate) fn holds(&self) -> bool {
-        matches!(self.phase, Phase::Holding | Phase::Renewing)
+    pub(crate) fn is_admitted_anywhere(&self) -> bool {
+        self.nodes.iter().any(|node| node.is_admitted)
     }
+}
 
-    pub(crate) fn in_conflict(&self) -> bool {
-        self.known_nodes.iter().any(|known_node| known_node.conflict)
-    }
-
-    pub(crate) fn doubts(&self, address: usize) -> bool {
-        self.known_nodes
-            .iter()
-            .any(|known_node| known_node.doubted.has(address))
-    }
-
-    /// Returns whether the lease was confirmed by a memory that the client no longer uses.
-    pub(crate) fn rests_on_old_memory(&self) -> bool {
-        self.known_nodes
-            .iter()
-            .any(|known_node| known_node.held.is_some() && known_node.held != known_node.known)
-    }
-
-    pub(crate) fn votes(&self) -> usize {
-        self.known_nodes
-            .iter()
-            .filter(|known_node| known_node.vote.is_some())
-            .count()
-    }
+/// The votes of one round, and the lease that a quorum of them gives.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub(crate) struct Votes {
+    /// Only kept while the round is under way.
+    pub(crate) addresses: Set,
+    /// The servers that have voted, and still have the key.
+    pub(crate) keys: Set,
+    pub(crate) left: Ticks,
 }
 
 /// The number of faults that may still happen, by kind.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Faults {
-    /// A node loses its memory: `FLUSHALL`, a restart without data, a replica promoted.
+    /// `FLUSHALL`: the server loses its memory, and keeps its connections.
     pub(crate) lost: u8,
-    /// An address leads to a new, empty server; the old server lives.
+    /// An address leads to another server; the old one lives.
     pub(crate) moved: u8,
-    /// An address leads back to an older server, which has lived on.
+    /// An address leads back to its first server.
     pub(crate) led_back: u8,
-    /// A restart with all data.
+    /// A restart from an image without locks and registrations.
     pub(crate) restarted: u8,
-    /// A client is stopped, perhaps for ever.
-    pub(crate) paused: u8,
-    /// A link between a client and an address breaks.
+    /// A server evicts the lock and the registrations.
+    pub(crate) evicted: u8,
+    /// A client cannot reach an address for a while.
     pub(crate) cut: u8,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct State {
-    pub(crate) memories: Vec<Memory>,
-    pub(crate) clients: Vec<Client>,
-    /// The memory behind each address.
-    pub(crate) at: [Id; ADDRESSES],
-    pub(crate) faults: Faults,
-    /// Addresses that are down for all clients.
+    /// The first server of an address has the number of the address.
+    pub(crate) servers: Vec<DataNumber>,
+    /// Sorted, so that equal states are hashed alike.
+    pub(crate) registrations: Vec<Registration>,
+    pub(crate) clients: [Client; 2],
+    /// A lease outlives its client, and the next client in that place attaches it.
+    pub(crate) leases: [Votes; 2],
+    /// The addresses that each client does not reach.
+    pub(crate) cut: [Set; 2],
+    /// Addresses that are down for both clients.
     pub(crate) down: Set,
+    /// The server behind each address.
+    pub(crate) at: [u8; ADDRESSES],
+    pub(crate) faults: Faults,
 }
 
 impl State {
-    pub(crate) fn holders(&self) -> usize {
-        self.clients.iter().filter(|client| client.holds()).count()
+    pub(crate) fn holds(&self, client: usize) -> bool {
+        self.leases[client].left > 0
     }
 
-    /// Ends the lease or attempt of a client, and deletes its keys.
-    pub(crate) fn end(&mut self, client: usize) {
-        let ended = &mut self.clients[client];
-        ended.phase = Phase::Idle;
-        ended.confirmed_before = Set::EMPTY;
-        ended.begun_before = Set::EMPTY;
-        for known_node in &mut ended.known_nodes {
-            known_node.vote = None;
-            known_node.held = None;
-        }
-        for memory in &mut self.memories {
-            memory.key = memory.key.filter(|owner| usize::from(*owner) != client);
-        }
+    pub(crate) fn changed(&self, change: impl FnOnce(&mut State)) -> State {
+        let mut next = self.clone();
+        change(&mut next);
+        next
     }
 
-    /// Removes what makes no difference any more, which leaves fewer states.
-    pub(crate) fn tidy(&mut self) {
-        for number in 0..self.clients.len() {
-            if !self.clients[number].rests_on_old_memory() {
-                self.memories
-                    .iter_mut()
-                    .for_each(|memory| memory.previous[number] = None);
-            }
-        }
-        for id in 0..self.memories.len() {
-            let memory = &mut self.memories[id];
-            let address = usize::from(memory.address);
-            let used = |client: &Client| client.known_nodes[address].connected == Some(id);
-            if memory.alive
-                && self.faults.led_back == 0
-                && self.at[address] != id
-                && !self.clients.iter().any(used)
-            {
-                memory.die();
-            }
-            let settled = memory.guard != Guard::Second;
-            for client in &mut self.clients {
-                if settled {
-                    client.confirmed_before = client.confirmed_before.without(id);
-                    client.begun_before = client.begun_before.without(id);
-                }
-            }
-        }
+    pub(crate) fn end_round(&mut self, client: usize) {
+        self.clients[client].round = Votes::default();
+        self.clients[client].round_left = 0;
+    }
+
+    pub(crate) fn end_lease(&mut self, client: usize) {
+        self.end_round(client);
+        self.leases[client] = Votes::default();
     }
 }

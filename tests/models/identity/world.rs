@@ -1,29 +1,48 @@
-//! A world: clients, their lists, and the faults that may happen.
+//! A world: clients, their lists, the past of the servers, and the faults that may happen.
 
+use crate::identity::library::{Data, DataNumber, Library, Members, Visit};
 use crate::identity::rules::Omitted;
-use crate::identity::state::{
-    ADDRESSES, Client, Faults, Guard, Id, Memory, Place, Set, Standing, State, View,
-};
+use crate::identity::state::{Client, Faults, KnownNode, Set, State, Ticks};
+use crate::protocol::memory::Durability;
 
 #[derive(Clone, Debug)]
 pub(crate) struct World {
     pub(crate) name: &'static str,
     pub(crate) omitted: Vec<Omitted>,
-    pub(crate) lists: Vec<Set>,
-    /// The clients run already, and are registered everywhere. Otherwise, they start at any time.
-    pub(crate) running: bool,
-    /// Clients whose resolver names the old server as long as that lives.
-    pub(crate) lied_to: Set,
+    pub(crate) lists: [Set; 2],
+    /// How many of the lists were in use long ago. Other servers have a record and no set record.
+    pub(crate) served: usize,
+    /// B writes each address in another way.
+    pub(crate) is_respelt: bool,
+    /// B's resolver names the first server of each address for ever.
+    pub(crate) is_lied_to: bool,
     /// The addresses that each client never reaches.
-    pub(crate) unreachable: Vec<Set>,
-    /// Addresses that are down at first, and come up for all clients at once.
+    pub(crate) unreachable: [Set; 2],
+    /// Addresses that are down at first, and come up for both clients at once.
     pub(crate) late: Set,
     pub(crate) faults: Faults,
-    /// Addresses whose nodes and links may fail.
+    /// Addresses whose servers may fail.
     pub(crate) frail: Set,
-    /// A client looks at all nodes in one step, which leaves fewer interleavings.
-    pub(crate) looks_at_once: bool,
+    pub(crate) spare: Spare,
+    pub(crate) durability: Durability,
+    /// A look registers on one node in each step, instead of on all.
+    pub(crate) has_slow_looks: bool,
+    /// A round gets one vote in each step, instead of a quorum.
+    pub(crate) has_slow_votes: bool,
+    /// P and W.
+    pub(crate) period: Ticks,
+    pub(crate) window: Ticks,
     pub(crate) size: Size,
+}
+
+/// The server that an address moves to.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Spare {
+    Empty,
+    /// It has an old record and no set record.
+    Founder,
+    /// An observer has checked it long ago, under another address.
+    Checked,
 }
 
 /// How long a search takes: a second, several, or minutes.
@@ -35,96 +54,87 @@ pub(crate) enum Size {
 }
 
 impl World {
-    pub(crate) fn new(name: &'static str, lists: &[&[usize]]) -> World {
-        World {
-            name,
-            omitted: Vec::new(),
-            lists: lists.iter().map(|list| Set::of(list)).collect(),
-            running: false,
-            lied_to: Set::EMPTY,
-            unreachable: vec![Set::EMPTY; lists.len()],
-            late: Set::EMPTY,
-            faults: Faults::default(),
-            frail: Set::EMPTY,
-            looks_at_once: true,
-            size: Size::Small,
-        }
-    }
-
-    pub(crate) fn without(mut self, omitted: Omitted) -> World {
-        self.omitted.push(omitted);
-        self
-    }
-
     pub(crate) fn omits(&self, rule: Omitted) -> bool {
         self.omitted.contains(&rule)
     }
 
-    pub(crate) fn start(&self) -> State {
-        let addresses = self.lists.iter().fold(Set::EMPTY, |all, list| all.union(*list));
-        let highest = addresses.iter().max().unwrap_or(0);
-        let mut state = State {
-            memories: (0..=highest)
-                .map(|address| Memory::new(address, Guard::Over))
-                .collect(),
-            clients: vec![Client::default(); self.lists.len()],
-            at: std::array::from_fn(|address| address),
-            faults: self.faults,
-            down: self.late,
+    /// Returns W + P: the length of a guard, and of a registration.
+    pub(crate) fn guard(&self) -> Ticks {
+        self.window + self.period
+    }
+
+    pub(crate) fn spelling(&self, client: usize, address: usize) -> char {
+        let first = if self.is_respelt && client == 1 {
+            b'A'
+        } else {
+            b'a'
         };
-        for (client, unreachable) in state.clients.iter_mut().zip(&self.unreachable) {
-            client.cut = *unreachable;
-        }
-        if self.running {
-            self.connect_all(&mut state);
-        }
-        state
+        char::from(first + address as u8)
     }
 
-    fn connect_all(&self, state: &mut State) {
-        for number in 0..self.lists.len() {
-            let client = &mut state.clients[number];
-            client.settled = true;
-            for address in self.lists[number]
-                .iter()
-                .filter(|address| !client.cut.has(*address))
-            {
-                let known_node = &mut client.known_nodes[address];
-                known_node.connected = Some(address);
-                known_node.known = Some(address);
-                known_node.admitted = true;
-                known_node.registered = true;
-                known_node.standing = Standing::Confirmed;
-            }
-            let view = self.view(client, number);
-            for address in self.lists[number].iter() {
-                if state.clients[number].known_nodes[address].registered {
-                    state.memories[address].registrations[number] = Some(view);
-                }
-            }
+    pub(crate) fn members(&self, client: usize, id: impl Fn(usize) -> Option<u8>) -> Members {
+        let mut members = Members::default();
+        for address in self.lists[client].iter() {
+            members[address] = Some((self.spelling(client, address), id(address)));
+        }
+        members
+    }
+
+    pub(crate) fn start(&self, library: &mut Library<'_>) -> State {
+        let count = self.lists.iter().flat_map(|list| list.iter()).max().unwrap() + 1;
+        let client = Client {
+            nodes: vec![KnownNode::default(); count],
+            ..Client::default()
+        };
+        State {
+            servers: (0..count).map(|address| self.image(library, address)).collect(),
+            registrations: Vec::new(),
+            clients: [client.clone(), client],
+            leases: Default::default(),
+            cut: self.unreachable,
+            down: self.late,
+            at: std::array::from_fn(|address| address as u8),
+            faults: self.faults,
         }
     }
 
-    pub(crate) fn view(&self, client: &Client, number: usize) -> View {
-        View::new((0..ADDRESSES).map(|address| {
-            match (self.lists[number].has(address), client.known_nodes[address].known) {
-                (false, _) => Place::Absent,
-                (true, None) => Place::Unknown,
-                (true, Some(id)) => Place::Known(id),
-            }
-        }))
+    /// Returns the data of an address's first server at the start.
+    pub(crate) fn image(&self, library: &mut Library<'_>, address: usize) -> DataNumber {
+        let founder = self.spare(library, Spare::Founder, address as u8);
+        let clients = (0..self.served).filter(|client| self.lists[*client].has(address));
+        clients.fold(founder, |data, client| {
+            let visit = Visit {
+                data,
+                view: library.view(self.members(client, |address| Some(address as u8))),
+                address: self.spelling(client, address),
+                takes_locks: true,
+                set_is_in_use: client > 0,
+            };
+            let joined = library.judge(visit).data;
+            library.long_after(joined)
+        })
     }
 
-    /// Returns the memory to which an address leads a client.
-    pub(crate) fn resolve(&self, state: &State, number: usize, address: usize) -> Id {
-        let known = state.clients[number].known_nodes[address].known;
-        let old = known.filter(|id| self.lied_to.has(number) && state.memories[*id].alive);
-        // A client that never knew another server is led to the first one.
-        let first = self.lied_to.has(number) && known.is_none() && state.memories[address].alive;
-        old.or(first.then_some(address)).unwrap_or(state.at[address])
-    }
-
-    pub(crate) fn quorum(&self, number: usize) -> usize {
-        self.lists[number].len() as usize / 2 + 1
+    pub(crate) fn spare(&self, library: &mut Library<'_>, spare: Spare, id: u8) -> DataNumber {
+        let mut data = library.number(Data {
+            next_id: id,
+            ..Data::default()
+        });
+        if spare != Spare::Empty {
+            data = library.meet(data).data;
+        }
+        if spare == Spare::Checked {
+            let mut alone = Members::default();
+            alone[0] = Some(('x', Some(id)));
+            let visit = Visit {
+                data,
+                view: library.view(alone),
+                address: 'x',
+                takes_locks: false,
+                set_is_in_use: false,
+            };
+            data = library.judge(visit).data;
+        }
+        library.long_after(data)
     }
 }

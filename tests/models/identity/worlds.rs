@@ -1,296 +1,266 @@
 //! The worlds, and the expected results.
 //!
-//! Addresses and first memories count from 0. With three nodes, m3 is the first new memory.
+//! Addresses and their first servers count from 0. With three nodes, 3 is the first server that an address moves to.
 
 use crate::identity::rules::Omitted;
 use crate::identity::state::{Faults, Set};
-use crate::identity::world::{Size, World};
+use crate::identity::world::{Size, Spare, World};
+use crate::protocol::memory::Durability;
 
 const SMALL: &[usize] = &[0, 1, 2];
 const LARGE: &[usize] = &[0, 1, 2, 3, 4];
 
-/// Two running clients with the same three nodes.
-fn same(name: &'static str) -> World {
+/// Two clients with their lists. The first list was in use long ago.
+fn lists(name: &'static str, first: &[usize], second: &[usize]) -> World {
     World {
-        running: true,
-        ..World::new(name, &[SMALL, SMALL])
+        name,
+        omitted: Vec::new(),
+        lists: [Set::of(first), Set::of(second)],
+        served: 1,
+        is_respelt: false,
+        is_lied_to: false,
+        unreachable: [Set::EMPTY; 2],
+        late: Set::EMPTY,
+        faults: Faults::default(),
+        frail: Set::of(&[0]),
+        spare: Spare::Empty,
+        durability: Durability::Full,
+        has_slow_looks: false,
+        has_slow_votes: false,
+        period: 1,
+        window: 1,
+        size: Size::Small,
     }
 }
 
-/// Two clients with different lists, which start in any order.
-fn lists(name: &'static str, first: &[usize], second: &[usize]) -> World {
-    World::new(name, &[first, second])
+fn same(name: &'static str) -> World {
+    lists(name, SMALL, SMALL)
+}
+
+/// A does not reach node 2, and B not node 1, so only address 0 is shared.
+fn apart(name: &'static str) -> World {
+    same(name).unreachable(&[2], &[1])
+}
+
+/// Address 0 moves, but not for B.
+fn lied(name: &'static str) -> World {
+    same(name)
+        .moved(Spare::Empty)
+        .with(|world| world.is_lied_to = true)
+}
+
+fn mixed(name: &'static str) -> World {
+    lists(name, SMALL, &[2, 3, 4])
 }
 
 /// Three nodes beside five. Node 2 is down for both clients at first, and B never reaches nodes 0 and 1.
 fn late(name: &'static str) -> World {
-    World {
-        late: Set::of(&[2]),
-        ..lists(name, SMALL, LARGE).unreachable(&[], &[0, 1])
-    }
+    let world = lists(name, SMALL, LARGE).unreachable(&[], &[0, 1]);
+    world.with(|world| world.late = Set::of(&[2]))
 }
 
 impl World {
-    /// The first `count` addresses may lose their memories.
-    fn lost(self, count: u8) -> World {
-        World {
-            frail: Set((1 << count) - 1),
-            faults: Faults {
-                lost: count,
-                ..self.faults
-            },
-            ..self
-        }
+    fn with(mut self, change: impl FnOnce(&mut World)) -> World {
+        change(&mut self);
+        self
     }
 
-    /// The first `count` addresses may lead to new servers; the old ones live.
-    fn moved(self, count: u8) -> World {
-        World {
-            frail: Set((1 << count) - 1),
-            faults: Faults {
-                moved: count,
-                ..self.faults
-            },
-            ..self
-        }
+    fn without(self, omitted: Omitted) -> World {
+        self.with(|world| world.omitted.push(omitted))
     }
 
-    /// The first address may lead back to an earlier server.
+    fn frail(self, addresses: &[usize]) -> World {
+        self.with(|world| world.frail = Set::of(addresses))
+    }
+
+    fn lost(self) -> World {
+        self.with(|world| world.faults.lost += 1)
+    }
+
+    fn moved(self, spare: Spare) -> World {
+        self.with(|world| (world.faults.moved, world.spare) = (world.faults.moved + 1, spare))
+    }
+
     fn led_back(self) -> World {
-        World {
-            faults: Faults {
-                led_back: 1,
-                ..self.faults
-            },
-            ..self
-        }
+        self.moved(Spare::Empty).with(|world| world.faults.led_back += 1)
     }
 
     fn restarted(self) -> World {
-        World {
-            faults: Faults {
-                restarted: 1,
-                ..self.faults
-            },
-            ..self
-        }
+        self.with(|world| world.faults.restarted += 1)
+    }
+
+    fn evicted(self) -> World {
+        self.with(|world| world.faults.evicted += 1)
     }
 
     fn cut(self) -> World {
-        World {
-            faults: Faults {
-                cut: 1,
-                ..self.faults
-            },
-            ..self
-        }
+        self.with(|world| world.faults.cut += 1)
     }
 
-    fn stopped(self) -> World {
-        World {
-            faults: Faults {
-                paused: 1,
-                ..self.faults
-            },
-            ..self
-        }
-    }
-
-    /// B's resolver names the old server as long as that lives.
-    fn lied_to(self) -> World {
-        World {
-            lied_to: Set::of(&[1]),
-            ..self
-        }
+    fn served(self, lists: usize) -> World {
+        self.with(|world| world.served = lists)
     }
 
     fn unreachable(self, first: &[usize], second: &[usize]) -> World {
-        World {
-            unreachable: vec![Set::of(first), Set::of(second)],
-            ..self
-        }
+        self.with(|world| world.unreachable = [Set::of(first), Set::of(second)])
     }
 
-    /// A does not reach node 2, and B not node 1, so their registrations do not meet there.
-    fn apart(self) -> World {
-        self.unreachable(&[2], &[1])
+    fn slow_looks(self) -> World {
+        self.with(|world| world.has_slow_looks = true)
     }
 
-    fn each_look(self) -> World {
-        World {
-            looks_at_once: false,
-            ..self
-        }
+    fn slow_votes(self) -> World {
+        self.with(|world| world.has_slow_votes = true)
+    }
+
+    /// With two ticks in P, a look may be fresh when a guard or a registration ends.
+    fn finer(self) -> World {
+        self.with(|world| (world.period, world.window) = (2, 2))
     }
 
     fn larger(self) -> World {
-        World {
-            size: Size::Larger,
-            ..self
-        }
+        self.with(|world| world.size = Size::Larger)
     }
 
     fn largest(self) -> World {
-        World {
-            size: Size::Largest,
-            ..self
-        }
+        self.with(|world| world.size = Size::Largest)
     }
 }
 
 /// Worlds in which the rules never let two clients hold the lock.
 pub(crate) fn safe() -> Vec<World> {
     vec![
-        same("one memory lost").lost(1),
-        same("one address moved").moved(1),
-        same("one address moved, B is lied to").moved(1).lied_to(),
-        same("one memory lost, no shared node but that").lost(1).apart(),
-        same("one address moved, no shared node but that")
-            .moved(1)
-            .apart(),
-        same("one address moved and led back").moved(1).led_back(),
-        same("one address moved and led back, no shared node but that")
-            .moved(1)
-            .led_back()
-            .apart(),
-        same("one address moved and led back, a client stopped")
-            .moved(1)
-            .led_back()
-            .stopped()
-            .largest(),
-        lists("{0,1,2} beside {0,..,4}", SMALL, LARGE),
-        lists("{0,..,4} beside {0,..,3,5}", LARGE, &[0, 1, 2, 3, 5]),
-        lists("{0,1,2} beside {2,3,4}", SMALL, &[2, 3, 4]),
-        World {
-            frail: Set::of(&[2]),
-            ..lists("{0,1,2} beside {2,3,4}, memory 2 lost", SMALL, &[2, 3, 4]).lost(1)
-        }
-        .larger(),
-        late("{0,1,2} beside {0,..,4}, node 2 late"),
-        late("{0,1,2} beside {0,..,4}, node 2 late, each look by itself")
-            .each_look()
-            .larger(),
-        lists("{0,1,2} beside {0,..,4}, each look by itself", SMALL, LARGE)
-            .each_look()
-            .larger(),
-        World {
-            frail: Set::of(&[2]),
-            ..lists(
-                "{0,1,2} beside {0,..,4}, B reaches 2, 3, 4; memory 2 lost",
-                SMALL,
-                LARGE,
-            )
-            .lost(1)
-            .unreachable(&[], &[0, 1])
-        }
-        .larger(),
-        same("one memory lost, each look by itself")
-            .lost(1)
-            .each_look()
-            .larger(),
-        same("one address moved, B is lied to, each look by itself")
-            .moved(1)
-            .lied_to()
-            .each_look()
-            .larger(),
-        same("one memory lost, a restart with all data")
-            .lost(1)
+        same("emptied").lost().slow_votes(),
+        apart("emptied, apart").lost().slow_votes(),
+        same("emptied, rounds outlast their look")
+            .lost()
+            .slow_votes()
+            .without(Omitted::RoundsEnd),
+        same("restarted").restarted(),
+        apart("restarted, apart").restarted(),
+        same("restarted without persistence")
             .restarted()
+            .slow_votes()
+            .with(|world| world.durability = Durability::Partial),
+        same("evicted").evicted(),
+        apart("evicted twice, restarted, apart")
+            .evicted()
+            .evicted()
+            .restarted(),
+        same("moved").moved(Spare::Empty).slow_votes(),
+        apart("moved, apart").moved(Spare::Empty).slow_votes(),
+        apart("moved to a checked server, apart").moved(Spare::Checked),
+        apart("moved to a founder, apart").moved(Spare::Founder),
+        same("moved to a founder, among founders")
+            .moved(Spare::Founder)
+            .served(0),
+        apart("moved to a checked server, apart, B spells otherwise")
+            .moved(Spare::Checked)
+            .with(|world| world.is_respelt = true),
+        same("moved and led back").led_back(),
+        lied("B is lied to"),
+        lied("B is lied to, a client cut").cut().larger(),
+        mixed("{0,1,2} beside a new {2,3,4}"),
+        mixed("{0,1,2} beside {2,3,4}, all founders").served(0),
+        lists("{0,1,2} beside {0,..,4}, both known", SMALL, LARGE).served(2),
+        lists("{0,..,4} beside a new {0,..,3,5}", LARGE, &[0, 1, 2, 3, 5]),
+        late("{0,1,2} beside a new {0,..,4}, node 2 late"),
+        same("emptied, finer").lost().finer().larger(),
+        same("restarted, finer").restarted().finer().larger(),
+        same("evicted, finer").evicted().finer().larger(),
+        apart("moved to a checked server, apart, finer")
+            .moved(Spare::Checked)
+            .slow_votes()
+            .finer()
             .larger(),
-        same("one memory lost, a client cut").lost(1).cut().larger(),
-        same("one address moved, a client cut").moved(1).cut().larger(),
-        same("one address moved, B is lied to, a client cut")
-            .moved(1)
-            .lied_to()
+        lied("B is lied to, finer").finer().larger(),
+        lied("B is lied to, slow votes").slow_votes().larger(),
+        lied("B is lied to, slow looks").slow_looks().larger(),
+        mixed("{0,1,2} beside {2,3,4}, both known, slow looks")
+            .served(2)
+            .slow_looks()
+            .larger(),
+        mixed("{0,1,2} beside a new {2,3,4}, finer").finer().larger(),
+        late("{0,1,2} beside a new {0,..,4}, node 2 late, finer")
+            .finer()
+            .larger(),
+        same("emptied and restarted").lost().restarted().larger(),
+        same("moved and led back, a client cut")
+            .led_back()
             .cut()
-            .larger(),
-        same("one memory lost, a client stopped")
-            .lost(1)
-            .stopped()
-            .larger(),
-        same("one address moved, a client stopped")
-            .moved(1)
-            .stopped()
-            .larger(),
-        same("one address moved, B is lied to, a client stopped")
-            .moved(1)
-            .lied_to()
-            .stopped()
-            .larger(),
-        same("one address moved, no shared node, a client stopped")
-            .moved(1)
-            .apart()
-            .stopped()
-            .larger(),
-        same("two memories lost").lost(2).largest(),
-        same("two addresses moved").moved(2).largest(),
-        same("two addresses moved, B is lied to")
-            .moved(2)
-            .lied_to()
+            .largest(),
+        same("two emptied")
+            .frail(&[0, 1])
+            .lost()
+            .lost()
+            .slow_votes()
+            .largest(),
+        lied("two moved, B is lied to")
+            .frail(&[0, 1])
+            .moved(Spare::Empty)
             .largest(),
     ]
 }
 
 /// Worlds with weaker rules: two clients hold the lock.
 pub(crate) fn weaker() -> Vec<World> {
-    let lied = |name| same(name).moved(1).lied_to();
-    let apart = |name| same(name).moved(1).apart();
-    let mixed = |name| lists(name, SMALL, &[2, 3, 4]);
+    let moved = |name| apart(name).moved(Spare::Empty);
     vec![
-        lied("ids not compared in grants").without(Omitted::IdInGrants),
-        lied("ids not compared in renewals").without(Omitted::IdInRenewals),
-        apart("no guard").without(Omitted::Guard),
-        apart("the guard without P").without(Omitted::GuardForOldUsers),
-        apart("renewals count in the first P").without(Omitted::FirstPart),
-        lied("no registration, B is lied to").without(Omitted::Registration),
-        mixed("no registration, lists that differ").without(Omitted::Registration),
-        mixed("conflicts ignored").without(Omitted::Conflict),
-        lied("votes before the registration")
-            .cut()
-            .without(Omitted::Admission)
-            .larger(),
-        lied("doubts ignored").without(Omitted::Doubt),
-        lied("doubts ignored for renewals").without(Omitted::DoubtInRenewals),
-        same("votes of a memory that was lost")
-            .lost(1)
-            .without(Omitted::StaleVotes),
-        apart("the server that an address leads back to counts")
+        apart("M1 in grants").lost().without(Omitted::IdInGrants),
+        same("M1 in renewals")
+            .lost()
+            .slow_votes()
+            .without(Omitted::IdInRenewals),
+        apart("M2").lost().without(Omitted::Guard),
+        moved("M2, the guard's P").without(Omitted::GuardForOldUsers),
+        moved("M2, the first P for renewals").without(Omitted::FirstPart),
+        apart("M2, a restart").restarted().without(Omitted::Restart),
+        apart("M2, joining")
+            .moved(Spare::Checked)
+            .without(Omitted::Joining),
+        late("M2, a new list").without(Omitted::Joining),
+        apart("M2, an eviction").evicted().without(Omitted::EvictionGuard),
+        apart("M2, the count in grants")
+            .evicted()
+            .without(Omitted::EvictionCount),
+        moved("M3").without(Omitted::LooksEnd),
+        mixed("M4, conflicts").without(Omitted::Conflict),
+        lied("M4, doubts").without(Omitted::Doubt),
+        lied("M4, doubts in renewals").without(Omitted::DoubtInRenewals),
+        mixed("M4, a detached lease stays registered").without(Omitted::RegistrationStays),
+        late("M5").without(Omitted::HoldersRegister),
+        mixed("M6, registering first")
+            .served(2)
+            .slow_looks()
+            .without(Omitted::Admission),
+        same("M6, the old view stays")
             .led_back()
-            .without(Omitted::NewerUsed),
-        late("a node counts at once").without(Omitted::Settling),
-        late("a holder in conflict does not register").without(Omitted::HoldersRegister),
-        lied("the old view is replaced at once")
-            .cut()
-            .without(Omitted::OldViewStays)
-            .larger(),
-        apart("no look after a stop, no shared node")
-            .stopped()
-            .without(Omitted::LooksEnd)
-            .larger(),
-        lied("no look after a stop, B is lied to")
-            .stopped()
-            .without(Omitted::LooksEnd)
-            .larger(),
+            .without(Omitted::OldViewStays),
+        same("M7, in rounds that outlast their look")
+            .lost()
+            .slow_votes()
+            .without(Omitted::RoundsEnd)
+            .without(Omitted::StaleVotes),
+        apart("M8, a set in use has no founders")
+            .moved(Spare::Founder)
+            .without(Omitted::InUse),
     ]
 }
 
 /// Known limits of the rules: two clients hold the lock.
 pub(crate) fn uncovered() -> Vec<World> {
-    let mixed = |name| lists(name, SMALL, &[2, 3, 4]);
     vec![
-        same("one address moved, B is lied to, no shared node")
-            .moved(1)
-            .lied_to()
-            .apart(),
-        same("one address moved and led back, a client stopped, no shared node")
-            .moved(1)
-            .led_back()
-            .stopped()
-            .apart(),
-        lists("{0,1,2} beside {0,..,4}, no shared node", SMALL, LARGE).unreachable(&[2], &[0, 1]),
-        World {
-            late: Set::of(&[2]),
-            ..mixed("{0,1,2} beside {2,3,4}, node 2 down")
-        },
+        lied("B is lied to, apart").unreachable(&[2], &[1]),
+        apart("moved and led back, apart").led_back(),
+        apart("moved to a founder, among founders, apart")
+            .moved(Spare::Founder)
+            .served(0),
+        lists("{0,1,2} beside {0,..,4}, apart", SMALL, LARGE).unreachable(&[2], &[0, 1]),
+        late("{0,1,2} beside {0,..,4}, both known, node 2 late").served(2),
+        mixed("{0,1,2} beside a new {2,3,4}, node 2 emptied")
+            .frail(&[2])
+            .lost(),
+        same("restarted during an attempt").restarted().slow_votes(),
+        same("evicted during an attempt").evicted().slow_votes(),
     ]
 }
