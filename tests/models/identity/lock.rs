@@ -71,6 +71,6 @@ impl Search<'_> {
             && link.locks_in == 0
             && (link.evictions.is_none_or(|count| count == evictions) || world.omits(Omitted::EvictionCount))
             && node.replaced == 0
-            && known.conflict == 0
+            && !known.is_in_conflict
     }
 }

@@ -49,7 +49,7 @@ impl Search<'_> {
         state.registrations.retain(|other| Some(other.view) != old);
         // A new client reads first. It does not register beside a conflict, nor while its list waits to join.
         let known = &state.clients[client];
-        if (known.conflict > 0 || !known.is_admitted_anywhere()) && !self.may_hold(state, client) {
+        if (known.is_in_conflict || !known.is_admitted_anywhere()) && !self.may_hold(state, client) {
             for address in reached.iter() {
                 self.read(state, client, address, view);
             }
@@ -197,6 +197,8 @@ impl Search<'_> {
 
     /// Writes the set records, and notes the guards.
     fn decide(&mut self, state: &mut State, client: usize, view: ViewNumber, admits: bool) {
+        let known = &mut state.clients[client];
+        known.is_in_conflict = known.conflict > 0;
         for (address, verdict) in self.verdicts(state, client, view) {
             let node = &mut state.clients[client].nodes[address];
             let link = node.link.as_mut().unwrap();

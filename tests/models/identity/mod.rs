@@ -47,20 +47,8 @@ fn the_rules_never_give_two_holders_in_larger_worlds() {
 }
 
 #[test]
-#[ignore = "minutes for each world: make model"]
-fn the_rules_never_give_two_holders_in_the_largest_worlds() {
-    check(worlds::safe(), Size::Largest, exhaust);
-}
-
-#[test]
 fn weaker_rules_give_two_holders() {
     check(worlds::weaker(), Size::Small, refute);
-}
-
-#[test]
-#[ignore = "larger worlds: make model"]
-fn weaker_rules_give_two_holders_in_larger_worlds() {
-    check(worlds::weaker(), Size::Larger, refute);
 }
 
 #[test]

@@ -90,7 +90,10 @@ pub(crate) struct Link {
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Client {
     pub(crate) nodes: Vec<KnownNode>,
+    /// For how long a conflicting registration lives.
     pub(crate) conflict: Ticks,
+    /// Whether it lived at the end of the last look. Only another look ends this: the registration may have been renewed.
+    pub(crate) is_in_conflict: bool,
     /// The addresses at which the look under way has still to register.
     pub(crate) to_visit: Set,
     /// The attempt or renewal under way.

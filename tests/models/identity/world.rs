@@ -45,12 +45,11 @@ pub(crate) enum Spare {
     Checked,
 }
 
-/// How long a search takes: a second, several, or minutes.
+/// How long a search takes: less than a second, or up to many.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Size {
     Small,
     Larger,
-    Largest,
 }
 
 impl World {

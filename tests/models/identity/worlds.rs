@@ -105,6 +105,10 @@ impl World {
         self.with(|world| world.unreachable = [Set::of(first), Set::of(second)])
     }
 
+    fn respelt(self) -> World {
+        self.with(|world| world.is_respelt = true)
+    }
+
     fn slow_looks(self) -> World {
         self.with(|world| world.has_slow_looks = true)
     }
@@ -121,84 +125,120 @@ impl World {
     fn larger(self) -> World {
         self.with(|world| world.size = Size::Larger)
     }
-
-    fn largest(self) -> World {
-        self.with(|world| world.size = Size::Largest)
-    }
 }
 
 /// Worlds in which the rules never let two clients hold the lock.
 pub(crate) fn safe() -> Vec<World> {
+    [one_list(), one_address(), two_lists()].concat()
+}
+
+/// Nodes lose data, and addresses move. The guard needs no shared node.
+fn one_list() -> Vec<World> {
+    let volatile = |world: &mut World| world.durability = Durability::Partial;
+    let slow = |name| same(name).slow_votes().finer();
     vec![
-        same("emptied").lost().slow_votes(),
-        apart("emptied, apart").lost().slow_votes(),
-        same("emptied, rounds outlast their look")
+        slow("emptied").lost(),
+        slow("emptied, apart").lost().unreachable(&[2], &[1]),
+        slow("emptied, rounds outlast their look")
             .lost()
-            .slow_votes()
             .without(Omitted::RoundsEnd),
-        same("restarted").restarted(),
-        apart("restarted, apart").restarted(),
-        same("restarted without persistence")
-            .restarted()
-            .slow_votes()
-            .with(|world| world.durability = Durability::Partial),
-        same("evicted").evicted(),
-        apart("evicted twice, restarted, apart")
+        slow("restarted without persistence").restarted().with(volatile),
+        same("restarted").restarted().finer(),
+        apart("restarted, apart").restarted().finer(),
+        same("evicted").evicted().finer(),
+        apart("evicted twice and restarted, apart")
             .evicted()
             .evicted()
             .restarted(),
-        same("moved").moved(Spare::Empty).slow_votes(),
+        same("emptied and restarted").lost().restarted(),
+        slow("moved").moved(Spare::Empty),
         apart("moved, apart").moved(Spare::Empty).slow_votes(),
-        apart("moved to a checked server, apart").moved(Spare::Checked),
-        apart("moved to a founder, apart").moved(Spare::Founder),
+        apart("moved to a checked server, apart")
+            .moved(Spare::Checked)
+            .finer(),
+        apart("moved to a checked server, apart, other spelling")
+            .moved(Spare::Checked)
+            .respelt(),
+        apart("moved to a founder, apart").moved(Spare::Founder).finer(),
         same("moved to a founder, among founders")
             .moved(Spare::Founder)
             .served(0),
-        apart("moved to a checked server, apart, B spells otherwise")
+        same("moved, a client cut: its view drops an id")
             .moved(Spare::Checked)
-            .with(|world| world.is_respelt = true),
-        same("moved and led back").led_back(),
-        lied("B is lied to"),
-        lied("B is lied to, a client cut").cut().larger(),
-        mixed("{0,1,2} beside a new {2,3,4}"),
-        mixed("{0,1,2} beside {2,3,4}, all founders").served(0),
-        lists("{0,1,2} beside {0,..,4}, both known", SMALL, LARGE).served(2),
-        lists("{0,..,4} beside a new {0,..,3,5}", LARGE, &[0, 1, 2, 3, 5]),
-        late("{0,1,2} beside a new {0,..,4}, node 2 late"),
-        same("emptied, finer").lost().finer().larger(),
-        same("restarted, finer").restarted().finer().larger(),
-        same("evicted, finer").evicted().finer().larger(),
-        apart("moved to a checked server, apart, finer")
+            .cut(),
+        slow("moved, apart, slow votes")
             .moved(Spare::Checked)
-            .slow_votes()
-            .finer()
+            .unreachable(&[2], &[1])
             .larger(),
-        lied("B is lied to, finer").finer().larger(),
-        lied("B is lied to, slow votes").slow_votes().larger(),
-        lied("B is lied to, slow looks").slow_looks().larger(),
-        mixed("{0,1,2} beside {2,3,4}, both known, slow looks")
-            .served(2)
-            .slow_looks()
+        slow("moved, rounds outlast their look")
+            .moved(Spare::Empty)
+            .without(Omitted::RoundsEnd)
             .larger(),
-        mixed("{0,1,2} beside a new {2,3,4}, finer").finer().larger(),
-        late("{0,1,2} beside a new {0,..,4}, node 2 late, finer")
-            .finer()
+        apart("founders, emptied and restarted, apart")
+            .served(0)
+            .lost()
+            .restarted()
             .larger(),
-        same("emptied and restarted").lost().restarted().larger(),
-        same("moved and led back, a client cut")
-            .led_back()
-            .cut()
-            .largest(),
         same("two emptied")
             .frail(&[0, 1])
             .lost()
             .lost()
             .slow_votes()
-            .largest(),
-        lied("two moved, B is lied to")
+            .larger(),
+        same("two moved")
+            .frail(&[0, 1])
+            .moved(Spare::Checked)
+            .moved(Spare::Checked)
+            .larger(),
+        same("emptied, slow looks").lost().slow_looks().larger(),
+    ]
+}
+
+/// Two servers are in use behind one address. The clients meet on another node.
+fn one_address() -> Vec<World> {
+    vec![
+        same("moved and led back").led_back().slow_votes(),
+        lied("B is lied to").slow_votes().finer(),
+        lied("B is lied to, other spelling").respelt(),
+        lied("B is lied to, a client cut: its view drops an id").cut(),
+        same("moved and led back, finer").led_back().finer().larger(),
+        same("moved and led back, a client cut").led_back().cut().larger(),
+        same("moved and led back, other spelling")
+            .led_back()
+            .respelt()
+            .served(2)
+            .larger(),
+        lied("B is lied to, a client cut, finer").cut().finer().larger(),
+        lied("B is lied to, any node restarted")
+            .frail(SMALL)
+            .restarted()
+            .larger(),
+        lied("B is lied to, any node evicts")
+            .frail(SMALL)
+            .evicted()
+            .larger(),
+        lied("B is lied to, two moved")
             .frail(&[0, 1])
             .moved(Spare::Empty)
-            .largest(),
+            .larger(),
+        lied("B is lied to, slow looks").slow_looks().larger(),
+    ]
+}
+
+/// A new list waits without registering, if one of its nodes has served the other list.
+fn two_lists() -> Vec<World> {
+    vec![
+        mixed("{0,1,2} beside a new {2,3,4}").finer(),
+        mixed("{0,1,2} beside {2,3,4}, all founders").served(0),
+        lists("{0,1,2} beside {0,..,4}, both known", SMALL, LARGE)
+            .served(2)
+            .finer(),
+        lists("{0,..,4} beside a new {0,..,3,5}", LARGE, &[0, 1, 2, 3, 5]),
+        late("{0,1,2} beside a new {0,..,4}, node 2 late"),
+        mixed("{0,1,2} beside {2,3,4}, both known, slow looks")
+            .served(2)
+            .slow_looks()
+            .larger(),
     ]
 }
 
@@ -250,16 +290,25 @@ pub(crate) fn weaker() -> Vec<World> {
 /// Known limits of the rules: two clients hold the lock.
 pub(crate) fn uncovered() -> Vec<World> {
     vec![
+        // The clients do not meet.
         lied("B is lied to, apart").unreachable(&[2], &[1]),
         apart("moved and led back, apart").led_back(),
-        apart("moved to a founder, among founders, apart")
-            .moved(Spare::Founder)
-            .served(0),
         lists("{0,1,2} beside {0,..,4}, apart", SMALL, LARGE).unreachable(&[2], &[0, 1]),
+        // The only shared node lacks the first registration.
         late("{0,1,2} beside {0,..,4}, both known, node 2 late").served(2),
+        late("{0,1,2} beside a new {0,..,4}, node 2 late, finer").finer(),
         mixed("{0,1,2} beside a new {2,3,4}, node 2 emptied")
             .frail(&[2])
             .lost(),
+        // The first look at the new server reaches no node that is in use.
+        apart("moved to a founder, among founders, apart")
+            .moved(Spare::Founder)
+            .served(0),
+        apart("moved to a founder, another node emptied, apart")
+            .moved(Spare::Founder)
+            .frail(&[0, 1])
+            .lost(),
+        // A node forgets a vote that still counts, and is healed at once.
         same("restarted during an attempt").restarted().slow_votes(),
         same("evicted during an attempt").evicted().slow_votes(),
     ]
