@@ -15,7 +15,7 @@ SIMULATED := scripts/test --config tests/optimised.toml --test simulated
 TRIAL := scripts/test --profile longest --no-capture
 
 .PHONY: help demo demo-fencing quick test test-all test-long test-computing compat install-test stress matrix model simulate \
-	fairness ordering chaos elections transfers changes connections resources mutants lint docs bench bench-quick compose-test \
+	fairness ordering chaos cold-chaos elections transfers changes connections resources mutants lint docs bench bench-quick compose-test \
 	setup setup-nextest setup-tests setup-long setup-bench
 
 help:
@@ -126,6 +126,9 @@ MINUTES ?= 10
 
 chaos: setup-long
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 30 )) $(TRIAL) --test long survive
+
+cold-chaos: setup-long
+	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long short_lived
 
 elections: setup-long
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long elections

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorlock::change::ChangeError;
+use quorlock::change::{ChangeError, Plan, Proposer};
 use quorlock::testbed::Testbed;
 use quorlock::{Redlock, RedlockBuilder};
 use tokio::time::{Instant, sleep};
@@ -69,6 +69,21 @@ pub(crate) async fn work(task: Task) -> ExitCode {
     ExitCode::SUCCESS
 }
 
+/// Plans a change, as soon as the nodes that it needs answer.
+pub(crate) async fn plan(proposer: &mut Proposer, target: &[String]) -> Plan {
+    let give_up = Instant::now() + PATIENCE;
+    loop {
+        match proposer.plan(target.to_vec()).await {
+            Err(ChangeError::Unavailable { .. } | ChangeError::NoQuorum { .. })
+                if Instant::now() < give_up =>
+            {
+                sleep(CALM / 10).await
+            }
+            plan => return plan.unwrap(),
+        }
+    }
+}
+
 pub(crate) async fn trial() {
     let rounds = std::env::var("QUORLOCK_CHANGES").map_or(1, |text| text.parse().unwrap());
     let (testbed, database) = (Testbed::start(6).await.unwrap(), Database::create().await);
@@ -87,17 +102,7 @@ pub(crate) async fn trial() {
     let changes = async {
         for round in 1..=rounds {
             for target in [&nodes[..5], &nodes[1..], &nodes[3..]] {
-                let give_up = Instant::now() + PATIENCE;
-                let plan = loop {
-                    match proposer.plan(target.to_vec()).await {
-                        Err(ChangeError::Unavailable { .. } | ChangeError::NoQuorum { .. })
-                            if Instant::now() < give_up =>
-                        {
-                            sleep(CALM / 10).await
-                        }
-                        plan => break plan.unwrap(),
-                    }
-                };
+                let plan = plan(&mut proposer, target).await;
                 proposer.carry_out(&plan).await.unwrap();
                 workers.assert_all_run();
             }

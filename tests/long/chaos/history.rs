@@ -1,7 +1,7 @@
 //! The history of a trial, in a database.
 
-use quorlock::LeaseHandle;
 use quorlock::node::Reply;
+use quorlock::{DetachedLease, LeaseHandle};
 use rustix::time::{ClockId, clock_gettime};
 use tokio_postgres::{Client, Statement};
 
@@ -26,7 +26,8 @@ pub(crate) const TABLES: &str = "
         seen     BIGINT NOT NULL,  -- the last time at which its holder saw it as held
         until    BIGINT NOT NULL,  -- its deadline, as its holder last saw it
         ended    BIGINT,           -- when its holder released it, or learned that it was lost
-        ending   TEXT              -- how it ended
+        ending   TEXT,             -- how it ended
+        handle   TEXT              -- while it is detached, and no client goes on with it
     );
     CREATE TABLE failures (worker BIGINT NOT NULL, reason TEXT NOT NULL, faults TEXT[] NOT NULL);
     -- What processes that ended in order have counted.
@@ -61,6 +62,11 @@ const SEEN: &str = "UPDATE leases SET seen = $2, until = $3 WHERE id = $1";
 const ENDS: &str = "UPDATE leases SET ended = $2 WHERE id = $1";
 const ENDED: &str = "UPDATE leases SET ending = $2 WHERE id = $1";
 const FAILED: &str = "INSERT INTO failures VALUES ($1, $2, $3)";
+const COUNT: &str = "INSERT INTO counted VALUES ($1, $2, 1)";
+const HAND_OVER: &str = "UPDATE leases SET handle = $2 WHERE id = $1";
+const TAKE_OVER: &str = "
+    WITH latest AS (SELECT id, handle FROM leases WHERE handle IS NOT NULL ORDER BY id DESC LIMIT 1 FOR UPDATE SKIP LOCKED)
+    UPDATE leases SET handle = NULL FROM latest WHERE leases.id = latest.id RETURNING latest.id, latest.handle";
 
 /// Returns the time in nanoseconds, on a clock that all processes share.
 pub(crate) fn now() -> i64 {
@@ -181,6 +187,22 @@ impl Journal {
             .execute(&self.statements.failed, &[&worker, &reason, &faults])
             .await;
         failed.unwrap();
+    }
+
+    pub(crate) async fn count(&self, worker: i64, what: &str) {
+        self.client.execute(COUNT, &[&worker, &what]).await.unwrap();
+    }
+
+    /// Leaves a detached lease to other processes.
+    pub(crate) async fn hand_over(&self, lease: i64, detached: &DetachedLease) {
+        let handle = detached.to_string();
+        self.client.execute(HAND_OVER, &[&lease, &handle]).await.unwrap();
+    }
+
+    /// Returns the latest detached lease with its number. No other process gets it: both would hold the lock (H6).
+    pub(crate) async fn take_over(&self) -> Option<(i64, DetachedLease)> {
+        let row = self.client.query_opt(TAKE_OVER, &[]).await.unwrap()?;
+        Some((row.get(0), row.get::<_, &str>(1).parse().unwrap()))
     }
 
     pub(crate) async fn read(&self, resource: i32) -> i64 {

@@ -1,12 +1,13 @@
 //! Everything that goes wrong with servers, their data and addresses, networks, clocks and clients, while several processes
 //! write under locks: no two hold one at the same time, unless clocks are set; and even then, tokens rise, a store that looks at
 //! them takes no stale write, and nothing stays locked. Two more trials do without the restart guard and lose counters: tokens
-//! rise in the order of the grants. `changes.rs`, `elections.rs` and `transfers.rs` have a trial each.
+//! rise in the order of the grants. `changes.rs`, `cold/`, `elections.rs` and `transfers.rs` have a trial each.
 //!
 //! `QUORLOCK_CHAOS_SECONDS` says how long each trial takes, `QUORLOCK_GRANTS` how many grants one without the restart guard
 //! sees, `QUORLOCK_SEED` which faults there are.
 
 mod changes;
+mod cold;
 mod counters;
 mod elections;
 mod event;
@@ -24,7 +25,9 @@ mod workers;
 
 use std::collections::BTreeSet;
 use std::env;
+use std::fmt::Debug;
 use std::process::ExitCode;
+use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use libtest_mimic::Trial;
@@ -58,10 +61,9 @@ enum Goal {
 
 impl Goal {
     fn of(model: FaultModel) -> Goal {
-        let set = |name| env::var(name).ok().map(|text| text.parse().unwrap());
         match model.is_guarded() {
-            true => Goal::Seconds(set("QUORLOCK_CHAOS_SECONDS").unwrap_or(20)),
-            false => Goal::Grants(set("QUORLOCK_GRANTS").unwrap_or(1_500)),
+            true => Goal::Seconds(seconds().unwrap_or(20)),
+            false => Goal::Grants(setting("QUORLOCK_GRANTS").unwrap_or(1_500)),
         }
     }
 
@@ -83,12 +85,25 @@ impl Goal {
     }
 }
 
+fn setting<T: FromStr<Err: Debug>>(name: &str) -> Option<T> {
+    env::var(name).ok().map(|text| text.parse().unwrap())
+}
+
+fn seconds() -> Option<i64> {
+    setting("QUORLOCK_CHAOS_SECONDS")
+}
+
+fn seed() -> u64 {
+    setting("QUORLOCK_SEED").unwrap_or_else(|| fastrand::u64(..))
+}
+
 /// Works as a worker, if this process was started as one.
 pub(crate) fn child() -> Option<ExitCode> {
     let task = Task::from_env()?;
-    Some(match task.number {
-        _ if task.workload == Workload::Changes => run(changes::work(task)),
-        ..INTRUDERS => run(worker::work(task)),
+    Some(match task.workload {
+        Workload::Changes => run(changes::work(task)),
+        Workload::OneLock(order) => run(cold::client::live(task, order)),
+        _ if task.number < INTRUDERS => run(worker::work(task)),
         _ => run(worker::intrude(task)),
     })
 }
@@ -111,12 +126,13 @@ pub(crate) fn trials() -> Vec<Trial> {
         }),
         test("chaos::transfers_conserve_the_sum", transfers::trial),
         test("chaos::changes_of_the_set_end_no_lease", changes::trial),
+        test("chaos::short_lived_clients_keep_the_promises", cold::trial),
     ]
 }
 
 async fn trial(model: FaultModel, workload: Workload) {
     let goal = Goal::of(model);
-    let seed = env::var("QUORLOCK_SEED").map_or_else(|_| fastrand::u64(..), |text| text.parse().unwrap());
+    let seed = seed();
     println!("{model:?}: {goal:?}, QUORLOCK_SEED={seed}");
     let builder = Testbed::builder()
         .nodes(NODES + 2)

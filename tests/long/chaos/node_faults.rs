@@ -43,7 +43,7 @@ pub(crate) enum Undo {
     Connection(Box<MultiplexedConnection>),
 }
 
-async fn tell(node: &TestNode, command: &[&str]) {
+pub(crate) async fn tell(node: &TestNode, command: &[&str]) {
     let _: Value = ask(node, command).await;
 }
 
@@ -180,7 +180,7 @@ pub(crate) fn reconnect_all(node: &TestNode) {
 }
 
 /// Returns when the replica has the master's data.
-async fn replicate(node: &TestNode, master: &TestNode) {
+pub(crate) async fn replicate(node: &TestNode, master: &TestNode) {
     let port = master.direct_addr().port().to_string();
     tell(node, &["REPLICAOF", "127.0.0.1", &port]).await;
     eventually("the replica is in step", || async {
@@ -192,7 +192,7 @@ async fn replicate(node: &TestNode, master: &TestNode) {
     .await;
 }
 
-fn data(node: &TestNode) -> PathBuf {
+pub(crate) fn data(node: &TestNode) -> PathBuf {
     node.folder().join("data")
 }
 
@@ -205,7 +205,7 @@ fn back_up(node: &TestNode) {
     copy(&data(node), &backup(node));
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
@@ -218,9 +218,15 @@ fn copy(from: &Path, to: &Path) {
 }
 
 async fn restore_backup(node: &TestNode) {
+    restore(node, &backup(node)).await;
+    fs::remove_dir_all(backup(node)).unwrap();
+}
+
+/// Restarts a server from a copy of a folder of data.
+pub(crate) async fn restore(node: &TestNode, image: &Path) {
     node.kill().await.unwrap();
     fs::remove_dir_all(data(node)).unwrap();
-    fs::rename(backup(node), data(node)).unwrap();
+    copy(image, &data(node));
     node.restart(Data::Keep).await.unwrap();
 }
 

@@ -14,7 +14,7 @@ use crate::chaos::order::{Grant, in_order};
 use crate::chaos::overlaps::{Span, overlaps};
 use crate::chaos::workers::INTRUDERS;
 
-type Counts = BTreeMap<String, usize>;
+pub(crate) type Counts = BTreeMap<String, usize>;
 
 pub(crate) struct Report {
     model: FaultModel,
@@ -155,7 +155,7 @@ impl Report {
 }
 
 /// Returns how often each text occurs in the result.
-async fn count(history: &Client, query: &str) -> Counts {
+pub(crate) async fn count(history: &Client, query: &str) -> Counts {
     let mut counts = Counts::new();
     for row in history.query(query, &[]).await.unwrap() {
         *counts.entry(row.get(0)).or_default() += 1;
@@ -163,7 +163,7 @@ async fn count(history: &Client, query: &str) -> Counts {
     counts
 }
 
-async fn spans(history: &Client) -> Vec<Span> {
+pub(crate) async fn spans(history: &Client) -> Vec<Span> {
     // A lease that was lost before its deadline ended before its holder learned of that. Its keys are deleted at once, so another
     // client may have acquired the lock by then.
     let query = "
@@ -182,7 +182,7 @@ async fn spans(history: &Client) -> Vec<Span> {
     rows.iter().map(span).collect()
 }
 
-async fn tokens_in_order(history: &Client, resources: i32) {
+pub(crate) async fn tokens_in_order(history: &Client, resources: i32) {
     let query = "SELECT token, began, won FROM leases WHERE resource = $1 ORDER BY won";
     for resource in 0..resources {
         let rows = history.query(query, &[&resource]).await.unwrap();
@@ -243,11 +243,11 @@ impl fmt::Display for Report {
     }
 }
 
-fn line(f: &mut fmt::Formatter<'_>, name: &str, value: impl fmt::Display) -> fmt::Result {
+fn line(f: &mut impl fmt::Write, name: &str, value: impl fmt::Display) -> fmt::Result {
     writeln!(f, "{name:<44}{value:>9}")
 }
 
-fn table(f: &mut fmt::Formatter<'_>, name: &str, counts: &Counts) -> fmt::Result {
+pub(crate) fn table(f: &mut impl fmt::Write, name: &str, counts: &Counts) -> fmt::Result {
     line(f, name, counts.values().sum::<usize>())?;
     for (what, times) in counts {
         line(f, &format!("    {what}"), times)?;

@@ -5,6 +5,8 @@ use std::process::Stdio;
 
 use tokio::process::{Child, Command};
 
+use crate::chaos::cold::client::Order;
+
 /// What such a process has to know, from its environment.
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Task {
@@ -25,6 +27,7 @@ pub(crate) enum Workload {
     Elections,
     Transfers,
     Changes,
+    OneLock(Order),
 }
 
 const TASK: &str = "QUORLOCK_WORKER_TASK";

@@ -47,7 +47,7 @@ pub(crate) async fn work(task: Task) -> ExitCode {
                 Journal::open(client).await,
                 over,
             )),
-            Workload::Changes => unreachable!("these workers are in changes.rs"),
+            Workload::Changes | Workload::OneLock(_) => unreachable!("these have workers of their own"),
             Workload::Transfers => tasks.spawn(transfers::transfer(redlock, client, over)),
         };
     }
@@ -159,7 +159,7 @@ async fn compete(task: Task, redlock: Redlock, journal: Journal, over: Cancellat
 }
 
 /// Returns the faults of nodes that could not vote.
-fn faults(error: &AcquireError) -> Vec<String> {
+pub(crate) fn faults(error: &AcquireError) -> Vec<String> {
     let votes = error.votes().into_iter().flat_map(|votes| votes.iter());
     let faults = votes.filter_map(|vote| vote.answer.as_ref()?.as_ref().err());
     faults
@@ -221,7 +221,7 @@ impl Work<'_> {
                 None => {}
             }
         }
-        self.end(number).await;
+        end(self.journal, self.lease, number, self.renewed).await;
     }
 
     /// Reads, pauses, and writes. Returns whether to go on.
@@ -247,33 +247,34 @@ impl Work<'_> {
         }
         admitted
     }
+}
 
-    async fn end(self, number: i64) {
-        let time = now();
-        if !self.lease.is_held() {
-            self.journal.ends(number, time).await;
-            // Unless timers are late, the loss is known by now (E3).
-            let lost = timeout(MOMENT, self.lease.lost()).await;
-            let how = name_of(&lost.expect("the loss was not reported").reason);
-            self.journal.ended(number, &format!("lost: {how}")).await;
-            return;
+/// Ends the lease with this number in one of the possible ways, and records which.
+pub(crate) async fn end(journal: &Journal, lease: Lease, number: i64, renewed: bool) {
+    let time = now();
+    if !lease.is_held() {
+        journal.ends(number, time).await;
+        // Unless timers are late, the loss is known by now (E3).
+        let lost = timeout(MOMENT, lease.lost()).await;
+        let how = name_of(&lost.expect("the loss was not reported").reason);
+        journal.ended(number, &format!("lost: {how}")).await;
+        return;
+    }
+    match fastrand::u8(..) {
+        // As if the process had died.
+        0..12 if !renewed => {
+            journal.ended(number, "forgotten").await;
+            std::mem::forget(lease);
         }
-        match fastrand::u8(..) {
-            // As if the process had died.
-            0..12 if !self.renewed => {
-                self.journal.ended(number, "forgotten").await;
-                std::mem::forget(self.lease);
-            }
-            12..24 => {
-                self.journal.ends(number, time).await;
-                drop(self.lease);
-                self.journal.ended(number, "dropped").await;
-            }
-            _ => {
-                self.journal.ends(number, time).await;
-                let outcome = name_of(&self.lease.release().await);
-                self.journal.ended(number, &format!("released: {outcome}")).await;
-            }
+        12..24 => {
+            journal.ends(number, time).await;
+            drop(lease);
+            journal.ended(number, "dropped").await;
+        }
+        _ => {
+            journal.ends(number, time).await;
+            let outcome = name_of(&lease.release().await);
+            journal.ended(number, &format!("released: {outcome}")).await;
         }
     }
 }
