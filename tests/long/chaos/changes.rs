@@ -15,13 +15,13 @@ use crate::chaos::fault::FaultModel;
 use crate::chaos::history::now;
 use crate::chaos::number;
 use crate::chaos::task::{Task, Workload};
-use crate::chaos::transfers::{RECORD, TABLES, TTL, check_holds, interrupt};
+use crate::chaos::transfers::{Interrupter, RECORD, TABLES, TTL, check_holds};
 use crate::chaos::workers::Workers;
 use common::postgres::{self, Database};
 use common::{PATIENCE, acquire_on_all, eventually};
 
 const LOCKS: i32 = 16;
-/// How long all nodes are there between two faults. A node that has restarted gives no locks for a sixth of the TTL.
+/// How long all nodes answer between two faults.
 const CALM: Duration = Duration::from_secs(3);
 
 fn builder<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> RedlockBuilder {
@@ -98,7 +98,7 @@ pub(crate) async fn trial() {
         .iter()
         .map(|node| node.addr().to_string())
         .collect();
-    let (began, mut faults) = (Instant::now(), 0);
+    let (began, mut interrupter) = (Instant::now(), Interrupter::default());
     let changes = async {
         for round in 1..=rounds {
             for target in [&nodes[..5], &nodes[1..], &nodes[3..]] {
@@ -119,8 +119,7 @@ pub(crate) async fn trial() {
         while !is_over.get() {
             sleep(CALM).await;
             let node = fastrand::choice(testbed.nodes()).unwrap();
-            faults += 1;
-            interrupt(node, faults % 2 == 0).await;
+            interrupter.interrupt(node).await;
         }
     };
     tokio::join!(
@@ -131,5 +130,5 @@ pub(crate) async fn trial() {
         disturb
     );
     workers.end().await;
-    check_holds(&store, faults).await;
+    check_holds(&store, interrupter.faults).await;
 }

@@ -26,9 +26,9 @@ impl FaultModel {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
-    /// A server is killed, and restarts with its data.
+    /// A server is killed, and restarts with its data. The restart guard keeps it from giving new locks.
     Killed,
-    /// A server is killed, and restarts without data. The restart guard keeps it from voting.
+    /// A server is killed, and restarts without data.
     Emptied,
     /// A server restarts with so much data that loading takes a while.
     Loading,
@@ -62,7 +62,7 @@ pub(crate) enum Fault {
     MajorityFlushed,
     /// A node becomes a replica of another server, takes over its data, and becomes a master again.
     ReplicaFlipped,
-    /// A node is restarted with a copy of its data that is older than a look period.
+    /// A node is restarted with an earlier copy of its data.
     BackupRestored,
     /// Two nodes are restarted, each with the data of the other.
     VolumesSwapped,
@@ -70,7 +70,7 @@ pub(crate) enum Fault {
     AddressMoved,
     /// A process with another list of nodes competes for the same locks.
     ListsMixed,
-    /// A node's counters are lost, and start again ahead of the others'. After some grants, the node stops: tokens rise
+    /// A node's counters are lost, and start again from the time. After some grants, the node stops: tokens rise
     /// without it.
     CountersLost,
     /// All nodes lose their counters at once.
@@ -162,7 +162,7 @@ impl Fault {
         }
     }
 
-    /// Returns how many nodes lose their memory. They give no new locks until the restart guard ends.
+    /// Returns how many nodes lose data.
     pub(crate) fn forgetting(self) -> usize {
         match self {
             Fault::Emptied
@@ -177,6 +177,11 @@ impl Fault {
         }
     }
 
+    /// Returns whether its nodes get the restart guard: a new server process does, whatever data it has.
+    pub(crate) fn starts_guard(self) -> bool {
+        self.forgetting() > 0 || matches!(self, Fault::Killed | Fault::Loading)
+    }
+
     /// For how many milliseconds it lasts, at least and at most.
     pub(crate) fn millis(self, model: FaultModel) -> Range<u64> {
         let (look, ttl) = (LOOK_PERIOD.as_millis() as u64, TTL.as_millis() as u64);
@@ -187,8 +192,8 @@ impl Fault {
             Fault::CountersLost => ttl + 200..ttl + 400,
             // What was forgotten matters as long as a lease lives.
             Fault::Emptied | Fault::VolumesSwapped => 100..300,
-            // The copy must be older than every client's last look.
-            Fault::BackupRestored => 2 * look..6 * look,
+            // The copy may be younger or older than the clients' last look.
+            Fault::BackupRestored => 0..6 * look,
             // Shorter or longer than the guard of the new server.
             Fault::AddressMoved => 500..5_000,
             _ => 100..1_500,

@@ -181,20 +181,22 @@ impl<'a> Injector<'a> {
             let from = now();
             inject(self.node(*number), fault, self.node(SPARE)).await;
             self.note(fault, false, Target::Node(*number), from);
-            if fault.forgetting() > 0 {
-                self.leave_out(*number);
+            if fault.starts_guard() {
+                self.leave_out(*number, fault);
             }
         }
     }
 
-    /// Leaves out a node whose memory is new, until its guard ends.
-    fn leave_out(&mut self, number: usize) {
+    /// Leaves out a node until its guard ends.
+    fn leave_out(&mut self, number: usize, fault: Fault) {
         if !self.model.is_guarded() {
             return;
         }
         let votes = Instant::now() + GUARD;
         self.broken.insert(number, (votes, Stage::Guarded));
-        self.forgot.insert(number, votes);
+        if fault.forgetting() > 0 {
+            self.forgot.insert(number, votes);
+        }
     }
 
     async fn inject_on_worker(&mut self, fault: Fault) {
@@ -258,7 +260,7 @@ impl<'a> Injector<'a> {
                 Some((_, Stage::Broken(fault, undo))) => self.repair(number, fault, undo).await,
                 Some((_, Stage::Divided)) => {
                     reconnect_all(self.node(number));
-                    self.leave_out(number);
+                    self.leave_out(number, Fault::AddressMoved);
                 }
                 Some((_, Stage::Guarded)) | None => {}
             }
@@ -276,8 +278,8 @@ impl<'a> Injector<'a> {
             let until = Instant::now() + self.duration(fault);
             self.forgot.insert(number, until + GUARD);
             self.broken.insert(number, (until, Stage::Divided));
-        } else if fault.forgetting() > 0 {
-            self.leave_out(number);
+        } else if fault.starts_guard() {
+            self.leave_out(number, fault);
         }
     }
 

@@ -19,6 +19,8 @@ use common::{PATIENCE, eventually};
 
 /// Longer than any pause of a busy machine, because nothing refuses a stale write.
 pub(crate) const TTL: Duration = Duration::from_secs(10);
+/// The TTL is the guard window, too, and a look period is added (M2).
+const GUARD: Duration = TTL.saturating_add(TTL.checked_div(6).unwrap());
 const ACCOUNTS: i32 = 64;
 /// How long a node is away, and how long all are there afterwards.
 const FAULT: Duration = Duration::from_secs(1);
@@ -88,14 +90,13 @@ pub(crate) async fn trial() {
     let mut workers = Workers::start(&testbed, &database, FaultModel::Promised, Workload::Transfers);
     let count = || number(&store, "SELECT coalesce(max(id), 0) FROM transfers");
     eventually("transfers begin", async || count().await > 0).await;
-    let (began, mut faults) = (Instant::now(), 0);
-    while count().await < wanted || faults < 4 {
+    let (began, mut interrupter) = (Instant::now(), Interrupter::default());
+    while count().await < wanted || interrupter.faults < 4 {
         sleep(FAULT).await;
         let node = fastrand::choice(testbed.nodes()).unwrap();
-        interrupt(node, faults % 2 == 0).await;
+        interrupter.interrupt(node).await;
         workers.assert_all_run();
-        faults += 1;
-        if faults % 10 == 0 {
+        if interrupter.faults.is_multiple_of(10) {
             println!("{} transfers after {:.0?}", count().await, began.elapsed());
         }
     }
@@ -104,19 +105,30 @@ pub(crate) async fn trial() {
         number(&store, "SELECT sum(balance)::BIGINT FROM accounts").await,
         0
     );
-    check_holds(&store, faults).await;
+    check_holds(&store, interrupter.faults).await;
 }
 
-/// Kills or stops a node, and brings it back with its data.
-pub(crate) async fn interrupt(node: &TestNode, kills: bool) {
-    if kills {
-        node.kill().await.unwrap();
-        sleep(FAULT).await;
-        node.restart(Data::Keep).await.unwrap();
-    } else {
-        node.stop().unwrap();
-        sleep(FAULT).await;
-        node.resume().unwrap();
+/// Kills or stops one node after the other, and brings it back with its data.
+#[derive(Default)]
+pub(crate) struct Interrupter {
+    restarted: Option<Instant>,
+    pub(crate) faults: u32,
+}
+
+impl Interrupter {
+    /// Kills no node during the guard of another: guards that follow each other could leave no quorum for any length of time.
+    pub(crate) async fn interrupt(&mut self, node: &TestNode) {
+        if self.restarted.is_none_or(|restarted| restarted.elapsed() > GUARD) {
+            node.kill().await.unwrap();
+            sleep(FAULT).await;
+            node.restart(Data::Keep).await.unwrap();
+            self.restarted = Some(Instant::now());
+        } else {
+            node.stop().unwrap();
+            sleep(FAULT).await;
+            node.resume().unwrap();
+        }
+        self.faults += 1;
     }
 }
 

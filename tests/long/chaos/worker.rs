@@ -21,7 +21,7 @@ pub(crate) const TTL: Duration = Duration::from_secs(1);
 pub(crate) const WINDOW: Duration = Duration::from_secs(3);
 /// The longest time between two looks of a client.
 pub(crate) const LOOK_PERIOD: Duration = WINDOW.checked_div(6).unwrap();
-/// How long a new memory gives no new locks.
+/// How long a new or restarted node gives no new locks.
 pub(crate) const GUARD: Duration = WINDOW.saturating_add(LOOK_PERIOD);
 pub(crate) const TASKS: usize = 3;
 

@@ -13,17 +13,20 @@ mod tool;
 use std::env;
 use std::net::{SocketAddr, TcpListener};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use common::program::program;
-use common::{eventually, http};
+use common::{PATIENCE, eventually, http};
 use libtest_mimic::Trial;
 use prometheus::{Prometheus, promtool, promtool_on};
+use quorlock::Redlock;
 use quorlock::testbed::{Data, Testbed};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::process::Child;
 use tool::{Exporter, quorlock};
 
 const SERVICE: &str = "QUORLOCK_OBSERVED_SERVICE";
+const SERVICE_TTL: Duration = Duration::from_secs(5);
 const DASHBOARD: &str = include_str!("../../../deploy/grafana/quorlock.json");
 
 /// Works as a service, if this process was started as one.
@@ -53,6 +56,15 @@ fn the_rules_are_right() {
 async fn panels_have_data_and_alerts_fire_and_end() {
     let testbed = Testbed::start(5).await.unwrap();
     let urls = testbed.urls();
+    // A restarted node gives no locks for the guard window, which is half a minute by default.
+    let operator = Redlock::builder().urls(&urls).connect_timeout(PATIENCE).observe();
+    operator
+        .connect()
+        .await
+        .unwrap()
+        .set_guard_window(SERVICE_TTL)
+        .await
+        .unwrap();
     let services: Vec<(SocketAddr, Child)> = (0..3).map(|_| start_service(&urls)).collect();
     let services_at: Vec<SocketAddr> = services.iter().map(|(address, _)| *address).collect();
     let exporter = Exporter::start(&urls).await;
