@@ -10,6 +10,7 @@ use super::survey::{Reading, Survey};
 use crate::node::{Connector, Fault, Node, Swap};
 use crate::protocol::acceptor::Acceptor;
 use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::guard::look_period;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::{sleep_until, timeout};
 
@@ -18,8 +19,10 @@ const MOST_SWAPS: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Times {
-    /// The guard window, with the look period.
+    /// The guard window with the look period, on nodes that store no window.
     pub(crate) window: Duration,
+    /// The window that the user has set. It can only lengthen a stored one (M8).
+    pub(crate) setting: Option<Duration>,
     pub(crate) is_guarded: bool,
     /// How long a node may take to answer, and how long a failed step is repeated.
     pub(crate) timeout: Duration,
@@ -135,11 +138,19 @@ impl Acceptors {
         Survey {
             view: self.view.clone(),
             readings: addresses.into_iter().zip(readings).collect(),
-            window: self.times.window,
+            window: self.window(),
             is_guarded: self.times.is_guarded,
             knows_all: self.knows_all(),
             may_force: self.may_force(),
         }
+    }
+
+    /// Returns the guard window with the look period. The set's counts, because the registration of a lease may be lost.
+    fn window(&self) -> Duration {
+        self.connector.window().map_or(self.times.window, |stored| {
+            let window = stored.longest.max(self.times.setting.unwrap_or_default());
+            window + look_period(stored.longest)
+        })
     }
 
     async fn update_one(

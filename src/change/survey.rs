@@ -44,7 +44,7 @@ impl Reading {
 pub struct Survey {
     pub(super) view: Arc<AgreedView>,
     pub(super) readings: BTreeMap<Arc<str>, Result<Reading, Fault>>,
-    /// The proposer's own guard window, and whether its restart guard is on.
+    /// The guard window with the look period, and whether the proposer's restart guard is on.
     pub(super) window: Duration,
     pub(super) is_guarded: bool,
     /// Whether the proposer may connect to all nodes of the view, and whether it is forced, too (N15).
