@@ -109,34 +109,47 @@ impl Trial<'_> {
         let mut others = self.members.clone();
         self.random.shuffle(&mut others);
         let quorum = others.split_off(others.len() / 2);
-        let strikes: Vec<(usize, Fault)> = quorum.iter().copied().zip(self.draw(quorum.len())).collect();
+        let is_blunt = spell == Some(Spell::AfterTheStrike);
+        let faults = self.draw(quorum.len(), is_blunt);
+        let changes = faults.contains(&Fault::SetChanged);
+        // Where rivals reach the lease's other nodes, its registration stops them, and the guard is not tested.
+        let hides = !is_blunt && !changes && self.random.u8(..3) > 0;
+        let hidden = if hides { &quorum[faults.len()..] } else { &[] };
+        let strikes: Vec<(usize, Fault)> = quorum.iter().copied().zip(faults).collect();
         let (time, members) = (now() / 1_000_000, &self.members);
-        println!("{time} ms: job{lock} on {quorum:?} of {members:?}: {strikes:?}, spell: {spell:?}");
+        println!(
+            "{time} ms: job{lock} on {quorum:?} of {members:?}: {strikes:?}, {hidden:?} cut off, spell: {spell:?}"
+        );
         self.servers.prepare(&strikes).await;
         if spell == Some(Spell::BeforeTheLease) {
             self.spell(Spell::BeforeTheLease).await;
         }
-        let frozen = (spell != Some(Spell::AfterTheStrike)).then(|| self.clients.freeze(lock));
+        let frozen = (!is_blunt).then(|| self.clients.freeze(lock));
         let until = self.aim(lock, &others).await;
         for (address, fault) in &strikes {
             self.servers.strike(*address, *fault, lock).await;
-            *self.faults.entry(format!("{fault:?}")).or_default() += 1;
+            let when = if is_blunt { ", before a spell" } else { "" };
+            *self.faults.entry(format!("{fault:?}{when}")).or_default() += 1;
         }
         let size = format!("struck {} of {} nodes", strikes.len(), self.members.len());
         self.note(size);
         if now() < until {
             self.note("struck while the lease was valid".into());
         }
-        if spell == Some(Spell::AfterTheStrike) {
+        if !hidden.is_empty() {
+            self.servers.cut(hidden);
+            self.note("cut off the rest of the quorum".into());
+        }
+        if is_blunt {
             self.servers.resume(&strikes);
             self.spell(Spell::AfterTheStrike).await;
         }
 
         let hang = Duration::from_millis(self.random.u64(100..GUARD.as_millis() as u64));
-        let changes = strikes.iter().any(|(_, fault)| *fault == Fault::SetChanged);
         let target = changes.then(|| self.another_set());
         let resume = async {
             sleep(hang).await;
+            self.servers.heal(hidden);
             self.servers.resume(&strikes);
         };
         let recovery = async {
@@ -154,19 +167,24 @@ impl Trial<'_> {
     }
 
     /// Returns one to `most` faults. Several hide no flaw: one node that votes too early gives a rival its quorum.
-    fn draw(&mut self, most: usize) -> Vec<Fault> {
+    ///
+    /// A blunt strike meets no rival while the lease is valid, so its faults stay pending.
+    fn draw(&mut self, most: usize, is_blunt: bool) -> Vec<Fault> {
+        let wanted = self.random.usize(1..=most);
+        if is_blunt {
+            return self.random.choose_multiple(FAULTS, wanted);
+        }
         if self.pending.is_empty() {
             self.pending.extend(FAULTS);
             self.random.shuffle(self.pending.make_contiguous());
         }
-        let drawn = self.random.usize(1..=most).min(self.pending.len());
+        let drawn = wanted.min(self.pending.len());
         self.pending.drain(..drawn).collect()
     }
 
     /// Leaves a detached lease that the nodes `others` lack. Returns its deadline.
     async fn aim(&self, lock: i32, others: &[usize]) -> i64 {
-        let proxies = || others.iter().map(|address| self.servers.proxy(*address));
-        proxies().for_each(|proxy| proxy.cut());
+        self.servers.cut(others);
         let moment = number(&self.history, "SELECT nextval('moment')").await;
         let detached = format!(
             "SELECT coalesce(max(until), 0) FROM leases
@@ -177,7 +195,7 @@ impl Trial<'_> {
             number(&self.history, &detached).await > 0
         })
         .await;
-        proxies().for_each(|proxy| proxy.heal());
+        self.servers.heal(others);
         number(&self.history, &detached).await
     }
 

@@ -89,6 +89,14 @@ impl<'a> Servers<'a> {
         self.testbed.nodes()[address].proxy().unwrap()
     }
 
+    pub(super) fn cut(&self, addresses: &[usize]) {
+        addresses.iter().for_each(|address| self.proxy(*address).cut());
+    }
+
+    pub(super) fn heal(&self, addresses: &[usize]) {
+        addresses.iter().for_each(|address| self.proxy(*address).heal());
+    }
+
     /// Returns URLs, separated by commas.
     pub(super) fn urls(&self, addresses: &[usize]) -> String {
         let url = |address: &usize| self.testbed.nodes()[*address].url();
