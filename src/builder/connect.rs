@@ -150,7 +150,7 @@ impl RedlockBuilder {
         let defaults = self.defaults.of_manager();
         let times = Times {
             window: defaults.longest_ttl + look_period(defaults.own_window()),
-            setting: defaults.guard_window,
+            is_window_set: defaults.guard_window.is_some(),
             is_guarded: defaults.restart_guard,
             timeout: self.connect_timeout,
         };

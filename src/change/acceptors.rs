@@ -19,10 +19,9 @@ const MOST_SWAPS: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Times {
-    /// The guard window with the look period, on nodes that store no window.
+    /// The proposer's own guard window, with the look period; and whether the user has set it.
     pub(crate) window: Duration,
-    /// The window that the user has set. It can only lengthen a stored one (M8).
-    pub(crate) setting: Option<Duration>,
+    pub(crate) is_window_set: bool,
     pub(crate) is_guarded: bool,
     /// How long a node may take to answer, and how long a failed step is repeated.
     pub(crate) timeout: Duration,
@@ -135,22 +134,22 @@ impl Acceptors {
         change: impl Fn(&Reading) -> Option<Acceptor>,
     ) -> Survey {
         let readings = join_all(addresses.iter().map(|address| self.update_one(address, &change))).await;
+        let stored = readings
+            .iter()
+            .flatten()
+            .filter_map(|reading| reading.node.window);
+        let stored = stored
+            .max()
+            .map(|window| window.saturating_add(look_period(window)));
+        let own = (self.times.is_window_set || stored.is_none()).then_some(self.times.window);
         Survey {
             view: self.view.clone(),
             readings: addresses.into_iter().zip(readings).collect(),
-            window: self.window(),
+            window: stored.max(own).unwrap_or_default(),
             is_guarded: self.times.is_guarded,
             knows_all: self.knows_all(),
             may_force: self.may_force(),
         }
-    }
-
-    /// Returns the guard window with the look period. The set's counts, because the registration of a lease may be lost.
-    fn window(&self) -> Duration {
-        self.connector.window().map_or(self.times.window, |stored| {
-            let window = stored.longest.max(self.times.setting.unwrap_or_default());
-            window + look_period(stored.longest)
-        })
     }
 
     async fn update_one(

@@ -13,7 +13,7 @@ pub struct Agreement {
     pub memory: MemoryId,
     /// The text that was stored last. Empty if none was.
     pub state: String,
-    /// How long ago the memory began.
+    /// How long ago the memory began, or moved to its present process.
     pub age: Duration,
     /// The node's clock, in microseconds since 1970.
     pub clock: u64,
@@ -23,6 +23,8 @@ pub struct Agreement {
     pub registered_for: Duration,
     /// The addresses in each registered list whose clients know of no agreed view.
     pub own_lists: Vec<Vec<Arc<str>>>,
+    /// The guard window that the node stores (M8).
+    pub window: Option<Duration>,
 }
 
 /// A compare-and-set of [`Agreement::state`].

@@ -10,10 +10,11 @@ use super::registrations::LISTS;
 use super::resp::{self, Value};
 use super::script::OTHER_MEMORY;
 use crate::node::{Agreement, Export, Fault, NodeState, StoredMark, Swap};
-use crate::options::{DONE_SUFFIX, RECORD_SUFFIX, VIEWS_SUFFIX, literal};
+use crate::options::{DONE_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::period;
 use crate::protocol::acceptor::Acceptor;
 use crate::protocol::memory::{MemoryId, Record};
+use crate::protocol::set_record::SetRecord;
 use crate::protocol::view::View;
 
 const CHANGE: &str = include_str!("change.lua");
@@ -39,8 +40,11 @@ impl ChangeScript {
             Some(swap) => vec![swap.expected, swap.new],
             None => Vec::new(),
         };
-        let (answer, own_lists) =
-            tokio::try_join!(self.run(record.id, "state", arguments), self.own_lists())?;
+        let (answer, own_lists, window) = tokio::try_join!(
+            self.run(record.id, "state", arguments),
+            self.own_lists(),
+            self.window()
+        )?;
         let [
             state,
             Value::Integer(clock @ 0..),
@@ -64,7 +68,17 @@ impl ChangeScript {
             oldest_counter: record.oldest_counter().try_into().unwrap_or(0),
             registered_for: Duration::from_millis(registered_for.unsigned_abs()),
             own_lists,
+            window,
         })
+    }
+
+    async fn window(&self) -> Result<Option<Duration>, Fault> {
+        let key = self.key(SET_SUFFIX);
+        let stored = self.pipeline.ask_one(resp::command(&["GET", &key])).await?;
+        let record = stored.as_str().map(str::parse::<SetRecord>).transpose();
+        Ok(record
+            .map_err(|()| fault::unknown_format(&key))?
+            .and_then(|record| record.window))
     }
 
     async fn own_lists(&self) -> Result<Vec<Vec<Arc<str>>>, Fault> {

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::change::ChangeScript;
 use super::endpoint::Endpoint;
 use super::link::Link;
-use super::membership::{Beginning, Decision, LookAnswer, Membership};
+use super::membership::{Beginning, LookAnswer, Membership};
 use super::pipeline::Pipeline;
 use super::registrar::{Act, Registered, Registrar, Registration};
 use super::rules::{Participation, Rules};
@@ -273,12 +273,12 @@ impl Members {
         for (number, decision) in decisions {
             let pipeline = &roster.nodes[number].pipeline;
             match decision {
-                Decision::Admit(id, mut admission) => {
+                Some((id, mut admission)) => {
                     admission.conflict = admission.conflict.or(roster.conflict.clone());
                     self.tell_of_guard(&roster.nodes[number], &admission.guard);
                     pipeline.admit(id, admission);
                 }
-                Decision::Full => pipeline.not_admitted(&Fault::OutOfMemory),
+                None => pipeline.not_admitted(&Fault::OutOfMemory),
             }
         }
         if let Some(view) = roster.agreed.as_ref().filter(|_| registers) {

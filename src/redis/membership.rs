@@ -86,12 +86,8 @@ pub(super) struct Beginning {
     pub(super) was_stopped: bool,
 }
 
-#[derive(Debug)]
-pub(super) enum Decision {
-    Admit(MemoryId, Admission),
-    /// The node is at its memory limit, so this client cannot register there.
-    Full,
-}
+/// `None`: the node is at its memory limit, so this client cannot register there.
+pub(super) type Decision = Option<(MemoryId, Admission)>;
 
 impl Membership {
     pub(super) fn new(rules: Rules) -> Membership {
@@ -302,7 +298,7 @@ impl Membership {
                 continue;
             }
             if registered.is_full && node.admitted != Some(id) {
-                decisions.push((answer.number, Decision::Full));
+                decisions.push((answer.number, None));
                 continue;
             }
             // A new memory counts once this client's list with it is on all connected nodes whose votes count (M6).
@@ -326,7 +322,7 @@ impl Membership {
                 replaced_until: doubt.map(|doubt| doubt.replaced_until),
                 in_use_until: doubt.map(|doubt| doubt.in_use_until),
             };
-            decisions.push((answer.number, Decision::Admit(id, admission)));
+            decisions.push((answer.number, Some((id, admission))));
         }
         decisions
     }

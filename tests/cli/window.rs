@@ -135,3 +135,13 @@ async fn a_change_waits_for_the_stored_window() {
         assert_eq!(plan.lease_wait, wait);
     }
 }
+
+#[tokio::test]
+async fn a_change_takes_the_window_to_the_new_nodes() {
+    let testbed = testbed().await;
+    let (old, new) = (&testbed.urls()[..1], &testbed.urls()[1..2]);
+    assert_eq!(said(old, &["window", "1500ms"]).await.0, 0);
+    let changed = json(old, &["members", "change", "--to", &new[0], "--yes"]).await;
+    assert_eq!(changed["plan"]["lease_wait_ms"], 2_000, "{changed}");
+    assert_eq!(json(new, &["window"]).await["window_ms"], 1_500);
+}

@@ -53,10 +53,7 @@ impl Client {
         let decisions = self
             .membership
             .decide(self.now, self.now, &beginning.view, &connected, &answers);
-        let admission = |(number, decision)| match decision {
-            Decision::Admit(_, admission) => Some((number, admission)),
-            Decision::Full => None,
-        };
+        let admission = |(number, decision): (usize, Decision)| Some((number, decision?.1));
         decisions.into_iter().filter_map(admission).collect()
     }
 

@@ -46,6 +46,7 @@ pub(crate) fn agreement(keyspace: &mut Keyspace, swap: Option<Swap>) -> Result<A
         oldest_counter: (since + 1_000_001).max(0) as u64,
         registered_for: registered_for(keyspace),
         own_lists: Vec::new(),
+        window: None,
     })
 }
 
