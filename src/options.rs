@@ -21,7 +21,7 @@ use crate::sys::metrics::Label;
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// How long nodes that have restarted give no locks, unless the TTL is longer (R2).
-const DEFAULT_GUARD_WINDOW: Duration = DEFAULT_TTL;
+pub(crate) const DEFAULT_GUARD_WINDOW: Duration = DEFAULT_TTL;
 
 /// How long an acquire keeps trying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

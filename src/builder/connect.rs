@@ -51,7 +51,8 @@ impl RedlockBuilder {
     }
 
     /// Connects to all nodes. Returns when a quorum is up and every node has answered, or a quarter of a second after the
-    /// quorum. Nodes that are down join when they come up.
+    /// quorum. Nodes that are down join when they come up. If no client has used this list before, they get 2.5 s to tell of another
+    /// one, but never beyond the timeout.
     ///
     /// # Errors
     /// * [`ConnectError::Config`]: a setting or URL is invalid.

@@ -25,7 +25,10 @@ pub(super) async fn wait_for_quorum(
     runtime: &Runtime,
 ) -> Result<(), ConnectError> {
     let (timeout, participation) = (settings.timeout, settings.rules.participation);
-    let end = started + timeout;
+    let (guard, end) = (
+        settings.rules.is_guarded.then_some(Duration::ZERO),
+        started + timeout,
+    );
     // A quorum that is lost again does not shorten the wait.
     let mut grace_end = None;
     let mut watches: Vec<watch::Receiver<NodeState>> = connected.iter().map(|node| node.watch()).collect();
@@ -53,8 +56,11 @@ pub(super) async fn wait_for_quorum(
                 Some(Fault::OtherNodes(conflict)) if participation == Participation::Full => Some(conflict),
                 _ => None,
             }));
+        // Locks must be available on return, so nodes do not count while the list waits for its first use.
+        let is_unsettled = |node: usize| matches!(nodes[node].left_out(guard), Some(Fault::Unsettled { .. }));
+        let settled = is_quorum(&|node| is_up(node) && !is_unsettled(node));
         grace_end =
-            (quorum_up && conflict.is_none()).then(|| grace_end.unwrap_or_else(|| Instant::now() + grace));
+            (settled && conflict.is_none()).then(|| grace_end.unwrap_or_else(|| Instant::now() + grace));
         let end = grace_end.map_or(end, |grace_end| end.min(grace_end));
         let over = Instant::now() >= end;
         if all_answered || over {
@@ -66,7 +72,7 @@ pub(super) async fn wait_for_quorum(
             }
             match conflict {
                 Some(conflict) if over => return Err(ConnectError::OtherNodes(conflict)),
-                None if quorum_up => return Ok(()),
+                None if settled || quorum_up && over => return Ok(()),
                 _ => {}
             }
             // Waiting does not correct a wrong password or certificate.

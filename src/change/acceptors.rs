@@ -10,7 +10,7 @@ use super::survey::{Reading, Survey};
 use crate::node::{Connector, Fault, Node, Swap};
 use crate::protocol::acceptor::Acceptor;
 use crate::protocol::agreed_view::AgreedView;
-use crate::protocol::guard::look_period;
+use crate::protocol::guard::{Window, look_period};
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::{sleep_until, timeout};
 
@@ -138,14 +138,15 @@ impl Acceptors {
             .iter()
             .flatten()
             .filter_map(|reading| reading.node.window);
-        let stored = stored
-            .max()
-            .map(|window| window.saturating_add(look_period(window)));
+        let stored = stored.reduce(Window::and);
+        // The set's window counts, because the registration of a lease may be lost.
+        let of_set = stored.map(|stored| stored.longest + look_period(stored.longest));
         let own = (self.times.is_window_set || stored.is_none()).then_some(self.times.window);
         Survey {
             view: self.view.clone(),
             readings: addresses.into_iter().zip(readings).collect(),
-            window: stored.max(own).unwrap_or_default(),
+            window: of_set.max(own).unwrap_or_default(),
+            stored,
             is_guarded: self.times.is_guarded,
             knows_all: self.knows_all(),
             may_force: self.may_force(),

@@ -9,6 +9,7 @@ use crate::node::{Agreement, Fault};
 use crate::options::MAX_TTL;
 use crate::protocol::acceptor::{Acceptor, possibly_decided};
 use crate::protocol::agreed_view::{AgreedView, List, Member};
+use crate::protocol::guard::Window;
 use crate::protocol::quorum::quorum;
 
 /// One node's answer.
@@ -47,6 +48,8 @@ pub struct Survey {
     /// The guard window with the look period, and whether the proposer's restart guard is on.
     pub(super) window: Duration,
     pub(super) is_guarded: bool,
+    /// The window that the nodes store (M8).
+    pub(super) stored: Option<Window>,
     /// Whether the proposer may connect to all nodes of the view, and whether it is forced, too (N15).
     pub(super) knows_all: bool,
     pub(super) may_force: bool,

@@ -1,4 +1,4 @@
-//! Carries to the next list of nodes what outlives leases: a floor for tokens, and the marks of periods (N7, N11, N12).
+//! Carries to the next list of nodes what outlives leases: a floor for tokens, the marks of periods, and the guard window (N7, N11, N12).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use super::survey::{Reading, Survey, quorum_of, require_quorum};
 use crate::node::{Fault, StoredMark};
 use crate::protocol::agreed_view::{List, Member};
 use crate::protocol::fencing::TEN_YEARS;
+use crate::protocol::guard::Window;
 use crate::protocol::quorum::quorum;
 
 /// Most marks in one request.
@@ -53,7 +54,7 @@ pub(super) async fn transfer(
     let imports = list
         .nodes
         .iter()
-        .map(|member| import(acceptors, survey.voter(list, member), &marks));
+        .map(|member| import(acceptors, survey.voter(list, member), &marks, survey.stored));
     let imports = join_all(imports).await;
     require_known_formats(list.addresses().iter().zip(&imports))?;
     let mut clocks = require_quorum(list, imports)?;
@@ -151,14 +152,18 @@ fn latest(mut marks: Vec<StoredMark>) -> Vec<StoredMark> {
     by_key.into_values().collect()
 }
 
-/// Writes the marks to a node. Returns its clock.
+/// Writes the marks and the window to a node. Returns its clock.
 async fn import(
     acceptors: &Acceptors,
     reading: Result<&Reading, Fault>,
     marks: &[StoredMark],
+    window: Option<Window>,
 ) -> Result<u64, Fault> {
     let reading = reading?;
     let (state, node) = (&reading.node, acceptors.node(&reading.address)?);
+    if let Some(window) = window.filter(|window| state.window != Some(*window)) {
+        acceptors.in_time(node.store_window(window)).await?;
+    }
     for page in marks.chunks(PAGE) {
         acceptors
             .in_time(node.import(state.memory, page.to_vec()))

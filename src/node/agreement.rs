@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::period::DoneMark;
+use crate::protocol::guard::Window;
 use crate::protocol::memory::MemoryId;
 
 /// A node's part in the agreement on the set of nodes.
@@ -24,7 +25,9 @@ pub struct Agreement {
     /// The addresses in each registered list whose clients know of no agreed view.
     pub own_lists: Vec<Vec<Arc<str>>>,
     /// The guard window that the node stores (M8).
-    pub window: Option<Duration>,
+    pub window: Option<Window>,
+    /// The addresses in each list that clients have used on the node, at any time (M8).
+    pub used_lists: Vec<Vec<Arc<str>>>,
 }
 
 /// A compare-and-set of [`Agreement::state`].

@@ -54,8 +54,8 @@ pub enum Fault {
     /// The server has evicted keys, and held locks may have been among them. See
     /// [`accept_eviction`](crate::RedlockBuilder::accept_eviction).
     #[error(
-        "is full and has evicted keys, so it may have forgotten locks: the node grants no locks for another {}, and anew after each \
-         eviction. Give it more memory or maxmemory-policy noeviction, or accept two holders (accept_eviction, --accept-eviction)",
+        "has evicted keys, so it may have forgotten locks: the node grants no locks for another {}, and anew after each \
+         eviction. Give it more memory or maxmemory-policy noeviction, or let clients that take locks accept two holders (accept_eviction, --accept-eviction)",
         seconds(*remaining)
     )]
     Evicted {
@@ -74,12 +74,13 @@ pub enum Fault {
     OtherMemory,
     /// Another client still uses the server that was at this address before, or may do so for a while: this one gives no locks,
     /// and confirms none, until then.
-    #[error("another client may rely on what was stored here before (the data was lost, or the name led to another server): the node grants no locks for another {} at least", seconds(*remaining))]
+    #[error("another client may rely on what was stored here before (the data was lost, or the name led to another server): the node grants no locks for another {} at least{}", seconds(*remaining), way_out(*remaining))]
     Replaced {
         /// Until the other client's registration ends, unless it goes on.
         remaining: Duration,
     },
-    /// Only version 0.2.0 reports this. A list that is new to a node gets [`Restarted`](Self::Restarted).
+    /// No client has used this list before, and not all of its nodes have answered. They get a moment to tell of another list: the node
+    /// gives no locks until then.
     #[error("this client is new, and a client with another list of nodes may not know of it yet: the node gives it no locks for another {}", seconds(*remaining))]
     Unsettled {
         /// Until then.
@@ -323,6 +324,14 @@ impl Fault {
                 | Fault::Server { .. }
                 | Fault::Protocol { .. }
         )
+    }
+}
+
+/// Returns the advice for a registration that is too long to wait for.
+fn way_out(remaining: Duration) -> &'static str {
+    match remaining > Duration::from_secs(300) {
+        true => " (if its TTL was a mistake, and no lock is held for that long: quorlock window --force 30s)",
+        false => "",
     }
 }
 

@@ -12,6 +12,7 @@ use super::client::{ClientId, ClientInfo};
 use super::fault::Fault;
 use super::inspection::{KeyPage, KeyState};
 use super::request::{Reply, Request};
+use crate::protocol::guard::Window;
 use crate::protocol::memory::MemoryId;
 
 /// One independent vote: a single Redis or Valkey master, never a replica and never a member of a cluster.
@@ -133,7 +134,7 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Stores the set's guard window (M8).
-    fn store_window(&self, window: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+    fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {
         let _ = window;
         std::future::ready(Err(cannot_inspect())).boxed()
     }

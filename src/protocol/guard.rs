@@ -12,7 +12,7 @@ pub(crate) fn look_period(window: Duration) -> Duration {
     (window / 6).clamp(SHORTEST_LOOK, LONGEST_LOOK)
 }
 
-/// The guard window that the nodes store. They disagree only if one has missed a change of it.
+/// The guard window that nodes store. Its two numbers differ only while it is being changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 pub struct Window {
@@ -23,12 +23,21 @@ pub struct Window {
 }
 
 impl Window {
-    /// `None` if no node stores one.
-    pub(crate) fn of(stored: impl Iterator<Item = Duration> + Clone) -> Option<Window> {
-        Some(Window {
-            shortest: stored.clone().min()?,
-            longest: stored.max()?,
-        })
+    /// Returns the window that is safe beside both.
+    pub(crate) fn and(self, other: Window) -> Window {
+        Window {
+            shortest: self.shortest.min(other.shortest),
+            longest: self.longest.max(other.longest),
+        }
+    }
+}
+
+impl From<Duration> for Window {
+    fn from(window: Duration) -> Window {
+        Window {
+            shortest: window,
+            longest: window,
+        }
     }
 }
 
@@ -37,9 +46,9 @@ impl Window {
 pub(crate) struct Guard {
     pub(crate) look_period: Duration,
     pub(crate) window: Option<Window>,
-    /// When the memory joined the client's list, as this client spells it; and as any client does.
+    /// When the memory joined the client's list, and whether clients have used that list (M8).
     pub(crate) joined: i64,
-    pub(crate) first_joined: i64,
+    pub(crate) is_used: bool,
     /// When the node was last found to have evicted keys.
     pub(crate) evicted: i64,
     /// The node's count of evicted keys at that moment. `None` if grants need not compare it.
@@ -66,7 +75,17 @@ impl Guard {
 
     /// Returns the first moment at which the node's confirmation of a renewal counts.
     pub(crate) fn renewals_from(&self, record: &Record) -> i64 {
-        after(record.began().max(self.first_joined), self.look_period)
+        after(record.began().max(self.joined), self.look_period)
+    }
+
+    /// Returns the first moment at which the node takes a heal. Until then, an attempt may count a vote that the node has lost under the
+    /// same id. Not zero if the heal must compare the evictions.
+    pub(crate) fn heals_from(&self, record: &Record) -> i64 {
+        let resumed = Some(record.began_or_resumed()).filter(|resumed| *resumed > record.began());
+        match resumed.unwrap_or(0).max(self.evicted) {
+            0 => self.evictions.is_some().into(),
+            lost => after(lost, self.look_period),
+        }
     }
 
     /// Returns whether the guard counts from an eviction.
@@ -101,7 +120,10 @@ mod tests {
             look_period: seconds(5),
             ..Guard::default()
         };
-        let (late, long) = (200 * SECOND, Window::of([seconds(60), seconds(3)].into_iter()));
+        let (late, long) = (
+            200 * SECOND,
+            Some(Window::from(seconds(60)).and(seconds(3).into())),
+        );
         let joined = Guard {
             joined: late,
             ..usual
@@ -116,15 +138,10 @@ mod tests {
                 ..usual
             },
         );
-        let moved = Guard {
-            first_joined: late,
-            ..joined
-        };
         for (case, guard, record, expected) in [
             ("new", usual, record(100, 0), (135, 105)),
             ("restarted", usual, record(200, 100), (235, 105)),
-            ("another spelling", joined, record(100, 0), (235, 105)),
-            ("another list", moved, record(100, 0), (235, 205)),
+            ("another list", joined, record(100, 0), (235, 205)),
             ("evicted", evicted, record(100, 0), (235, 105)),
             ("a stored window", stored, record(100, 0), (165, 105)),
         ] {
@@ -135,6 +152,12 @@ mod tests {
                 "{case}"
             );
             assert_eq!(guard.is_for_eviction(&record), case == "evicted", "{case}");
+            let heals = if matches!(case, "restarted" | "evicted") {
+                205
+            } else {
+                0
+            };
+            assert_eq!(guard.heals_from(&record) / SECOND, heals, "{case}");
             assert_eq!(guard.locks_from(&record, None), 0);
             assert_eq!(guard.locks_from(&record, Some(Duration::MAX)), i64::MAX);
         }

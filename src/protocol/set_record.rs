@@ -7,12 +7,14 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use super::guard::{Guard, after};
+use super::guard::{Guard, Window, after};
 use super::memory::{MemoryId, Record};
 use super::view::{Difference, View};
 
 const FORMAT: &str = "1";
 const MOST_LISTS: usize = 16;
+/// No version writes a longer one, and sums with it must not overflow.
+const LONGEST_WINDOW: Duration = Duration::from_secs(u32::MAX as u64);
 /// Clients that start together reach the nodes of a new set in any order. For this long, none takes the set for an older one.
 const FOUNDING: Duration = Duration::from_secs(5);
 
@@ -20,7 +22,7 @@ const FOUNDING: Duration = Duration::from_secs(5);
 pub(crate) struct SetRecord {
     /// The memory that all but the window is about.
     memory: MemoryId,
-    pub(crate) window: Option<Duration>,
+    pub(crate) window: Option<Window>,
     /// The server's count of evicted keys, and when it was last found to have changed.
     evictions: u64,
     evicted: i64,
@@ -32,7 +34,7 @@ struct Joined {
     view: View,
     /// Zero if the memory has missed no lock of this list.
     at: i64,
-    /// When a client that takes locks first had this list. `None` if only observers had it.
+    /// When a client first [used](Visitor::takes_locks) this list.
     used: Option<i64>,
 }
 
@@ -52,6 +54,7 @@ pub(crate) struct Sighting {
 pub(crate) struct Visitor<'a> {
     pub(crate) view: &'a View,
     pub(crate) address: &'a str,
+    /// Whether it takes locks, and has met no other list: on all nodes, or for long enough.
     pub(crate) takes_locks: bool,
     /// Whether the client's agreed view names this memory: a change has given it all locks (N6).
     pub(crate) is_named: bool,
@@ -76,32 +79,20 @@ impl Sighting {
         used.any(|used| after(used, FOUNDING) <= self.now)
     }
 
-    /// Returns whether the node has served clients of other nodes than these.
-    pub(crate) fn has_served_others(&self, view: &View) -> bool {
+    /// Returns whether the node has joined a list of other nodes than these.
+    pub(crate) fn has_other_list(&self, view: &View) -> bool {
         let is_other = |list: &Joined| view.compare(&list.view) == Difference::OtherNodes;
-        self.lists()
-            .iter()
-            .any(|list| list.used.is_some() && is_other(list))
+        self.lists().iter().any(is_other)
     }
 
     /// Returns the set record as it must be now, and the node's part of the guard. The guard holds also if the record is not written:
     /// it then begins again with the next look.
     pub(crate) fn judge(&self, visitor: Visitor<'_>) -> (SetRecord, Guard) {
         let mut new = self.counted();
-        let joined = self.join(&mut new.lists, visitor);
-        let is_spelling = |list: &&Joined| {
-            let replaced = Vec::new();
-            list.used.is_some()
-                && !visitor.view.is_agreed
-                && visitor.view.compare(&list.view) == Difference::SameNodes { replaced }
-        };
+        let (joined, is_used) = self.join(&mut new.lists, visitor);
         let guard = Guard {
             joined,
-            first_joined: new
-                .lists
-                .iter()
-                .filter(is_spelling)
-                .fold(joined, |first, list| first.min(list.at)),
+            is_used: is_used || visitor.takes_locks,
             evicted: new.evicted,
             evictions: self.evictions.filter(|_| self.may_evict),
             may_evict: self.may_evict,
@@ -140,48 +131,76 @@ impl Sighting {
         }
     }
 
-    /// Adds the visitor's list if it is new. Returns when the memory joined it.
-    fn join(&self, lists: &mut Vec<Joined>, visitor: Visitor<'_>) -> i64 {
+    /// Adds the visitor's list if it is new. Returns when the memory joined it, and whether clients have used it.
+    fn join(&self, lists: &mut Vec<Joined>, visitor: Visitor<'_>) -> (i64, bool) {
         let (view, used) = (visitor.view, visitor.takes_locks.then_some(self.now));
-        // A member stays one while changes add and remove other nodes.
-        let is_carried = |list: &Joined| {
-            let is_of_set = view.is_agreed && (visitor.is_named || list.view.is_agreed);
-            is_of_set && list.view.has(self.record.id, visitor.address)
-        };
         let addresses = view.addresses();
-        if let Some(list) = lists.iter_mut().find(|list| list.view.addresses() == addresses) {
-            list.used = list.used.or(used);
-            list.view.is_agreed |= view.is_agreed;
-            return list.at;
-        }
+        let is_same = |list: &&Joined| match view.is_agreed {
+            _ if list.view.addresses() == addresses => true,
+            // A member stays one while changes add and remove other nodes.
+            true => {
+                (visitor.is_named || list.view.is_agreed) && list.view.has(self.record.id, visitor.address)
+            }
+            // Servers that were only checked may have got these addresses since.
+            false => {
+                list.used.is_some()
+                    && view.compare(&list.view) == Difference::SameNodes { replaced: Vec::new() }
+            }
+        };
+        let known = lists.iter().filter(is_same).map(|list| list.at).min();
+        let is_used = lists.iter().filter(is_same).any(|list| list.used.is_some());
         let is_founder = lists.is_empty() && !visitor.set_is_in_use;
-        // An observer may have been given a part of the list. It must not make the clients' list the second one.
-        if is_founder && used.is_none() && after(self.record.began(), visitor.guard) < self.now {
-            return 0;
-        }
-        let carried = lists
-            .iter()
-            .filter(|list| is_carried(list))
-            .map(|list| list.at)
-            .min();
         let has_missed_nothing = is_founder || visitor.is_named || self.record.is_from_the_beginning();
-        let at = carried.unwrap_or(if has_missed_nothing { 0 } else { self.now });
+        let at = known.unwrap_or(if has_missed_nothing { 0 } else { self.now });
+        if let Some(list) = lists.iter_mut().find(|list| list.view.addresses() == addresses) {
+            (list.at, list.used) = (at, list.used.or(used));
+            // Other spellings are compared by these memories.
+            if used.is_some() && view.known() == addresses.len() || view.is_agreed && !list.view.is_agreed {
+                list.view = view.clone();
+            }
+            return (at, is_used);
+        }
+        // An observer may have been given a part of the list. It must not make the clients' list the second one.
+        let is_old_founder = is_founder && after(self.record.began(), visitor.guard) < self.now;
+        if used.is_none() && (is_old_founder || known.is_some()) {
+            return (at, is_used);
+        }
         if lists.len() == MOST_LISTS {
-            lists.remove(lists.iter().position(|list| list.used.is_none()).unwrap_or(0));
+            // Addresses may differ with each client, as those of tunnels do. Such spellings must not push each other out.
+            if known.is_some() && !view.is_agreed {
+                return (at, is_used);
+            }
+            let unused = lists.iter().position(|list| list.used.is_none());
+            lists.remove(unused.unwrap_or(MOST_LISTS - 1));
         }
         let view = view.clone();
         lists.push(Joined { view, at, used });
-        at
+        (at, is_used)
+    }
+}
+
+impl SetRecord {
+    /// Returns the lists that clients have used.
+    pub(crate) fn used_lists(&self) -> impl Iterator<Item = &View> {
+        self.lists
+            .iter()
+            .filter(|list| list.used.is_some())
+            .map(|list| &list.view)
     }
 }
 
 impl fmt::Display for SetRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let window = self.window.unwrap_or_default().as_millis();
+        let window = self.window.unwrap_or(Duration::ZERO.into());
+        let (memory, ttl, guard) = (
+            self.memory,
+            window.shortest.as_millis(),
+            window.longest.as_millis(),
+        );
         write!(
             f,
-            "{FORMAT} {} {window} {} {}",
-            self.memory, self.evictions, self.evicted
+            "{FORMAT} {memory} {ttl} {guard} {} {}",
+            self.evictions, self.evicted
         )?;
         let line = |list: &Joined| write!(f, "\n{} {} {}", list.at, list.used.unwrap_or(0), list.view);
         self.lists.iter().try_for_each(line)
@@ -207,14 +226,19 @@ impl FromStr for SetRecord {
             })
         };
         let mut lines = text.split('\n');
-        let [FORMAT, memory, window, evictions, evicted] =
+        let [FORMAT, memory, ttl, guard, evictions, evicted] =
             lines.next().ok_or(())?.split(' ').collect::<Vec<_>>()[..]
         else {
             return Err(());
         };
+        let window = Window {
+            shortest: Duration::from_millis(number(ttl)?),
+            longest: Duration::from_millis(number(guard)?),
+        };
         let record = SetRecord {
             memory: memory.parse()?,
-            window: Some(Duration::from_millis(number(window)?)).filter(|window| !window.is_zero()),
+            window: Some(window)
+                .filter(|window| !window.shortest.is_zero() && window.longest <= LONGEST_WINDOW),
             evictions: number(evictions)?,
             evicted: number(evicted)?,
             lists: lines.take(MOST_LISTS).map(list).collect::<Result<_, ()>>()?,

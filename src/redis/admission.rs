@@ -17,6 +17,8 @@ pub(super) struct Admission {
     /// Set if the last look has met data of an unknown format. It may tell of another list.
     pub(super) unreadable: Option<Fault>,
     pub(super) guard: Guard,
+    /// Until when the list waits for its first use, because not all nodes have answered (M8).
+    pub(super) settles_at: Option<Moment>,
     /// Until when a lease may live that another client holds on the memory that was here before.
     pub(super) replaced_until: Option<Moment>,
     /// Until when another client may take locks on the memory that was here before.
@@ -32,6 +34,7 @@ impl Admission {
             conflict: None,
             unreadable: None,
             guard: Guard::default(),
+            settles_at: None,
             replaced_until: None,
             in_use_until: None,
         }
@@ -59,8 +62,9 @@ impl Admission {
         if self.unreadable.is_some() || !self.registered || self.is_stale(now) {
             return Some(self.why_unregistered());
         }
-        let replaced = left(self.replaced_until, now).filter(|_| guarded);
-        replaced.map(|remaining| Fault::Replaced { remaining })
+        let replaced = || left(self.replaced_until, now).map(|remaining| Fault::Replaced { remaining });
+        let unsettled = || left(self.settles_at, now).map(|remaining| Fault::Unsettled { remaining });
+        guarded.then(|| replaced().or_else(unsettled)).flatten()
     }
 
     fn objection_to_renewals(&self, now: Moment) -> Option<Fault> {
@@ -103,8 +107,9 @@ impl Admission {
                 admission.objection_to_renewals(now).is_some(),
             )
         };
+        let has_evicted = self.guard.evicted > before.guard.evicted;
         let (before, after) = (objects(before), objects(self));
-        after.0 && !before.0 || after.1 && !before.1
+        after.0 && !before.0 || after.1 && !before.1 || has_evicted
     }
 }
 
@@ -203,7 +208,7 @@ mod tests {
             (
                 Admission {
                     guard: Guard {
-                        window: Window::of([window, SECOND].into_iter()),
+                        window: Some(Window::from(window).and(SECOND.into())),
                         ..good.guard
                     },
                     ..good.clone()

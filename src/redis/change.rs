@@ -40,10 +40,10 @@ impl ChangeScript {
             Some(swap) => vec![swap.expected, swap.new],
             None => Vec::new(),
         };
-        let (answer, own_lists, window) = tokio::try_join!(
+        let (answer, own_lists, set_record) = tokio::try_join!(
             self.run(record.id, "state", arguments),
             self.own_lists(),
-            self.window()
+            self.set_record()
         )?;
         let [
             state,
@@ -68,17 +68,20 @@ impl ChangeScript {
             oldest_counter: record.oldest_counter().try_into().unwrap_or(0),
             registered_for: Duration::from_millis(registered_for.unsigned_abs()),
             own_lists,
-            window,
+            window: set_record.as_ref().and_then(|record| record.window),
+            used_lists: set_record
+                .iter()
+                .flat_map(SetRecord::used_lists)
+                .map(View::addresses)
+                .collect(),
         })
     }
 
-    async fn window(&self) -> Result<Option<Duration>, Fault> {
+    async fn set_record(&self) -> Result<Option<SetRecord>, Fault> {
         let key = self.key(SET_SUFFIX);
         let stored = self.pipeline.ask_one(resp::command(&["GET", &key])).await?;
-        let record = stored.as_str().map(str::parse::<SetRecord>).transpose();
-        Ok(record
-            .map_err(|()| fault::unknown_format(&key))?
-            .and_then(|record| record.window))
+        let record = stored.as_str().map(str::parse).transpose();
+        record.map_err(|()| fault::unknown_format(&key))
     }
 
     async fn own_lists(&self) -> Result<Vec<Vec<Arc<str>>>, Fault> {

@@ -19,6 +19,7 @@ use crate::node::{
     Action, Agreement, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener, Listening, Node,
     NodeState, Reply, Request, StoredMark, Swap,
 };
+use crate::protocol::guard::Window;
 use crate::protocol::memory::MemoryId;
 
 /// A Redis or Valkey master. It is kept connected in the background until it is retired or dropped.
@@ -195,7 +196,7 @@ impl Node for RedisNode {
         self.member.change_script().agreement(swap).boxed()
     }
 
-    fn store_window(&self, window: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+    fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {
         self.members
             .clone()
             .store_window(self.member.clone(), window)

@@ -138,7 +138,7 @@ impl Members {
     }
 
     /// Stores the set's window on one node.
-    pub(super) async fn store_window(self: Arc<Self>, node: Member, window: Duration) -> Result<(), Fault> {
+    pub(super) async fn store_window(self: Arc<Self>, node: Member, window: Window) -> Result<(), Fault> {
         let link = node.pipeline.connected()?;
         let look = self.registration(Act::Look, &View::new([]));
         for _ in 0..MOST_TRIES {
@@ -175,6 +175,12 @@ impl Members {
             self.roster().nodes.iter().for_each(measure);
             // Two to four times in a period, so that one look may fail or take long.
             let pause = self.period().mul_f64(0.25 + fastrand::f64() / 4.0);
+            // A new list gives locks only after another look.
+            let settling = lock(&self.membership).settles_in(self.clock.now());
+            let settling = settling.filter(|left| !left.is_zero());
+            let pause = settling.map_or(pause, |left| {
+                pause.min(started.elapsed() + left + Duration::from_millis(1))
+            });
             tokio::select! {
                 () = self.changed.notified() => {}
                 // The machine was suspended, so the last look is older than the timers show.
@@ -319,7 +325,7 @@ impl Members {
         if let Some(Window { shortest, longest }) = stored.filter(|_| is_new) {
             if shortest != longest {
                 tracing::warn!(
-                    "the nodes store guard windows from {shortest:?} to {longest:?}: set it again (quorlock window)"
+                    "the set's guard window is being changed between {shortest:?} and {longest:?}: if that lasts, store it again (quorlock window)"
                 );
             } else if self.rules.is_window_set && own != longest {
                 tracing::warn!(
@@ -442,7 +448,19 @@ impl Members {
             return None;
         }
         let memory = link.memory().id;
-        if !lock(&self.membership).remembers(number, memory, &registered, registration.lease) {
+        // An operator may shorten a registration of the client's own, and a stored window any.
+        let stored = registered
+            .node
+            .set_record
+            .as_ref()
+            .and_then(|record| record.window);
+        let lease = match registration.is_own {
+            true => Duration::ZERO,
+            false => stored.map_or(registration.lease, |stored| {
+                stored.shortest.min(registration.lease)
+            }),
+        };
+        if !lock(&self.membership).remembers(number, memory, &registered, lease) {
             tracing::warn!(
                 node = &**node.address(),
                 "put back to an older state, or replaced by a copy: may have forgotten locks, so its memory begins anew"

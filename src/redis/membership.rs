@@ -15,10 +15,13 @@ use crate::node::ListConflict;
 use crate::protocol::agreed_view::AgreedView;
 use crate::protocol::guard::{Guard, Window, after};
 use crate::protocol::memory::MemoryId;
+use crate::protocol::quorum::quorum;
 use crate::protocol::set_record::{SetRecord, Visitor};
 use crate::protocol::view::{Difference, View};
 use crate::sys::clock::Moment;
 
+/// How long the first client of a list waits for nodes that do not answer. Within it, a client that can reach a node is connected (R3).
+const SETTLING: Duration = Duration::from_millis(2_500);
 /// A look is fresh for this part of a period. The rest allows for clocks that tick at different rates.
 const FRESH_PERCENT: u32 = 98;
 
@@ -33,6 +36,9 @@ pub(super) struct Membership {
     compatible: HashSet<String>,
     /// A conflicting list, and when its registration ends. It counts until then, also if later looks do not meet it.
     conflict: Option<(Arc<ListConflict>, Moment)>,
+    /// From when this client may be the first to use its list. `None` before a node has answered, and during a conflict.
+    settles_at: Option<Moment>,
+    is_settled: bool,
     /// When the last look began.
     started: Option<Moment>,
     /// Whether an abandoned look found that this process was stopped.
@@ -98,6 +104,8 @@ impl Membership {
             agreed: None,
             compatible: HashSet::new(),
             conflict: None,
+            settles_at: None,
+            is_settled: false,
             started: None,
             was_stopped: false,
         }
@@ -173,15 +181,15 @@ impl Membership {
         let stored = answers
             .iter()
             .filter_map(|answer| answer.registered.node.set_record.as_ref()?.window);
-        self.window = Window::of(stored).or(self.window);
+        self.window = stored.reduce(Window::and).or(self.window);
         self.window
     }
 
     /// Returns the set record that each of these nodes must have now, and its guard (M2, M8).
     pub(super) fn guards(&self, view: &View, answers: &[LookAnswer]) -> Vec<(SetRecord, Guard)> {
         let set_is_in_use = answers.iter().any(|answer| answer.registered.node.is_in_use());
-        // A list that is refused must not become the first one of nodes that only version 0.2.0 has used.
-        let takes_locks = self.rules.participation.registers() && self.conflict.is_none();
+        let registers = self.rules.participation.registers();
+        let takes_locks = registers && self.is_settled;
         let of = |answer: &LookAnswer| {
             let address = &self.nodes[answer.number].address;
             let (mut record, mut guard) = answer.registered.node.judge(Visitor {
@@ -196,10 +204,10 @@ impl Membership {
                 guard: self.rules.window(self.window) + self.period(),
             });
             // An observer may have been given nodes of two sets.
-            if takes_locks || view.is_agreed {
-                record.window = record.window.or(self.window.map(|stored| stored.longest));
+            if registers && self.conflict.is_none() || view.is_agreed {
+                record.window = record.window.or(self.window);
             }
-            if self.rules.accepts_eviction {
+            if self.rules.accepts_eviction || !self.rules.is_guarded {
                 (guard.evicted, guard.evictions) = (0, None);
             }
             (guard.look_period, guard.window) = (self.period(), self.window);
@@ -208,18 +216,18 @@ impl Membership {
         answers.iter().map(of).collect()
     }
 
-    /// Returns whether the list gets no lock before the next look, because all nodes have just joined it; and they have served another
-    /// list. Its registration would only stop the clients of that one.
+    /// Returns whether the list gets no lock before the next look, because nodes of another list have just joined it. Its registration
+    /// would only stop the clients of that one.
     pub(super) fn is_newcomer(&self, view: &View, answers: &[LookAnswer]) -> bool {
-        let nodes = || answers.iter().map(|answer| &answer.registered.node);
         let Some(window) = self.rules.guard(self.window) else {
             return false;
         };
-        let guards = self.guards(view, answers).into_iter();
-        nodes().any(|node| node.has_served_others(view))
-            && nodes()
-                .zip(guards)
-                .all(|(node, (_, guard))| node.now < after(guard.first_joined, window))
+        let nodes = answers.iter().map(|answer| &answer.registered.node);
+        let joining = nodes
+            .zip(self.guards(view, answers))
+            .filter(|(node, (_, guard))| node.now < after(guard.joined, window) && node.has_other_list(view))
+            .count();
+        joining > 0 && (joining == answers.len() || self.nodes.len() - joining < quorum(self.nodes.len()))
     }
 
     /// Judges the other lists. Returns whether one of them, or one met earlier, is a conflict.
@@ -261,7 +269,24 @@ impl Membership {
             }
             _ => {}
         }
+        // No client can object to an agreed view.
+        let has_heard_all = answers.len() == self.nodes.len() || self.agreed.is_some();
+        let wait = if has_heard_all { Duration::ZERO } else { SETTLING };
+        let settles_at = (!answers.is_empty())
+            .then(|| now + wait)
+            .into_iter()
+            .chain(self.settles_at)
+            .min();
+        self.settles_at = settles_at.filter(|_| self.conflict.is_none());
+        self.is_settled = self.settles_at.is_some_and(|at| at <= now);
         self.conflict.is_some()
+    }
+
+    /// Returns how long it takes until this client may be the first to use its list, if it still waits for that.
+    pub(super) fn settles_in(&self, now: Moment) -> Option<Duration> {
+        self.settles_at
+            .filter(|_| !self.is_settled)
+            .map(|at| at.since(now))
     }
 
     /// Decides about each node that has answered a look. The look began at `started`, and asked the nodes in `connected`.
@@ -289,6 +314,11 @@ impl Membership {
             self.is_newcomer(view, answers),
         );
         let (period, guards) = (self.period(), self.guards(view, answers));
+        // Beyond the next look, which decides again.
+        let settles_at = self
+            .settles_in(now)
+            .filter(|_| registers)
+            .map(|left| now + left + period);
         let mut decisions = Vec::with_capacity(answers.len());
         for (answer, (_, guard)) in answers.iter().zip(guards) {
             let (registered, id) = (&answer.registered, answer.memory);
@@ -319,6 +349,7 @@ impl Membership {
                 conflict: conflict.clone(),
                 unreadable: None,
                 guard,
+                settles_at: settles_at.filter(|_| !guard.is_used),
                 replaced_until: doubt.map(|doubt| doubt.replaced_until),
                 in_use_until: doubt.map(|doubt| doubt.in_use_until),
             };

@@ -86,14 +86,16 @@ impl Item<'_> {
         match self.request.action {
             Action::Acquire { guard, .. } => self.guard.locks_from(&target.record, guard),
             Action::Extend { guarded: true, .. } => self.guard.renewals_from(&target.record),
+            Action::Heal { .. } => self.guard.heals_from(&target.record),
             _ => 0,
         }
     }
 
-    /// Returns the client's own window, if the request is an acquire under the guard.
+    /// Returns the client's own window, if the request sets a key under the guard.
     fn guarded(&self) -> Option<Duration> {
         match self.request.action {
             Action::Acquire { guard, .. } => guard,
+            Action::Heal { .. } => Some(Duration::ZERO),
             _ => None,
         }
     }

@@ -34,12 +34,14 @@ for i = 7, #ARGV do known[ARGV[i]] = true end
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local lines, others, strange = {}, {}, false
-local added, last, owner = now, now + lease, who:match('own=%x+$')
-local longest = last
 local stored, failure = text(KEYS[1])
 if failure then return failure end
 local set_record, failure = text(KEYS[4])
 if failure then return failure end
+-- The client learns of a shorter window only from this answer, and takes no longer TTL from then on.
+lease = math.min(lease, (set_record:match('^1 %x+ ([1-9]%d*) ') or lease) + fresh)
+local added, last, owner = now, now + lease, who:match('own=%x+$')
+local longest = last
 for line in stored:gmatch('[^\n]+') do
   local since, confirmed, locks, ends, user, view = line:match('^(%d+) (%d+) (%d+) (%d+) (%S+) (.+)$')
   if not view then return { err = 'FORMAT ' .. KEYS[1] } end

@@ -7,8 +7,8 @@ use futures_util::future::{BoxFuture, join_all};
 
 use super::Redlock;
 use crate::node::{Fault, Node};
-use crate::options::{MAX_TTL, MIN_TTL};
-use crate::protocol::guard::look_period;
+use crate::options::{DEFAULT_GUARD_WINDOW, MAX_TTL, MIN_TTL};
+use crate::protocol::guard::{Window, look_period};
 use crate::sys::timer::timeout;
 
 /// How long a node may take to answer.
@@ -25,7 +25,7 @@ pub enum WindowError {
         /// As given.
         window: Duration,
     },
-    /// A node did not take part. Other nodes may have the new window, which is safe: repeat the call.
+    /// A node did not take part. Until the call is repeated, clients may go by the shorter TTL and the longer guard of both windows.
     #[error("the window must stand on all nodes, but {node}: {fault}. Try again when all nodes answer")]
     #[non_exhaustive]
     Unavailable {
@@ -34,7 +34,14 @@ pub enum WindowError {
         /// Why.
         fault: Fault,
     },
-    /// A client may hold locks for longer than the new window. Nothing was changed.
+    /// Clients have used these nodes only in lists of another length. Nothing was changed.
+    #[error("the window must stand on all nodes, but clients use another list: [{}]", list.join(", "))]
+    #[non_exhaustive]
+    OtherList {
+        /// The addresses in the latest of them.
+        list: Vec<Arc<str>>,
+    },
+    /// A client may hold locks for longer than the new window. The guard was not shortened.
     #[error(
         "a client may hold locks for another {}, which is longer than this window: stop the clients, and try again by then",
         humantime::format_duration(Duration::from_secs(remaining.as_secs() + 1))
@@ -61,21 +68,13 @@ impl Redlock {
     /// [`WindowError`] unless all nodes answer, and while a client may hold locks for longer.
     ///
     /// # Cancel safety
-    /// Some nodes may have the window, which is safe.
+    /// Cancel safe: clients may then go by the shorter TTL and the longer guard of both windows.
     pub async fn set_guard_window(&self, window: Duration) -> Result<(), WindowError> {
-        let longest = registration(window)?;
-        let states = self.on_all_nodes(|node| node.agreement(None)).await?;
-        match states.iter().map(|state| state.registered_for).max() {
-            Some(remaining) if remaining > longest => Err(WindowError::InUse { remaining }),
-            _ => self
-                .on_all_nodes(|node| node.store_window(window))
-                .await
-                .map(drop),
-        }
+        self.store_window(window, false).await
     }
 
     /// Does the same, and shortens the registrations of clients with a longer window. **Only if no lock is held for longer than the
-    /// new window**: such a lock could get a second holder.
+    /// new window**: such a lock could get a second holder. Nodes that answer shorten them even if the call fails.
     ///
     /// # Errors
     /// [`WindowError`] unless all nodes answer.
@@ -83,10 +82,59 @@ impl Redlock {
     /// # Cancel safety
     /// As for [`set_guard_window`](Self::set_guard_window).
     pub async fn force_guard_window(&self, window: Duration) -> Result<(), WindowError> {
-        let longest = registration(window)?;
-        self.on_all_nodes(|node| node.agreement(None)).await?;
-        self.on_all_nodes(|node| node.store_window(window)).await?;
-        self.on_all_nodes(|node| node.shorten_registrations(longest))
+        self.store_window(window, true).await
+    }
+
+    async fn store_window(&self, window: Duration, is_forced: bool) -> Result<(), WindowError> {
+        if !(MIN_TTL..=MAX_TTL).contains(&window) {
+            return Err(WindowError::OutOfBounds { window });
+        }
+        let longest = window + look_period(window);
+        let check = async || {
+            let states = self.on_all_nodes(|node| node.agreement(None)).await?;
+            match states.iter().map(|state| state.registered_for).max() {
+                Some(remaining) if remaining > longest && !is_forced => Err(WindowError::InUse { remaining }),
+                registered => Ok((states, registered.unwrap_or_default())),
+            }
+        };
+        let shorten = || self.on_all_nodes(|node| node.shorten_registrations(longest));
+        if is_forced {
+            // Also if a node is dead: a long registration may be what keeps a change from replacing it.
+            shorten().await?;
+        }
+        let (states, registered) = check().await?;
+        // Lists are spelled in many ways, but a part of one is shorter.
+        let is_other = |lists: &&Vec<Vec<Arc<str>>>| lists.iter().all(|list| list.len() != states.len());
+        let mut others = states.iter().map(|state| &state.used_lists).filter(is_other);
+        let is_checked = !is_forced && self.inner.cleanup.context().set.version() == 0;
+        if let Some(list) = others
+            .find_map(|lists| lists.last().cloned())
+            .filter(|_| is_checked)
+        {
+            return Err(WindowError::OtherList { list });
+        }
+        let stored = states.iter().filter_map(|state| state.window).reduce(Window::and);
+        // A node in its guard may have lost the registration of a long lease.
+        let guards = self
+            .nodes()
+            .into_iter()
+            .filter_map(|node| node.left_out?.gives_locks_in());
+        if let Some(remaining) = guards
+            .max()
+            .filter(|left| *left > longest && stored.is_some() && !is_forced)
+        {
+            return Err(WindowError::InUse { remaining });
+        }
+        // No client may take a longer TTL before all nodes have the longer guard.
+        let before = stored.unwrap_or(registered.max(DEFAULT_GUARD_WINDOW).into());
+        self.on_all_nodes(|node| node.store_window(before.and(window.into())))
+            .await?;
+        match is_forced {
+            true => drop(shorten().await?),
+            // A client may have registered meanwhile.
+            false => drop(check().await?),
+        }
+        self.on_all_nodes(|node| node.store_window(window.into()))
             .await
             .map(drop)
     }
@@ -107,13 +155,5 @@ impl Redlock {
             answer.map_err(|fault| WindowError::Unavailable { node, fault })
         };
         nodes.iter().zip(answers).map(named).collect()
-    }
-}
-
-/// Returns the longest registration of a client with this window (M4).
-fn registration(window: Duration) -> Result<Duration, WindowError> {
-    match (MIN_TTL..=MAX_TTL).contains(&window) {
-        true => Ok(window + look_period(window)),
-        false => Err(WindowError::OutOfBounds { window }),
     }
 }

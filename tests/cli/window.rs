@@ -78,6 +78,11 @@ async fn a_window_needs_all_nodes_and_is_not_shortened_under_a_client() {
         .name("billing")
         .guard_window(MINUTES);
     let client = client.connect().await.unwrap();
+    eventually("the list is used", async || {
+        let stored = tell(&testbed.nodes()[0], &["GET", "quorlock:#set#views"]).await;
+        stored.as_str().is_some_and(|record| record.contains("\n0 1"))
+    })
+    .await;
     let (code, error) = said(&urls, &["window", "1m"]).await;
     assert!(
         code == 75 && error.contains("billing") && error.contains("--force"),
@@ -86,6 +91,8 @@ async fn a_window_needs_all_nodes_and_is_not_shortened_under_a_client() {
     let stored = json(&urls, &["window", "--json", "10m"]).await;
     assert_eq!(stored["disagreeing"][0]["window_ms"], 300_000, "{stored}");
     drop(client);
+    assert_eq!(said(&urls[..1], &["window", "20m"]).await.0, 78);
+    assert_eq!(said(&urls, &["window", "5M"]).await.0, 2);
     assert_eq!(said(&urls, &["window", "--force", "1m"]).await.0, 0);
     let members = json(&urls, &["members", "--json"]).await;
     assert!(
@@ -144,4 +151,31 @@ async fn a_change_takes_the_window_to_the_new_nodes() {
     let changed = json(old, &["members", "change", "--to", &new[0], "--yes"]).await;
     assert_eq!(changed["plan"]["lease_wait_ms"], 2_000, "{changed}");
     assert_eq!(json(new, &["window"]).await["window_ms"], 1_500);
+}
+
+#[tokio::test]
+async fn a_window_that_one_node_refuses_allows_no_longer_ttl() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    assert_eq!(said(&urls, &["window", "1m"]).await.0, 0);
+    tell(&testbed.nodes()[2], &["CONFIG", "SET", "maxmemory", "1"]).await;
+    assert_eq!(said(&urls, &["window", "5m"]).await.0, 69);
+    testbed.nodes()[2].kill().await.unwrap();
+    assert_eq!(said(&urls, &["acquire", "--ttl", "5m", "job"]).await.0, 2);
+}
+
+#[tokio::test]
+async fn a_forced_window_is_no_loss_of_data_to_a_client_whose_registration_it_ends() {
+    let testbed = testbed().await;
+    let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+    let record = tell(node, &["GET", "quorlock:#node"]).await;
+    let client = Redlock::builder()
+        .urls(&urls)
+        .ttl(2 * MINUTES)
+        .connect()
+        .await
+        .unwrap();
+    assert_eq!(said(&urls, &["window", "--force", "10ms"]).await.0, 0);
+    eventually("it is adopted", async || client.guard_window().is_some()).await;
+    assert_eq!(tell(node, &["GET", "quorlock:#node"]).await, record);
 }

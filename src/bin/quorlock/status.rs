@@ -123,6 +123,15 @@ pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Fai
         .await
         .map_err(|error| nodes::not_connected(&error))?;
     locking::check_window(redlock.guard_window(), &arguments.times, true, report);
+    if let Some(window) = redlock
+        .guard_window()
+        .filter(|window| *window < arguments.times.ttl)
+    {
+        let window = humantime::format_duration(window);
+        tracing::warn!(
+            "the set's guard window is {window}: commands that take locks need --ttl {window}, or less"
+        );
+    }
     let lines = lines(&redlock).await;
     let view = redlock.watch_nodes().borrow().clone();
     if view.target().is_some() {

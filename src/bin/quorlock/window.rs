@@ -18,11 +18,22 @@ use crate::{nodes, out};
 /// The TTL of commands that are given none.
 const USUAL_TTL: Duration = Duration::from_secs(30);
 
+const DAY: Duration = Duration::from_secs(24 * 3_600);
+
 /// Clients with their windows. `None` if a client does not tell.
 type Clients = BTreeMap<Arc<str>, Option<Duration>>;
 
 pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Failure> {
     let existing = &arguments.existing;
+    if let Some(window) = arguments
+        .window
+        .filter(|window| *window > DAY && !arguments.force)
+    {
+        return Err(Failure::usage(format!(
+            "each restart would stop a node for {}: M means months, m minutes. If that is meant, add --force",
+            format_duration(window)
+        )));
+    }
     let redlock = nodes::connect(existing).await?;
     let stored = match arguments.window {
         Some(window) if arguments.force => redlock.force_guard_window(window).await,
@@ -30,7 +41,11 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
         None => Ok(()),
     };
     let found = nodes::builder_for(existing)?.registrations().await;
-    let lists = found.map_err(Failure::usage)?.lists.into_iter();
+    let found = found.map_err(Failure::usage)?;
+    if let Some((node, fault)) = found.unlisted.first() {
+        tracing::warn!("clients that disagree are not listed: {node}: {fault}");
+    }
+    let lists = found.lists.into_iter();
     let mut clients: Clients = lists
         .flat_map(|list| list.clients.into_iter().zip(list.windows))
         .collect();
@@ -51,11 +66,15 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
 
 fn failure(error: &WindowError, clients: &Clients) -> Failure {
     match error {
+        WindowError::OtherList { .. } => Failure::new(
+            exit::MISCONFIGURED,
+            format!("{error}. If this list replaces it, add --force"),
+        ),
         WindowError::InUse { .. } => Failure::new(
             exit::HELD,
             format!(
                 "{error}. If no lock is held for longer, add --force{}",
-                lines(clients)
+                lines(clients, "; ")
             ),
         ),
         _ => Failure::new(exit::NO_QUORUM, error.to_string()),
@@ -71,15 +90,15 @@ fn text(window: Option<Duration>, clients: &Clients) -> String {
         None => "the nodes store no guard window: each client uses its own".to_owned(),
     };
     if !clients.is_empty() {
-        let _ = write!(text, "\nclients that disagree:{}", lines(clients));
+        let _ = write!(text, "\nclients that disagree:{}", lines(clients, "\n  "));
     }
     text + "\n"
 }
 
-fn lines(clients: &Clients) -> String {
+fn lines(clients: &Clients, separator: &str) -> String {
     let line = |(client, own): (&Arc<str>, &Option<Duration>)| match own {
-        Some(own) => format!("\n  {client}: {}", format_duration(*own)),
-        None => format!("\n  {client}: does not tell; version 0.2.0 ignores the set's window"),
+        Some(own) => format!("{separator}{client}: {}", format_duration(*own)),
+        None => format!("{separator}{client}: does not tell; version 0.2.0 ignores the set's window"),
     };
     clients.iter().map(line).collect()
 }

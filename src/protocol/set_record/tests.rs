@@ -15,9 +15,8 @@ fn node() -> Sighting {
     }
 }
 
-/// Looks at the node an hour later, with one letter for each address; the node is the first. Returns the hours at which it joined
-/// and first joined.
-fn visit(node: &mut Sighting, list: &str, change: impl FnOnce(&mut Visitor<'_>)) -> (i64, i64) {
+/// Looks at the node an hour later, with one letter for each address; the node is the first. Returns the hour at which it joined.
+fn visit(node: &mut Sighting, list: &str, change: impl FnOnce(&mut Visitor<'_>)) -> i64 {
     let (addresses, is_agreed) = list.strip_suffix('!').map_or((list, false), |list| (list, true));
     let member = |(id, address): (u128, char)| (Some(id.into()), address.to_string().into());
     let mut view = View::new((1..).zip(addresses.chars()).map(member));
@@ -34,7 +33,7 @@ fn visit(node: &mut Sighting, list: &str, change: impl FnOnce(&mut Visitor<'_>))
     node.now += HOUR;
     let (new, guard) = node.judge(visitor);
     node.set_record = Some(new.to_string().parse().unwrap());
-    (guard.joined / HOUR, guard.first_joined / HOUR)
+    guard.joined / HOUR
 }
 
 fn client(_: &mut Visitor<'_>) {}
@@ -46,21 +45,21 @@ fn observer(visitor: &mut Visitor<'_>) {
 #[test]
 fn the_first_list_needs_no_guard_and_each_other_one_needs_it_once() {
     let node = &mut node();
-    assert_eq!(visit(node, "a", observer), (0, 0));
-    assert_eq!(visit(node, "abc", client), (0, 0));
-    assert_eq!(visit(node, "abcde", client), (5, 5));
-    assert_eq!(visit(node, "xyz", client), (6, 0), "another spelling");
-    assert_eq!(visit(node, "abcde", client), (5, 5));
-    assert_eq!(visit(node, "abc", client), (0, 0));
+    assert_eq!(visit(node, "a", observer), 0);
+    assert_eq!(visit(node, "abc", client), 0);
+    assert_eq!(visit(node, "abcde", client), 5);
+    assert_eq!(visit(node, "xyz", client), 0, "another spelling");
+    assert_eq!(visit(node, "abcde", client), 5);
+    assert_eq!(visit(node, "abc", client), 0);
 }
 
 #[test]
 fn a_server_that_was_checked_by_itself_is_new_to_a_list() {
     let mut checked = Sighting { now: 0, ..node() };
     visit(&mut checked, "x", observer);
-    assert_eq!(visit(&mut checked, "a", client), (2, 2));
+    assert_eq!(visit(&mut checked, "a", client), 2);
     let beside_others = |visitor: &mut Visitor<'_>| visitor.set_is_in_use = true;
-    assert_eq!(visit(&mut node(), "abc", beside_others), (3, 3));
+    assert_eq!(visit(&mut node(), "abc", beside_others), 3);
 }
 
 #[test]
@@ -68,11 +67,11 @@ fn a_member_stays_one_through_changes() {
     let named = |visitor: &mut Visitor<'_>| visitor.is_named = true;
     let node = &mut node();
     visit(node, "x", client);
-    assert_eq!(visit(node, "abc", client), (4, 4));
-    assert_eq!(visit(node, "abcd!", named), (4, 4));
-    assert_eq!(visit(node, "abd!", client), (4, 4));
-    assert_eq!(visit(node, "yz!", named), (0, 0), "added by a change");
-    assert_eq!(visit(node, "xz!", client), (8, 8), "in use by another list");
+    assert_eq!(visit(node, "abc", client), 4);
+    assert_eq!(visit(node, "abcd!", named), 4);
+    assert_eq!(visit(node, "abd!", client), 4);
+    assert_eq!(visit(node, "yz!", named), 0, "added by a change");
+    assert_eq!(visit(node, "xz!", client), 8, "in use by another list");
 }
 
 #[test]
@@ -83,7 +82,7 @@ fn observers_push_no_list_of_clients_out() {
         visit(node, &format!("a{other}"), observer);
     }
     assert_eq!(node.lists().len(), MOST_LISTS);
-    assert_eq!(visit(node, "abc", client), (0, 0));
+    assert_eq!(visit(node, "abc", client), 0);
 }
 
 #[test]
@@ -107,10 +106,10 @@ fn another_memory_keeps_only_the_window() {
     let mut node = node();
     visit(&mut node, "abc", client);
     let stored = node.set_record.as_mut().unwrap();
-    (stored.memory, stored.window) = (9.into(), Some(FOUNDING));
+    (stored.memory, stored.window) = (9.into(), Some(FOUNDING.into()));
     assert_eq!(
         (node.counted().window, node.counted().lists),
-        (Some(FOUNDING), Vec::new())
+        (Some(FOUNDING.into()), Vec::new())
     );
 }
 
@@ -128,4 +127,20 @@ fn damaged_records_are_not_read() {
     ] {
         assert!(damaged.parse::<SetRecord>().is_err(), "{damaged:?}");
     }
+}
+
+#[test]
+fn any_number_of_spellings_needs_no_guard_and_leaves_room_for_a_new_list() {
+    let node = &mut node();
+    visit(node, "abc", client);
+    for other in 'd'..='z' {
+        assert_eq!(visit(node, &format!("a{other}c"), client), 0);
+    }
+    let joined = visit(node, "ab", client);
+    assert!(joined > 0);
+    assert_eq!(visit(node, "xyz", client), 0);
+    assert_eq!(
+        (visit(node, "ab", client), visit(node, "abc", client)),
+        (joined, 0)
+    );
 }

@@ -10,6 +10,8 @@ const ADDRESSES: [&str; 3] = ["a", "b", "c"];
 struct Client {
     membership: Membership,
     now: Moment,
+    /// What the nodes store.
+    set_records: [Option<SetRecord>; 3],
 }
 
 impl Client {
@@ -25,6 +27,7 @@ impl Client {
         membership.set_nodes(ADDRESSES.into_iter().map(Arc::from), None);
         Client {
             membership,
+            set_records: Default::default(),
             now: Clock::new(Arc::new(|| Duration::ZERO)).now(),
         }
     }
@@ -43,9 +46,10 @@ impl Client {
 
     /// Looks while all nodes are connected and these nodes answer. Returns their admissions.
     fn look(&mut self, answers: impl IntoIterator<Item = LookAnswer>) -> Vec<(usize, Admission)> {
-        let answers = Vec::from_iter(answers);
+        let mut answers = Vec::from_iter(answers);
         let mut connected: Vec<(usize, MemoryId)> = (0..3).map(|number| (number, memory(number))).collect();
-        for answer in &answers {
+        for answer in &mut answers {
+            answer.registered.node.set_record = self.set_records[answer.number].clone();
             connected[answer.number].1 = answer.memory;
         }
         let beginning = self.membership.begin(self.now, connected.iter().copied());
@@ -53,6 +57,12 @@ impl Client {
         let decisions = self
             .membership
             .decide(self.now, self.now, &beginning.view, &connected, &answers);
+        for (answer, (record, _)) in answers
+            .iter()
+            .zip(self.membership.guards(&beginning.view, &answers))
+        {
+            self.set_records[answer.number] = Some(record);
+        }
         let admission = |(number, decision): (usize, Decision)| Some((number, decision?.1));
         decisions.into_iter().filter_map(admission).collect()
     }
@@ -92,7 +102,7 @@ fn answer(number: usize) -> LookAnswer {
                     .parse()
                     .unwrap(),
                 set_record: None,
-                now: 0,
+                now: 60_000_000,
                 may_evict: false,
                 evictions: None,
             },
@@ -119,6 +129,7 @@ fn objection(admission: &Admission, now: Moment) -> Option<&'static str> {
     admission.objection_to_locks(true, now).map(|fault| match fault {
         crate::node::Fault::OtherNodes(_) => "other nodes",
         crate::node::Fault::Replaced { .. } => "replaced",
+        crate::node::Fault::Unsettled { .. } => "unsettled",
         crate::node::Fault::Unregistered => "unregistered",
         _ => "something else",
     })
@@ -158,6 +169,21 @@ fn a_doubt_ends_with_the_memory_that_it_is_about() {
     client.now = client.now + SECOND;
     let after = client.look([0, 1, 2].map(replaced));
     assert_eq!(objection(&after[0].1, client.now), None);
+}
+
+#[test]
+fn only_the_first_client_of_a_list_waits_for_nodes_that_do_not_answer() {
+    let mut first = Client::new();
+    let early = first.look_after(SECOND, answer(0)).unwrap();
+    assert_eq!(objection(&early, first.now), Some("unsettled"));
+    let settled = first.look_after(3 * SECOND, answer(0)).unwrap();
+    assert_eq!(objection(&settled, first.now), None);
+    let mut second = Client {
+        set_records: first.set_records,
+        ..Client::new()
+    };
+    let at_once = second.look_after(SECOND, answer(0)).unwrap();
+    assert_eq!(objection(&at_once, second.now), None);
 }
 
 #[test]

@@ -77,7 +77,9 @@ impl State {
         let too_early = || self.link()?.too_early(&self.admission.guard, own);
         match objection {
             None => too_early(),
-            Some(Fault::Unregistered) if self.admission.fresh_until.is_some() => too_early().or(objection),
+            Some(Fault::Unregistered | Fault::Unsettled { .. }) if self.admission.fresh_until.is_some() => {
+                too_early().or(objection)
+            }
             other => other,
         }
     }

@@ -52,9 +52,10 @@ pub(crate) struct Verdict {
     pub(crate) data: DataNumber,
     pub(crate) locks_in: Ticks,
     pub(crate) renewals_in: Ticks,
+    pub(crate) heals_in: Ticks,
     /// The count that grants compare.
     pub(crate) evictions: Option<u8>,
-    pub(crate) has_served_others: bool,
+    pub(crate) has_other_list: bool,
     /// Whether it joined less than W ago.
     pub(crate) has_just_joined: bool,
 }
@@ -185,7 +186,7 @@ impl Library<'_> {
         });
         data.set_record = Some(set_record.to_string());
         if omits(Omitted::Joining) {
-            (guard.joined, guard.first_joined) = (0, 0);
+            guard.joined = 0;
         }
         if omits(Omitted::EvictionGuard) {
             guard.evicted = 0;
@@ -199,9 +200,10 @@ impl Library<'_> {
         let verdict = Verdict {
             locks_in: ticks(with_period_unless(Omitted::GuardForOldUsers).locks_from(&node.record, own)),
             renewals_in: ticks(with_period_unless(Omitted::FirstPart).renewals_from(&node.record)),
+            heals_in: ticks(with_period_unless(Omitted::HealsWait).heals_from(&node.record)),
             evictions: guard.evictions.map(|count| count.try_into().unwrap()),
-            has_served_others: node.has_served_others(view),
-            has_just_joined: NOW < after(guard.first_joined, window),
+            has_other_list: node.has_other_list(view),
+            has_just_joined: NOW < after(guard.joined, window),
             data: self.number(data),
         };
         self.verdicts.insert(visit, verdict);

@@ -61,15 +61,18 @@ impl Search<'_> {
             return false;
         }
         let is_expected = self.answering(state, client, address).is_some();
+        let evictions = self.library.data(state.servers[link.server]).evictions;
+        let has_evicted = link.evictions.is_some_and(|count| count != evictions);
         if state.holds(client) {
+            let gets_key = state.leases[client].keys.has(link.server) || link.heals_in == 0 && !has_evicted;
             return (is_expected || world.omits(Omitted::IdInRenewals))
+                && gets_key
                 && link.renewals_in == 0
                 && (node.in_use == 0 || world.omits(Omitted::DoubtInRenewals));
         }
-        let evictions = self.library.data(state.servers[link.server]).evictions;
         (is_expected || world.omits(Omitted::IdInGrants))
             && link.locks_in == 0
-            && (link.evictions.is_none_or(|count| count == evictions) || world.omits(Omitted::EvictionCount))
+            && (!has_evicted || world.omits(Omitted::EvictionCount))
             && node.replaced == 0
             && !known.is_in_conflict
     }

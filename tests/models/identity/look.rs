@@ -54,7 +54,7 @@ impl Search<'_> {
                 self.read(state, client, address, view);
             }
             let verdicts = self.verdicts(state, client, view);
-            let is_newcomer = verdicts.iter().any(|(_, node)| node.has_served_others)
+            let is_newcomer = verdicts.iter().any(|(_, node)| node.has_other_list)
                 && verdicts.iter().all(|(_, node)| node.has_just_joined);
             if is_newcomer || state.clients[client].conflict > 0 {
                 return self.decide(state, client, view, false);
@@ -204,6 +204,7 @@ impl Search<'_> {
             let link = node.link.as_mut().unwrap();
             state.servers[link.server] = verdict.data;
             (link.locks_in, link.renewals_in) = (verdict.locks_in, verdict.renewals_in);
+            link.heals_in = verdict.heals_in;
             link.evictions = verdict.evictions;
             node.is_admitted |= admits;
         }

@@ -13,6 +13,8 @@ pub(crate) enum Omitted {
     GuardForOldUsers,
     /// A memory counts for renewals in its first P (M2).
     FirstPart,
+    /// A node is healed right after a durable restart or an eviction (M2).
+    HealsWait,
     /// A durable restart begins no guard (M2).
     Restart,
     /// Joining a list begins no guard (M2).

@@ -138,6 +138,8 @@ fn one_list() -> Vec<World> {
     let slow = |name| same(name).slow_votes().finer();
     vec![
         slow("emptied").lost(),
+        same("restarted during an attempt").restarted().slow_votes(),
+        same("evicted during an attempt").evicted().slow_votes(),
         slow("emptied, apart").lost().unreachable(&[2], &[1]),
         slow("emptied, rounds outlast their look")
             .lost()
@@ -251,6 +253,14 @@ pub(crate) fn weaker() -> Vec<World> {
             .lost()
             .slow_votes()
             .without(Omitted::IdInRenewals),
+        same("M2, heals after a restart")
+            .restarted()
+            .slow_votes()
+            .without(Omitted::HealsWait),
+        same("M2, heals after an eviction")
+            .evicted()
+            .slow_votes()
+            .without(Omitted::HealsWait),
         apart("M2").lost().without(Omitted::Guard),
         moved("M2, the guard's P").without(Omitted::GuardForOldUsers),
         moved("M2, the first P for renewals").without(Omitted::FirstPart),
@@ -308,8 +318,5 @@ pub(crate) fn uncovered() -> Vec<World> {
             .moved(Spare::Founder)
             .frail(&[0, 1])
             .lost(),
-        // A node forgets a vote that still counts, and is healed at once.
-        same("restarted during an attempt").restarted().slow_votes(),
-        same("evicted during an attempt").evicted().slow_votes(),
     ]
 }

@@ -45,7 +45,11 @@ async fn a_client_with_a_wrong_list_waits_without_registering_it() {
     drop(right);
     let lists = async || short(&urls).registrations().await.unwrap().lists;
     eventually("the registration has ended", async || lists().await.is_empty()).await;
-    let wrong = wide(&urls[..2]).connect().await.unwrap();
+    let unrelated = Testbed::start(1).await.unwrap();
+    let wrong = wide(&[&urls[..2], &unrelated.urls()].concat())
+        .connect()
+        .await
+        .unwrap();
     let error = wrong.lock("job").try_acquire().await.unwrap_err();
     assert!(error.to_string().contains("restart guard"), "{error}");
     assert_eq!(lists().await, []);

@@ -47,6 +47,7 @@ pub(crate) fn agreement(keyspace: &mut Keyspace, swap: Option<Swap>) -> Result<A
         registered_for: registered_for(keyspace),
         own_lists: Vec::new(),
         window: None,
+        used_lists: Vec::new(),
     })
 }
 

@@ -82,7 +82,8 @@ pub(crate) struct Window {
     pub(crate) window: Option<Duration>,
     #[command(flatten)]
     pub(crate) existing: Existing,
-    /// Shorten the window at once, and the registrations of all clients. Only if no lock is held for longer
+    /// Shorten the window at once, and the registrations of all clients. Only if no lock is held for longer. Also needed for
+    /// more than a day
     #[arg(long, requires = "window")]
     pub(crate) force: bool,
 }
