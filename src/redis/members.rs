@@ -25,6 +25,7 @@ use crate::protocol::acceptor::Acceptor;
 use crate::protocol::agreed_view::AgreedView;
 use crate::protocol::guard::{Guard, Window};
 use crate::protocol::memory::MemoryId;
+use crate::protocol::set_record::SetRecord;
 use crate::protocol::view::View;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
@@ -274,7 +275,7 @@ impl Members {
             };
         }
         // First, because a client may end as soon as it knows that the guard has begun.
-        self.keep_set_records(&roster, &links, &view, &answers).await;
+        self.keep_set_records(&roster, &links, &view, &mut answers).await;
         let decisions = lock(&self.membership).decide(started, self.clock.now(), &view, &connected, &answers);
         for (number, decision) in decisions {
             let pipeline = &roster.nodes[number].pipeline;
@@ -342,21 +343,34 @@ impl Members {
         roster: &Roster,
         links: &[(usize, Arc<Link>)],
         view: &View,
-        answers: &[LookAnswer],
+        answers: &mut [LookAnswer],
     ) {
         if self.rules.participation == Participation::Alone {
             return;
         }
-        let records = lock(&self.membership).guards(view, answers);
-        let swaps = answers.iter().zip(&records).filter_map(|(answer, (new, _))| {
-            let read = answer.registered.node.set_record.as_ref();
+        let look = self.registration(Act::Look, view);
+        // Returns `Some` if another client was faster. The answer then has that client's record.
+        let swap = async |answer: &mut LookAnswer, new: SetRecord| {
+            let (pipeline, node) = (&roster.nodes[answer.number].pipeline, &mut answer.registered.node);
             let (_, link) = links.iter().find(|(number, _)| *number == answer.number)?;
-            let swap = self
-                .registrar
-                .swap(&roster.nodes[answer.number].pipeline, link, read, new);
-            (read != Some(new)).then(|| timeout(self.answer_timeout(), swap))
-        });
-        join_all(Vec::from_iter(swaps)).await;
+            let read = node.set_record.as_ref();
+            if read == Some(&new) || self.registrar.swap(pipeline, link, read, &new).await.ok()? {
+                node.set_record = Some(new);
+                return None;
+            }
+            *node = self.registrar.register(pipeline, link, &look).await.ok()?.node;
+            Some(())
+        };
+        for _ in 0..MOST_TRIES {
+            let records = lock(&self.membership).guards(view, answers);
+            let mut swaps = Vec::new();
+            for (answer, (new, _)) in answers.iter_mut().zip(records) {
+                swaps.push(timeout(self.answer_timeout(), swap(answer, new)));
+            }
+            if !join_all(swaps).await.contains(&Ok(Some(()))) {
+                break;
+            }
+        }
     }
 
     /// Logs once that the guard leaves a node out. `left_out` reports it from then on.
