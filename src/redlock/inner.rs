@@ -75,8 +75,11 @@ impl Inner {
 
     /// Returns the defaults of a request that is made now.
     pub(super) fn defaults(&self) -> LockOptions {
-        let stored = self.cleanup.context().set.connector.window();
-        self.defaults.clone().under(stored)
+        self.under_window(self.defaults.clone())
+    }
+
+    pub(super) fn under_window(&self, options: LockOptions) -> LockOptions {
+        options.under(self.cleanup.context().set.connector.window())
     }
 
     pub(super) fn inspector(&self) -> Inspector {

@@ -159,7 +159,8 @@ impl<R> LockRequest<R> {
         if options.uses_history {
             options.learned_ttl = self.redlock.cleanup.context().history().ttl(options.label);
         }
-        options.settings()
+        // The window may have changed since the request was made: a campaign keeps its request for good.
+        self.redlock.under_window(options).settings()
     }
 
     pub(super) fn scope(&self) -> Option<ScopeLeases> {

@@ -179,3 +179,25 @@ async fn a_forced_window_is_no_loss_of_data_to_a_client_whose_registration_it_en
     eventually("it is adopted", async || client.guard_window().is_some()).await;
     assert_eq!(tell(node, &["GET", "quorlock:#node"]).await, record);
 }
+
+#[tokio::test]
+async fn a_short_window_is_the_ttl_of_commands_that_are_given_none() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    assert_eq!(said(&urls, &["window", "8s"]).await.0, 0);
+    assert!(json(&urls, &["acquire", "step"]).await["valid_ms"].as_u64() <= Some(8_000));
+    // With the times of a longer TTL, the command would be stopped before the first renewal.
+    for command in ["run", "lead"] {
+        let (code, output) = said(&urls, &[command, command, "--", "sleep", "3"]).await;
+        assert_eq!(code, 0, "{output}");
+    }
+    let mut given = with(&urls, &["run", "job", "--", "true"]);
+    given.env("QUORLOCK_TTL", "30s");
+    assert_eq!(finish(given).await.status.code(), Some(2));
+    assert_eq!(
+        said(&urls, &["run", "--ttl", "30s", "job", "--", "true"]).await.0,
+        2
+    );
+    let (code, output) = said(&urls, &["bench", "--duration", "200ms", "--tasks", "1"]).await;
+    assert_eq!(code, 0, "{output}");
+}

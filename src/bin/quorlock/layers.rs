@@ -87,6 +87,10 @@ impl Given {
             .find(is_password)
             .map(|setting| setting.place.clone());
         let settings = chosen(command, given, layers)?;
+        let is_ttl = |option: &Arg| option.get_id() == "ttl";
+        let is_ttl_given = settings.iter().any(|setting| is_ttl(setting.option))
+            || options.iter().any(|option| is_ttl(option))
+                && given.value_source("ttl") == Some(ValueSource::CommandLine);
         let defaults = without_variables().mut_subcommand(command.get_name(), |command| {
             settings.into_iter().fold(command, |command, setting| {
                 command.mut_arg(setting.option.get_id().as_str(), |arg| {
@@ -104,7 +108,11 @@ impl Given {
                 ),
             });
         }
-        Arguments::from_arg_matches(&matches).map_err(refused)
+        let mut arguments = Arguments::from_arg_matches(&matches).map_err(refused)?;
+        if let Some(times) = arguments.command.times() {
+            times.is_ttl_given = is_ttl_given;
+        }
+        Ok(arguments)
     }
 }
 

@@ -69,12 +69,13 @@ impl Candidate<'_> {
                 Err(signal) => return Ok(End::by(signal)),
             };
             let lease = &leadership.handle();
+            let (times, guard) = self.times.fitted(guard, lease, self.job.kill_after, None)?;
             self.report.event(&Event::Acquired { lease });
             self.say(
                 Weight::Notice,
                 &format!("leading {} in term {}", self.name, leadership.term()),
             );
-            let mut job = match start(self.job, &[(PERIOD, None)], lease, self.times, guard).await {
+            let mut job = match start(self.job, &[(PERIOD, None)], lease, times, guard).await {
                 Err(failure) if failure.code == exit::LOST => {
                     self.say(Weight::Warning, &failure.message);
                     continue;
@@ -82,7 +83,7 @@ impl Candidate<'_> {
                 job => job?,
             };
             self.report.event(&Event::Started { pid: job.pid() });
-            match supervise(&mut job, lease, self.times, signals, self.report).await {
+            match supervise(&mut job, lease, times, signals, self.report).await {
                 Outcome::Lost { is_stopped: true } if !signals.has_received(&STOP) => {}
                 Outcome::Lost { .. } => return Ok(End::Code(exit::LOST)),
                 Outcome::Ended(end) => {

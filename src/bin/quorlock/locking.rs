@@ -29,7 +29,10 @@ pub(crate) fn builder(
 }
 
 pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> RedlockBuilder {
-    builder = builder.ttl(times.ttl).accept_eviction(times.accept_eviction);
+    builder = builder.accept_eviction(times.accept_eviction);
+    if times.is_ttl_fixed() {
+        builder = builder.ttl(times.ttl);
+    }
     if let Some(window) = times.guard_window {
         builder = builder.guard_window(window);
     }

@@ -103,6 +103,14 @@ async fn with_nodes(
             return Ok(End::by(signal));
         }
     };
+    let (times, guard) = match times.fitted(guard, &lease, arguments.job.kill_after, arguments.max_hold) {
+        Ok(fitted) => fitted,
+        Err(failure) => {
+            drop(lease);
+            clean_up(&redlock, CLEAN_UP).await;
+            return Err(failure);
+        }
+    };
     let held = Held {
         arguments,
         urls,

@@ -125,12 +125,10 @@ pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Fai
     locking::check_window(redlock.guard_window(), &arguments.times, true, report);
     if let Some(window) = redlock
         .guard_window()
-        .filter(|window| *window < arguments.times.ttl)
+        .filter(|window| *window < arguments.times.ttl && arguments.times.is_ttl_fixed())
     {
         let window = humantime::format_duration(window);
-        tracing::warn!(
-            "the set's guard window is {window}: commands that take locks need --ttl {window}, or less"
-        );
+        tracing::warn!("the set's guard window is {window}: commands with this --ttl get no locks");
     }
     let lines = lines(&redlock).await;
     let view = redlock.watch_nodes().borrow().clone();

@@ -79,6 +79,21 @@ impl Times {
         Ok(times)
     }
 
+    /// Returns the times and the guard for a lease. Its TTL is shorter than planned if the set's guard window is.
+    pub(crate) fn fitted(
+        self,
+        guard: Guard,
+        lease: &LeaseHandle,
+        kill_after: Option<Duration>,
+        max_hold: Option<Duration>,
+    ) -> Result<(Times, Guard), Failure> {
+        if lease.ttl().as_millis() == self.ttl.as_millis() {
+            return Ok((self, guard));
+        }
+        let times = Times::new(lease.ttl(), kill_after, max_hold)?;
+        Ok((times, Guard::start(times.kill_after)?))
+    }
+
     /// How long before the deadline the command gets TERM.
     pub(crate) fn lead(&self) -> Duration {
         self.kill_after + self.margin

@@ -15,9 +15,6 @@ use crate::format::millis;
 use crate::report::Report;
 use crate::{nodes, out};
 
-/// The TTL of commands that are given none.
-const USUAL_TTL: Duration = Duration::from_secs(30);
-
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 /// Clients with their windows. `None` if a client does not tell.
@@ -82,11 +79,8 @@ fn failure(error: &WindowError, clients: &Clients) -> Failure {
 }
 
 fn text(window: Option<Duration>, clients: &Clients) -> String {
-    let mut text = match window.map(|window| (format_duration(window), window < USUAL_TTL)) {
-        Some((window, false)) => format!("the set's guard window is {window}"),
-        Some((window, true)) => {
-            format!("the set's guard window is {window}: commands need --ttl {window}, or less")
-        }
+    let mut text = match window {
+        Some(window) => format!("the set's guard window is {}", format_duration(window)),
         None => "the nodes store no guard window: each client uses its own".to_owned(),
     };
     if !clients.is_empty() {

@@ -81,6 +81,19 @@ pub(crate) struct Output {
 }
 
 impl Command {
+    /// Returns the command's times, if it has any.
+    pub(crate) fn times(&mut self) -> Option<&mut LockTimes> {
+        match self {
+            Command::Run(Run { lock, .. }) | Command::Acquire(Acquire { lock, .. }) => Some(&mut lock.times),
+            Command::Lead(Lead { times, .. })
+            | Command::Status(Status { times, .. })
+            | Command::Doctor(Doctor { times, .. })
+            | Command::Exporter(Exporter { times, .. })
+            | Command::Top(Top { times, .. }) => Some(times),
+            _ => None,
+        }
+    }
+
     /// Returns whether the result contains warnings about nodes' settings. The log then leaves them out.
     pub(crate) fn shows_settings(&self) -> bool {
         matches!(

@@ -13,6 +13,9 @@ pub(crate) struct LockTimes {
     /// tenth of it to answer
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_TTL", default_value = "30s", value_parser = ttl)]
     pub(crate) ttl: Duration,
+    /// Whether an option, a variable or the file has set it. The default gives way to a shorter window that the nodes store.
+    #[arg(skip)]
+    pub(crate) is_ttl_given: bool,
     /// How long a node that was started or emptied gives no locks: this time, or the TTL if that is longer, and up to 5s more. It must
     /// cover the longest TTL of any client; a window that `quorlock window` has stored replaces the default [default: 30s]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
@@ -24,6 +27,13 @@ pub(crate) struct LockTimes {
     /// TTLs, or 5s if that is more; or "forever" [default: 24h, or ten TTLs if that is more]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_COUNTER_RETENTION", value_parser = retention)]
     pub(crate) counter_retention: Option<Duration>,
+}
+
+impl LockTimes {
+    /// Returns whether the TTL holds whatever window the nodes store. The library's default would also give way to `guard_window`.
+    pub(crate) fn is_ttl_fixed(&self) -> bool {
+        self.is_ttl_given || self.guard_window.is_some()
+    }
 }
 
 /// How long to wait for a lock.

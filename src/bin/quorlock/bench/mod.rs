@@ -83,7 +83,7 @@ pub(crate) async fn bench(arguments: Bench, report: &Report) -> Result<End, Fail
 }
 
 async fn with_nodes(
-    plan: Plan,
+    mut plan: Plan,
     urls: &[String],
     chart: Option<Chart>,
     signals: &mut Signals,
@@ -107,6 +107,7 @@ async fn with_nodes(
     if let Err(signal) = signals.or(answered).await {
         return Ok(End::by(signal));
     }
+    plan.fit(redlock.guard_window());
     let mut results = Results {
         nodes: redlock.nodes().into_iter().map(Node::new).collect(),
         loads: Vec::new(),

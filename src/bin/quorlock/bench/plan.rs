@@ -56,6 +56,12 @@ impl Plan {
         })
     }
 
+    /// Shortens the locks' TTL to the window that the nodes store.
+    pub(crate) fn fit(&mut self, window: Option<Duration>) {
+        self.lock_ttl = self.lock_ttl.min(window.unwrap_or(Duration::MAX));
+        self.node_budget = self.node_budget.min(self.lock_ttl / 2);
+    }
+
     pub(crate) fn parts(&self) -> usize {
         self.args.tasks.len() + 2
     }
