@@ -38,6 +38,7 @@ pub struct RedlockBuilder {
     accepts_eviction: bool,
     prefix: String,
     connect_timeout: Duration,
+    connect_within: Duration,
     participation: Participation,
     defaults: LockOptions,
     slept: Slept,
@@ -78,6 +79,7 @@ impl RedlockBuilder {
             accepts_eviction: false,
             prefix: "quorlock:".to_owned(),
             connect_timeout: Duration::from_secs(5),
+            connect_within: Duration::ZERO,
             participation: Participation::Full,
             defaults: LockOptions::default(),
             slept: clock::machine(),
@@ -162,6 +164,13 @@ impl RedlockBuilder {
     /// `connect` fails earlier if every node has answered, and wrong passwords, rights or TLS settings rule a quorum out.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
+        self
+    }
+
+    /// Lets [`connect`](Self::connect) wait this long for nodes that are down, if that is longer than the
+    /// [`connect_timeout`](Self::connect_timeout): they may be rebooting. Each attempt to connect keeps that timeout.
+    pub fn connect_within(mut self, limit: Duration) -> Self {
+        self.connect_within = limit;
         self
     }
 

@@ -16,6 +16,13 @@ fn tries(attempts: u32, waited: Duration) -> String {
     format!("{attempts} attempt{plural} in {}", short(waited))
 }
 
+fn advice(votes: &Votes) -> &'static str {
+    match !votes.out_of_reach() && votes.any_fault(|fault| matches!(fault, Fault::Restarted { .. })) {
+        true => "; wait for them with Redlock::ready, or run `quorlock init` if they are new",
+        false => "",
+    }
+}
+
 fn by(holder: &Option<Holder>) -> String {
     holder
         .as_ref()
@@ -127,7 +134,7 @@ pub enum AcquireError {
         votes: Votes,
     },
     /// Too few nodes voted: an outage, or the restart guard. The lock may be free or held. This is never reported as `Held`.
-    #[error("{resource:?} was not locked, because too few nodes voted ({}): {votes}", tries(*.attempts, *.waited))]
+    #[error("{resource:?} was not locked, because too few nodes voted ({}){}: {votes}", tries(*.attempts, *.waited), advice(.votes))]
     NoQuorum {
         /// The requested resource.
         resource: Arc<str>,

@@ -64,6 +64,8 @@ pub use redis::{Credentials, CredentialsProvider, NodeConfig, NodeList, Registra
 #[cfg(feature = "tls")]
 pub use redis::{TlsError, TlsOptions};
 pub use redlock::election::Election;
+pub use redlock::init::InitError;
+pub use redlock::ready::NotReady;
 pub use redlock::scope::Scope;
 pub use redlock::window::WindowError;
 pub use redlock::{LockRequest, NodeStatus, One, Redlock, Several};

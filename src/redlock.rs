@@ -2,14 +2,16 @@
 //!
 //! Entry point: [`Redlock`]. `lock_request.rs` has the settings of a request; `lock_one.rs` and `lock_several.rs` carry it out.
 //! `scope.rs` makes locks re-entrant, `election.rs` chooses a leader.
-//! `operate.rs` and `window.rs` are what operators ask and do, `inner.rs` what all of these share.
+//! `ready.rs` waits out the restart guard. `operate.rs`, `init.rs` and `window.rs` are what operators ask and do, `inner.rs` what all of these share.
 
 pub(crate) mod election;
+pub(crate) mod init;
 mod inner;
 mod lock_one;
 mod lock_request;
 mod lock_several;
 mod operate;
+pub(crate) mod ready;
 pub(crate) mod scope;
 pub(crate) mod window;
 

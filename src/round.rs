@@ -353,6 +353,6 @@ impl Round {
 /// Returns the fault that replaces a void vote. The node may have the key, so the request counts as possibly executed.
 fn stale_vote() -> Fault {
     Fault::ConnectionLost {
-        reason: "the node has lost its memory since it voted, or is another server now".into(),
+        reason: "the node was emptied since it voted, or is another server now".into(),
     }
 }

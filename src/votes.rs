@@ -11,7 +11,7 @@ use crate::sys::millis;
 
 /// Each node's answer in one round.
 ///
-/// `Display` writes one line: the counts, then each node's fault.
+/// `Display` writes one line: the counts, then each node's fault; the restart guard once for all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Votes(Box<[NodeVote]>, Lists);
 
@@ -214,12 +214,18 @@ impl fmt::Display for Votes {
                 .filter(|vote| matches!(vote.answer, Some(Ok(reply)) if wanted(reply)))
                 .count()
         };
+        let faults = self
+            .iter()
+            .filter_map(|vote| Some((&*vote.node, vote.answer.as_ref()?.as_ref().err()?)));
+        let (guarded, others): (Vec<_>, Vec<_>) =
+            faults.partition(|(_, fault)| matches!(fault, Fault::Restarted { .. }));
         let counts = [
             (self.yes(), "yes"),
             (declined(|reply| matches!(reply, Reply::Held { .. })), "held"),
             (declined(|reply| reply == Reply::Missing), "missing"),
             (declined(|reply| reply == Reply::Foreign), "taken over"),
-            (self.faults(), "faulty"),
+            (guarded.len(), "in the restart guard"),
+            (self.faults() - guarded.len(), "faulty"),
             (self.outstanding(), "not waited for"),
         ];
         let plural = if self.0.len() == 1 { "" } else { "s" };
@@ -240,10 +246,12 @@ impl fmt::Display for Votes {
             1 => f.write_str(" (1 key has no expiry: it never ends by itself)")?,
             count => write!(f, " ({count} keys have no expiry: they never end by themselves)")?,
         }
-        for vote in &self.0 {
-            if let Some(Err(fault)) = &vote.answer {
-                write!(f, "; {}: {fault}", vote.node)?;
-            }
+        for (node, fault) in others {
+            write!(f, "; {node}: {fault}")?;
+        }
+        if let Some((_, longest)) = guarded.iter().max_by_key(|(_, fault)| fault.gives_locks_in()) {
+            let nodes = Vec::from_iter(guarded.iter().map(|(node, _)| *node));
+            write!(f, "; {}: {longest}", nodes.join(", "))?;
         }
         Ok(())
     }

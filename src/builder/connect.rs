@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::error::{AcquireError, ConnectError, LossReason};
 use crate::node::owner::OwnerTokens;
 use crate::node::{ClientId, Connector, Fault, LocalClient, Node, NodeSet, Nodes};
-use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, check_count};
+use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL, check_count};
 use crate::protocol::guard::look_period;
 use crate::redis::{
     AddressBook, NodeConfig, RedisConnector, Registrations, Rules, Settings, registrations, this_process,
@@ -183,6 +183,7 @@ impl RedlockBuilder {
         let settings = Settings {
             prefix: (*self.prefix).into(),
             timeout,
+            connect_within: self.connect_within.min(MAX_TTL),
             rules: Rules {
                 window: defaults.own_window(),
                 is_window_set: defaults.guard_window.is_some(),

@@ -25,10 +25,8 @@ pub(super) async fn wait_for_quorum(
     runtime: &Runtime,
 ) -> Result<(), ConnectError> {
     let (timeout, participation) = (settings.timeout, settings.rules.participation);
-    let (guard, end) = (
-        settings.rules.is_guarded.then_some(Duration::ZERO),
-        started + timeout,
-    );
+    let guard = settings.rules.is_guarded.then_some(Duration::ZERO);
+    let (mut end, last) = (started + timeout, started + settings.connect_within);
     // A quorum that is lost again does not shorten the wait.
     let mut grace_end = None;
     let mut watches: Vec<watch::Receiver<NodeState>> = connected.iter().map(|node| node.watch()).collect();
@@ -61,6 +59,16 @@ pub(super) async fn wait_for_quorum(
         let settled = is_quorum(&|node| is_up(node) && !is_unsettled(node));
         grace_end =
             (settled && conflict.is_none()).then(|| grace_end.unwrap_or_else(|| Instant::now() + grace));
+        let is_outage =
+            !quorum_up && conflict.is_none() && is_quorum(&|node| !is_permanently_down(&states[node]));
+        if is_outage && end < last && Instant::now() >= end {
+            if end == started + timeout {
+                let (waited, votes) = (timeout, votes(nodes, &states));
+                tracing::warn!("waiting: {}", ConnectError::NoQuorum { waited, votes });
+            }
+            // Step by step, so that another list is reported as soon as ever.
+            end = last.min(Instant::now() + timeout);
+        }
         let end = grace_end.map_or(end, |grace_end| end.min(grace_end));
         let over = Instant::now() >= end;
         if all_answered || over {

@@ -12,6 +12,12 @@ use uuid::Uuid;
 pub struct ClientId(u64);
 
 impl ClientId {
+    /// Reads the number that a text ends in, as `Display` writes it.
+    pub(crate) fn at_end_of(text: &str) -> Option<ClientId> {
+        let digits = text.get(text.len().checked_sub(10)?..)?;
+        u64::from_str_radix(digits, 16).ok().map(ClientId::new)
+    }
+
     /// Returns a client's number from its 40 low bits.
     pub(crate) fn new(number: u64) -> ClientId {
         ClientId(number & 0xff_ffff_ffff)

@@ -70,7 +70,7 @@ pub enum Fault {
     },
     /// The node has another memory than this client took it for: it was emptied, replaced or put back to an older state. It
     /// did nothing, and is looked at anew.
-    #[error("has lost its memory, or is another server by now: looked at anew")]
+    #[error("was emptied, or is another server by now: it is checked anew")]
     OtherMemory,
     /// Another client still uses the server that was at this address before, or may do so for a while: this one gives no locks,
     /// and confirms none, until then.

@@ -139,6 +139,11 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         std::future::ready(Err(cannot_inspect())).boxed()
     }
 
+    /// Dates the node's records back, so that its restart guard is over (M2).
+    fn declare_new(&self) -> BoxFuture<'static, Result<(), Fault>> {
+        std::future::ready(Err(cannot_inspect())).boxed()
+    }
+
     /// Lets all registrations end after `longest` at the latest.
     fn shorten_registrations(&self, longest: Duration) -> BoxFuture<'static, Result<(), Fault>> {
         let _ = longest;

@@ -156,6 +156,15 @@ impl Record {
         )
     }
 
+    /// Returns the record with a beginning so long ago that no guard counts from it. A later list still has its guard.
+    pub(crate) fn dated_back(&self) -> Record {
+        Record {
+            since: 2,
+            resumed: 0,
+            ..self.clone()
+        }
+    }
+
     /// Returns when the id was made, in microseconds of the node's clock.
     pub(crate) fn began(&self) -> i64 {
         match self.resumed {

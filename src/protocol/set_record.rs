@@ -180,6 +180,12 @@ impl Sighting {
 }
 
 impl SetRecord {
+    /// Makes this list the memory's only one, of which it has missed nothing.
+    pub(crate) fn found(&mut self, view: View) {
+        let used = None;
+        (self.lists, self.evicted) = (vec![Joined { view, at: 0, used }], 0);
+    }
+
     /// Returns the lists that clients have used.
     pub(crate) fn used_lists(&self) -> impl Iterator<Item = &View> {
         self.lists

@@ -67,8 +67,13 @@ impl Endpoint {
         self.run_ids.remove(self.number);
     }
 
+    /// Returns whether this is asked for the first time.
+    pub(super) fn is_news(&self, what: String) -> bool {
+        lock(&self.warned).insert(what)
+    }
+
     pub(super) fn warn_once(&self, what: String, warning: &dyn fmt::Display) {
-        if lock(&self.warned).insert(what) {
+        if self.is_news(what) {
             tracing::warn!(node = &*self.name, "{warning}");
         }
     }

@@ -203,6 +203,10 @@ impl Node for RedisNode {
             .boxed()
     }
 
+    fn declare_new(&self) -> BoxFuture<'static, Result<(), Fault>> {
+        self.members.clone().declare_new(self.member.clone()).boxed()
+    }
+
     fn shorten_registrations(&self, longest: Duration) -> BoxFuture<'static, Result<(), Fault>> {
         let Member { endpoint, pipeline } = self.member.clone();
         async move { registrar::shorten(&pipeline, &endpoint.prefix, longest, None).await }.boxed()

@@ -17,7 +17,7 @@ use super::endpoint::Endpoint;
 use super::link::Link;
 use super::membership::{Beginning, LookAnswer, Membership};
 use super::pipeline::Pipeline;
-use super::registrar::{Act, Registered, Registrar, Registration};
+use super::registrar::{Act, Registered, Registrar, Registration, date_back};
 use super::rules::{Participation, Rules};
 use super::settings::Settings;
 use crate::node::{Fault, ListConflict, NodeSet, NodeState, Swap};
@@ -140,12 +140,26 @@ impl Members {
 
     /// Stores the set's window on one node.
     pub(super) async fn store_window(self: Arc<Self>, node: Member, window: Window) -> Result<(), Fault> {
+        self.edit_set_record(&node, |record| record.window = Some(window))
+            .await
+    }
+
+    /// Dates a node's records back, so that it has been in this client's list for ever.
+    pub(super) async fn declare_new(self: Arc<Self>, node: Member) -> Result<(), Fault> {
+        let known = |node: &Member| (node.pipeline.memory(), node.address().clone());
+        let view = View::new(self.roster().nodes.iter().map(known));
+        self.edit_set_record(&node, |record| record.found(view.clone()))
+            .await?;
+        date_back(&node.pipeline, &node.endpoint.prefix).await
+    }
+
+    async fn edit_set_record(&self, node: &Member, edit: impl Fn(&mut SetRecord)) -> Result<(), Fault> {
         let link = node.pipeline.connected()?;
         let look = self.registration(Act::Look, &View::new([]));
         for _ in 0..MOST_TRIES {
             let seen = self.registrar.register(&node.pipeline, &link, &look).await?.node;
             let mut new = seen.counted();
-            new.window = Some(window);
+            edit(&mut new);
             if self
                 .registrar
                 .swap(&node.pipeline, &link, seen.set_record.as_ref(), &new)
@@ -378,8 +392,10 @@ impl Members {
         if let Some(link) = node.pipeline.link()
             && let Some(fault) = link.too_early(guard, self.rules.guard(self.stored()))
         {
-            node.endpoint
-                .warn_once(format!("{} {}", link.run_id(), link.memory().id), &fault);
+            let event = format!("{} {}", link.run_id(), link.memory().id);
+            if node.endpoint.is_news(event) {
+                tracing::warn!(target: "quorlock::guard", node = &**node.address(), "{fault}");
+            }
         }
     }
 
@@ -456,7 +472,7 @@ impl Members {
         if link.memory().is_from_after(registered.node.now) {
             tracing::info!(
                 node = &**node.address(),
-                "clock was put back to before the node's record was made: its memory begins anew"
+                "clock was put back to before the node's record was made: the node counts as new"
             );
             link.reject_memory();
             return None;
@@ -477,7 +493,7 @@ impl Members {
         if !lock(&self.membership).remembers(number, memory, &registered, lease) {
             tracing::warn!(
                 node = &**node.address(),
-                "put back to an older state, or replaced by a copy: may have forgotten locks, so its memory begins anew"
+                "put back to an older state, or replaced by a copy: may have forgotten locks, so it counts as new"
             );
             link.reject_memory();
             return None;

@@ -10,7 +10,7 @@ use crate::options::RECORD_SUFFIX;
 use crate::protocol::memory::{Finding, MemoryId, Process, Record};
 use crate::sys::mutex::lock;
 
-const RECORD: &str = include_str!("record.lua");
+pub(super) const RECORD: &str = include_str!("record.lua");
 
 /// Most times that a record is judged. Another client may write one meanwhile.
 const MOST_TRIES: u32 = 8;
@@ -89,7 +89,7 @@ pub(super) async fn identify(
                 tracing::info!(
                     node = &*endpoint.name,
                     known = found.is_some(),
-                    "memory begins: the node may have forgotten locks"
+                    "node is new, restarted or emptied: it may have forgotten locks"
                 );
             }
         }

@@ -6,13 +6,14 @@ use std::time::Duration;
 use super::client_info;
 use super::fault::unknown_format;
 use super::link::Link;
+use super::memory::RECORD;
 use super::pipeline::Pipeline;
 use super::resp::{self, Value};
 use super::script::OTHER_MEMORY;
 use crate::doctor::Info;
 use crate::doctor::settings::eviction_policy;
 use crate::node::{ClientId, ClientInfo, Fault, LocalClient};
-use crate::options::{CLIENT_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX};
+use crate::options::{CLIENT_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX};
 use crate::protocol::acceptor::Acceptor;
 use crate::protocol::memory::Record;
 use crate::protocol::set_record::{SetRecord, Sighting};
@@ -237,6 +238,19 @@ pub(super) async fn shorten(
         .ask_one(resp::eval(SHORTEN, &keys, &args))
         .await
         .map(drop)
+}
+
+/// Gives the record of the present connection a beginning so long ago that no guard counts from it, and has the node probed again.
+pub(super) async fn date_back(pipeline: &Pipeline, prefix: &str) -> Result<(), Fault> {
+    let link = pipeline.connected()?;
+    let args = [link.memory().to_string(), link.memory().dated_back().to_string()];
+    let command = resp::eval(RECORD, &[format!("{prefix}{RECORD_SUFFIX}")], &args);
+    let is_written = match pipeline.ask_one(command).await? {
+        Value::List(parts) => parts.first().and_then(Value::as_str) == Some(&args[1]),
+        _ => false,
+    };
+    link.reprobe_if_changed(Some(&Fault::OtherMemory));
+    is_written.then_some(()).ok_or(Fault::OtherMemory)
 }
 
 /// Reads a client's description. `None` if there is none.

@@ -3,17 +3,41 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{BoxFuture, join_all};
+
 use super::Redlock;
 use crate::acquire::attach::Attach;
 use crate::error::{AttachError, ReleaseOutcome};
 use crate::inspect::{Inspection, Locks};
 use crate::lease::{DetachedLease, Lease};
-use crate::node::{Fault, Holder, OwnerToken};
+use crate::node::{Fault, Holder, Node, OwnerToken};
 use crate::options::{self, ConfigError, LockOptions};
 use crate::sys::metrics::OutcomeGuard;
+use crate::sys::timer::timeout;
 use crate::votes::Votes;
 
+/// How long a node may take to answer an operator.
+const BUDGET: Duration = Duration::from_secs(5);
+
 impl Redlock {
+    /// Returns the answers of all nodes, or the name and the fault of one that gave none.
+    pub(super) async fn ask_all_nodes<T>(
+        &self,
+        ask: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<T, Fault>>,
+    ) -> Result<Vec<T>, (Arc<str>, Fault)> {
+        let context = self.inner.cleanup.context();
+        let nodes = context.nodes();
+        let asked = nodes
+            .iter()
+            .map(|node| timeout(&context.runtime, BUDGET, ask(node)));
+        let answers = join_all(Vec::from_iter(asked)).await;
+        let named = |(node, answer): (&Arc<dyn Node>, Option<Result<T, Fault>>)| {
+            let answer = answer.unwrap_or(Err(Fault::Timeout { after: BUDGET }));
+            answer.map_err(|fault| (node.name().clone(), fault))
+        };
+        nodes.iter().zip(answers).map(named).collect()
+    }
+
     /// Reads from all nodes who has a lock, without taking it. Takes three seconds at most: a node that does not answer within two
     /// is a fault.
     ///

@@ -3,16 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use super::Redlock;
 use crate::node::{Fault, Node};
 use crate::options::{DEFAULT_GUARD_WINDOW, MAX_TTL, MIN_TTL};
 use crate::protocol::guard::{Window, look_period};
-use crate::sys::timer::timeout;
-
-/// How long a node may take to answer.
-const BUDGET: Duration = Duration::from_secs(5);
 
 /// Why the guard window was not stored on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -143,17 +139,7 @@ impl Redlock {
         &self,
         ask: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<Vec<T>, WindowError> {
-        let context = self.inner.cleanup.context();
-        let nodes = context.nodes();
-        let asked = nodes
-            .iter()
-            .map(|node| timeout(&context.runtime, BUDGET, ask(node)));
-        let answers = join_all(Vec::from_iter(asked)).await;
-        let named = |(node, answer): (&Arc<dyn Node>, Option<Result<T, Fault>>)| {
-            let answer = answer.unwrap_or(Err(Fault::Timeout { after: BUDGET }));
-            let node = node.name().clone();
-            answer.map_err(|fault| WindowError::Unavailable { node, fault })
-        };
-        nodes.iter().zip(answers).map(named).collect()
+        let answers = self.ask_all_nodes(ask).await;
+        answers.map_err(|(node, fault)| WindowError::Unavailable { node, fault })
     }
 }

@@ -8,6 +8,7 @@ mod config;
 mod detached;
 mod doctor;
 mod exporter;
+mod first_lock;
 mod holders;
 mod interrupts;
 mod leading;

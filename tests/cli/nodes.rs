@@ -15,7 +15,7 @@ async fn nodes_that_have_just_started_are_said_to_be_waited_for() {
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(69), "{said}");
     assert!(
-        said.contains("may have forgotten locks") && said.contains("--wait"),
+        said.contains("new, restarted or emptied nodes give no locks until") && said.contains("--guard-wait"),
         "{said}"
     );
     let short = ["--ttl", "5s", "--guard-window", "5s", "--wait", "30s"];
@@ -39,7 +39,7 @@ async fn nodes_that_have_just_started_are_said_to_be_waited_for() {
     said += &rest;
     assert_eq!(code, Some(0), "{said}");
     assert!(
-        said.contains("memory begins") && !said.contains("restart guard"),
+        said.contains("node is new, restarted or emptied") && !said.contains("restart guard"),
         "the message names the restart guard, which is off: {said}"
     );
 }

@@ -188,6 +188,7 @@ async fn a_member_that_is_missing_renamed_or_added_is_noticed() {
         ("status", &[]),
         ("members", &[]),
         ("window", &[]),
+        ("init", &[]),
         ("locks", &["--holders"]),
     ] {
         let command = [&[name, "--json", "--connect-timeout", "1s"], arguments].concat();

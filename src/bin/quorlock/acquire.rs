@@ -11,15 +11,49 @@ use crate::args::Wait;
 use crate::event::{Event, Obstacle};
 use crate::exit::{self, Failure};
 use crate::format::millis;
-use crate::holder;
 use crate::nodes::quorum;
 use crate::report::Report;
+use crate::{holder, restart_guard};
 
 /// How often the nodes' states are read during a wait. Reading them sends nothing.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Acquires the lock. Without `wait`, tries once. As cancel safe as the library's acquire.
+/// How long a command waits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Patience {
+    /// For the lock. `None`: a single attempt.
+    pub(crate) wait: Option<Wait>,
+    /// For the restart guard, before that. `None`: the guard counts as a part of `wait`.
+    pub(crate) guard: Option<Wait>,
+}
+
+/// Acquires the lock. As cancel safe as the library's acquire.
 pub(crate) async fn acquire(
+    redlock: &Redlock,
+    resource: &str,
+    request: LockRequest,
+    patience: Patience,
+    report: &Report,
+) -> Result<Lease, Failure> {
+    let (started, mut wait) = (Instant::now(), patience.wait);
+    let limit = patience.guard.or(wait).map_or(Duration::ZERO, Wait::limit);
+    loop {
+        let left = |limit: Duration| limit.saturating_sub(started.elapsed());
+        restart_guard::wait_out(redlock, resource, left(limit), report).await?;
+        if let (None, Some(Wait::Within(limit))) = (patience.guard, patience.wait) {
+            wait = Some(Wait::Within(left(limit)));
+        }
+        match contend(redlock, resource, request.clone(), wait, report).await {
+            // Nodes were restarted meanwhile.
+            Err(failure)
+                if failure.code == exit::NO_QUORUM && restart_guard::remaining(redlock).is_some() => {}
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Asks for the lock. Without `wait`, tries once.
+async fn contend(
     redlock: &Redlock,
     resource: &str,
     request: LockRequest,
@@ -72,7 +106,7 @@ async fn report_obstacle(
     }
     let held = match &first {
         Obstacle::Held(votes, _) => Some(votes.clone()),
-        Obstacle::NoQuorum(_) => None,
+        Obstacle::NoQuorum(_) | Obstacle::Guard(_) => None,
     };
     let mut reported = first;
     report.event(&Event::Waiting {

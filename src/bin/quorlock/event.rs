@@ -108,6 +108,8 @@ pub(crate) enum Obstacle {
     Held(Votes, Option<Holder>),
     /// Too few nodes vote. Contains the reason, for people.
     NoQuorum(String),
+    /// The restart guard leaves too many out. Contains the whole sentence.
+    Guard(String),
 }
 
 impl Obstacle {

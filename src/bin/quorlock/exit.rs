@@ -143,6 +143,15 @@ Exit codes:
    78  more than one list of nodes is in use; a new node may not vote, is of another set, or its
        clock is behind";
 
+pub(crate) const OF_INIT: &str = "\
+Exit codes:
+    0  the nodes give locks, or the answer was no
+    2  usage error: options, URLs; no terminal to ask on, and no --yes
+   69  not all nodes answer, or list their keys
+   71  the result could not be printed
+   75  the nodes show signs of use: wait for the restart guard
+   78  a node may not vote; the set was changed to unknown nodes";
+
 pub(crate) const OF_WINDOW: &str = "\
 Exit codes:
     0  the window is shown, or stored on all nodes

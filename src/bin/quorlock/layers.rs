@@ -87,10 +87,12 @@ impl Given {
             .find(is_password)
             .map(|setting| setting.place.clone());
         let settings = chosen(command, given, layers)?;
-        let is_ttl = |option: &Arg| option.get_id() == "ttl";
-        let is_ttl_given = settings.iter().any(|setting| is_ttl(setting.option))
-            || options.iter().any(|option| is_ttl(option))
-                && given.value_source("ttl") == Some(ValueSource::CommandLine);
+        let [is_ttl_given, is_wait_given] = ["ttl", "wait"].map(|id| {
+            let is_it = |option: &Arg| option.get_id() == id;
+            settings.iter().any(|setting| is_it(setting.option))
+                || options.iter().any(|option| is_it(option))
+                    && given.value_source(id) == Some(ValueSource::CommandLine)
+        });
         let defaults = without_variables().mut_subcommand(command.get_name(), |command| {
             settings.into_iter().fold(command, |command, setting| {
                 command.mut_arg(setting.option.get_id().as_str(), |arg| {
@@ -111,6 +113,9 @@ impl Given {
         let mut arguments = Arguments::from_arg_matches(&matches).map_err(refused)?;
         if let Some(times) = arguments.command.times() {
             times.is_ttl_given = is_ttl_given;
+        }
+        if let Some(lock) = arguments.command.locking() {
+            lock.is_wait_given = is_wait_given;
         }
         Ok(arguments)
     }

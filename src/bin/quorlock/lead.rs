@@ -1,6 +1,8 @@
 //! `quorlock lead`: runs a command whenever this process leads.
 
-use quorlock::{Election, ElectionState, Leadership};
+use std::time::Duration;
+
+use quorlock::{Election, ElectionState, Leadership, Redlock};
 use rustix::process::Signal;
 
 use crate::acquire::not_acquired;
@@ -14,7 +16,7 @@ use crate::report::Report;
 use crate::signals::Signals;
 use crate::supervise::{Outcome, Times, start, supervise};
 use crate::variables::PERIOD;
-use crate::{command, leader, locking};
+use crate::{command, leader, locking, restart_guard};
 
 /// After these, no further term is sought. HUP is not among them: services take it for "reload".
 const STOP: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
@@ -38,6 +40,7 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
     };
     locking::check_window(redlock.guard_window(), &arguments.times, true, report);
     let candidate = Candidate {
+        redlock: &redlock,
         election: redlock.election(name),
         name,
         job,
@@ -51,6 +54,7 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
 }
 
 struct Candidate<'a> {
+    redlock: &'a Redlock,
     election: Election,
     name: &'a str,
     job: &'a Supervised,
@@ -97,6 +101,8 @@ impl Candidate<'_> {
 
     /// Campaigns, and reports who leads meanwhile.
     async fn stand_by(&self) -> Result<Leadership, Failure> {
+        // The campaign outlasts whatever ends this wait.
+        let _ = restart_guard::wait_out(self.redlock, self.name, Duration::MAX, self.report).await;
         let show = |state: &ElectionState| {
             // A vacancy is about to be filled.
             if *state == ElectionState::Vacant {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorlock::{Redlock, RedlockBuilder};
 
+use crate::acquire::Patience;
 use crate::args::{LockTimes, Locking, Nodes, Wait};
 use crate::event::{Event, Weight};
 use crate::exit::{self, Failure};
@@ -13,6 +14,9 @@ use crate::report::Report;
 /// The guard window of clients that set none.
 pub(crate) const USUAL_WINDOW: Duration = Duration::from_secs(30);
 
+/// `--wait forever` outlasts an outage of a TTL, and of this time at least, as the library's acquire does.
+const SHORTEST_OUTAGE: Duration = Duration::from_secs(10);
+
 /// Returns a builder for clients that acquire locks. `name` is the default name.
 pub(crate) fn builder(
     nodes: &Nodes,
@@ -20,7 +24,13 @@ pub(crate) fn builder(
     lock: &Locking,
     name: String,
 ) -> Result<RedlockBuilder, Failure> {
+    let outage = match lock.wait {
+        _ if lock.no_wait || !lock.is_wait_given => Duration::ZERO,
+        Wait::Within(limit) => limit,
+        Wait::Forever => lock.times.ttl.max(SHORTEST_OUTAGE),
+    };
     let builder = nodes::builder(nodes, urls)?
+        .connect_within(outage)
         .name(lock.name.clone().unwrap_or(name))
         .fencing(!lock.no_fencing)
         .restart_guard(!lock.no_restart_guard)
@@ -57,7 +67,8 @@ pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guard
     let ttl = shown(times.ttl);
     let text = match times.guard_window {
         None if is_guarded && times.ttl > USUAL_WINDOW => format!(
-            "--ttl {ttl} is longer than the usual guard window of {}: when a node has lost its data, other clients would use it \
+            "--ttl {ttl} is rarely needed: the default TTL is renewed for as long as the command runs. \
+             It is longer than the usual guard window of {}: when a node has lost its data, other clients would use it \
              again while this lock is held. Give all clients of these nodes --guard-window {ttl}, this one too, unless \
              `quorlock window` has stored one for all",
             shown(USUAL_WINDOW)
@@ -74,10 +85,19 @@ pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guard
     });
 }
 
-/// Returns how long to wait. `None`: a single attempt.
-pub(crate) fn wait(lock: &Locking) -> Option<Wait> {
-    let once = lock.no_wait || lock.wait == Wait::Within(Duration::ZERO);
-    (!once).then_some(lock.wait)
+/// Returns how long to wait from now on. A limit that the user gave includes connecting.
+pub(crate) fn wait(lock: &Locking) -> Patience {
+    let wait = match lock.wait {
+        _ if lock.no_wait => None,
+        Wait::Within(Duration::ZERO) => None,
+        Wait::Within(limit) if lock.is_wait_given => {
+            Some(Wait::Within(limit.saturating_sub(lock.started.elapsed())))
+        }
+        wait => Some(wait),
+    };
+    let has_limit = lock.is_wait_given || lock.no_wait;
+    let guard = lock.guard_wait.or((!has_limit).then_some(Wait::Forever));
+    Patience { wait, guard }
 }
 
 /// Returns the failure with the code that was chosen for a lock that is held.

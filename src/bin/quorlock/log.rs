@@ -20,9 +20,9 @@ pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> R
         Ok(filters) if !filters.is_empty() => filters,
         _ => match (output.quiet, output.verbose) {
             (true, _) => "error",
-            (false, 0 | 1) if settings_shown => "warn,quorlock::redis::endpoint=error",
-            // The tool itself reports a lost lease, and another list of nodes.
-            (false, 0 | 1) => "warn,quorlock::lease=error,quorlock::lease::leadership=warn,quorlock::redis::membership=error",
+            (false, 0 | 1) if settings_shown => "warn,quorlock::redis::endpoint=error,quorlock::guard=error",
+            // The tool itself reports a lost lease, another list of nodes, and a restart guard that matters.
+            (false, 0 | 1) => "warn,quorlock::lease=error,quorlock::lease::leadership=warn,quorlock::redis::membership=error,quorlock::guard=error",
             (false, 2) => "quorlock=debug,warn",
             (false, _) => "trace",
         }

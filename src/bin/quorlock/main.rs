@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `args/`, `usage.rs` | the command line, and wrong ones |
 //! | `settings.rs`, `config.rs` | options from variables and from the configuration file |
-//! | `run.rs`, `lead.rs`, `leader.rs`, `detached.rs`, `status.rs`, `doctor.rs`, `members.rs`, `window.rs`, `show.rs`, `locks.rs`, `break_lock.rs`, `exporter/`, `top/`, `bench/`, `testbed.rs` | one subcommand each |
+//! | `run.rs`, `lead.rs`, `leader.rs`, `detached.rs`, `status.rs`, `doctor.rs`, `members.rs`, `window.rs`, `init.rs`, `show.rs`, `locks.rs`, `break_lock.rs`, `exporter/`, `top/`, `bench/`, `testbed.rs` | one subcommand each |
 //! | `manual.rs` | completions and manual pages |
 //! | `nodes.rs`, `credentials.rs` | the nodes, and how to connect to them |
 //! | `locking.rs`, `acquire.rs` | acquires a lock, and reports why it waits |
@@ -37,6 +37,7 @@ mod format;
 mod group;
 mod guard;
 mod holder;
+mod init;
 mod job;
 mod layers;
 mod lead;
@@ -52,6 +53,7 @@ mod out;
 mod progress;
 mod question;
 mod report;
+mod restart_guard;
 mod run;
 mod setting;
 mod show;
@@ -128,6 +130,7 @@ fn work(arguments: Arguments, report: &Report) -> Result<End, Failure> {
             Command::Release(release) => detached::release(release.handle, report).await.map(End::Code),
             Command::Status(status) => status::status(status, report).await.map(End::Code),
             Command::Doctor(doctor) => doctor::doctor(doctor, report).await.map(End::Code),
+            Command::Init(init) => init::init(init, report).await.map(End::Code),
             Command::Window(window) => window::window(window, report).await.map(End::Code),
             Command::Members(members) => members::members(members, report).await.map(End::Code),
             Command::Show(show) => show::show(show, report).await.map(End::Code),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{Testbed, TestbedError};
 use quorlock::{ConnectError, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::args::{Existing, Inspected, Nodes};
 use crate::credentials;
@@ -146,6 +146,25 @@ pub(crate) async fn connect_to_any(builder: RedlockBuilder) -> Result<Redlock, F
 pub(crate) async fn connect(existing: &Existing) -> Result<Redlock, Failure> {
     let connected = observer(existing)?.connect().await;
     connected.map_err(|error| not_connected(&error))
+}
+
+/// Does the same, and gives the other nodes the whole timeout, too.
+pub(crate) async fn connect_to_all(existing: &Existing) -> Result<Redlock, Failure> {
+    let redlock = connect(existing).await?;
+    let is_connecting = || {
+        redlock
+            .nodes()
+            .iter()
+            .any(|node| node.state == NodeState::Connecting)
+    };
+    let answered = async {
+        while is_connecting() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    // A node that has not answered is reported by whoever asks it.
+    let _ = timeout(existing.nodes.connect_timeout, answered).await;
+    Ok(redlock)
 }
 
 fn observer(existing: &Existing) -> Result<RedlockBuilder, Failure> {

@@ -25,6 +25,7 @@ async fn an_acquire_that_is_sent_again_changes_the_number_of_the_connection() {
     let settings = Settings {
         prefix: "quorlock:".into(),
         timeout: TEST_TIMEOUT,
+        connect_within: Duration::ZERO,
         rules: Rules {
             window: TEST_TIMEOUT,
             is_window_set: true,

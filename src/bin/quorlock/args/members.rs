@@ -1,4 +1,4 @@
-//! The commands that show and change the set of nodes, and its guard window.
+//! The commands that found, show and change the set of nodes, and its guard window.
 
 use std::time::Duration;
 
@@ -86,4 +86,18 @@ pub(crate) struct Window {
     /// more than a day
     #[arg(long, requires = "window")]
     pub(crate) force: bool,
+}
+
+/// Let new nodes give locks at once, without the restart guard
+///
+/// Emptied nodes look like new ones, and a lock that they have forgotten would get a second holder. So run this once, by hand, when the
+/// nodes are set up: never in a start-up script. It needs all nodes and the right +scan, and refuses where it sees signs of use.
+#[derive(Debug, Args)]
+#[command(after_help = exit::OF_INIT)]
+pub(crate) struct Init {
+    #[command(flatten)]
+    pub(crate) existing: Existing,
+    /// Do not ask: no lock has ever been taken on these nodes, under this prefix
+    #[arg(short, long)]
+    pub(crate) yes: bool,
 }

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use clap::{ArgAction, Args, Parser, Subcommand};
 
 pub(crate) use holding::{Acquire, Extend, Handle, Lead, Recipient, Release, Run, Supervised};
-pub(crate) use members::{Members, MembersAction, Window};
+pub(crate) use members::{Init, Members, MembersAction, Window};
 pub(crate) use operating::{Break, Doctor, Locks, Show, Status};
 pub(crate) use shared::{Existing, Inspected, Locking, Nodes};
 pub(crate) use shell::{Completions, Man};
@@ -57,6 +57,7 @@ pub(crate) enum Command {
     Break(Break),
     Members(Members),
     Window(Window),
+    Init(Init),
     Exporter(Exporter),
     Top(Top),
     Bench(Bench),
@@ -81,16 +82,23 @@ pub(crate) struct Output {
 }
 
 impl Command {
+    /// Returns how the command acquires a lock, if it does.
+    pub(crate) fn locking(&mut self) -> Option<&mut Locking> {
+        match self {
+            Command::Run(Run { lock, .. }) | Command::Acquire(Acquire { lock, .. }) => Some(lock),
+            _ => None,
+        }
+    }
+
     /// Returns the command's times, if it has any.
     pub(crate) fn times(&mut self) -> Option<&mut LockTimes> {
         match self {
-            Command::Run(Run { lock, .. }) | Command::Acquire(Acquire { lock, .. }) => Some(&mut lock.times),
             Command::Lead(Lead { times, .. })
             | Command::Status(Status { times, .. })
             | Command::Doctor(Doctor { times, .. })
             | Command::Exporter(Exporter { times, .. })
             | Command::Top(Top { times, .. }) => Some(times),
-            _ => None,
+            other => other.locking().map(|lock| &mut lock.times),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Options that several commands have: the nodes, and how locks are taken on them.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 
@@ -78,9 +78,19 @@ pub(crate) struct Inspected {
 pub(crate) struct Locking {
     #[command(flatten)]
     pub(crate) times: LockTimes,
-    /// How long to wait for the lock: a duration, or "forever" (for a holder or the restart guard, not for an outage)
+    /// How long to wait for the lock: a duration, or "forever" (an outage ends that after a TTL). If it is given, it also covers
+    /// connecting and the restart guard
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_WAIT", default_value = "10s", value_parser = Wait::parse)]
     pub(crate) wait: Wait,
+    /// Whether an option, a variable or the file has set it.
+    #[arg(skip)]
+    pub(crate) is_wait_given: bool,
+    #[arg(skip = Instant::now())]
+    pub(crate) started: Instant,
+    /// How long to wait for nodes that are new, restarted or emptied (the restart guard), before --wait begins: a duration, or
+    /// "forever". Without this, --wait and --no-wait, the guard is waited out
+    #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WAIT", value_parser = Wait::parse)]
+    pub(crate) guard_wait: Option<Wait>,
     /// Try once, without waiting
     #[arg(long, conflicts_with = "wait")]
     pub(crate) no_wait: bool,

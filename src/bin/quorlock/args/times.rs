@@ -44,6 +44,13 @@ pub(crate) enum Wait {
 }
 
 impl Wait {
+    pub(crate) fn limit(self) -> Duration {
+        match self {
+            Wait::Within(limit) => limit,
+            Wait::Forever => Duration::MAX,
+        }
+    }
+
     pub(super) fn parse(text: &str) -> Result<Wait, String> {
         match text {
             "forever" => Ok(Wait::Forever),

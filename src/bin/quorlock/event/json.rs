@@ -22,7 +22,7 @@ impl Event<'_> {
                         "remaining_ms": remaining, "holder": holder.as_ref().map(holder::document),
                     })
                 }
-                Obstacle::NoQuorum(words) => {
+                Obstacle::NoQuorum(words) | Obstacle::Guard(words) => {
                     json!({"event": "waiting", "resource": resource, "reason": "no_quorum", "detail": words})
                 }
             },

@@ -24,6 +24,7 @@ impl Event<'_> {
                     )
                 }
                 Obstacle::NoQuorum(words) => format!("waiting: no quorum of nodes: {words}"),
+                Obstacle::Guard(words) => format!("waiting: {words}"),
             },
             Event::Acquired { lease } => {
                 let votes = lease.votes();

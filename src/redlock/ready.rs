@@ -1,0 +1,130 @@
+//! Waits until the nodes give locks: the restart guard is start-up time, not contention.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{NodeStatus, Redlock};
+use crate::node::{Fault, NodeState};
+use crate::protocol::quorum::quorum;
+use crate::sys::timer::sleep_until;
+use crate::votes::short;
+
+/// How often the nodes' states are read. Reading them sends nothing.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long nodes may stay out beyond the time that they have named, or be down.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The longest wait of a list for its first use. The fault names a later time, in case a look fails.
+const SETTLING: Duration = Duration::from_millis(2_500);
+
+/// Why the nodes give no locks. Returned by [`Redlock::ready`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotReady {
+    /// The restart guard lasts longer than the limit.
+    #[error(
+        "wait longer, or run `quorlock init` if the nodes are new and no lock can be held: they give no locks for another {}, \
+         because they are new, restarted or emptied (restart guard)",
+        short(*remaining)
+    )]
+    #[non_exhaustive]
+    Guard {
+        /// Until a quorum gives locks.
+        remaining: Duration,
+    },
+    /// Too many nodes are down, or are left out again and again.
+    #[error(
+        "`quorlock doctor` says what to do: too few nodes give locks{}",
+        listed(faults)
+    )]
+    #[non_exhaustive]
+    NoQuorum {
+        /// The nodes that give none, and why.
+        faults: Vec<(Arc<str>, Fault)>,
+    },
+}
+
+fn listed(faults: &[(Arc<str>, Fault)]) -> String {
+    faults
+        .iter()
+        .map(|(node, fault)| format!("; {node}: {fault}"))
+        .collect()
+}
+
+impl Redlock {
+    /// Returns how long it takes until a quorum of nodes gives locks: zero if it does. `None` if that is no matter of time. Sends nothing.
+    pub fn ready_in(&self) -> Option<Duration> {
+        let nodes = self.nodes();
+        let wait = |node: &NodeStatus| match fault(node) {
+            None => Some(Duration::ZERO),
+            Some(Fault::Unsettled { remaining }) => Some(remaining.min(SETTLING)),
+            Some(fault) => fault.gives_locks_in(),
+        };
+        let mut waits = Vec::from_iter(nodes.iter().filter_map(wait));
+        waits.sort_unstable();
+        waits.get(quorum(nodes.len()) - 1).copied()
+    }
+
+    /// Waits until a quorum of nodes gives locks. Normally that is at once. New, restarted and emptied nodes take 35 s by default
+    /// (the [restart guard](crate::RedlockBuilder::restart_guard)), which is longer than most acquires wait.
+    ///
+    /// # Errors
+    /// [`NotReady::NoQuorum`] if too many nodes are down for ten seconds, or stay out for that much longer than they said: they keep
+    /// evicting keys, for instance.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn ready(&self) -> Result<(), NotReady> {
+        self.ready_within(Duration::MAX).await
+    }
+
+    /// Does the same, for `limit` at most.
+    ///
+    /// # Errors
+    /// Also [`NotReady::Guard`], at once, if the guard will outlast the limit.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn ready_within(&self, limit: Duration) -> Result<(), NotReady> {
+        let (context, started) = (self.inner.cleanup.context(), Instant::now());
+        let mut patience = None;
+        loop {
+            let (waited, ready_in) = (started.elapsed(), self.ready_in());
+            if ready_in == Some(Duration::ZERO) {
+                return Ok(());
+            }
+            let faults = self
+                .nodes()
+                .into_iter()
+                .filter_map(|node| Some((node.name.clone(), fault(&node)?)));
+            let faults = Vec::from_iter(faults);
+            let is_restarted = faults
+                .iter()
+                .any(|(_, fault)| matches!(fault, Fault::Restarted { .. }));
+            let end = waited.saturating_add(ready_in.unwrap_or_default());
+            // Only a restart earns more time. Other causes may come back for ever.
+            if ready_in.is_some() && (is_restarted || patience.is_none()) {
+                patience = Some(end.saturating_add(PATIENCE));
+            }
+            match ready_in {
+                Some(remaining) if end > limit && is_restarted => return Err(NotReady::Guard { remaining }),
+                _ if end > limit.min(patience.unwrap_or(PATIENCE)) || context.closed.is_cancelled() => {
+                    return Err(NotReady::NoQuorum { faults });
+                }
+                _ => sleep_until(&context.runtime, Instant::now() + POLL_INTERVAL).await,
+            }
+        }
+    }
+}
+
+/// Returns why a node gives no locks.
+fn fault(node: &NodeStatus) -> Option<Fault> {
+    match &node.state {
+        NodeState::Up { .. } => node.left_out.clone(),
+        NodeState::Down(fault) => Some(fault.clone()),
+        NodeState::Connecting => Some(Fault::Disconnected {
+            reason: "no answer yet".into(),
+        }),
+    }
+}

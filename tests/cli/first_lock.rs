@@ -1,0 +1,164 @@
+//! The first lock on nodes that are new or restarted, or still on their way up.
+
+use std::time::Duration;
+
+use common::tell;
+use quorlock::testbed::{Data, Testbed};
+use quorlock::{NotReady, Redlock};
+
+use crate::support::{Running, finish, text, with};
+
+const SHORT: [&str; 4] = ["--ttl", "4s", "--guard-window", "4s"];
+
+/// Returns nodes as a user starts them: the testbed's own have no guard.
+async fn new_nodes() -> Testbed {
+    let testbed = crate::testbed().await;
+    for node in testbed.nodes() {
+        tell(node, &["FLUSHALL"]).await;
+    }
+    testbed
+}
+
+async fn said(testbed: &Testbed, words: &[&[&str]]) -> (i32, String) {
+    let output = finish(with(&testbed.urls(), &words.concat())).await;
+    (
+        output.status.code().unwrap(),
+        text(&output.stdout) + &text(&output.stderr),
+    )
+}
+
+async fn run(testbed: &Testbed, options: &[&[&str]]) -> (i32, String) {
+    said(testbed, &[&["run"], &options.concat(), &["job", "--", "true"]]).await
+}
+
+#[tokio::test]
+async fn the_guard_is_waited_out_with_one_line_unless_the_user_gave_a_limit() {
+    let testbed = new_nodes().await;
+    // Longer than the default wait.
+    let (code, output) = run(&testbed, &[&["--ttl", "12s", "--guard-window", "12s"]]).await;
+    assert_eq!((code, output.lines().count()), (0, 1), "{output}");
+    assert!(
+        output.starts_with("quorlock: waiting: new, restarted or emptied nodes"),
+        "{output}"
+    );
+
+    let testbed = new_nodes().await;
+    let long = ["--guard-window", "1h"];
+    for limit in [
+        &["--wait", "50m"][..],
+        &["--no-wait"],
+        &["--wait", "forever", "--guard-wait", "50m"],
+    ] {
+        let (code, output) = run(&testbed, &[&long, limit]).await;
+        assert_eq!((code, output.lines().count()), (69, 1), "{output}");
+        assert!(
+            output.starts_with("quorlock: wait longer") && output.contains(" until 20"),
+            "{output}"
+        );
+    }
+    let (_, output) = run(&testbed, &[&long, &["-v", "--no-wait"]]).await;
+    assert_eq!(output.lines().count(), 4, "{output}");
+    assert_eq!(
+        run(&testbed, &[&SHORT, &["--no-wait", "--guard-wait", "1m"]])
+            .await
+            .0,
+        0
+    );
+}
+
+#[tokio::test]
+async fn a_wait_covers_nodes_that_are_down_at_the_start() {
+    let testbed = crate::testbed().await;
+    for node in testbed.nodes() {
+        node.kill().await.unwrap();
+    }
+    let options = ["run", "--wait", "10m", "--connect-timeout", "2s"];
+    let mut job = Running::start(with(
+        &testbed.urls(),
+        &[&options[..], &SHORT, &["job", "--", "true"]].concat(),
+    ));
+    let waiting = job.said().await;
+    assert!(waiting.contains("waiting: no quorum"), "{waiting}");
+    for node in testbed.nodes() {
+        node.restart(Data::Keep).await.unwrap();
+    }
+    let (code, output) = job.end().await;
+    assert_eq!(code, Some(0), "{output}");
+}
+
+#[tokio::test]
+async fn init_needs_all_nodes_and_a_yes_and_refuses_nodes_that_were_used() {
+    let testbed = new_nodes().await;
+    // Neither a refused run nor a check of one node is a use.
+    assert_eq!(run(&testbed, &[&["--no-wait"]]).await.0, 69);
+    finish(with(&testbed.urls()[..1], &["status"])).await;
+    assert_eq!(said(&testbed, &[&["init"]]).await.0, 2);
+    assert_eq!(
+        said(&testbed, &[&["init", "--yes"]]).await,
+        (0, "the nodes give locks now\n".into())
+    );
+    assert_eq!(run(&testbed, &[&["--no-wait"]]).await, (0, String::new()));
+    assert_eq!(
+        said(&testbed, &[&["init"]]).await,
+        (0, "the nodes give locks already\n".into())
+    );
+
+    let [first, second, last] = testbed.nodes() else {
+        unreachable!()
+    };
+    for node in [first, second] {
+        tell(node, &["FLUSHALL"]).await;
+    }
+    let (code, output) = said(&testbed, &[&["init", "--yes"]]).await;
+    assert!(
+        code == 75 && output.contains("wait for the restart guard"),
+        "{code}: {output}"
+    );
+    last.kill().await.unwrap();
+    let (code, output) = said(&testbed, &[&["init", "--yes"]]).await;
+    assert!(
+        code == 69 && output.contains(&last.addr().to_string()),
+        "{code}: {output}"
+    );
+    assert_eq!(run(&testbed, &[&["--no-wait"]]).await.0, 69);
+}
+
+#[tokio::test]
+async fn the_library_waits_until_the_nodes_are_ready() {
+    let testbed = new_nodes().await;
+    let builder = || {
+        Redlock::builder()
+            .urls(testbed.urls())
+            .connect_timeout(common::PATIENCE)
+    };
+    let patient = builder()
+        .guard_window(Duration::from_secs(3_600))
+        .connect()
+        .await
+        .unwrap();
+    let error = patient
+        .ready_within(Duration::from_secs(3_000))
+        .await
+        .unwrap_err();
+    assert!(matches!(error, NotReady::Guard { .. }), "{error}");
+    let error = patient.lock("job").try_acquire().await.unwrap_err().to_string();
+    assert!(
+        error.contains("Redlock::ready") && !error.contains("faulty"),
+        "{error}"
+    );
+    assert_eq!(error.matches("grants no locks").count(), 1, "{error}");
+
+    let redlock = builder()
+        .guard_window(Duration::from_secs(4))
+        .connect()
+        .await
+        .unwrap();
+    redlock.ready().await.unwrap();
+    drop(redlock.lock("job").acquire().await.unwrap());
+    for node in testbed.nodes() {
+        node.kill().await.unwrap();
+    }
+    common::eventually("the nodes are down", async || redlock.ready_in().is_none()).await;
+    let error = redlock.ready_within(Duration::ZERO).await.unwrap_err();
+    assert!(matches!(error, NotReady::NoQuorum { .. }), "{error}");
+}
