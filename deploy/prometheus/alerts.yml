@@ -64,6 +64,28 @@ groups:
             Set the threshold below a tenth of your shortest TTL: attempts that take longer fail. `quorlock bench` measures each
             node from that host, and says what the figures mean. A slow disk (appendfsync always) and another user's slow command
             are frequent reasons.
+      - alert: QuorlockContended
+        expr: >-
+          sum by (job, lock_label) (rate(quorlock_contended_acquires_total[5m]))
+          / sum by (job, lock_label) (rate(quorlock_acquires_total[5m])) > 0.5
+          and sum by (job, lock_label) (rate(quorlock_acquires_total[5m])) > 0.1
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "most acquires of {{ $labels.job }} find their lock held{{ with $labels.lock_label }} ({{ . }}){{ end }}"
+          runbook: >-
+            Work queues behind these locks. `quorlock top` shows who holds them, and for how long. Hold them for less time, or split
+            them. Leave out the labels of locks that are meant to be contended, such as elections.
+      - alert: QuorlockLongWaits
+        expr: >-
+          histogram_quantile(0.9, sum by (le, job, lock_label) (rate(quorlock_acquire_seconds_bucket[5m]))) > 5
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "one acquire in ten of {{ $labels.job }} waits longer than 5 seconds{{ with $labels.lock_label }} ({{ . }}){{ end }}"
+          runbook: >-
+            A holder hangs, or more work arrives than one holder at a time can do. `quorlock top` shows the oldest locks. Set the
+            threshold to the wait that your work tolerates, and leave out the labels of standbys.
       - alert: QuorlockProgramNotSeen
         expr: up{job="workers"} == 0
         for: 5m

@@ -151,3 +151,71 @@ tests:
             exp_annotations:
               summary: "`quorlock exporter` cannot check the nodes: the alert about unfit nodes is off"
               runbook: "The exporter's page says why, under Findings. So does `quorlock doctor` from its host."
+
+  - interval: 1m
+    name: the dashboard shows no lost lease when a process restarts
+    input_series:
+      - series: 'quorlock_leases_lost_total{job="workers",instance="a:1",reason="gone"}'
+        values: '5x180'
+      - series: 'quorlock_leases_lost_total{job="workers",instance="b:1",reason="gone"}'
+        values: '1x150 0x29'
+    promql_expr_test:
+      - expr: sum by (reason) (increase((sum by (job, instance, reason) (quorlock_leases_lost_total{job=~".*"}))[1h:15s]))
+        eval_time: 170m
+        exp_samples: [{labels: '{reason="gone"}', value: 0}]
+
+  - interval: 1m
+    name: lasting contention is told, but not that of a lock that is seldom taken
+    input_series:
+      - series: 'quorlock_acquires_total{job="workers",lock_label="busy"}'
+        values: '0+60x60'
+      - series: 'quorlock_contended_acquires_total{job="workers",lock_label="busy"}'
+        values: '0+40x60'
+      - series: 'quorlock_acquires_total{job="workers",lock_label="calm"}'
+        values: '0+60x60'
+      - series: 'quorlock_contended_acquires_total{job="workers",lock_label="calm"}'
+        values: '0+10x60'
+      - series: 'quorlock_acquires_total{job="workers",lock_label="seldom"}'
+        values: '0+1x60'
+      - series: 'quorlock_contended_acquires_total{job="workers",lock_label="seldom"}'
+        values: '0+1x60'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QuorlockContended
+      - eval_time: 40m
+        alertname: QuorlockContended
+        exp_alerts:
+          - exp_labels: {job: workers, lock_label: busy, severity: ticket}
+            exp_annotations:
+              summary: "most acquires of workers find their lock held (busy)"
+              runbook: >-
+                Work queues behind these locks. `quorlock top` shows who holds them, and for how long. Hold them for less time, or split
+                them. Leave out the labels of locks that are meant to be contended, such as elections.
+
+  - interval: 1m
+    name: long waits are told
+    input_series:
+      - series: 'quorlock_acquire_seconds_bucket{job="workers",lock_label="slow",le="5"}'
+        values: '0+5x60'
+      - series: 'quorlock_acquire_seconds_bucket{job="workers",lock_label="slow",le="60"}'
+        values: '0+10x60'
+      - series: 'quorlock_acquire_seconds_bucket{job="workers",lock_label="slow",le="+Inf"}'
+        values: '0+10x60'
+      - series: 'quorlock_acquire_seconds_bucket{job="workers",lock_label="quick",le="5"}'
+        values: '0+10x60'
+      - series: 'quorlock_acquire_seconds_bucket{job="workers",lock_label="quick",le="60"}'
+        values: '0+10x60'
+      - series: 'quorlock_acquire_seconds_bucket{job="workers",lock_label="quick",le="+Inf"}'
+        values: '0+10x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: QuorlockLongWaits
+      - eval_time: 20m
+        alertname: QuorlockLongWaits
+        exp_alerts:
+          - exp_labels: {job: workers, lock_label: slow, severity: ticket}
+            exp_annotations:
+              summary: "one acquire in ten of workers waits longer than 5 seconds (slow)"
+              runbook: >-
+                A holder hangs, or more work arrives than one holder at a time can do. `quorlock top` shows the oldest locks. Set the
+                threshold to the wait that your work tolerates, and leave out the labels of standbys.

@@ -51,6 +51,15 @@ fn the_rules_are_right() {
     promtool(&["check", "config", "deploy/prometheus/prometheus.yml"]);
     promtool(&["check", "rules", "deploy/prometheus/alerts.yml"]);
     promtool(&["test", "rules", "deploy/prometheus/alerts_test.yml"]);
+    let tests = include_str!("../../../deploy/prometheus/alerts_test.yml");
+    let mut tested = tests
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- expr: "));
+    let panels = DASHBOARD.replace("\\\"$job\\\"", "\".*\"");
+    assert!(
+        tested.any(|query| panels.contains(query)),
+        "the dashboard has another query than its test"
+    );
 }
 
 async fn panels_have_data_and_alerts_fire_and_end() {
