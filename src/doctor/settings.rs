@@ -8,7 +8,9 @@ use crate::protocol::memory::Durability;
 ///
 /// `fsync` has the settings with `appendfsync` in their name. It is empty if the server does not show them.
 pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability, Option<Finding>) {
-    const ADVICE: &str = "use appendonly yes and appendfsync always";
+    // A server that starts with `appendonly yes` and has no such file ignores its snapshot.
+    const SWITCH_ON: &str = "run CONFIG SET appendonly yes, CONFIG SET appendfsync always and CONFIG REWRITE; \
+                             if only its file is changed, the server restarts empty";
     let partial = |code, seen: String, advice: &str| {
         let finding = Finding::warning(code, seen, advice);
         (Durability::Partial, Some(finding))
@@ -16,7 +18,7 @@ pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability
     if info.text("aof_enabled") == Some("0") {
         let seen =
             "appendonly is off: a restart loses the marks of periods, and the result of a change of the set";
-        return partial("appendonly_off", seen.to_owned(), ADVICE);
+        return partial("appendonly_off", seen.to_owned(), SWITCH_ON);
     }
     let setting = |name| {
         let mut settings = fsync.iter().filter(|(setting, _)| setting == name);
@@ -26,13 +28,13 @@ pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability
         (Some("always"), Some("yes")) => partial(
             "no_appendfsync_on_rewrite",
             "no-appendfsync-on-rewrite is yes: a crash may lose the latest marks of periods".to_owned(),
-            &format!("{ADVICE}, and no-appendfsync-on-rewrite no"),
+            "use no-appendfsync-on-rewrite no",
         ),
         (Some("always"), _) => (Durability::Full, None),
         (Some(policy), _) => partial(
             "appendfsync_not_always",
             format!("appendfsync is {policy}: a crash may lose the latest marks of periods"),
-            ADVICE,
+            "use appendfsync always",
         ),
         (None, _) => (Durability::Unknown, Some(fsync_unreadable())),
     }
@@ -87,6 +89,17 @@ pub(crate) fn cannot_publish(prefix: &str) -> Finding {
 mod tests {
     use super::super::finding::Severity;
     use super::*;
+
+    #[test]
+    fn the_advice_to_switch_appendonly_on_keeps_the_data() {
+        let (_, finding) = durability(&Info::read("aof_enabled:0\r\n"), &[]);
+        assert!(
+            finding
+                .unwrap()
+                .advice
+                .starts_with("run CONFIG SET appendonly yes")
+        );
+    }
 
     #[test]
     fn durability_needs_every_write_on_disk() {
