@@ -2,6 +2,7 @@
 //! after the last has left. On the lock connection, any publisher could delay replies.
 
 use std::collections::HashMap;
+use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use super::credentials::renewed_after;
 use super::endpoint::Endpoint;
 use super::fault;
 use super::fred_client::{self, Task, command};
+use super::pipeline::Pipeline;
 use super::script;
 use crate::node::{Fault, Listener, Listening};
 use crate::protocol::backoff::Backoff;
@@ -32,6 +34,8 @@ const KEPT: Duration = Duration::from_secs(10);
 /// Shortest pause between attempts to connect.
 const FASTEST: Duration = Duration::from_millis(50);
 const SLOWEST: Duration = Duration::from_secs(10);
+/// After so many failures in a row, beside a connection for locks that works, the failure counts as lasting.
+const LASTING: u32 = 6;
 /// Interval of pings while there are listeners, and how long an answer may take. The connection may have died silently.
 const PING: Duration = Duration::from_secs(1);
 /// Most announcements that may wait to be read: as many as one script call makes. If more come, all listeners are told that some
@@ -61,14 +65,17 @@ enum Order {
 
 impl Announcements {
     /// Returns the handle, and the task that receives announcements. The task must run for as long as the node exists.
-    pub(super) fn new(endpoint: Arc<Endpoint>) -> (Announcements, impl Future<Output = ()>) {
+    pub(super) fn new(
+        endpoint: Arc<Endpoint>,
+        pipeline: Arc<Pipeline>,
+    ) -> (Announcements, impl Future<Output = ()>) {
         let (orders, inbox) = mpsc::unbounded_channel();
         let announcements = Announcements {
             orders,
             database: endpoint.database(),
             next: Arc::default(),
         };
-        (announcements, run_subscriptions(endpoint, inbox))
+        (announcements, run_subscriptions(endpoint, pipeline, inbox))
     }
 
     pub(super) fn listen(&self, key: &str, listener: Listener) -> Listening {
@@ -104,10 +111,14 @@ impl Drop for Leave {
 }
 
 /// Keeps a connection open while there are listeners. Ends once all handles are dropped.
-async fn run_subscriptions(endpoint: Arc<Endpoint>, mut inbox: mpsc::UnboundedReceiver<Order>) {
+async fn run_subscriptions(
+    endpoint: Arc<Endpoint>,
+    pipeline: Arc<Pipeline>,
+    mut inbox: mpsc::UnboundedReceiver<Order>,
+) {
     let backoff = Backoff::new(FASTEST, SLOWEST);
     let mut listeners = Listeners::default();
-    let mut failures = 0;
+    let (mut failures, mut failures_while_up, mut has_warned) = (0, 0, false);
     loop {
         while listeners.channels.is_empty() {
             match inbox.recv().await {
@@ -128,24 +139,34 @@ async fn run_subscriptions(endpoint: Arc<Endpoint>, mut inbox: mpsc::UnboundedRe
         listeners.mark_all_unsubscribed(Listener::unsubscribed);
         let Some(fault) = fault else {
             // Closed for lack of listeners.
-            failures = 0;
+            (failures, failures_while_up) = (0, 0);
             continue;
         };
         if was_subscribed || since.elapsed() > SLOWEST {
             failures = 0;
         }
         failures += 1;
-        match fault {
-            // Logged once: a missing right does not come back by itself.
-            Fault::NoPermission { .. } if failures == 1 => tracing::warn!(
-                node = &*endpoint.name,
-                "cannot subscribe to releases, so waiters poll, and a broken lock is noticed with the next renewal: \
-                 give the user +subscribe and the channels &<prefix>*"
-            ),
-            fault if failures == 1 => {
-                tracing::debug!(node = &*endpoint.name, %fault, "no announcements: waiters poll");
+        // A node that is down is reported as such.
+        failures_while_up = match was_subscribed || pipeline.link().is_none() {
+            true => 0,
+            false => failures_while_up + 1,
+        };
+        has_warned &= !was_subscribed;
+        let lasting = match &fault {
+            // A missing right does not come back by itself.
+            Fault::NoPermission { .. } => {
+                Some("give the user +subscribe and the channels &<prefix>*".to_owned())
             }
-            _ => {}
+            fault => (failures_while_up >= LASTING).then(|| fault.to_string()),
+        };
+        if let Some(why) = lasting.filter(|_| !has_warned) {
+            has_warned = true;
+            tracing::warn!(
+                node = &*endpoint.name,
+                "cannot subscribe to releases, so waiters poll, and a broken lock is noticed with the next renewal: {why}"
+            );
+        } else if failures == 1 {
+            tracing::debug!(node = &*endpoint.name, %fault, "no announcements: waiters poll");
         }
         sleep(backoff.delay(failures, fastrand::u32(..))).await;
         // Listeners that left during the pause are dropped before connecting.
@@ -303,6 +324,8 @@ impl Connection {
             fail_fast: true,
             // Lets announcements come between answers.
             version: RespVersion::RESP3,
+            username: config.username.as_deref().map(inline),
+            password: config.password.as_deref().map(inline),
             ..pinned(&config, peer)
         };
         let performance = PerformanceConfig {
@@ -411,6 +434,19 @@ impl Connection {
             (channels, outcome)
         })
     }
+}
+
+/// Quotes a word for an inline command, where needed. The client library sends `HELLO` as one, and quotes nothing.
+fn inline(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        return word.to_owned();
+    }
+    let mut quoted = String::from('"');
+    for byte in word.bytes() {
+        let _ = write!(quoted, "\\x{byte:02x}");
+    }
+    quoted + "\""
 }
 
 /// Pings the server. The answer shows that all earlier commands were executed.

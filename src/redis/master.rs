@@ -44,7 +44,7 @@ impl RedisNode {
             runtime.spawn(stop.clone().run_until_cancelled_owned(worker));
             replicas
         });
-        let (announcements, heard) = Announcements::new(endpoint.clone());
+        let (announcements, heard) = Announcements::new(endpoint.clone(), pipeline.clone());
         let member = Member { endpoint, pipeline };
         let ended = Ended(member.clone(), retired.clone());
         runtime.spawn(stop.clone().run_until_cancelled_owned(async move {

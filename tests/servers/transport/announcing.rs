@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorlock::testbed::{TestNode, Testbed};
-use quorlock::{Redlock, ReleaseOutcome};
+use quorlock::{Lease, Redlock, ReleaseOutcome};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::transport::{PATIENCE, calls, connect, eventually, testbed};
+use common::log::Log;
 use common::{MOMENT, ask, unguarded};
 
 const CHANNEL: &str = "quorlock:job#free";
@@ -303,4 +304,67 @@ async fn a_flood_of_announcements_wakes_and_confuses_but_nothing_is_missed() {
         assert!(asked < 2_000, "{asked}");
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
     }
+}
+
+/// Takes the lock for longer than a test lasts. Without renewals, the holder does not subscribe.
+async fn hold(testbed: &Testbed) -> Lease {
+    let holder = connect(testbed).await;
+    let lock = holder.lock("job").ttl(Duration::from_secs(600)).watchdog(false);
+    lock.acquire().await.unwrap()
+}
+
+#[tokio::test]
+async fn any_user_name_and_password_can_subscribe() {
+    let testbed = testbed(1, false).await;
+    let node = &testbed.nodes()[0];
+    let _held = hold(&testbed).await;
+    for (user, password) in [
+        ("app", "two words"),
+        ("o'neil", "it's"),
+        ("app", "\"\\x41ü\r\nPING"),
+        ("app", "a\\b"),
+    ] {
+        let rights = [
+            "ACL",
+            "SETUSER",
+            user,
+            "on",
+            "resetpass",
+            &format!(">{password}"),
+            "~*",
+            "&*",
+            "+@all",
+        ];
+        assert_eq!(node.command(&rights).await.unwrap().as_str(), Some("OK"));
+        let encoded = Vec::from_iter(password.bytes().map(|byte| format!("%{byte:02X}"))).concat();
+        let url = [format!("redis://{user}:{encoded}@{}", node.addr())];
+        let waiter = unguarded(&url).connect().await.unwrap();
+        let waiting = tokio::spawn(waiter.lock("job").forever().acquire());
+        all_listen(&testbed, 1).await;
+        waiting.abort();
+        all_listen(&testbed, 0).await;
+    }
+}
+
+#[tokio::test]
+async fn a_lasting_failure_to_subscribe_is_a_warning() {
+    let (log, _guard) = Log::start();
+    let testbed = testbed(1, false).await;
+    let node = &testbed.nodes()[0];
+    let rights = ["ACL", "SETUSER", "app", "on", ">pw", "~*", "&*", "+@all"];
+    node.command(&rights).await.unwrap();
+    let url = [format!("redis://app:pw@{}", node.addr())];
+    let waiter = unguarded(&url).connect().await.unwrap();
+    // The connection for locks stays, and no new one comes about.
+    node.command(&["ACL", "SETUSER", "app", "resetpass"])
+        .await
+        .unwrap();
+    let _held = hold(&testbed).await;
+    let _waiting = tokio::spawn(waiter.lock("job").forever().acquire());
+    let is_warning = |line: &str| {
+        ["WARN", "cannot subscribe", "WRONGPASS"]
+            .iter()
+            .all(|part| line.contains(part))
+    };
+    eventually("it is a warning", async || log.text().lines().any(is_warning)).await;
 }
