@@ -7,8 +7,8 @@ use std::time::Duration;
 use fred::clients::Client;
 use fred::interfaces::ClientLike;
 use fred::types::Value;
-use futures_util::future::join_all;
-use tokio::time::timeout;
+use futures_util::future::{TryFutureExt, join_all, try_join_all};
+use tokio::time::{Instant, timeout};
 
 use super::address::Addresses;
 use super::client_info::{readable, window};
@@ -21,6 +21,8 @@ use crate::protocol::view::{Difference, View};
 
 pub(super) const LISTS: &str = include_str!("lists.lua");
 const SCAN_COUNT: i64 = 1_000;
+/// How many times as long as one answer the listing of clients may take. `SCAN` walks over all keys, also those of other programs.
+const LISTING: u32 = 12;
 
 /// The lists of nodes that clients use, as far as the queried nodes know.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,9 +80,7 @@ pub(crate) async fn registrations(
 ) -> Registrations {
     let asked = configs.into_iter().map(|config| async move {
         let name = config.name().clone();
-        let answer = timeout(answer_timeout, ask(config, prefix, answer_timeout)).await;
-        let late = |_| Err(fault::disconnected("no answer in time".into()));
-        (name, answer.unwrap_or_else(late))
+        (name, ask(config, prefix, answer_timeout).await)
     });
     let mut found = Registrations::default();
     let mut lists: BTreeMap<Vec<Arc<str>>, Merged> = BTreeMap::new();
@@ -135,21 +135,29 @@ fn differ(one: &[View], other: &[View]) -> bool {
 }
 
 async fn ask(config: NodeConfig, prefix: &str, answer_timeout: Duration) -> Result<Known, Fault> {
-    let addresses = Addresses::new(config.config());
-    let peer = addresses.choose(addresses.find().await?).await?;
-    let (config, _) = config.current().await?;
-    let client = fred_client::client(&config, peer, answer_timeout);
-    let mut task = fred_client::start(&client).await?;
+    let open = async {
+        let addresses = Addresses::new(config.config());
+        let peer = addresses.choose(addresses.find().await?).await?;
+        let (config, _) = config.current().await?;
+        let client = fred_client::client(&config, peer, answer_timeout);
+        Ok((fred_client::start(&client).await?, client))
+    };
+    let (mut task, client) = in_time(answer_timeout, open).await?;
     tokio::select! {
         biased;
-        known = read(&client, prefix) => known,
+        known = read(&client, prefix, answer_timeout) => known,
         fault = task.ended() => Err(fault),
     }
 }
 
-async fn read(client: &Client, prefix: &str) -> Result<Known, Fault> {
+async fn in_time<T>(limit: Duration, answer: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
+    let late = |_| Err(fault::disconnected("no answer in time".into()));
+    timeout(limit, answer).await.unwrap_or_else(late)
+}
+
+async fn read(client: &Client, prefix: &str, answer_timeout: Duration) -> Result<Known, Fault> {
     let key = format!("{prefix}{VIEWS_SUFFIX}");
-    let answer = fred_client::run(client, LISTS, key.clone()).await?;
+    let answer = in_time(answer_timeout, fred_client::run(client, LISTS, key.clone())).await?;
     let entries = answer
         .convert::<Vec<String>>()
         .map_err(|error| fred_client::refusal(&error))?;
@@ -160,17 +168,18 @@ async fn read(client: &Client, prefix: &str) -> Result<Known, Fault> {
     let lists: Option<_> = entries.chunks_exact(2).map(list).collect();
     Ok(Known {
         lists: lists.ok_or_else(|| fault::unknown_format(&key))?,
-        clients: clients(client, prefix).await,
+        clients: clients(client, prefix, answer_timeout).await,
     })
 }
 
 /// Returns the registered clients.
-async fn clients(client: &Client, prefix: &str) -> Result<Vec<Described>, Fault> {
+async fn clients(client: &Client, prefix: &str, answer_timeout: Duration) -> Result<Vec<Described>, Fault> {
     let refusal = |error| fred_client::refusal(&error);
     let pattern = format!("{}*{CLIENT_SUFFIX}", literal(prefix));
     let mut found = Vec::new();
     let mut cursor = "0".to_owned();
-    loop {
+    let (since, longest) = (Instant::now(), answer_timeout.saturating_mul(LISTING));
+    while since.elapsed() < longest {
         let args = vec![
             Value::from(cursor),
             Value::from_static_str("MATCH"),
@@ -178,22 +187,28 @@ async fn clients(client: &Client, prefix: &str) -> Result<Vec<Described>, Fault>
             Value::from_static_str("COUNT"),
             Value::Integer(SCAN_COUNT),
         ];
-        let answer: Value = client
-            .custom(command("SCAN"), args)
-            .await
-            .map_err(refusal)
-            .map_err(fault::of_scan)?;
+        let scan = client.custom(command("SCAN"), args).map_err(refusal);
+        let answer: Value = in_time(answer_timeout, scan).await.map_err(fault::of_scan)?;
         let (next, keys): (String, Vec<String>) = answer.convert().map_err(refusal)?;
-        for key in keys {
-            let get = client.custom(command("GET"), vec![Value::from(key)]);
-            let description: Option<String> = get.await.map_err(refusal)?;
-            found.extend(description.as_deref().and_then(parse));
-        }
+        let get = |key| client.custom(command("GET"), vec![Value::from(key)]);
+        let all = try_join_all(keys.into_iter().map(get)).map_err(refusal);
+        let descriptions: Vec<Option<String>> = in_time(answer_timeout, all).await?;
+        found.extend(
+            descriptions
+                .iter()
+                .flatten()
+                .filter_map(|description| parse(description)),
+        );
         if next == "0" {
             return Ok(found);
         }
         cursor = next;
     }
+    let longest = humantime::format_duration(longest);
+    let message = format!("too many keys to scan within {longest}: allow a longer connect timeout");
+    Err(Fault::Server {
+        message: message.into(),
+    })
 }
 
 /// Reads a client's list and description. `None` if they are damaged.

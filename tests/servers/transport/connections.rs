@@ -416,3 +416,22 @@ async fn a_lease_is_renewed_right_after_all_connections_were_killed() {
         lease.extend().await.unwrap();
     }
 }
+
+/// One round trip for each client would take a minute.
+#[tokio::test]
+async fn a_distant_node_lists_many_clients() {
+    const CLIENTS: usize = 600;
+    let testbed = testbed(1, true).await;
+    let node = &testbed.nodes()[0];
+    let register = "for i = 1, ARGV[1] do redis.call('SET', 'quorlock:' .. i .. '#client', '1 worker' .. i .. ' ?@a:1') end";
+    node.command(&["EVAL", register, "0", &CLIENTS.to_string()])
+        .await
+        .unwrap();
+    node.proxy().unwrap().delay(Duration::from_millis(50));
+    let builder = Redlock::builder()
+        .urls(testbed.urls())
+        .connect_timeout(Duration::from_secs(30));
+    let found = builder.registrations().await.unwrap();
+    assert_eq!((found.faults, found.unlisted), (vec![], vec![]));
+    assert_eq!(found.lists[0].clients.len(), CLIENTS);
+}
