@@ -71,7 +71,7 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
             ),
         });
     }
-    if nodes - faults.len() - forgetful.len() < quorum(nodes) {
+    if nodes < quorum(nodes) + faults.len() + forgetful.len() {
         return Ok(exit::NO_QUORUM);
     }
     if found == 0 && !report.is_json() {

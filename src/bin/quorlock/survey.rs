@@ -34,12 +34,12 @@ pub(crate) struct Survey {
 impl Survey {
     /// Returns whether each lock that is held was seen. It is on a quorum of nodes, which shares a node with the quorum that was read.
     pub(crate) fn knows_locks(&self) -> bool {
-        self.nodes.len() - self.locks.unread.len() >= nodes::quorum(self.nodes.len())
+        self.locks.read >= nodes::quorum(self.locks.nodes())
     }
 
     /// Returns how many locks are held, in words.
     pub(crate) fn locks_in_words(&self) -> String {
-        let (nodes, unread) = (self.nodes.len(), self.locks.unread.len());
+        let (nodes, read) = (self.locks.nodes(), self.locks.read);
         let mut words = match (self.knows_locks(), self.locks.held) {
             (true, held) => format!("{} held", counted(held, "lock")),
             (false, 0) => "locks unknown".to_owned(),
@@ -48,8 +48,8 @@ impl Survey {
         if self.locks.uncertain > 0 {
             let _ = write!(words, ", {} perhaps", self.locks.uncertain);
         }
-        if unread > 0 {
-            let _ = write!(words, ", {} of {nodes} nodes read", nodes - unread);
+        if read < nodes {
+            let _ = write!(words, ", {read} of {nodes} nodes read");
         }
         words
     }
@@ -86,6 +86,8 @@ pub(crate) struct Locks {
     pub(crate) oldest: Option<Duration>,
     /// How many locks have a leak of this kind.
     pub(crate) leaks: BTreeMap<&'static str, u64>,
+    /// How many nodes' lists count. The set may have changed since the look at the nodes.
+    read: usize,
     /// The nodes whose lists do not count, and why.
     pub(crate) unread: BTreeMap<Arc<str>, String>,
     /// The list was not read to the end in time.
@@ -195,12 +197,8 @@ impl Surveyor {
             found.unread.entry(node).or_insert_with(why);
         }
         let listed: BTreeSet<&Arc<str>> = list.listed().collect();
-        for node in self.redlock.nodes() {
-            if !listed.contains(&node.name) {
-                let why = || format!("not read: not to the end within {}", short(LISTING));
-                found.unread.entry(node.name).or_insert_with(why);
-            }
-        }
+        let members = self.redlock.nodes().into_iter().map(|node| node.name);
+        found.count_nodes(&members.collect(), &listed);
         found
     }
 
@@ -235,6 +233,20 @@ fn builder(existing: &Existing, times: &LockTimes) -> Result<RedlockBuilder, Fai
 }
 
 impl Locks {
+    fn nodes(&self) -> usize {
+        self.read + self.unread.len()
+    }
+
+    /// Divides the `members` into read and unread ones. Nodes that left the set during the listing are neither.
+    fn count_nodes(&mut self, members: &BTreeSet<Arc<str>>, listed: &BTreeSet<&Arc<str>>) {
+        self.unread.retain(|node, _| members.contains(node));
+        for node in members.iter().filter(|node| !listed.contains(node)) {
+            let why = || format!("not read: not to the end within {}", short(LISTING));
+            self.unread.entry(node.clone()).or_insert_with(why);
+        }
+        self.read = members.len() - self.unread.len();
+    }
+
     fn add(&mut self, lock: Inspection) {
         if lock.status == LockStatus::Held {
             self.held += 1;
@@ -265,5 +277,27 @@ fn pass(lock: &mut Inspection, time: Duration) {
     let states = lock.nodes.iter_mut().filter_map(|node| node.key.as_mut().ok());
     for remaining in states.filter_map(|state| state.remaining.as_mut()) {
         *remaining = remaining.saturating_sub(time);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_set_that_changes_during_a_listing_is_counted_as_it_is_now() {
+        let [a, b, c, d, e] = ["a", "b", "c", "d", "e"].map(Arc::<str>::from);
+        let mut locks = Locks {
+            unread: [a, b].map(|left| (left, String::new())).into(),
+            ..Locks::default()
+        };
+        locks.count_nodes(&[c.clone(), d, e].into(), &[&c].into());
+        let survey = Survey {
+            at: Instant::now(),
+            nodes: Arc::default(),
+            locks: Arc::new(locks),
+            findings: None,
+        };
+        assert_eq!(survey.locks_in_words(), "locks unknown, 1 of 3 nodes read");
     }
 }
