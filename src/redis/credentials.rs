@@ -4,13 +4,15 @@ use std::env::VarError;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 
-use super::blocking::on_a_thread;
+use super::blocking::{on_a_thread, read_file};
 
+/// The longest password file, in megabytes.
+const LONGEST_FILE: u64 = 1;
 /// Credentials are not renewed more often, however short their validity.
 pub(super) const SHORTEST_PERIOD: Duration = Duration::from_secs(1);
 
@@ -90,7 +92,11 @@ type Answer = Result<Credentials, String>;
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct CredentialsProvider(Arc<dyn Fn() -> BoxFuture<'static, Answer> + Send + Sync>);
+pub struct CredentialsProvider {
+    provide: Arc<dyn Fn() -> BoxFuture<'static, Answer> + Send + Sync>,
+    /// Lets all nodes and connections warn of an odd password once.
+    warning: Arc<Once>,
+}
 
 impl CredentialsProvider {
     /// Calls `provide` for each connection, on the runtime that the manager was connected on.
@@ -102,22 +108,29 @@ impl CredentialsProvider {
         P: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
-        CredentialsProvider(Arc::new(move || {
-            provide()
-                .map(|given| given.map_err(|error| error.to_string()))
-                .boxed()
-        }))
+        CredentialsProvider {
+            provide: Arc::new(move || {
+                provide()
+                    .map(|given| given.map_err(|error| error.to_string()))
+                    .boxed()
+            }),
+            warning: Arc::new(Once::new()),
+        }
     }
 
-    /// Reads the password from a file for each connection. Line ends at its end are left out. An empty file is an error.
+    /// Reads the password from a file for each connection. Line ends at its end are left out. A file that is empty, or longer than
+    /// 1 MB, is an error.
+    ///
+    /// All else is a part of the password. A byte-order mark, quotes, blanks around it and further lines cause a warning in the log.
     pub fn file(path: impl Into<PathBuf>) -> Self {
         let path = path.into();
         CredentialsProvider::from_fn(move || {
             let path = path.clone();
             async move {
                 let shown = path.display().to_string();
-                let read = on_a_thread(move || std::fs::read_to_string(path)).await?;
-                let text = read.map_err(|error| format!("{shown}: {error}"))?;
+                let read = on_a_thread(move || read_file(&path, LONGEST_FILE)).await?;
+                let bytes = read.map_err(|error| format!("{shown}: {error}"))?;
+                let text = str::from_utf8(&bytes).map_err(|_| format!("{shown} is not UTF-8"))?;
                 match text.trim_end_matches(['\r', '\n']) {
                     "" => Err(format!("{shown} is empty")),
                     password => Ok(Credentials::password(password)),
@@ -143,9 +156,29 @@ impl CredentialsProvider {
 
     pub(super) async fn provide(&self) -> Answer {
         // A panic must not end the node's task.
-        let given = AssertUnwindSafe(async { (self.0)().await }).catch_unwind().await;
-        given.unwrap_or_else(|_| Err("the provider panicked".into()))
+        let given = AssertUnwindSafe(async { (self.provide)().await })
+            .catch_unwind()
+            .await;
+        let given = given.unwrap_or_else(|_| Err("the provider panicked".into()))?;
+        if let Some(oddity) = oddity(&given.password) {
+            self.warning.call_once(|| {
+                tracing::warn!("the password {oddity}, and is sent like that: if the nodes refuse it, correct it where it is stored");
+            });
+        }
+        Ok(given)
     }
+}
+
+/// Says what an editor may have added to a password. It is not removed, because it may be meant.
+fn oddity(password: &str) -> Option<&'static str> {
+    let is_within = |quote| password.starts_with(quote) && password.ends_with(quote);
+    Some(match password {
+        _ if password.starts_with('\u{feff}') => "begins with a byte-order mark",
+        _ if password.contains(['\r', '\n']) => "contains a line break",
+        _ if password.trim() != password => "begins or ends with a blank",
+        _ if is_within('"') || is_within('\'') => "is in quotes",
+        _ => return None,
+    })
 }
 
 impl fmt::Debug for CredentialsProvider {
@@ -179,6 +212,15 @@ mod tests {
         for provider in [at_once, later] {
             assert_eq!(provider.provide().await, Err("the provider panicked".to_owned()));
         }
+    }
+
+    #[tokio::test]
+    async fn a_file_without_an_end_is_refused() {
+        let error = CredentialsProvider::file("/dev/zero")
+            .provide()
+            .await
+            .unwrap_err();
+        assert_eq!(error, "/dev/zero: the file is longer than 1 MB");
     }
 
     fn panicking() -> String {

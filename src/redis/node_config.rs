@@ -16,11 +16,11 @@ use crate::options::ConfigError;
 ///
 /// | URL | |
 /// |---|---|
-/// | `redis://host:6379/0` | also `valkey://`; port and database may be left out |
+/// | `redis://host:6379/0` | also `valkey://`; port and database may be left out; `?db=0` is the same as `/0` |
 /// | `redis://user:password@host`, `redis://:password@host` | percent-encoded where needed |
 /// | `redis://[::1]:6379` | IPv6 |
 /// | `rediss://host:6380` | TLS (feature `tls`); also `valkeys://` |
-/// | `redis+unix:///run/redis.sock?db=1&username=u&password=p` | also `unix://` |
+/// | `redis+unix:///run/redis.sock?db=1&username=u&password=p` | also `unix://`, and `user` and `pass` |
 ///
 /// Anything else is refused: an unknown scheme or parameter, a cluster, a sentinel. `Debug` shows no credentials.
 #[derive(Clone)]
@@ -31,6 +31,9 @@ pub struct NodeConfig {
     pub(super) acknowledgement: Option<Acknowledgement>,
     #[cfg(feature = "tls")]
     tls: Option<super::tls::TlsOptions>,
+    /// Why the system's authorities could not be read. That is an error only if no others are given.
+    #[cfg(feature = "tls")]
+    untrusting: Option<Arc<str>>,
 }
 
 /// How many replicas must have a vote before it counts.
@@ -47,7 +50,14 @@ impl NodeConfig {
     /// # Errors
     /// [`ConfigError::Url`] with the reason, and the URL without its credentials.
     pub fn from_url(text: &str) -> Result<Self, ConfigError> {
-        NodeConfig::from_fred(node_url::read(text)?)
+        let node = NodeConfig::from_fred(node_url::read(text)?)?;
+        #[cfg(feature = "tls")]
+        let node =
+            (node.clone().with_tls(&super::tls::TlsOptions::new())).unwrap_or_else(|error| NodeConfig {
+                untrusting: Some(error.to_string().into()),
+                ..node
+            });
+        Ok(node)
     }
 
     /// Takes a configuration of the `fred` client, for settings that a URL cannot have.
@@ -73,6 +83,8 @@ impl NodeConfig {
             acknowledgement: None,
             #[cfg(feature = "tls")]
             tls: None,
+            #[cfg(feature = "tls")]
+            untrusting: None,
         }
     }
 
@@ -134,7 +146,7 @@ impl NodeConfig {
         super::connection::DIAL.set(Some(Box::new(move |host| Box::new(dial(host)))));
     }
 
-    /// Refuses a user name without a password, and an acknowledgement that is out of bounds.
+    /// Refuses a user name without a password, TLS without authorities, and an acknowledgement that is out of bounds.
     pub(crate) fn check(self) -> Result<Self, ConfigError> {
         // To a server, a limit of 0 ms is no limit.
         let limits = Duration::from_millis(1)..=Duration::from_secs(3_600);
@@ -142,6 +154,11 @@ impl NodeConfig {
             && (replicas == 0 || !limits.contains(&within))
         {
             return Err(ConfigError::Acknowledgement { replicas, within });
+        }
+        #[cfg(feature = "tls")]
+        if let Some(reason) = self.untrusting {
+            let shown = self.name;
+            return Err(ConfigError::Url { shown, reason });
         }
         match (&self.config.username, &self.config.password, &self.credentials) {
             (Some(_), None, None) => Err(ConfigError::Url {
@@ -174,6 +191,7 @@ impl NodeConfig {
     pub fn with_tls(mut self, options: &super::tls::TlsOptions) -> Result<Self, super::tls::TlsError> {
         if self.uses_tls() {
             self.config.tls = Some(options.connector()?.into());
+            self.untrusting = None;
             self.tls = Some(options.clone()).filter(super::tls::TlsOptions::has_files);
         }
         Ok(self)
@@ -313,7 +331,9 @@ mod tests {
         assert_eq!(tcp("redis://db1.example"), ("db1.example".into(), 6379));
         assert_eq!(tcp("valkey://10.0.0.1:7000"), ("10.0.0.1".into(), 7000));
         assert_eq!(tcp("redis://[::1]:7001/3"), ("::1".into(), 7001));
-        assert_eq!(config("redis://h/3").database, Some(3));
+        for url in ["redis://h/3", "redis://h?db=3", "redis://h/3?db=3"] {
+            assert_eq!(config(url).database, Some(3));
+        }
         assert_eq!(
             &**NodeConfig::from_url("redis://:pw@[::1]/2").unwrap().name(),
             "[::1]:6379/2"
@@ -340,6 +360,7 @@ mod tests {
         for url in [
             "redis+unix:///run/r.sock?db=2&password=p%40",
             "unix:///run/r.sock?password=p%40&db=2",
+            "unix:///run/r.sock?user=u&pass=p%40&db=2",
         ] {
             let parsed = config(url);
             assert!(
@@ -380,6 +401,13 @@ mod tests {
             ("redis://h/x", "not the number of a database"),
             ("redis://h/300", "not the number of a database"),
             ("redis://h?protocol=resp3", "unknown parameter \"protocol\""),
+            ("redis://h/2?db=3", "two databases"),
+            ("redis://u:1?db=SECRET@h", "not the number of a database"),
+            ("redis://h?password=SECRET", "write redis://user:password@host"),
+            ("redis://h?ssl=true", "write rediss://"),
+            ("\"redis://:SECRET@h\"", "a quote"),
+            ("[redis://:SECRET@h]", "a bracket"),
+            ("\u{feff}redis://:SECRET@h", "byte-order mark"),
             ("redis://user@h", "a user name without a password"),
             ("redis://:SECRET#x@h", ""),
             ("redis://:x@SECRET#x@h", ""),

@@ -25,6 +25,14 @@ pub(super) fn read(text: &str) -> Result<Config, ConfigError> {
     if text.trim().is_empty() {
         return Err(wrong("it is empty".into()));
     }
+    if text.starts_with('\u{feff}') {
+        return Err(wrong(
+            "it begins with a byte-order mark; save its file without one".into(),
+        ));
+    }
+    if text.contains("://") && text.trim_start().starts_with(['"', '\'', '[']) {
+        return Err(wrong("it begins with a quote or a bracket; remove them".into()));
+    }
     match text.matches("://").count() {
         0 if text.contains("//") => {
             return Err(wrong("no ':' before the \"//\"; write redis://host:port".into()));
@@ -66,19 +74,25 @@ fn over_tcp(text: &str, url: &Url, tls: bool) -> Result<Config, String> {
         Some(Host::Ipv6(ip)) => ip.to_string(),
         _ => return Err("it has no host".into()),
     };
-    if let Some((name, _)) = url.query_pairs().next() {
+    if let Some((name, _)) = url.query_pairs().find(|(name, _)| name != "db") {
         return Err(unknown_parameter(&name));
     }
     refuse_fragment(url)?;
-    let database = match url.path().trim_matches('/') {
+    let mut number = match url.path().trim_matches('/') {
         "" => None,
         path if path.contains('@') => {
             return Err(format!(
                 "the part after the '/' is not the number of a database; {ENCODED}"
             ));
         }
-        number => Some(database(number)?),
+        number => Some(database(number, "the part after the '/'")?),
     };
+    for (_, value) in url.query_pairs() {
+        let given = database(&value, "the parameter \"db\"")?;
+        if *number.get_or_insert(given) != given {
+            return Err("it names two databases; keep the one after the '/'".into());
+        }
+    }
     let username = Some(decoded(url.username())?).filter(|name| !name.is_empty());
     // The parser drops an empty password.
     if url.password().is_none() && text.split(['/', '?', '#']).any(|part| part.contains(":@")) {
@@ -92,16 +106,17 @@ fn over_tcp(text: &str, url: &Url, tls: bool) -> Result<Config, String> {
         },
         username,
         password,
-        database,
+        database: number,
         ..Config::default()
     };
     if tls { encrypted(config) } else { Ok(config) }
 }
 
+/// The connector trusts nobody: [`NodeConfig`](super::NodeConfig) adds the authorities.
 #[cfg(feature = "tls")]
 fn encrypted(config: Config) -> Result<Config, String> {
     let connector = super::tls::TlsOptions::default()
-        .connector()
+        .trusting(rustls::RootCertStore::empty())
         .map_err(|error| error.to_string())?;
     Ok(Config {
         tls: Some(connector.into()),
@@ -131,9 +146,9 @@ fn over_unix(url: &Url) -> Result<Config, String> {
     };
     for (name, value) in url.query_pairs() {
         match &*name {
-            "db" => config.database = Some(database(&value)?),
-            "username" => config.username = Some(value.into_owned()),
-            "password" => config.password = Some(given(value.into_owned())?),
+            "db" => config.database = Some(database(&value, "the parameter \"db\"")?),
+            "username" | "user" => config.username = Some(value.into_owned()),
+            "password" | "pass" => config.password = Some(given(value.into_owned())?),
             _ => return Err(unknown_parameter(&name)),
         }
     }
@@ -163,23 +178,35 @@ fn refuse_fragment(url: &Url) -> Result<(), String> {
     }
 }
 
-fn database(text: &str) -> Result<u8, String> {
+fn database(text: &str, place: &str) -> Result<u8, String> {
     text.parse()
-        .map_err(|_| "the part after the '/' is not the number of a database, from 0 to 255".into())
+        .map_err(|_| format!("{place} is not the number of a database, from 0 to 255"))
 }
 
 /// Shows only well-known names: another name may be part of a password with a '?' or '&' that is not encoded.
 fn unknown_parameter(name: &str) -> String {
-    const KNOWN_ELSEWHERE: [&str; 5] = [
+    const KNOWN_ELSEWHERE: [&str; 13] = [
+        "database",
+        "decode_responses",
+        "dial_timeout",
+        "family",
+        "health_check_interval",
+        "socket_connect_timeout",
+        "socket_timeout",
+        "ssl_ca_certs",
         "protocol",
         "client_name",
         "timeout",
         "ssl_cert_reqs",
         "sentinelServiceName",
     ];
-    match KNOWN_ELSEWHERE.iter().find(|known| **known == name) {
-        Some(name) => format!("unknown parameter {name:?}"),
-        None => "unknown parameter; write %3F for a '?' and %26 for a '&' in a password".into(),
+    match name {
+        "user" | "username" | "pass" | "password" => {
+            format!("the parameter {name:?} is for sockets; write redis://user:password@host")
+        }
+        "ssl" | "tls" => format!("unknown parameter {name:?}; write rediss:// for TLS"),
+        _ if KNOWN_ELSEWHERE.contains(&name) => format!("unknown parameter {name:?}"),
+        _ => "unknown parameter; write %3F for a '?' and %26 for a '&' in a password".into(),
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use fred::types::config::TlsConnector;
 use rustls::pki_types::pem::PemObject;
@@ -16,8 +16,12 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_rustls::client::TlsStream;
 
+use super::blocking::read_file;
 use super::fault;
 use crate::node::Fault;
+
+/// In megabytes. A bundle of all public authorities has less than one.
+const LONGEST_FILE: u64 = 16;
 
 /// Certificate authorities to trust, and a client certificate. By default, the system's authorities and no client certificate.
 ///
@@ -38,10 +42,12 @@ impl Pem {
     fn read(&self) -> Result<Cow<'_, [u8]>, TlsError> {
         match self {
             Pem::Text(text) => Ok(text.into()),
-            Pem::File(path) => fs::read(path).map(Cow::from).map_err(|error| TlsError::File {
-                path: path.clone(),
-                reason: error.to_string(),
-            }),
+            Pem::File(path) => read_file(path, LONGEST_FILE)
+                .map(Cow::from)
+                .map_err(|error| TlsError::File {
+                    path: path.clone(),
+                    reason: error.to_string(),
+                }),
         }
     }
 }
@@ -88,11 +94,15 @@ impl TlsOptions {
     }
 
     pub(super) fn connector(&self) -> Result<TlsConnector, TlsError> {
+        self.trusting(self.roots()?)
+    }
+
+    pub(super) fn trusting(&self, roots: RootCertStore) -> Result<TlsConnector, TlsError> {
         // Named here, because the process has no default provider once another crate has added a second one.
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
-            .with_root_certificates(self.roots()?);
+            .with_root_certificates(roots);
         let config = match &self.identity {
             Some((certificate, key)) => {
                 let chain = certificates(&certificate.read()?, "client certificate")?;

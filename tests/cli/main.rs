@@ -30,6 +30,7 @@ mod suspending;
 mod terminal;
 mod testbeds;
 mod top;
+mod typed;
 mod window;
 
 use quorlock::testbed::Testbed;

@@ -235,7 +235,7 @@ async fn a_wrong_variable_is_named() {
     for (variable, value, expected) in [
         ("QUORLOCK_TTL", "soon", "--ttl <DURATION>"),
         ("QUORLOCK_WAIT", "5", "time unit needed"),
-        ("QUORLOCK_NO_FENCING", "yes", "true or false"),
+        ("QUORLOCK_NO_FENCING", "maybe", "true or false"),
     ] {
         let said = ends(
             set(&nowhere, &[(variable, value)], &["run", "r", "--", "true"]),

@@ -17,10 +17,10 @@ use toml::de::{DeTable, DeValue};
 
 use crate::event::{Event, Weight};
 use crate::exit::Failure;
-use crate::nodes;
 use crate::report::Report;
-use crate::setting::{Setting, check, key, options};
+use crate::setting::{PREFIX, Setting, check, key, options};
 use crate::variables::CONFIG;
+use crate::{nodes, typed};
 
 /// Longest file, in bytes.
 const LONGEST: u64 = 1_000_000;
@@ -36,8 +36,8 @@ impl File {
     pub(crate) fn find(named: Option<&Path>) -> Result<Option<File>, Failure> {
         let variable = || {
             env::var_os(CONFIG)
-                .filter(|path| !path.is_empty())
-                .map(PathBuf::from)
+                .map(|path| typed::path(Path::new(""), path.as_ref()))
+                .filter(|path| !path.as_os_str().is_empty())
         };
         match named.map(Path::to_owned).or_else(variable) {
             Some(path) => File::read(path).map(Some),
@@ -69,10 +69,17 @@ impl File {
     pub(crate) fn settings<'a>(&self, known: &'a Command) -> Result<Vec<Setting<'a>>, Failure> {
         let table = DeTable::parse(&self.text)
             .map_err(|error| self.wrong(error.span().unwrap_or_default(), error.message()))?;
-        let mut settings = Vec::new();
+        let mut settings: Vec<Setting> = Vec::new();
         for (name, value) in table.get_ref() {
             let option = option(known, name.get_ref())
                 .ok_or_else(|| self.wrong(name.span(), unknown(known, name.get_ref())))?;
+            if settings
+                .iter()
+                .any(|other| other.option.get_id() == option.get_id())
+            {
+                let what = format!("{} is given twice, in different spellings", name.get_ref());
+                return Err(self.wrong(name.span(), what));
+            }
             let values = self.values(option, value).ok_or_else(|| {
                 self.wrong(
                     value.span(),
@@ -104,7 +111,7 @@ impl File {
                 let text = text(value)?;
                 Some(vec![match option.get_value_hint() {
                     // A relative path begins where the file is.
-                    ValueHint::AnyPath => self.path.parent()?.join(&*text).into(),
+                    ValueHint::AnyPath => typed::path(self.path.parent()?, Path::new(&*text)).into(),
                     _ => text.into_owned().into(),
                 }])
             }
@@ -144,10 +151,16 @@ impl File {
     }
 }
 
-/// Returns whether there is a file, also if this user may not look for it.
+/// Returns whether there may be a file.
 fn is_there(path: &Path) -> bool {
-    let is_missing = |kind| matches!(kind, ErrorKind::NotFound | ErrorKind::NotADirectory);
-    fs::symlink_metadata(path).map_or_else(|error| !is_missing(error.kind()), |_| true)
+    match fs::symlink_metadata(path).map_err(|error| error.kind()) {
+        Err(ErrorKind::NotFound | ErrorKind::NotADirectory) => false,
+        // A closed folder named quorlock is a sign of a file. A closed home is none: services often inherit that of another user.
+        Err(ErrorKind::PermissionDenied) => path
+            .parent()
+            .is_some_and(|folder| folder.symlink_metadata().is_ok()),
+        _ => true,
+    }
 }
 
 fn usual_places() -> impl Iterator<Item = PathBuf> {
@@ -162,9 +175,12 @@ fn usual_places() -> impl Iterator<Item = PathBuf> {
         .chain([SYSTEM_WIDE.into()])
 }
 
-/// Returns the option with this key. All commands agree about the values of a key.
+/// Returns the option with this key, which may be spelled like its option or variable. All commands agree about the values of a key.
 fn option<'a>(known: &'a Command, name: &str) -> Option<&'a Arg> {
-    options(known).find(|option| key(option).as_deref() == Some(name))
+    let name = name.strip_prefix(PREFIX).unwrap_or(name);
+    let name = name.to_lowercase().replace('_', "-");
+    options(known)
+        .find(|option| key(option).is_some_and(|key| key == name || option.get_long() == Some(&name)))
 }
 
 fn unknown(known: &Command, name: &str) -> String {

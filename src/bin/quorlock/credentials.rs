@@ -1,12 +1,17 @@
 //! Passwords from a file or a command.
 
+use std::io;
 use std::process::{Output, Stdio};
 
 use quorlock::{Credentials, CredentialsProvider};
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
 use crate::args::Nodes;
 use crate::orphans;
+
+/// Most bytes that a command may print, on each of its outputs.
+const LONGEST: u64 = 1_000_000;
 
 /// Returns the provider of passwords that the options name. `None` if they name none: URLs contain the passwords.
 pub(crate) fn provider(nodes: &Nodes) -> Option<CredentialsProvider> {
@@ -25,10 +30,33 @@ fn command(script: String) -> CredentialsProvider {
         async move {
             let failed = |error| format!("sh: {error}");
             let (child, _awaited) = orphans::spawn(|| command.spawn(), Child::id).map_err(failed)?;
-            let ended = child.wait_with_output().await.map_err(failed)?;
-            read(&ended).map_err(|reason| format!("--credentials-command: {reason}"))
+            let ended = output(child).await.map_err(|error| error.to_string());
+            let read = ended.and_then(|ended| read(&ended));
+            read.map_err(|reason| format!("--credentials-command: {reason}"))
         }
     })
+}
+
+/// Waits for the command's end. Fails as soon as it has printed too much.
+async fn output(mut child: Child) -> io::Result<Output> {
+    let (stdout, stderr) = tokio::try_join!(printed(child.stdout.take()), printed(child.stderr.take()))?;
+    let status = child.wait().await?;
+    Ok(Output {
+        status,
+        stdout,
+        stderr,
+    })
+}
+
+async fn printed(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if let Some(pipe) = pipe {
+        pipe.take(LONGEST + 1).read_to_end(&mut bytes).await?;
+    }
+    match bytes.len() as u64 > LONGEST {
+        true => Err(io::Error::other("the output is longer than 1 MB")),
+        false => Ok(bytes),
+    }
 }
 
 /// Reads a command's output: the password in the first line and, if there is a second one, how long it is valid.
@@ -79,6 +107,12 @@ mod tests {
         assert_eq!(read(&printed(0, "a b\n", "")), Ok(alone.clone()));
         assert_eq!(read(&printed(0, "a b", "a warning")), Ok(alone));
         assert_eq!(read(&printed(0, "a b\n15m\n", "")), Ok(for_minutes));
+    }
+
+    #[tokio::test]
+    async fn output_without_an_end_is_refused() {
+        let error = super::printed(Some(tokio::io::repeat(0))).await.unwrap_err();
+        assert_eq!(error.to_string(), "the output is longer than 1 MB");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::end::End;
 use crate::exit::{self, Failure};
 use crate::format::{at, millis, short};
 use crate::nodes::{self, CLEAN_UP, clean_up};
-use crate::report::Report;
+use crate::report::{Report, escape_control_characters};
 use crate::signals::Signals;
 use crate::variables::{FENCING_TOKEN, HANDLE, RESOURCE};
 use crate::{acquire, locking, out};
@@ -89,7 +89,7 @@ fn print(detached: &DetachedLease, valid: Duration, export: bool, report: &Repor
         document["owner"] = detached.owner().value().into();
         document
     };
-    out::print_one(report, document, || match export {
+    out::print_for_scripts(report, document, || match export {
         true => exported(detached),
         false => format!("{detached}\n"),
     })
@@ -133,7 +133,13 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
     let printed = out::print(
         report,
         || validity(handle, valid),
-        || format!("{}: valid for another {}\n", handle.resource(), short(valid)),
+        || {
+            format!(
+                "{}: valid for another {}\n",
+                escape_control_characters(handle.resource()),
+                short(valid)
+            )
+        },
     );
     clean_up(&redlock, CLEAN_UP).await;
     printed.map(|()| exit::OK)
@@ -194,7 +200,7 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Fa
     let printed = out::print(
         report,
         || json!({"resource": handle.resource(), "outcome": outcome.kind()}),
-        || format!("{}: {outcome}\n", handle.resource()),
+        || format!("{}: {outcome}\n", escape_control_characters(handle.resource())),
     );
     clean_up(&redlock, CLEAN_UP).await;
     printed.map(|()| code)

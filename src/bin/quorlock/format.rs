@@ -1,6 +1,6 @@
 //! Times, durations, numbers of things and objects, as the tool prints them.
 
-use std::fmt::Display;
+use std::fmt::{Display, Write as _};
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::Value;
@@ -11,7 +11,21 @@ const SCHEMA_VERSION: u32 = 1;
 /// Formats an object as a line, with the version of its schema.
 pub(crate) fn json_line(mut object: Value) -> String {
     object["schema_version"] = SCHEMA_VERSION.into();
-    format!("{object}\n")
+    let mut line = String::new();
+    // JSON itself escapes only the control characters below the blank. The others can occur only within strings.
+    for character in object.to_string().chars() {
+        let _ = match is_unprintable(character) {
+            true => write!(line, "\\u{:04x}", u32::from(character)),
+            false => line.write_char(character),
+        };
+    }
+    line + "\n"
+}
+
+/// Returns whether a character is a control character, changes the direction of text, or cannot be seen.
+pub(crate) fn is_unprintable(character: char) -> bool {
+    let turns = matches!(character, '\u{61c}' | '\u{200e}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    character.is_control() || turns || matches!(character, '\u{200b}' | '\u{2028}' | '\u{2029}' | '\u{feff}')
 }
 
 /// Formats a duration, to the millisecond.

@@ -4,9 +4,11 @@
 //! beats its default, and no default conflicts with an option.
 
 use std::ffi::{OsStr, OsString};
+use std::path::Path;
 
+use clap::builder::{PathBufValueParser, TypedValueParser, ValueHint};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command, CommandFactory, FromArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 
 use crate::args::Arguments;
 use crate::config::File;
@@ -14,7 +16,7 @@ use crate::event::{Event, Weight};
 use crate::exit::Failure;
 use crate::report::Report;
 use crate::setting::{PREFIX, Setting, check, is_off, key, options};
-use crate::{nodes, usage, variables};
+use crate::{nodes, typed, usage, variables};
 
 /// Variables that are no settings: those that a command gets, of the log, and of the testbed.
 const OTHER_VARIABLES: [&str; 5] = [
@@ -26,6 +28,8 @@ const OTHER_VARIABLES: [&str; 5] = [
 ];
 /// The options that tell the nodes' password.
 const PASSWORDS: [&str; 2] = ["password_file", "credentials_command"];
+/// Values that are a part of a lock's key, and so are used as they stand.
+const PARTS_OF_KEYS: [&str; 3] = ["key_prefix", "resource", "election"];
 
 /// The command line alone.
 pub(crate) struct Given {
@@ -110,6 +114,9 @@ impl Given {
                 ),
             });
         }
+        if let Some((_, values)) = matches.subcommand() {
+            warn_of_slips(command, values, report);
+        }
         let mut arguments = Arguments::from_arg_matches(&matches).map_err(refused)?;
         if let Some(times) = arguments.command.times() {
             times.is_ttl_given = is_ttl_given;
@@ -119,6 +126,50 @@ impl Given {
         }
         Ok(arguments)
     }
+}
+
+/// Warns of values that are valid, but hardly meant. Also under `-q`: they can lead to two holders, or block a lock for months.
+fn warn_of_slips(command: &Command, matches: &ArgMatches, report: &Report) {
+    for option in command.get_arguments() {
+        let values = matches.try_get_raw(option.get_id().as_str()).ok().flatten();
+        let values = values.into_iter().flatten().filter_map(OsStr::to_str);
+        for text in values.filter_map(|value| slip(option, value)) {
+            report.print(&Event::Log {
+                weight: Weight::Warning,
+                text: &text,
+            });
+        }
+    }
+}
+
+/// Says why a value is hardly meant. `None` if nothing suggests that.
+fn slip(option: &Arg, value: &str) -> Option<String> {
+    let id = option.get_id().as_str();
+    if id == "handle" {
+        // The message leaves the handle out: whoever knows it can release the lock.
+        let stray = typed::stray(value)?;
+        return Some(format!(
+            "the handle {stray}: unless the lock's name does, too, give the handle exactly as it was printed"
+        ));
+    }
+    if PARTS_OF_KEYS.contains(&id) {
+        let is_prefix = id == "key_prefix";
+        let stray = match typed::stray(value) {
+            None if is_prefix && value.contains(" #") => "contains a comment",
+            None if is_prefix && value.contains("${") => "contains a variable that was not expanded",
+            stray => stray?,
+        };
+        let what = if is_prefix { "key prefix" } else { "name" };
+        return Some(format!(
+            "the {what} {value:?} {stray}. It is used as it stands, so clients that write it differently do not share its locks"
+        ));
+    }
+    let is_duration = option
+        .get_value_names()
+        .is_some_and(|names| names == ["DURATION"]);
+    (is_duration && typed::has_capital_m(value)).then(|| {
+        format!("{option}: M in {value:?} is months; write m for minutes, or months if that is meant")
+    })
 }
 
 /// Returns whether the command has nodes, and no password for any of them.
@@ -139,9 +190,15 @@ pub(crate) fn described() -> Command {
 }
 
 fn without_variables() -> Command {
-    each_option(Arguments::command(), |arg| match arg.get_long() {
+    let command = each_option(Arguments::command(), |arg| match arg.get_long() {
         Some(_) => arg.env(None::<&'static str>),
         None => arg,
+    });
+    each_option(command, |arg| match arg.get_value_hint() {
+        ValueHint::AnyPath => {
+            arg.value_parser(PathBufValueParser::new().map(|path| typed::path(Path::new(""), &path)))
+        }
+        _ => arg,
     })
 }
 
@@ -159,7 +216,7 @@ fn warn_of_unknown_variables(known: &Command, report: &Report) {
     let mut unknown: Vec<String> = std::env::vars_os()
         .filter(|(name, value)| !value.is_empty() && !effective.contains(&&**name))
         .map(|(name, _)| name.to_string_lossy().into_owned())
-        .filter(|name| name.starts_with(PREFIX))
+        .filter(|name| typed::bare(name).starts_with(PREFIX))
         .collect();
     unknown.sort_unstable();
     if !unknown.is_empty() {
@@ -175,6 +232,16 @@ fn from_environment<'a>(options: &[&'a Arg]) -> Vec<Setting<'a>> {
     let setting = |option: &&'a Arg| {
         let variable = option.get_env()?;
         let value = std::env::var_os(variable).filter(|value| !value.is_empty())?;
+        let is_flag = matches!(option.get_action(), ArgAction::SetTrue);
+        let is_verbatim = ["key_prefix", "name"].contains(&option.get_id().as_str());
+        let value = match value.to_str() {
+            // What an env file leaves of an empty value.
+            Some(text) if !is_verbatim && typed::bare(text).is_empty() => return None,
+            Some(text) if is_flag => {
+                typed::boolean(text).map_or_else(|| text.into(), |on| on.to_string().into())
+            }
+            _ => value,
+        };
         Some(Setting {
             option,
             values: vec![value],

@@ -2,7 +2,7 @@
 //!
 //! | file | |
 //! |---|---|
-//! | `args/`, `usage.rs` | the command line, and wrong ones |
+//! | `args/`, `usage.rs`, `typed.rs` | the command line, wrong ones, and other spellings |
 //! | `settings.rs`, `config.rs` | options from variables and from the configuration file |
 //! | `run.rs`, `lead.rs`, `leader.rs`, `detached.rs`, `status.rs`, `doctor.rs`, `members.rs`, `window.rs`, `init.rs`, `show.rs`, `locks.rs`, `break_lock.rs`, `exporter/`, `top/`, `bench/`, `testbed.rs` | one subcommand each |
 //! | `manual.rs` | completions and manual pages |
@@ -65,6 +65,7 @@ mod suspension;
 mod terminal;
 mod testbed;
 mod top;
+mod typed;
 mod usage;
 mod variables;
 mod window;

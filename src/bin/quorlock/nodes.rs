@@ -16,6 +16,7 @@ use crate::event::{Event, Weight};
 use crate::exit::{self, Failure};
 use crate::report::Report;
 use crate::signals::Signals;
+use crate::typed::bare;
 use crate::variables::{CONFIG, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
 
 /// How long the end waits until slow nodes have deleted keys. The keys expire by themselves, too.
@@ -29,19 +30,17 @@ pub(crate) fn urls(nodes: &Nodes) -> Result<Vec<String>, Failure> {
             "no nodes: name them with --node URL,URL,..., in the variable {NODES}, or as \"nodes\" in the configuration file; to try things out, `quorlock run --testbed` and `quorlock testbed` start local ones"
         )));
     }
-    refuse_blanks(&urls).map_err(Failure::usage)?;
-    // The message leaves the address out: it may be a part of a password.
-    let has_comma = |url: &String| url.rsplit('@').next().is_some_and(|host| host.contains(','));
-    if urls.iter().any(has_comma) {
-        return Err(Failure::usage(
-            "a node's address contains a comma: write redis:// in front of every node",
-        ));
-    }
+    refuse_slips(&urls).map_err(Failure::usage)?;
     Ok(urls)
 }
 
 /// Splits a list of URLs at commas and blanks. A comma without a URL behind it is part of a password.
+///
+/// The list may be in quotes or brackets, and each URL in quotes.
 pub(crate) fn split(list: &str) -> Vec<String> {
+    let list = bare(list);
+    let within_brackets = list.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let list = within_brackets.unwrap_or(list);
     let mut urls: Vec<String> = Vec::new();
     for word in list.split_whitespace() {
         let mut within = false;
@@ -56,32 +55,44 @@ pub(crate) fn split(list: &str) -> Vec<String> {
             within = true;
         }
     }
-    urls
+    urls.iter().map(|url| bare(url).to_owned()).collect()
 }
 
 /// Checks the URLs of a list.
 pub(crate) fn check(list: &str) -> Result<(), String> {
     let urls = split(list);
-    refuse_blanks(&urls)?;
+    refuse_slips(&urls)?;
     let check = |url: &String| NodeConfig::from_url(url).map(drop);
     urls.iter().try_for_each(check).map_err(|error| error.to_string())
 }
 
-/// Fails if a blank in a password has split a URL. The message shows none of its parts.
-fn refuse_blanks(urls: &[String]) -> Result<(), &'static str> {
+/// Fails if a blank has split a URL, or a comma has not. The message shows no part of it, which may be a part of a password.
+fn refuse_slips(urls: &[String]) -> Result<(), &'static str> {
     let is_second_half = |url: &String| url.contains('@') && !url.contains("://");
-    match urls.iter().skip(1).any(is_second_half) {
-        true => Err(
+    if urls.iter().skip(1).any(is_second_half) {
+        return Err(
             "a node's URL has an '@' but no scheme: write %20 for a blank in a password, and redis:// in front of every node",
-        ),
+        );
+    }
+    let has_comma = |url: &String| url.rsplit('@').next().is_some_and(|host| host.contains(','));
+    match urls.iter().any(has_comma) {
+        true => Err("a node's address contains a comma: write redis:// in front of every node"),
         false => Ok(()),
     }
 }
 
 /// Returns whether a list of URLs contains a password.
 pub(crate) fn have_passwords(list: &str) -> bool {
-    let has_one = |url: &String| url::Url::parse(url).is_ok_and(|url| url.password().is_some());
-    split(list).iter().any(has_one)
+    let has_one = |url: url::Url| {
+        url.password().is_some()
+            || url
+                .query_pairs()
+                .any(|(name, _)| matches!(&*name, "password" | "pass"))
+    };
+    split(list)
+        .iter()
+        .flat_map(|url| url::Url::parse(url))
+        .any(has_one)
 }
 
 /// Returns how many of `nodes` have to grant a lock.
@@ -313,6 +324,15 @@ mod tests {
             ("redis://:p,w@a,redis://b", &["redis://:p,w@a", "redis://b"]),
             ("a b", &["a", "b"]),
             (" , ", &[]),
+            ("\"redis://a,redis://b\"\r", &["redis://a", "redis://b"]),
+            ("\u{feff}redis://a", &["redis://a"]),
+            ("'redis://a' 'redis://b'", &["redis://a", "redis://b"]),
+            (
+                "[\"redis://:p,w@a\", \"redis://[::1]\"]",
+                &["redis://:p,w@a", "redis://[::1]"],
+            ),
+            ("redis://:p,'w',x@[::1]", &["redis://:p,'w',x@[::1]"]),
+            ("unix:///s?password='w'", &["unix:///s?password='w'"]),
         ] {
             assert_eq!(split(list), urls, "{list:?}");
         }

@@ -1,12 +1,12 @@
 //! Prints results on standard output. `docs/schema` has the schemas of all that is printed as JSON.
 
-use std::io::{ErrorKind, Write, stdout};
+use std::io::{ErrorKind, IsTerminal, Write, stdout};
 
 use serde_json::Value;
 
 use crate::exit::Failure;
 use crate::format::json_line;
-use crate::report::Report;
+use crate::report::{Report, escape_lines};
 
 pub(crate) fn print(
     report: &Report,
@@ -22,8 +22,18 @@ pub(crate) fn print_one(
     document: impl FnOnce() -> Value,
     text: impl FnOnce() -> String,
 ) -> Result<bool, Failure> {
+    print_for_scripts(report, document, || escape_lines(&text()))
+}
+
+/// Prints a result that a script passes on, such as a handle. Only a terminal gets it escaped.
+pub(crate) fn print_for_scripts(
+    report: &Report,
+    document: impl FnOnce() -> Value,
+    text: impl FnOnce() -> String,
+) -> Result<bool, Failure> {
     let text = match report.is_json() {
         true => json_line(document()),
+        false if stdout().is_terminal() => escape_lines(&text()),
         false => text(),
     };
     write(text.as_bytes())

@@ -14,7 +14,7 @@ use anstyle::{AnsiColor, Style};
 use crate::args::Output;
 use crate::event::{Event, Weight};
 use crate::exit::Failure;
-use crate::format::json_line;
+use crate::format::{is_unprintable, json_line};
 use crate::progress::Progress;
 
 /// How many lines may be queued.
@@ -127,14 +127,19 @@ impl Report {
 pub(crate) fn escape_control_characters(line: &str) -> String {
     let mut shown = String::with_capacity(line.len());
     for character in line.chars() {
-        let turns = matches!(character, '\u{61c}' | '\u{200e}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if character.is_control() || turns {
+        if is_unprintable(character) {
             shown.extend(character.escape_default());
         } else {
             shown.push(character);
         }
     }
     shown
+}
+
+/// Does the same for a text of several lines.
+pub(crate) fn escape_lines(text: &str) -> String {
+    let lines: Vec<String> = text.split('\n').map(escape_control_characters).collect();
+    lines.join("\n")
 }
 
 fn write(orders: &Receiver<Order>, choice: ColorChoice) {

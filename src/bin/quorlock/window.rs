@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::args::Window;
 use crate::exit::{self, Failure};
 use crate::format::millis;
-use crate::report::Report;
+use crate::report::{Report, escape_control_characters};
 use crate::{nodes, out};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
@@ -90,9 +90,12 @@ fn text(window: Option<Duration>, clients: &Clients) -> String {
 }
 
 fn lines(clients: &Clients, separator: &str) -> String {
-    let line = |(client, own): (&Arc<str>, &Option<Duration>)| match own {
+    let escaped = clients
+        .iter()
+        .map(|(client, own)| (escape_control_characters(client), own));
+    let line = |(client, own): (String, &Option<Duration>)| match own {
         Some(own) => format!("{separator}{client}: {}", format_duration(*own)),
         None => format!("{separator}{client}: does not tell; version 0.2.0 ignores the set's window"),
     };
-    clients.iter().map(line).collect()
+    escaped.map(line).collect()
 }

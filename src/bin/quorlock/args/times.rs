@@ -6,6 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use quorlock::{MAX_TTL, MIN_TTL};
 
+use crate::typed;
+
 /// The settings that matter to other clients, too.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LockTimes {
@@ -53,14 +55,24 @@ impl Wait {
 
     pub(super) fn parse(text: &str) -> Result<Wait, String> {
         match text {
-            "forever" => Ok(Wait::Forever),
+            text if is_forever(text) => Ok(Wait::Forever),
             text => duration(text).map(Wait::Within),
         }
     }
 }
 
+fn is_forever(text: &str) -> bool {
+    typed::bare(text).eq_ignore_ascii_case("forever")
+}
+
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text)
+    let respelled = |error| match typed::usual_units(text) {
+        Some(usual) => humantime::parse_duration(&usual).map_err(|_| format!("{error}")),
+        None if typed::has_capital_m(text) => Err("M is months, and m is minutes".to_owned()),
+        None => Err("ISO 8601 is understood with weeks, days, hours, minutes and seconds".to_owned()),
+    };
+    humantime::parse_duration(typed::bare(text))
+        .or_else(respelled)
         .map_err(|error| format!("{error}: write 30s, 500ms or 1h 30m, for example"))
 }
 
@@ -79,7 +91,40 @@ pub(super) fn within(text: &str, bounds: RangeInclusive<Duration>, words: &str) 
 /// Parses how long counters are kept.
 fn retention(text: &str) -> Result<Duration, String> {
     match text {
-        "forever" => Ok(Duration::MAX),
+        text if is_forever(text) => Ok(Duration::MAX),
         text => duration(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_read_in_the_spellings_of_other_programs() {
+        for (text, seconds) in [
+            ("30S", 30),
+            ("24H", 86_400),
+            ("5 MIN", 300),
+            ("2000MS", 2),
+            ("PT30S", 30),
+            ("PT5M", 300),
+            ("P1DT1H1M", 90_060),
+            ("P1W", 604_800),
+            ("\"30s\"\r", 30),
+            ("5M", 5 * 2_630_016),
+        ] {
+            assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
+        for (text, reason) in [
+            ("1H30M", "M is months"),
+            ("P1M", "ISO"),
+            ("P1T1H", "ISO"),
+            ("30", "unit"),
+        ] {
+            assert!(duration(text).unwrap_err().contains(reason), "{text}");
+        }
+        assert_eq!(Wait::parse("Forever\r"), Ok(Wait::Forever));
+        assert_eq!(retention("FOREVER"), Ok(Duration::MAX));
     }
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::args::Members;
 use crate::exit::{self, Failure};
 use crate::format::{counted, millis, short};
-use crate::report::Report;
+use crate::report::{Report, escape_control_characters};
 use crate::{nodes, out};
 
 pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, Failure> {
@@ -92,7 +92,7 @@ fn text(found: &Registrations, survey: &Survey, asked: usize) -> String {
             short(list.remaining)
         );
         for client in &list.clients {
-            let _ = writeln!(text, "  {client}");
+            let _ = writeln!(text, "  {}", escape_control_characters(client));
         }
     }
     for (node, fault) in &found.faults {

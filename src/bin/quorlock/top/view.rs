@@ -94,7 +94,10 @@ fn draw_nodes(frame: &mut Frame<'_>, area: Rect, survey: &Survey, state: &State)
     let row = |(node, words): (&status::Line, &String)| {
         let writes = state.writes.get(&node.node);
         Row::new([
-            Cell::new(fit::shorten(&node.node, name_width.into())),
+            Cell::new(fit::shorten(
+                &escape_control_characters(&node.node),
+                name_width.into(),
+            )),
             Cell::new(node.write.map_or_else(String::new, tenths)),
             Cell::new(writes.map_or_else(String::new, |writes| bars(writes, slowest, bar_width.into()))),
             Cell::new(words.clone()).style(style(node.is_good())),
