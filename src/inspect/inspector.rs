@@ -18,7 +18,7 @@ use crate::sys::timer::timeout;
 use crate::votes::{NodeVote, Votes};
 
 /// How long a node may take to answer.
-const BUDGET: Duration = Duration::from_secs(2);
+pub(super) const BUDGET: Duration = Duration::from_secs(2);
 
 /// Reads locks from the members of one view.
 #[derive(Clone)]

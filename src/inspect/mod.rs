@@ -3,6 +3,7 @@
 //! Entry points: [`Inspector`] for one lock, [`Locks`] for those of all nodes, [`Observer`] for a leader. `inspection.rs` is what was
 //! read. Nothing here votes, or relies on what it has read.
 
+pub(crate) mod breaking;
 mod inspection;
 mod inspector;
 mod locks;

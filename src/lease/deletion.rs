@@ -2,13 +2,54 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::state::LeaseState;
+use super::LeaseHandle;
+use super::state::{LeaseState, Phase};
+use crate::inspect::breaking::{Word, listen};
 use crate::node::{Listening, OwnerToken, ReleaseNotice, ReleaseSink, listen_to_all};
 use crate::protocol::quorum::quorum;
 use crate::sys::mutex::lock;
+use crate::sys::timer::sleep_until;
+
+/// From when on a lease listens for deletions: locks that are held for a moment cost no connections. A watchdog that renews as often
+/// as this does not listen at all.
+pub(super) const LISTENS_AFTER: Duration = Duration::from_secs(1);
+
+impl LeaseHandle {
+    /// Waits until an operator [asks this holder to stop](crate::Redlock::ask_to_stop), as `quorlock break` does, and answers that it
+    /// will. Then stop the work and release the lease, which is held and renewed meanwhile. The operator waits for that, about as long
+    /// as the lease had left.
+    ///
+    /// It listens from a second after the acquire on, and needs the right to subscribe. Never returns once the lease has ended.
+    ///
+    /// # Cancel safety
+    /// Cancel safe, but each call subscribes anew: keep the future across the rounds of a loop.
+    pub async fn asked_to_stop(&self) {
+        let lease = &self.state;
+        sleep_until(lease.runtime(), lease.instant(lease.started + LISTENS_AFTER)).await;
+        let mut changes = lease.subscribe();
+        while matches!(changes.borrow_and_update().phase, Phase::Held) {
+            let nodes = lease.nodes();
+            let (mut heard, _listening) = listen(&nodes, &lease.key, lease.owner);
+            while lease.is_held() && lease.nodes().version() == nodes.version() {
+                tokio::select! {
+                    biased;
+                    _ = changes.changed() => {}
+                    true = async { heard.wait_for(|heard| heard.stop).await.is_ok() } => {
+                        let mut answer = lease.ask(Word::Stopping.action(), lease.settings().node_budget);
+                        lease.runtime().spawn(async move { answer.settle(|_| false).await });
+                        return;
+                    }
+                }
+            }
+            lease.expire_if_due();
+        }
+        std::future::pending().await
+    }
+}
 
 /// Listens to all nodes for deletions of one lease's keys, until it is dropped.
 pub(super) struct DeletionWatch {

@@ -6,13 +6,10 @@ use std::time::Duration;
 use tokio::time::sleep_until;
 use tracing::Instrument;
 
-use super::deletion::DeletionWatch;
+use super::deletion::{DeletionWatch, LISTENS_AFTER};
 use super::renew::renew;
 use super::state::{LeaseState, Phase};
 
-/// From when on a lease listens for deletions: locks that are held for a moment cost no connections. A lease that renews as often
-/// as this does not listen at all.
-const LISTENS_AFTER: Duration = Duration::from_secs(1);
 /// Longest time after a renewal until an announced deletion causes the next one.
 const DOUBT: Duration = Duration::from_secs(1);
 

@@ -76,6 +76,33 @@ impl Redlock {
         Locks::new(self.inner.inspector(), pattern, true)
     }
 
+    /// Asks the holder `owner` to stop its work and release the lock, so that the next holder does not work beside it. Follow it with
+    /// [`break_lock`](Self::break_lock). Returns whether the holder has released the lock.
+    ///
+    /// `quorlock run`, `lead` and `hold` answer, and so does a lease that awaits [`asked_to_stop`](crate::LeaseHandle::asked_to_stop).
+    /// A holder has `patience` to answer; it listens from a second after its acquire on. If it answers, it has in addition the time
+    /// that its lock had left.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if the name is invalid.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not take the request back.
+    pub async fn ask_to_stop(
+        &self,
+        resource: impl AsRef<str>,
+        owner: OwnerToken,
+        patience: std::time::Duration,
+    ) -> Result<bool, ConfigError> {
+        let key = options::key(&self.inner.prefix, resource.as_ref())?;
+        let resource = resource.as_ref().into();
+        Ok(self
+            .inner
+            .inspector()
+            .ask_to_stop(resource, key, owner, patience)
+            .await)
+    }
+
     /// Takes a lock away from its holder: deletes its keys where they hold `owner`, which [`inspect`](Self::inspect) has shown.
     /// Another holder's keys stay.
     ///

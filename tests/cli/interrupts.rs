@@ -187,6 +187,25 @@ async fn a_command_that_deals_with_the_interrupt_has_its_exit_code_passed_on() {
     assert_eq!((status.code(), shown.trim()), (Some(0), "^C5"));
 }
 
+/// dash ends on Ctrl-C whatever the command does. A command's exit code alone is no Ctrl-C.
+#[tokio::test]
+async fn a_dash_script_ends_on_an_interrupt_that_the_command_catches() {
+    let testbed = testbed().await;
+    let [_, quorlock] = locks(&testbed);
+    for (code, key, goes_on) in [(130, INTERRUPT, false), (0, INTERRUPT, false), (130, "\n", true)] {
+        let script =
+            format!("$LOCK sh -c 'trap \"exit {code}\" INT; echo ready; read -r _; exit {code}'; echo after");
+        let script = ["dash", "-c", &script].map(str::to_owned);
+        let (status, shown) = on_a_terminal(&testbed, &quorlock, &script, key).await;
+        assert_eq!(
+            (status.success(), shown.contains("after")),
+            (goes_on, goes_on),
+            "{code}: {shown}"
+        );
+        free(&testbed).await;
+    }
+}
+
 #[tokio::test]
 async fn bench_dies_of_the_interrupt_and_shows_what_it_has() {
     let testbed = testbed().await;

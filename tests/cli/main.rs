@@ -16,6 +16,7 @@ mod losing;
 mod manual;
 mod nodes;
 mod options;
+mod overlapping;
 mod periods;
 mod recipes;
 mod released;

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::support::{Group, Running, eventually, finish, free, holder, program, text, with};
+use crate::support::{Group, Running, eventually, finish, free, holder, json, program, text, with};
 use crate::testbed;
 
 /// Returns the document's block of this language that contains `text`.
@@ -194,4 +194,77 @@ async fn nodes_are_restarted_one_at_a_time() {
     holder.close_input();
     let (code, said) = holder.end().await;
     assert_eq!(code, Some(0), "{said}");
+}
+
+/// Runs a recipe whose work prints its token, and lasts until the input ends.
+async fn a_service_holds_a_lock(interpreter: &str, file: &str, source: &str) {
+    if Command::new(interpreter).arg("--version").output().await.is_err() {
+        return common::not_run(&format!("{interpreter} is not installed"));
+    }
+    let (testbed, folder) = (testbed().await, tempfile::tempdir().unwrap());
+    let urls = testbed.urls();
+    fs::write(folder.path().join(file), source).unwrap();
+    let service = || sh(&urls, &folder, &format!("exec {interpreter} {file}"));
+    for end in ["done", "killed", "broken"] {
+        let mut running = Running::start(service());
+        let token: u64 = running.line().await.parse().unwrap();
+        let shown = json(&urls, &["show", "invoices"]).await;
+        assert_eq!(
+            (&shown["status"], &shown["fencing_token"]),
+            (&"held".into(), &token.into())
+        );
+        let code = match end {
+            "done" => {
+                let mut refused = service();
+                refused.env("QUORLOCK_WAIT", "0s");
+                let refused = finish(refused).await;
+                assert_eq!((refused.status.code(), &*text(&refused.stdout)), (Some(1), ""));
+                running.close_input();
+                0
+            }
+            "killed" => {
+                running.signal(Signal::KILL);
+                137
+            }
+            _ => {
+                json(
+                    &urls,
+                    &["break", "--owner", shown["owner"].as_str().unwrap(), "invoices"],
+                )
+                .await;
+                assert_eq!(running.line().await, "lost");
+                0
+            }
+        };
+        let (ended, said) = running.end().await;
+        assert_eq!(ended, Some(code), "{end}: {said}");
+        free(&testbed).await;
+    }
+}
+
+#[tokio::test]
+async fn a_python_service_holds_a_lock() {
+    let work = "import select
+def send_invoices(token, lost):
+    print(token, flush=True)
+    while not select.select([0], [], [], 0.02)[0]:
+        if lost.is_set():
+            return print('lost', flush=True)
+";
+    let source = format!("{work}{}", block("python", "quorlock"));
+    a_service_holds_a_lock("python3", "service.py", &source).await;
+}
+
+#[tokio::test]
+async fn a_node_service_holds_a_lock() {
+    let work = "function sendInvoices(token, lost) {
+  console.log(String(token));
+  return new Promise((done) => {
+    process.stdin.on('end', done).resume();
+    lost.onabort = () => { console.log('lost'); process.stdin.destroy(); done(); };
+  }).finally(() => { lost.onabort = null; });
+}
+";
+    let source = format!("{}{work}", block("js", "quorlock"));
+    a_service_holds_a_lock("node", "service.mjs", &source).await;
 }

@@ -5,6 +5,7 @@ use std::num::NonZeroU16;
 use std::process::Stdio;
 
 use quorlock::testbed::Testbed;
+use rustix::process::Signal;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -51,10 +52,13 @@ async fn a_lock_is_found_and_broken() {
     terminal.draws(&mut screen, "not broken").await;
     terminal.press("b");
     terminal.draws(&mut screen, "[y/N] break nightly?").await;
+    // A holder that does not answer is broken all the same.
+    held.signal(Signal::STOP);
     terminal.press("y");
     terminal
         .draws(&mut screen, "broken: deleted on 3 of 3 nodes: nightly")
         .await;
+    held.signal(Signal::CONT);
     // The lease was broken, so its command was ended.
     assert_eq!(held.end().await.0, Some(79));
     testbed.nodes()[0].kill().await.unwrap();

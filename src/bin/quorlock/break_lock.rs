@@ -1,9 +1,10 @@
 //! `quorlock break`: takes a lock away from its holder, or deletes counters that block it.
 
 use std::io::{Write, stderr};
+use std::time::Duration;
 
 use quorlock::node::{OwnerToken, Reply};
-use quorlock::{LockStatus, NodeVote, Redlock, Votes};
+use quorlock::{ConfigError, LockStatus, NodeVote, Redlock, Votes};
 use serde_json::json;
 
 use crate::args::Break;
@@ -12,6 +13,9 @@ use crate::nodes::connect;
 use crate::report::{Report, escape_control_characters};
 use crate::show::text;
 use crate::{out, question};
+
+/// How long a holder may take to answer. It listens from a second after its acquire on.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
 
 pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, Failure> {
     let given = arguments.owner.as_deref().map(owner).transpose()?;
@@ -24,15 +28,22 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
         },
         given => given,
     };
-    let votes = match owner {
-        Some(owner) => redlock.break_lock(resource, owner).await,
-        None => redlock.break_counter(resource).await,
+    let (outcome, votes, missing) = match owner {
+        Some(owner) => {
+            let patience = (!arguments.now).then(|| arguments.patience.unwrap_or(PATIENCE));
+            let (outcome, votes) = take_away(&redlock, resource, owner, patience)
+                .await
+                .map_err(Failure::usage)?;
+            (outcome, votes, "no key")
+        }
+        None => {
+            let votes = redlock.break_counter(resource).await.map_err(Failure::usage)?;
+            (Outcome::of(&votes), votes, "no such counter")
+        }
     };
-    let votes = votes.map_err(Failure::usage)?;
-    let outcome = Outcome::of(&votes);
-    let (summary, missing) = match owner {
-        Some(_) => (outcome.words(&votes), "no key"),
-        None => (outcome.words_for_counters(&votes), "no such counter"),
+    let summary = match owner {
+        Some(_) => outcome.words(&votes),
+        None => outcome.words_for_counters(&votes),
     };
     out::print(
         report,
@@ -50,6 +61,26 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
         },
     )?;
     Ok(outcome.code())
+}
+
+/// Lets the holder stop if it answers within `patience`, and deletes what is left of its keys.
+pub(crate) async fn take_away(
+    redlock: &Redlock,
+    resource: &str,
+    owner: OwnerToken,
+    patience: Option<Duration>,
+) -> Result<(Outcome, Votes), ConfigError> {
+    let has_stopped = match patience {
+        Some(patience) => redlock.ask_to_stop(resource, owner, patience).await?,
+        None => false,
+    };
+    let votes = redlock.break_lock(resource, owner).await?;
+    let outcome = match Outcome::of(&votes) {
+        Outcome::Unclear => Outcome::Unclear,
+        _ if has_stopped => Outcome::Stopped,
+        outcome => outcome,
+    };
+    Ok((outcome, votes))
 }
 
 fn owner(text: &str) -> Result<OwnerToken, Failure> {
@@ -91,7 +122,7 @@ async fn confirmed(
         )));
     }
     let question = format!(
-        "{}A holder that runs ends its work at once, or within a second if it has just begun. A holder that hangs may go on to write when it wakes up.\nBreak it? [y/N] ",
+        "{}A holder that runs ends its work. A holder that hangs may go on to write when it wakes up.\nBreak it? [y/N] ",
         text(&lock)
     );
     if question::ask(question).await {
@@ -106,6 +137,8 @@ async fn confirmed(
 pub(crate) enum Outcome {
     /// A quorum of nodes has deleted the key, or had none.
     Broken,
+    /// The holder has given the lock up when it was asked to.
+    Stopped,
     /// A quorum of nodes had no key, and none had this owner's.
     Nothing,
     /// Too many nodes hold another owner's key.
@@ -115,7 +148,7 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    pub(crate) fn of(votes: &Votes) -> Outcome {
+    fn of(votes: &Votes) -> Outcome {
         let count = |is: fn(&Reply) -> bool| {
             let answers = votes
                 .iter()
@@ -134,7 +167,7 @@ impl Outcome {
 
     fn name(self) -> &'static str {
         match self {
-            Outcome::Broken => "broken",
+            Outcome::Broken | Outcome::Stopped => "broken",
             Outcome::Nothing => "nothing_to_break",
             Outcome::OtherOwner => "other_owner",
             Outcome::Unclear => "unclear",
@@ -146,6 +179,7 @@ impl Outcome {
         match self {
             Outcome::Nothing => "there was nothing to break: no node has this owner's key".to_owned(),
             Outcome::Broken => format!("broken: deleted on {deleted} of {nodes} nodes"),
+            Outcome::Stopped => "broken: the holder has given it up".to_owned(),
             Outcome::OtherOwner => {
                 "not broken: another owner holds it by now; look again with `quorlock show`".to_owned()
             }
@@ -163,7 +197,7 @@ impl Outcome {
             Outcome::Nothing => {
                 "there was nothing to break: no node has a counter that is years ahead".to_owned()
             }
-            Outcome::Broken => format!("counter deleted on {deleted} of {nodes} nodes"),
+            Outcome::Broken | Outcome::Stopped => format!("counter deleted on {deleted} of {nodes} nodes"),
             Outcome::OtherOwner | Outcome::Unclear => {
                 format!("counter deleted on {deleted} of {nodes} nodes, but too few answered: run this again")
             }
@@ -172,7 +206,7 @@ impl Outcome {
 
     fn code(self) -> u8 {
         match self {
-            Outcome::Broken | Outcome::Nothing => exit::OK,
+            Outcome::Broken | Outcome::Stopped | Outcome::Nothing => exit::OK,
             Outcome::OtherOwner => exit::HELD,
             Outcome::Unclear => exit::NO_QUORUM,
         }

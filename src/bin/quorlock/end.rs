@@ -9,6 +9,8 @@ use crate::exit;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     Code(u8),
+    /// With the code of a command that has caught Ctrl-C from its terminal. The shell has not got the signal: send it to this group.
+    Caught(u8),
     /// By INT or QUIT. After an exit code, a shell would go on with its script or loop.
     Interrupt {
         signal: Signal,
@@ -37,6 +39,10 @@ impl End {
     pub(crate) fn exit(self) -> ExitCode {
         let code = match self {
             End::Code(code) => code,
+            End::Caught(code) => {
+                let _ = kill_current_process_group(Signal::INT); // this process still handles it
+                code
+            }
             End::Interrupt { signal, for_group } => {
                 interrupt(signal, for_group);
                 exit::by_signal(signal.as_raw())

@@ -52,6 +52,10 @@ pub(crate) enum Event<'a> {
         /// How long this process did not run. `None` if it ran often enough.
         paused: Option<Duration>,
     },
+    /// An operator breaks the lock, and waits until the command has been stopped.
+    Broken {
+        lease: &'a LeaseHandle,
+    },
     /// The guard has ended the command, because this process did not run in time.
     HeldUp {
         resource: &'a str,
@@ -123,6 +127,7 @@ impl Event<'_> {
         match self {
             Event::Failure { .. }
             | Event::Lost { .. }
+            | Event::Broken { .. }
             | Event::HeldUp { .. }
             | Event::NotStopped { .. }
             | Event::NotMarked { .. } => Weight::Error,

@@ -44,6 +44,7 @@ Exit codes:
   the command's own, or 128+n if signal n ended it; otherwise
     2  usage error: options, URLs, durations; nothing was done
    71  the system refused a process, a pipe or a signal handler
+   75  it was started by a command that runs under a lock of the same name
    78  at the start, a node may not vote, or other clients use another list of nodes
    79  the lease was lost, and the command could not be ended, or TERM, INT or QUIT came before
   126  the command was found but cannot be executed, or its interpreter is missing
@@ -58,6 +59,17 @@ Exit codes:
    69  too many nodes are out of reach, or left out by the restart guard
    71  the result could not be printed
    78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names)";
+
+pub(crate) const OF_HOLD: &str = "\
+Exit codes:
+    0  the lock was held until standard input ended
+    2  usage error: options, URLs, durations; standard input ended before the lock was acquired
+   69  no quorum of nodes is in reach and gives locks
+   71  the token could not be printed: the lock was released
+   75  the lock is held by another client (-E sets another code)
+   78  a node may not vote, or other clients use another list of nodes
+   79  the lease was lost
+  128+n  quorlock got signal n while it waited, or with a terminal as its input";
 
 pub(crate) const OF_ACQUIRE: &str = "\
 Exit codes:

@@ -1,12 +1,12 @@
 //! The guard: a second process that ends the command if this process cannot.
 //!
 //! The guard is the same program. It reads orders from a pipe, and this process has the only other end. If this process ends in
-//! any way (`kill -9` included), the kernel closes the pipe. The guard then sends TERM to the command's process group, and KILL
+//! any way (`kill -9` included), the kernel closes the pipe. The guard then sends TERM to the command's processes, and KILL
 //! after the grace or before the lease ends, whichever comes first. If this process exists but does not run (stopped, swapped
 //! out), the guard acts at the times of the last order, a little later than this process should have acted.
 //!
-//! The guard must not signal another program's group that has got the same number. After the command's own end, this process
-//! dismisses the guard before it reaps the command. After a loss, it does so when it finds the group gone. If this process has
+//! The guard must not signal another program's group that has got the same number. This process dismisses the guard
+//! as soon as it has reaped the command, or finds the processes gone that it still waits for. If this process has
 //! ended, the guard checks every few milliseconds that the group still exists. Between the command's start and the first orders,
 //! the command has no guard: for microseconds, or on a busy machine until this process is scheduled again.
 
@@ -20,15 +20,19 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+use rustix::process::{Pid, Signal};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
 use crate::exit::{self, Failure};
+use crate::group::Family;
 
 /// How often the guard checks whether an orphaned group is gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How often the guard sends KILL at most: a process may start another while it is being found.
+const KILLS: usize = 5;
 
 /// How late the guard may act after a suspension of the machine.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -44,6 +48,25 @@ pub(crate) fn requested(words: &[OsString]) -> Option<Duration> {
         }
         _ => None,
     }
+}
+
+/// Returns a command that runs this program in another role, with a pipe as its input.
+pub(crate) fn this_program(role: &str) -> io::Result<Command> {
+    // Works even if the binary has been replaced since.
+    let own = Path::new("/proc/self/exe");
+    let mut command = match own.exists() {
+        true => Command::new(own),
+        false => Command::new(std::env::current_exe()?),
+    };
+    command
+        .arg0(format!("quorlock-{role}"))
+        .arg(role)
+        .env_clear() // the environment may contain passwords
+        .current_dir("/")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    Ok(command)
 }
 
 /// A running guard, as its parent process sees it.
@@ -63,23 +86,10 @@ impl Guard {
     }
 
     fn spawn(grace: Duration) -> io::Result<Guard> {
-        // Works even if the binary has been replaced since.
-        let own = Path::new("/proc/self/exe");
-        let program = if own.exists() {
-            own.to_owned()
-        } else {
-            std::env::current_exe()?
-        };
-        let mut child = Command::new(program)
-            .arg0("quorlock-guard")
-            .arg(ARGUMENT)
+        let mut child = this_program(ARGUMENT)?
             .arg(grace.as_millis().to_string())
-            .env_clear() // the environment may contain passwords
-            .current_dir("/")
             .process_group(0)
-            .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(Stdio::null())
             .spawn()?;
         let ends = child.stdin.take().zip(child.stdout.take());
         let (orders, ready) = ends.ok_or(io::ErrorKind::BrokenPipe)?;
@@ -91,6 +101,10 @@ impl Guard {
         })
     }
 
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Waits until the guard reads orders.
     pub(crate) async fn ready(&mut self) -> Result<(), Failure> {
         self.ready.read_u8().await.map(drop).map_err(not_started)
@@ -98,7 +112,11 @@ impl Guard {
 
     /// Tells the guard which group to end.
     pub(crate) fn watch(&self, group: Pid) {
-        self.order_or_warn(format!("group {}\n", group.as_raw_nonzero()));
+        self.order_or_warn(format!(
+            "group {} {}\n",
+            group.as_raw_nonzero(),
+            std::process::id()
+        ));
     }
 
     /// Tells the guard when to act unless a later order comes. `None`: TERM has been sent already.
@@ -116,7 +134,7 @@ impl Guard {
         self.acted.load(Relaxed)
     }
 
-    /// Lets the guard exit. After the command's own end, call this before it is reaped.
+    /// Lets the guard exit.
     pub(crate) fn dismiss(&self) {
         let _ = self.order("done\n"); // fails if it was dismissed before
     }
@@ -180,7 +198,7 @@ pub(crate) fn time(clock: ClockId) -> Duration {
 /// The last orders.
 #[derive(Debug, Default)]
 struct GuardOrders {
-    group: Option<Pid>,
+    family: Option<Family>,
     term: Option<Duration>,
     kill: Option<Duration>,
     orphaned: bool,
@@ -228,6 +246,7 @@ impl GuardOrders {
                 Ok(Order::Line(line)) => self.record(&line),
                 Ok(Order::End) => {
                     self.orphaned = true;
+                    self.family.iter_mut().for_each(Family::lose_parent);
                     let now = clock();
                     if self.term.is_some() || self.kill.is_none() {
                         self.term = Some(now);
@@ -236,28 +255,31 @@ impl GuardOrders {
                 }
                 Err(_) => {}
             }
-            let Some(group) = self.group else {
+            let Some(family) = &mut self.family else {
                 if self.orphaned {
                     return; // no command was started
                 }
                 continue;
             };
-            // By now, another group may have an orphaned group's number.
-            if self.orphaned && test_kill_process_group(group).is_err() {
+            if self.orphaned && !family.is_running() {
                 return;
             }
             let now = clock();
             if self.term.is_some_and(|term| term <= now) {
                 self.term = None;
                 let _ = notify_parent(); // fails if the parent is gone
-                let _ = kill_process_group(group, Signal::TERM);
-                let _ = kill_process_group(group, Signal::CONT);
+                family.signal(Signal::TERM);
+                family.signal(Signal::CONT);
             }
             if self.kill.is_some_and(|kill| kill <= now) {
                 let _ = notify_parent();
-                let _ = kill_process_group(group, Signal::KILL);
+                for _ in 0..KILLS {
+                    family.signal(Signal::KILL);
+                }
                 return;
             }
+            // If the parent is killed, the orphans that it has adopted go to another process: only those known by then are found.
+            family.running();
         }
     }
 
@@ -280,10 +302,10 @@ impl GuardOrders {
         let mut words = line.split_whitespace();
         match words.next() {
             Some("group") => {
-                self.group = words
-                    .next()
-                    .and_then(|word| word.parse().ok())
-                    .and_then(Pid::from_raw);
+                let mut pid = || Pid::from_raw(words.next()?.parse().ok()?);
+                self.family = pid()
+                    .zip(pid())
+                    .map(|(group, parent)| Family::of(group, parent, std::process::id()));
             }
             Some("times") => {
                 let mut time = || words.next()?.parse().ok().map(Duration::from_micros);

@@ -6,39 +6,44 @@ use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, kill_process, kill_process_group, waitid,
-};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, getpid, kill_process, waitid};
 use tokio::signal::unix::{self, SignalKind};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::args::Recipient;
 use crate::command;
 use crate::end::End;
 use crate::exit::Failure;
-use crate::group;
+use crate::group::Family;
 use crate::guard::Guard;
 use crate::orphans::{self, Awaited};
 use crate::signals::Signals;
 use crate::suspension;
 use crate::terminal::Terminal;
+use crate::witness::Witness;
 
 /// Why a command cannot be signalled.
 pub(crate) const NOT_OURS: &str =
     "it runs as another user (sudo?), which this user may not signal; run quorlock itself as that user";
 /// How long after [`suspension::suspend`] to wait for CONT. Without it, this process was not suspended.
 const NOT_SUSPENDED: Duration = Duration::from_millis(100);
-/// How often to check whether a group is gone.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How often to check whether the command's processes are gone. The last one is an orphan, whose end is normally signalled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A command that runs, or has ended and is not reaped yet. Its pid stays in use until [`Job::reap`].
 #[derive(Debug)]
 pub(crate) struct Job {
     child: Child,
     group: Pid,
+    family: Family,
     recipient: Recipient,
     guard: Guard,
     terminal: Option<Terminal>,
+    witness: Option<Witness>,
+    /// Whether the terminal has sent Ctrl-C to the command. Known once the command is reaped.
+    interrupted: bool,
+    /// Each signal that was passed on, once.
+    forwarded: Vec<Signal>,
     children: unix::Signal,
     control: Signals,
     /// `None` once the command is reaped.
@@ -53,7 +58,7 @@ pub(crate) enum Change {
     Ended(Ended),
     /// The command is to go on after a suspension: call [`Job::resume`].
     Resumed,
-    /// All processes of the group have ended, after [`Job::reap`].
+    /// All processes of the command have ended, after [`Job::reap`].
     Gone,
 }
 
@@ -83,6 +88,10 @@ impl Job {
         let mut job = Job {
             child,
             group,
+            family: Family::of(group, getpid(), guard.pid()),
+            witness: terminal.as_ref().and_then(|_| Witness::start(group)),
+            interrupted: false,
+            forwarded: Vec::new(),
             recipient,
             guard,
             terminal,
@@ -106,11 +115,20 @@ impl Job {
         &self.guard
     }
 
-    pub(crate) fn forward(&self, signal: Signal) {
+    pub(crate) fn forward(&mut self, signal: Signal) {
+        if !self.forwarded.contains(&signal) {
+            self.forwarded.push(signal);
+        }
         let allowed = match self.recipient {
+            // The command cannot pass it on, and nobody would resume its processes.
+            _ if self.is_reaped() && signal == Signal::TSTP => true,
+            _ if self.is_reaped() => {
+                self.family.signal_orphans(signal);
+                self.signal(signal)
+            }
             // Ctrl-Z suspends all processes.
             Recipient::Command if signal != Signal::TSTP => {
-                self.is_reaped() || kill_process(self.group, signal) != Err(Errno::PERM)
+                kill_process(self.group, signal) != Err(Errno::PERM)
             }
             _ => self.signal(signal),
         };
@@ -120,8 +138,30 @@ impl Job {
     }
 
     /// Sends `signal` to the whole group. Returns `false` if all its processes belong to another user.
-    pub(crate) fn signal(&self, signal: Signal) -> bool {
-        kill_process_group(self.group, signal) != Err(Errno::PERM)
+    fn signal(&self, signal: Signal) -> bool {
+        self.family.signal_group(signal)
+    }
+
+    pub(crate) fn family(&mut self) -> &mut Family {
+        &mut self.family
+    }
+
+    /// Returns whether the reaped command died of a signal or got Ctrl-C, so that it may not have waited for its processes.
+    pub(crate) fn was_cut_short(&self, ended: Ended) -> bool {
+        matches!(ended, Ended::Signal(_)) || self.interrupted
+    }
+
+    pub(crate) fn was_terminated(&self) -> bool {
+        self.forwarded.contains(&Signal::TERM)
+    }
+
+    /// Sends TERM to the processes that the reaped command has left, unless they have had it.
+    pub(crate) fn terminate_rest(&mut self) {
+        if !self.was_terminated() || self.recipient == Recipient::Command {
+            self.signal(Signal::TERM);
+        }
+        self.family.signal_orphans(Signal::TERM);
+        self.family.signal(Signal::CONT); // a suspended process does not handle TERM
     }
 
     /// Resumes the command, and lends it the terminal if this process has it.
@@ -135,8 +175,11 @@ impl Job {
         self.signal(Signal::CONT);
     }
 
-    /// Returns how the command itself ended. `None` while it runs.
+    /// Returns how the command itself ended. `None` while it runs, and once it is reaped.
     pub(crate) fn ended(&self) -> Option<Ended> {
+        if self.is_reaped() {
+            return None; // another process may have its pid
+        }
         let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let status = waitid(WaitId::Pid(self.group), peek).ok()??;
         match (status.exit_status(), status.terminating_signal()) {
@@ -149,7 +192,7 @@ impl Job {
     /// Waits for the next change. If job control suspends the command, suspends this process, too. Cancel safe.
     pub(crate) async fn change(&mut self) -> Change {
         if self.is_reaped() {
-            self.group_gone().await;
+            self.gone().await;
             return Change::Gone;
         }
         loop {
@@ -177,7 +220,10 @@ impl Job {
                         self.signal(other);
                     }
                 },
-                _ = self.children.recv() => orphans::reap(),
+                _ = self.children.recv() => {
+                    self.witness.iter_mut().for_each(Witness::reap);
+                    orphans::reap();
+                }
                 () = resume_by_force => {
                     self.suspended = None;
                     return Change::Resumed;
@@ -220,31 +266,45 @@ impl Job {
     /// Dismisses the guard after the command's own end. Returns how this process has to end.
     pub(crate) fn finish(&mut self, ended: Ended) -> End {
         self.guard.dismiss();
-        let had_terminal = self.reap(matches!(ended, Ended::Signal(_)));
+        self.reap();
+        let had_terminal = self.take_terminal_back(matches!(ended, Ended::Signal(_)));
+        let code = |code| u8::try_from(code).unwrap_or(u8::MAX);
         match ended {
-            Ended::Code(code) => End::Code(u8::try_from(code).unwrap_or(u8::MAX)),
+            Ended::Code(number) if self.interrupted => End::Caught(code(number)),
+            Ended::Code(number) => End::Code(code(number)),
             Ended::Signal(number) => End::of_command(number, had_terminal),
         }
     }
 
-    /// Takes the terminal back, and reaps the ended command. Returns whether the command had the terminal.
-    pub(crate) fn reap(&mut self, repair: bool) -> bool {
-        let terminal = self.terminal.as_mut();
-        let had_terminal = terminal.is_some_and(|terminal| terminal.take_back(repair));
+    /// Returns whether the command had the terminal.
+    pub(crate) fn take_terminal_back(&mut self, repair: bool) -> bool {
+        self.terminal
+            .as_mut()
+            .is_some_and(|terminal| terminal.take_back(repair))
+    }
+
+    /// Reaps the ended command.
+    pub(crate) fn reap(&mut self) {
+        self.interrupted |=
+            self.witness.take().is_some_and(Witness::end) && !self.forwarded.contains(&Signal::INT);
         let _: io::Result<ExitStatus> = self.child.wait(); // has ended, so does not block
         self.awaited = None;
-        had_terminal
     }
 
     fn is_reaped(&self) -> bool {
         self.awaited.is_none()
     }
 
-    async fn group_gone(&self) {
-        while group::is_running(self.group) {
+    async fn gone(&mut self) {
+        while self.family.is_running() {
             orphans::reap();
-            sleep(POLL_INTERVAL).await;
+            // No shell knows these processes, so none would resume them after Ctrl-Z.
+            if self.terminal.is_some() {
+                self.signal(Signal::CONT);
+            }
+            let _ = timeout(POLL_INTERVAL, self.children.recv()).await;
         }
+        orphans::reap();
     }
 }
 

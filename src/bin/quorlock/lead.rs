@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorlock::{Election, ElectionState, Leadership, Redlock};
-use rustix::process::Signal;
+use tokio::time::sleep;
 
 use crate::acquire::not_acquired;
 use crate::args::{Lead, Supervised};
@@ -13,13 +13,13 @@ use crate::exit::{self, Failure};
 use crate::guard::Guard;
 use crate::nodes::{self, CLEAN_UP, clean_up};
 use crate::report::Report;
-use crate::signals::Signals;
+use crate::signals::{STOP, Signals};
 use crate::supervise::{Outcome, Times, start, supervise};
 use crate::variables::PERIOD;
-use crate::{command, leader, locking, restart_guard};
+use crate::{command, leader, locking, nested, restart_guard};
 
-/// After these, no further term is sought. HUP is not among them: services take it for "reload".
-const STOP: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
+/// How long a leader that was asked to stop lets other candidates go first. It would otherwise win the race for its own lock.
+const STAND_BACK: Duration = Duration::from_secs(2);
 
 pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failure> {
     let (name, job) = (&arguments.election, &arguments.job);
@@ -68,7 +68,10 @@ impl Candidate<'_> {
         loop {
             // The guard gets ready during the campaign.
             let guard = Guard::start(self.times.kill_after)?;
-            let leadership = match signals.or(self.stand_by()).await {
+            let leadership = match signals
+                .or(nested::refuse(self.redlock, self.name, self.stand_by()))
+                .await
+            {
                 Ok(leadership) => leadership?,
                 Err(signal) => return Ok(End::by(signal)),
             };
@@ -88,7 +91,13 @@ impl Candidate<'_> {
             };
             self.report.event(&Event::Started { pid: job.pid() });
             match supervise(&mut job, lease, times, signals, self.report).await {
-                Outcome::Lost { is_stopped: true } if !signals.has_received(&STOP) => {}
+                Outcome::Lost { is_stopped: true } if !signals.has_received(&STOP) => {
+                    let gives_up = lease.is_held();
+                    drop(leadership);
+                    if gives_up && let Err(signal) = signals.or(sleep(STAND_BACK)).await {
+                        return Ok(End::by(signal));
+                    }
+                }
                 Outcome::Lost { .. } => return Ok(End::Code(exit::LOST)),
                 Outcome::Ended(end) => {
                     let outcome = &leadership.resign().await;

@@ -4,15 +4,15 @@
 //! |---|---|
 //! | `args/`, `usage.rs`, `typed.rs` | the command line, wrong ones, and other spellings |
 //! | `settings.rs`, `config.rs` | options from variables and from the configuration file |
-//! | `run.rs`, `lead.rs`, `leader.rs`, `detached.rs`, `status.rs`, `doctor.rs`, `members.rs`, `window.rs`, `init.rs`, `show.rs`, `locks.rs`, `break_lock.rs`, `exporter/`, `top/`, `bench/`, `testbed.rs` | one subcommand each |
+//! | `run.rs`, `lead.rs`, `leader.rs`, `hold.rs`, `detached.rs`, `status.rs`, `doctor.rs`, `members.rs`, `window.rs`, `init.rs`, `show.rs`, `locks.rs`, `break_lock.rs`, `exporter/`, `top/`, `bench/`, `testbed.rs` | one subcommand each |
 //! | `manual.rs` | completions and manual pages |
 //! | `nodes.rs`, `credentials.rs` | the nodes, and how to connect to them |
-//! | `locking.rs`, `acquire.rs` | acquires a lock, and reports why it waits |
+//! | `locking.rs`, `acquire.rs`, `nested.rs` | acquires a lock, and reports why it waits |
 //! | `supervise.rs` | the command under its lease: signals, loss, the end |
 //! | `command.rs` | starts the command, or says why it cannot be started |
-//! | `job.rs`, `group.rs`, `orphans.rs` | the command's process group, and orphans in a container |
+//! | `job.rs`, `group.rs`, `orphans.rs` | the command's processes, and their orphans |
 //! | `guard.rs` | a second process that ends the group if this process cannot |
-//! | `terminal.rs`, `signals.rs`, `suspension.rs` | the terminal's foreground, signals, and Ctrl-Z |
+//! | `terminal.rs`, `signals.rs`, `suspension.rs`, `witness.rs` | the terminal's foreground, signals, Ctrl-Z and Ctrl-C |
 //! | `format.rs` | times and durations |
 //! | `report.rs`, `event/`, `log.rs`, `progress.rs` | events and progress on standard error, without blocking |
 //! | `out.rs` | results on standard output |
@@ -36,6 +36,7 @@ mod exporter;
 mod format;
 mod group;
 mod guard;
+mod hold;
 mod holder;
 mod init;
 mod job;
@@ -47,6 +48,7 @@ mod locks;
 mod log;
 mod manual;
 mod members;
+mod nested;
 mod nodes;
 mod orphans;
 mod out;
@@ -69,6 +71,7 @@ mod typed;
 mod usage;
 mod variables;
 mod window;
+mod witness;
 
 use std::io::{IsTerminal, stderr};
 use std::process::ExitCode;
@@ -84,6 +87,9 @@ fn main() -> ExitCode {
     if let Some(grace) = guard::requested(&words) {
         return guard::run_guard(grace);
     }
+    if let Some(code) = witness::run_if_requested(&words) {
+        return code;
+    }
     let given = match Given::parse(words.clone()) {
         Ok(given) => given,
         Err(error) => return usage::end(&error, &words),
@@ -91,7 +97,7 @@ fn main() -> ExitCode {
     signals::unblock();
     if matches!(
         given.arguments.command,
-        Command::Run(_) | Command::Lead(_) | Command::Acquire(_) | Command::Testbed(_)
+        Command::Run(_) | Command::Lead(_) | Command::Hold(_) | Command::Acquire(_) | Command::Testbed(_)
     ) {
         suspension::block();
     }
@@ -126,6 +132,7 @@ fn work(arguments: Arguments, report: &Report) -> Result<End, Failure> {
             Command::Run(run) => run::run(run, report).await,
             Command::Lead(lead) => lead::lead(lead, report).await,
             Command::Leader(leader) => leader::leader(leader, report).await.map(End::Code),
+            Command::Hold(hold) => hold::hold(hold, report).await,
             Command::Acquire(acquire) => detached::acquire(acquire, report).await,
             Command::Extend(extend) => detached::extend(extend, report).await.map(End::Code),
             Command::Release(release) => detached::release(release.handle, report).await.map(End::Code),

@@ -1,4 +1,4 @@
-//! Reaps orphans: the first process of a container becomes the parent of processes whose own parent has ended.
+//! Adopts and reaps orphans: processes whose own parent has ended.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -32,6 +32,12 @@ pub(crate) fn spawn<C, E>(
         .unwrap_or_default();
     awaited.insert(pid);
     Ok((child, Awaited(pid)))
+}
+
+/// Makes this process the parent of its descendants' orphans, so that they can be found. Only Linux can do this.
+pub(crate) fn adopt() {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_child_subreaper(Some(getpid()));
 }
 
 /// Reaps orphans that have ended. Stops at a child whose exit status is still wanted.

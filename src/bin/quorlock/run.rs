@@ -16,6 +16,7 @@ use crate::exit::{self, Failure};
 use crate::format;
 use crate::guard::Guard;
 use crate::locking;
+use crate::nested;
 use crate::nodes::{self, CLEAN_UP, clean_up};
 use crate::report::Report;
 use crate::signals::Signals;
@@ -92,7 +93,14 @@ async fn with_nodes(
     );
     // The guard gets ready while the lock is being acquired.
     let guard = Guard::start(times.kill_after)?;
-    let lease = match signals.or(lock(arguments, &redlock, report)).await {
+    let lease = match signals
+        .or(nested::refuse(
+            &redlock,
+            &arguments.resource,
+            lock(arguments, &redlock, report),
+        ))
+        .await
+    {
         Ok(Ok(lease)) => lease,
         Ok(Err(failure)) => {
             clean_up(&redlock, CLEAN_UP).await;

@@ -50,6 +50,9 @@ pub(crate) struct Signals {
 /// Signals by which people and service managers end a command.
 pub(crate) const END: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
 
+/// The same without HUP, which services take for "reload".
+pub(crate) const STOP: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
+
 impl Signals {
     /// Listens to these signals. Those ignored at the start (`nohup`, `&` in a script) stay ignored, also by the command.
     pub(crate) fn listen(signals: &[Signal]) -> Result<Signals, Failure> {

@@ -1,5 +1,6 @@
 //! Runs a command under its lease: passes signals on, and ends the command before the lease ends.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use quorlock::{LeaseHandle, MAX_TTL};
@@ -8,13 +9,14 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::args::Supervised;
 use crate::end::End;
-use crate::event::Event;
+use crate::event::{Event, Weight};
 use crate::exit::{self, Failure};
 use crate::guard::Guard;
 use crate::job::{Change, Job};
 use crate::report::Report;
-use crate::signals::Signals;
-use crate::variables::{CREDENTIALS_COMMAND, FENCING_TOKEN, NODES, RESOURCE};
+use crate::signals::{STOP, Signals};
+use crate::variables::{CREDENTIALS_COMMAND, FENCING_TOKEN, HOLDERS, NODES, RESOURCE};
+use crate::{nested, orphans};
 
 /// The least time between KILL and the deadline.
 const MARGIN: Duration = Duration::from_millis(10);
@@ -23,7 +25,9 @@ const SHORTEST_TTL: Duration = Duration::from_millis(40);
 
 /// How long to wait for the reason why a lease is about to end.
 const REASON_WITHIN: Duration = Duration::from_millis(200);
-/// How long the whole group may take to end after KILL.
+/// How often KILL is repeated: a process may start another while it is being found.
+const KILL_AGAIN: Duration = Duration::from_millis(10);
+/// How long all processes may take to end after KILL.
 const KILL_TAKES: Duration = Duration::from_secs(2);
 
 /// When to end a command if its lease is not renewed.
@@ -127,7 +131,9 @@ pub(crate) async fn start(
     guard: Guard,
 ) -> Result<Job, Failure> {
     let token = lease.fencing_token().map(|token| token.to_string());
+    let holders = nested::holders(lease);
     let mut environment = vec![
+        (HOLDERS, Some(holders.as_str())),
         (RESOURCE, Some(lease.resource())),
         (FENCING_TOKEN, token.as_deref()),
     ];
@@ -136,6 +142,7 @@ pub(crate) async fn start(
         environment.extend([(NODES, None), (CREDENTIALS_COMMAND, None)]);
     }
     still_held(lease, times).await?;
+    orphans::adopt();
     let job = Job::start(&job.command, &environment, job.signal, guard).await?;
     // At once: without times, the guard does not act if this process is stopped.
     schedule(&job, times, Instant::from_std(lease.deadline()));
@@ -159,7 +166,8 @@ pub(crate) async fn still_held(lease: &LeaseHandle, times: Times) -> Result<(), 
     ))
 }
 
-/// Supervises `job` until it has ended, by itself or because the lease was lost.
+/// Supervises `job` until it has ended, by itself or because the lease was lost. If a signal has cut the command short, that
+/// includes its other processes.
 pub(crate) async fn supervise(
     job: &mut Job,
     lease: &LeaseHandle,
@@ -170,13 +178,21 @@ pub(crate) async fn supervise(
     let mut known = Instant::from_std(lease.deadline());
     // How long this loop last ran late, if that was long enough to lose a lease.
     let mut paused = None;
+    let mut asked_to_stop = pin!(lease.asked_to_stop());
+    // How the command has ended, if it was cut short, and when to report the processes that it has left.
+    let (mut cut_short, mut overdue) = (None, None);
     schedule(job, times, known);
     loop {
+        let mut is_gone = false;
         // So often that the guard knows of each renewal well before it would act.
         let check = (Instant::now() + times.ttl / 8).min(times.term_at(known));
         let lost = tokio::select! {
             biased;
             lost = lease.expiring(times.lead()) => Some(lost),
+            () = &mut asked_to_stop => {
+                report.event(&Event::Broken { lease });
+                return end(job, times.kill_at(Instant::from_std(lease.deadline())), times, signals, report).await;
+            }
             change = job.change() => match change {
                 Change::Resumed => {
                     job.resume();
@@ -184,11 +200,29 @@ pub(crate) async fn supervise(
                 }
                 // The lease has ended first, and its timer has not run yet: after a suspension, for instance. It runs only when this
                 // task waits.
-                Change::Ended(_) if !lease.is_held() => Some(lease.lost().await),
-                Change::Ended(_) | Change::Gone => None,
+                Change::Ended(_) | Change::Gone if !lease.is_held() => Some(lease.lost().await),
+                Change::Ended(_) => None,
+                Change::Gone => {
+                    is_gone = true;
+                    None
+                }
             },
             signal = signals.next() => {
                 job.forward(signal);
+                None
+            }
+            () = sleep_until(overdue.unwrap_or(check)), if overdue.is_some() => {
+                overdue = None;
+                // They have had time to act on the signal that ended the command. They may also ignore it, or not have got it.
+                if !job.was_terminated() {
+                    job.terminate_rest();
+                }
+                let text = format!(
+                    "the command has ended, but {} stays locked until its other processes have: pids {:?}",
+                    lease.resource(),
+                    job.family().running()
+                );
+                report.event(&Event::Log { weight: Weight::Notice, text: &text });
                 None
             }
             () = sleep_until(check) => {
@@ -211,7 +245,10 @@ pub(crate) async fn supervise(
             paused = Some(late);
         }
         let deadline = Instant::from_std(lease.deadline());
-        let ended = job.ended().filter(|_| lease.is_held());
+        let ended = job
+            .ended()
+            .or(cut_short.filter(|_| is_gone))
+            .filter(|_| lease.is_held());
         match (ended, lost) {
             (Some(_), _) if job.guard().has_acted() => {
                 report.event(&Event::HeldUp {
@@ -219,7 +256,16 @@ pub(crate) async fn supervise(
                 });
                 return end(job, times.kill_at(deadline), times, signals, report).await;
             }
-            (Some(ended), _) => return Outcome::Ended(job.finish(ended)),
+            (Some(ended), _) => {
+                job.reap();
+                if is_gone || !(job.was_cut_short(ended) || signals.has_received(&STOP)) {
+                    return Outcome::Ended(job.finish(ended));
+                }
+                if job.was_terminated() {
+                    job.terminate_rest();
+                }
+                (cut_short, overdue) = (Some(ended), Some(Instant::now() + times.kill_after));
+            }
             (None, Some(lost)) => {
                 report.event(&Event::Lost {
                     lost: &lost,
@@ -241,7 +287,7 @@ fn schedule(job: &Job, times: Times, deadline: Instant) {
     );
 }
 
-/// Ends the whole group by `latest`.
+/// Ends all processes of the command by `latest`.
 async fn end(
     job: &mut Job,
     latest: Instant,
@@ -253,38 +299,39 @@ async fn end(
     let kill_at = latest.min(now + times.kill_after);
     job.guard()
         .schedule(None, (kill_at + times.margin / 2).into_std());
-    job.signal(Signal::TERM);
+    job.family().signal(Signal::TERM);
     if kill_at > now {
-        job.signal(Signal::CONT); // a suspended process does not handle TERM
+        job.family().signal(Signal::CONT); // a suspended process does not handle TERM
     }
-    let mut killed = false;
+    let mut killed = None;
     let mut next_kill = kill_at;
     loop {
         tokio::select! {
             biased;
             // First: after a suspension, the time for KILL is long past, and all may have ended on TERM.
             change = job.change() => match change {
-                // The rest of the group has as much time.
-                Change::Ended(_) => {
-                    job.reap(true);
-                }
+                // Its other processes have as much time.
+                Change::Ended(_) => job.reap(),
                 Change::Resumed => job.resume(),
                 Change::Gone => break,
             },
             () = sleep_until(next_kill) => {
-                let ours = job.signal(Signal::KILL);
-                if killed || !ours {
+                let ours = job.family().signal(Signal::KILL);
+                if !ours || killed.get_or_insert_with(Instant::now).elapsed() >= KILL_TAKES {
+                    job.take_terminal_back(true);
                     report.event(&Event::NotStopped { ours });
                     return Outcome::Lost { is_stopped: false };
                 }
-                killed = true;
-                next_kill = Instant::now() + KILL_TAKES;
+                next_kill = Instant::now() + KILL_AGAIN;
             }
             signal = signals.next() => job.forward(signal),
         }
     }
     job.guard().dismiss();
-    report.event(&Event::Stopped { killed });
+    job.take_terminal_back(true);
+    report.event(&Event::Stopped {
+        killed: killed.is_some(),
+    });
     Outcome::Lost { is_stopped: true }
 }
 

@@ -119,3 +119,32 @@ async fn forged_deletions_neither_end_a_lease_nor_flood_the_nodes() {
     // One a second, for 10 s.
     assert!((5..=12).contains(&renewals), "{renewals}");
 }
+
+/// The operator waits for a holder that answers, as long as its lease had left. It waits for no other beyond its patience.
+#[tokio::test(start_paused = true)]
+async fn a_holder_that_is_asked_to_stop_has_time_if_it_answers() {
+    for (answers, stops_in, is_released, waited) in [
+        (true, 8_000, true, 8_000..10_000),
+        (true, 100_000, false, 30_000..34_000),
+        (false, 100_000, false, 3_000..4_000),
+    ] {
+        let servers = servers(3);
+        let (holder, operator) = (manager(&servers), manager(&servers));
+        let lease = holder.lock("job").ttl(ms(30_000)).acquire().await.unwrap();
+        let (handle, begun) = (lease.handle(), Instant::now());
+        tokio::spawn(async move {
+            if answers {
+                lease.asked_to_stop().await;
+            }
+            sleep(ms(stops_in)).await;
+            lease.release().await
+        });
+        let asked = operator.ask_to_stop("job", handle.owner(), ms(3_000)).await;
+        assert_eq!((asked.unwrap(), handle.is_held()), (is_released, !is_released));
+        assert!(
+            waited.contains(&begun.elapsed().as_millis()),
+            "{:?}",
+            begun.elapsed()
+        );
+    }
+}

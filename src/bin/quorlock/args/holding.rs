@@ -19,13 +19,14 @@ use crate::variables::HANDLE;
 ///
 /// If the lease is lost, or cannot be renewed in time, the whole group gets TERM, and KILL --kill-after later. This is before the
 /// lease ends, so that no process of the group runs when another client may hold the lock. The guard does the same if quorlock itself
-/// is killed or stopped. A process that leaves the group (setsid) is not ended.
+/// is killed or stopped. On Linux, this includes descendants that have left the group (timeout, setsid).
 ///
 /// A command that was paused can still write after another client has acquired the lock. No lock can prevent this.
 /// QUORLOCK_FENCING_TOKEN contains a number that is larger for every later run. Send it with every write, and let the store
 /// refuse numbers smaller than the largest it has seen.
 ///
-/// The lock is released when the command itself ends. Processes that it left in the background go on without the lock. If the
+/// The lock is released when the command ends by itself. Processes that it left in the background go on without the lock. After a
+/// signal that ends the command, the lock is kept until they have ended, too. If the
 /// lock is already gone (deleted by hand, for example), quorlock warns and exits with the command's code. A suspended job
 /// (Ctrl-Z) does not renew its lease. If the lease ends, the command is ended.
 #[derive(Debug, Args)]
@@ -94,6 +95,24 @@ pub(crate) struct Lead {
     pub(crate) name: Option<String>,
     #[command(flatten)]
     pub(crate) job: Supervised,
+}
+
+/// Hold a lock while standard input is open, for a program in any language
+///
+/// Acquires the lock, prints the event "acquired" as a line of JSON with the fencing token, and renews the lease. Releases the lock
+/// when standard input ends, also because the program has died.
+///
+/// If the lease is lost or about to be, prints the event "lost": stop the work within its "valid_ms", and close standard input.
+/// An end of the output means the same. Signals do not release the lock, unless standard input is a terminal.
+#[derive(Debug, Args)]
+#[command(after_help = exit::OF_HOLD)]
+pub(crate) struct Hold {
+    /// The lock's name
+    pub(crate) resource: String,
+    #[command(flatten)]
+    pub(crate) nodes: Nodes,
+    #[command(flatten)]
+    pub(crate) lock: Locking,
 }
 
 /// Acquire a lock, and leave it to later steps of a script

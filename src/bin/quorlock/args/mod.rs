@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Args, Parser, Subcommand};
 
-pub(crate) use holding::{Acquire, Extend, Handle, Lead, Recipient, Release, Run, Supervised};
+pub(crate) use holding::{Acquire, Extend, Handle, Hold, Lead, Recipient, Release, Run, Supervised};
 pub(crate) use members::{Init, Members, MembersAction, Window};
 pub(crate) use operating::{Break, Doctor, Locks, Show, Status};
 pub(crate) use shared::{Existing, Inspected, Locking, Nodes};
@@ -47,6 +47,7 @@ pub(crate) enum Command {
     Run(Run),
     Lead(Lead),
     Leader(Leader),
+    Hold(Hold),
     Acquire(Acquire),
     Extend(Extend),
     Release(Release),
@@ -85,7 +86,9 @@ impl Command {
     /// Returns how the command acquires a lock, if it does.
     pub(crate) fn locking(&mut self) -> Option<&mut Locking> {
         match self {
-            Command::Run(Run { lock, .. }) | Command::Acquire(Acquire { lock, .. }) => Some(lock),
+            Command::Run(Run { lock, .. })
+            | Command::Hold(Hold { lock, .. })
+            | Command::Acquire(Acquire { lock, .. }) => Some(lock),
             _ => None,
         }
     }

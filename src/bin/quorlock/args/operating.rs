@@ -1,7 +1,10 @@
 //! The commands that show what is on the nodes, and that break a lock.
 
+use std::time::Duration;
+
 use clap::Args;
 
+use super::times::duration;
 use super::{Existing, Inspected, LockTimes};
 use crate::exit;
 
@@ -79,10 +82,9 @@ pub(crate) struct Show {
 
 /// Take a lock away from its holder
 ///
-/// Deletes the lock's keys if they still belong to the owner that was shown, and lets the next client have the lock. Without
-/// --owner, shows the holder and asks on the terminal.
+/// Asks the holder to stop, and waits until it has ended its command and released the lock. If the holder does not answer, deletes
+/// the lock's keys where they still belong to the owner that was shown. Without --owner, shows the holder and asks on the terminal.
 ///
-/// A holder that runs loses its lease at once, and quorlock ends its command. In the first second of a lease, that is at its end.
 /// A holder that hangs does not notice. When it wakes up, it may go on to write: only a store that checks fencing tokens refuses
 /// that.
 #[derive(Debug, Args)]
@@ -93,6 +95,12 @@ pub(crate) struct Break {
     /// The owner, as `quorlock show` prints it
     #[arg(long, value_name = "OWNER")]
     pub(crate) owner: Option<String>,
+    /// How long the holder may take to answer that it stops [default: 3s]
+    #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with_all = ["now", "counter"])]
+    pub(crate) patience: Option<Duration>,
+    /// Delete the keys at once. The next holder may then work beside this one, until this one has stopped
+    #[arg(long, conflicts_with = "counter")]
+    pub(crate) now: bool,
     /// Leave the lock's keys, and delete its counters of fencing tokens that are ten years or more ahead of the nodes' clocks. No
     /// client takes a token from these, so they block the lock. Other counters stay
     #[arg(long, conflicts_with = "owner")]

@@ -64,6 +64,10 @@ impl Event<'_> {
                     "valid_until": at(*deadline),
                 })
             }
+            Event::Broken { lease } => json!({
+                "event": "lost", "resource": lease.resource(), "reason": "gone", "nodes": null,
+                "valid_ms": millis(lease.remaining()), "valid_until": at(lease.deadline()),
+            }),
             Event::HeldUp { resource } => json!({"event": "lost", "resource": resource, "reason": "held_up"}),
             Event::Stopped { killed } => json!({"event": "stopped", "killed": killed}),
             Event::NotStopped { ours } => {

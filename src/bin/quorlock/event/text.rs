@@ -107,6 +107,12 @@ impl Event<'_> {
                     other => format!("{verb} {resource}: stopping the command; {other}"),
                 }
             }
+            Event::Broken { lease } => {
+                format!(
+                    "losing {}: stopping the command; the lock is being broken by an operator",
+                    lease.resource()
+                )
+            }
             Event::HeldUp { resource } => format!(
                 "lost {resource}: quorlock did not run in time, so its guard stopped the command; is this machine overloaded?"
             ),

@@ -23,7 +23,7 @@ use tokio::sync::mpsc::{Receiver, channel};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use crate::args::Top;
-use crate::break_lock::Outcome;
+use crate::break_lock::{PATIENCE, take_away};
 use crate::end::End;
 use crate::exit::{self, Failure};
 use crate::report::Report;
@@ -142,8 +142,8 @@ async fn done<T>(work: &mut Option<BoxFuture<'_, T>>) -> T {
 
 /// Returns the outcome in words.
 async fn break_lock(surveyor: Arc<Surveyor>, lock: Arc<str>, owner: OwnerToken) -> String {
-    let words = match surveyor.redlock().break_lock(&*lock, owner).await {
-        Ok(votes) => Outcome::of(&votes).words(&votes),
+    let words = match take_away(surveyor.redlock(), &lock, owner, Some(PATIENCE)).await {
+        Ok((outcome, votes)) => outcome.words(&votes),
         Err(error) => error.to_string(),
     };
     format!("{words}: {lock}")

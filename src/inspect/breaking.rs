@@ -1,0 +1,158 @@
+//! Asks a holder to stop its work before its lock is broken (H5).
+//!
+//! The request and its answer are releases that keep the key for as long as it would live anyway. So a node announces them only
+//! while the key is that owner's, and earlier versions read them as an attempt that was given up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::inspection::LockStatus;
+use super::inspector::{BUDGET, Inspector};
+use crate::MAX_TTL;
+use crate::node::{
+    Action, Listening, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, ReleaseSink, Reply, Request, Sender,
+    Turn, WaiterId, listen_to_all,
+};
+use crate::protocol::quorum::quorum;
+use crate::round::Round;
+use crate::sys::timer::timeout;
+
+/// How often the request is repeated: the holder may begin to listen at any time.
+const ASK_AGAIN: Duration = Duration::from_millis(200);
+
+/// How long a holder may take to stop if the nodes do not tell how long its lock has left.
+const TO_STOP: Duration = Duration::from_secs(30);
+
+/// What an operator and a holder tell each other. The number is announced as the sender's count.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Word {
+    Stop = 1,
+    Stopping = 2,
+}
+
+impl Word {
+    fn notice(self) -> ReleaseNotice {
+        let from = Sender {
+            id: WaiterId(0),
+            count: self as u32,
+        };
+        ReleaseNotice {
+            kind: ReleaseKind::Abandoned,
+            turn: Some(Turn { from, next: None }),
+        }
+    }
+
+    /// Returns the action that announces this, and changes nothing.
+    pub(crate) fn action(self) -> Action {
+        Action::Release {
+            counter: None,
+            notice: Some(self.notice()),
+            keep_until: Some(Instant::now() + MAX_TTL),
+        }
+    }
+}
+
+/// What has been announced of one owner's lock.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Heard {
+    pub(crate) stop: bool,
+    stopping: bool,
+    released: bool,
+    /// How many subscriptions have come into effect.
+    subscriptions: usize,
+}
+
+struct Sink {
+    owner: OwnerToken,
+    heard: watch::Sender<Heard>,
+}
+
+impl ReleaseSink for Sink {
+    fn set_subscribed(&self, _: usize, is_subscribed: bool) {
+        self.heard
+            .send_modify(|heard| heard.subscriptions += usize::from(is_subscribed));
+    }
+
+    fn released(&self, _: usize, owner: OwnerToken, notice: ReleaseNotice) {
+        if owner == self.owner {
+            self.heard.send_modify(|heard| match notice {
+                _ if notice == Word::Stop.notice() => heard.stop = true,
+                _ if notice == Word::Stopping.notice() => heard.stopping = true,
+                _ => heard.released = true,
+            });
+        }
+    }
+}
+
+/// Listens to all nodes, until the subscriptions are dropped. Call it within the manager's runtime.
+pub(crate) fn listen(
+    nodes: &Nodes,
+    key: &Arc<str>,
+    owner: OwnerToken,
+) -> (watch::Receiver<Heard>, Vec<Listening>) {
+    let (heard, receiver) = watch::channel(Heard::default());
+    let sink = Arc::new(Sink { owner, heard });
+    let mut listening = listen_to_all(nodes, key, sink.clone());
+    // Keeps the channel open, also if no node can announce anything.
+    listening.push(Box::new(sink));
+    (receiver, listening)
+}
+
+impl Inspector {
+    /// Asks the holder to stop, and waits for its release if it answers within `patience`. Returns whether it has released the lock.
+    pub(crate) async fn ask_to_stop(
+        &self,
+        resource: Arc<str>,
+        key: Arc<str>,
+        owner: OwnerToken,
+        patience: Duration,
+    ) -> bool {
+        let lock = self.inspect(resource, key.clone()).await;
+        if lock.status != LockStatus::Unknown && lock.owner() != Some(owner) {
+            return false;
+        }
+        let (runtime, patience) = (&self.context.runtime, patience.min(MAX_TTL));
+        let needed = quorum(self.nodes.members().len());
+        let (mut heard, _listening) = listen(&self.nodes, &key, owner);
+        // The holder answers once. A client that may not subscribe asks all the same.
+        let subscribed = async {
+            heard
+                .wait_for(|heard| heard.subscriptions >= needed)
+                .await
+                .is_ok()
+        };
+        timeout(runtime, patience, subscribed).await;
+        let (asked, mut was_held) = (Instant::now(), false);
+        loop {
+            let request = Request::new(key.clone(), owner, Word::Stop.action());
+            let mut round = Round::start(&self.nodes, &request, BUDGET, &self.context);
+            round.settle(|_| false).await;
+            let is_gone = |node: &usize| matches!(round.reply(*node), Some(Reply::Missing | Reply::Foreign));
+            if self.nodes.lists().members().filter(is_gone).count() >= needed {
+                return was_held;
+            }
+            was_held |= round.votes().yes() > 0;
+            // A lock that stays for its minimum hold is released, but not gone.
+            let released = async {
+                heard
+                    .wait_for(|heard| heard.stopping && heard.released)
+                    .await
+                    .is_ok()
+            };
+            if timeout(runtime, ASK_AGAIN, released).await == Some(true) {
+                return true;
+            }
+            // A holder must be able to stop within its lease, or an outage would find it at work.
+            let to_stop = heard
+                .borrow()
+                .stopping
+                .then(|| lock.remaining().unwrap_or(TO_STOP));
+            if asked.elapsed() >= patience.saturating_add(to_stop.unwrap_or_default()) {
+                return false;
+            }
+        }
+    }
+}
