@@ -83,6 +83,7 @@ test-long: setup-long
 # The first line builds nothing, so `test-long` need not wait for cargo to start.
 test-computing: setup-nextest
 	QUORLOCK_MUTATIONS=20000 nice -n 19 scripts/test --test servers urls_are_read
+	QUORLOCK_YEARS=10 nice -n 19 scripts/test --profile long --test servers each_period_has_one_run
 	QUORLOCK_SIM_SECONDS=30 nice -n 19 $(SIMULATED) --profile long
 	nice -n 19 scripts/test --profile long --test models --run-ignored all -- --skip largest_worlds
 

@@ -462,6 +462,9 @@ pub enum PeriodError {
         /// The nodes' answers. At least one is [`Fault::UnknownFormat`].
         votes: Votes,
     },
+    /// The attempts are limited, and the nodes may have forgotten those of this period.
+    #[error("the next period is over, too, so the nodes may have forgotten this period's attempts")]
+    Forgotten,
 }
 
 /// The work of a scoped run was not done under the lock.
@@ -480,4 +483,7 @@ pub enum RunError {
     /// The work has ended well, but no quorum of nodes has marked the period. Another process may do the work again.
     #[error("the work is done, but another process may do it again in this period: {0}")]
     NotMarked(PeriodError),
+    /// The work was not started, because all its [attempts](crate::Occurrence::attempts) have begun.
+    #[error("the work was not started: all its attempts have begun, and none is known to have succeeded")]
+    NoAttemptLeft,
 }

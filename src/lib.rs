@@ -5,6 +5,8 @@
 
 mod acquire;
 mod builder;
+#[cfg(feature = "calendar")]
+mod calendar;
 pub mod change;
 mod clients;
 mod context;
@@ -17,6 +19,7 @@ mod inspect;
 mod keys;
 mod lease;
 pub mod node;
+mod occurrence;
 mod options;
 mod period;
 mod protocol;
@@ -36,6 +39,8 @@ pub use builder::RedlockBuilder;
 /// For the tool.
 #[doc(hidden)]
 pub use builder::check_up::{CheckUp, CheckedNode};
+#[cfg(feature = "calendar")]
+pub use calendar::{Calendar, CalendarUnit};
 /// For the tool.
 #[doc(hidden)]
 pub use doctor::{Finding, Severity};
@@ -47,10 +52,12 @@ pub use fence_gate::{FenceGate, StaleToken};
 /// The client library, for [`NodeConfig::from_fred`].
 pub use fred;
 pub use inspect::{ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection};
+pub use lease::Standing;
 pub use lease::leadership::Leadership;
 pub use lease::multi::{MultiLease, MultiLeaseHandle};
 pub use lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
 pub use node::{ClientId, ClientInfo, Counter, Holder, KeyState, KeyValue};
+pub use occurrence::{Doubt, Occurrence, OccurrenceError};
 pub use options::{
     Backoff, ConfigError, Drift, MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_PREFIX_BYTES,
     MAX_RESOURCE_BYTES, MAX_RESOURCES, MAX_RETENTION, MAX_TTL, MIN_TTL,

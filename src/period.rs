@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub(crate) const LATEST_MILLIS: u64 = 253_402_300_799_999;
 
 /// Shortest and longest period.
-const LEAST: Duration = Duration::from_secs(1);
-const MOST: Duration = Duration::from_secs(365 * 24 * 3_600);
+pub(crate) const LEAST: Duration = Duration::from_secs(1);
+pub(crate) const MOST: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// A span of time that every client counts alike: periods of one length follow each other from 1970-01-01T00:00:00Z on.
 ///
@@ -69,6 +69,10 @@ impl Period {
         Duration::from_millis(self.length_ms)
     }
 
+    pub(crate) fn number(&self) -> u64 {
+        self.number
+    }
+
     pub(crate) fn mark(&self) -> DoneMark {
         DoneMark {
             end_ms: (self.number + 1) * self.length_ms,
@@ -100,11 +104,12 @@ impl DoneMark {
         current.is_some_and(|current| self.end_ms <= current.latest_plausible_mark(now).end_ms)
     }
 
-    /// Returns for how long nodes keep the mark: until a period after its end. The next period may have begun by other clocks.
+    /// Returns for how long nodes keep the mark: until a period after its end, and an hour at least. A process that started
+    /// in the period may still wait for the lock.
     pub(crate) fn ttl(&self, now: SystemTime) -> Duration {
         let length = Duration::from_millis(self.length_ms);
         let left = since_1970(self.end_ms).duration_since(now).unwrap_or_default();
-        left.min(2 * length) + length
+        left.min(2 * length) + length.max(Duration::from_secs(3_600))
     }
 }
 

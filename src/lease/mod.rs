@@ -12,6 +12,7 @@ mod detached;
 pub(crate) mod leadership;
 pub(crate) mod multi;
 mod nested;
+mod occurrence;
 mod period;
 mod provisional;
 pub(crate) mod release;
@@ -36,6 +37,7 @@ use crate::sys::metrics::{self, OutcomeGuard};
 use crate::sys::spans;
 use crate::votes::Votes;
 pub use detached::{DetachedLease, NotAHandle};
+pub use occurrence::Standing;
 use renew::renew;
 use state::LeaseState;
 

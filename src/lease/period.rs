@@ -7,7 +7,8 @@ use super::LeaseHandle;
 use super::renew::renew;
 use super::state::LeaseState;
 use crate::error::PeriodError;
-use crate::node::{Action, Reply, SetMark};
+use crate::node::{Reply, SetMark};
+use crate::occurrence::MarkKey;
 use crate::period::{DoneMark, Period};
 use crate::protocol::quorum::Verdict;
 use crate::round::Round;
@@ -32,20 +33,12 @@ impl LeaseHandle {
     /// Cancel safe.
     pub async fn is_done(&self, period: Period) -> Result<bool, PeriodError> {
         let now = SystemTime::now();
-        let round = ask(&self.state, None).await;
-        let marks: Vec<Option<DoneMark>> = (0..round.answers().len())
-            .filter_map(|node| match round.reply(node) {
-                Some(Reply::Mark { mark }) => Some(mark.filter(|mark| period.is_done_by(*mark, now))),
-                _ => None,
-            })
-            .collect();
+        let (mut marks, complete) = read_marks(&self.state, None).await;
+        for mark in &mut marks {
+            *mark = mark.filter(|mark| period.is_done_by(*mark, now));
+        }
         let Some(latest) = marks.iter().flatten().max_by_key(|mark| mark.end_ms) else {
-            let votes = round.votes();
-            return match round.tally().members.verdict() {
-                _ if votes.unknown_format().is_some() => Err(PeriodError::UnknownFormat { votes }),
-                Verdict::Won => Ok(false),
-                _ => Err(PeriodError::NoQuorum { votes }),
-            };
+            return complete.map(|()| false);
         };
         // Nodes that were down when the period was marked, or have lost the mark, get it now.
         if marks.iter().any(|mark| mark.as_ref() != Some(latest)) {
@@ -76,7 +69,33 @@ async fn mark_all(lease: &Arc<LeaseState>, period: Period, mark: DoneMark) -> Re
         ttl: mark.ttl(now),
         latest_plausible_ms: period.latest_plausible_mark(now).end_ms,
     };
-    let round = ask(lease, Some(set)).await;
+    set_mark(lease, None, set).await
+}
+
+/// The key of an occurrence's mark. `None`: that of the periods of fixed length.
+type Key<'a> = Option<&'a Arc<MarkKey>>;
+
+/// Returns the marks of the nodes that answer, and whether they would show a mark that a quorum has.
+pub(super) async fn read_marks(
+    lease: &Arc<LeaseState>,
+    key: Key<'_>,
+) -> (Vec<Option<DoneMark>>, Result<(), PeriodError>) {
+    let round = ask(lease, key, None).await;
+    let marks = (0..round.answers().len()).filter_map(|node| match round.reply(node) {
+        Some(Reply::Mark { mark }) => Some(mark),
+        _ => None,
+    });
+    let votes = round.votes();
+    let complete = match round.tally().members.verdict() {
+        _ if votes.unknown_format().is_some() => Err(PeriodError::UnknownFormat { votes }),
+        Verdict::Won => Ok(()),
+        _ => Err(PeriodError::NoQuorum { votes }),
+    };
+    (marks.collect(), complete)
+}
+
+pub(super) async fn set_mark(lease: &Arc<LeaseState>, key: Key<'_>, set: SetMark) -> Result<(), PeriodError> {
+    let round = ask(lease, key, Some(set)).await;
     match round.tally().verdict() == Verdict::Won {
         true => Ok(()),
         false => Err(PeriodError::NoQuorum { votes: round.votes() }),
@@ -84,20 +103,20 @@ async fn mark_all(lease: &Arc<LeaseState>, period: Period, mark: DoneMark) -> Re
 }
 
 /// Reads the mark on all nodes, or sets it.
-async fn ask(lease: &Arc<LeaseState>, set: Option<SetMark>) -> Round {
-    let round = ask_once(lease, set).await;
+async fn ask(lease: &Arc<LeaseState>, key: Key<'_>, set: Option<SetMark>) -> Round {
+    let round = ask_once(lease, key, set).await;
     // New nodes take no mark until a renewal has copied the key there.
     match round.tally().verdict() != Verdict::Won && lease.is_of_earlier_view() && renew(lease).await.is_ok()
     {
-        true => ask_once(lease, set).await,
+        true => ask_once(lease, key, set).await,
         false => round,
     }
 }
 
-async fn ask_once(lease: &LeaseState, set: Option<SetMark>) -> Round {
+async fn ask_once(lease: &LeaseState, key: Key<'_>, set: Option<SetMark>) -> Round {
     let settings = &lease.settings();
     let budget = settings.node_budget.max(settings.ttl.min(BUDGET));
-    let mut round = lease.ask(Action::Mark { set }, budget);
+    let mut round = lease.ask_mark(key.cloned(), set, budget);
     // All nodes are heard, but a quorum does not wait for long for one that hangs.
     let all = round.settle(|_| false);
     if timeout(lease.runtime(), BUDGET.min(budget), all).await.is_none() {

@@ -14,7 +14,8 @@ use crate::context::Context;
 use crate::error::{ExtendError, LossReason, Lost};
 use crate::keys::claim::Claim;
 use crate::keys::late_grants::LateGrants;
-use crate::node::{Action, Nodes, OwnerToken, Reply, Request};
+use crate::node::{Action, Nodes, OwnerToken, Reply, Request, SetMark};
+use crate::occurrence::MarkKey;
 use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
 use crate::protocol::token::FencingToken;
@@ -291,6 +292,20 @@ impl LeaseState {
     /// Sends a request under the lease's owner token to all nodes.
     pub(super) fn ask(&self, action: Action, budget: Duration) -> Round {
         let request = Request::new(self.key.clone(), self.owner, action);
+        Round::start(&self.nodes(), &request, budget, &self.context)
+    }
+
+    /// Starts a round that reads a mark, or sets it.
+    pub(super) fn ask_mark(
+        &self,
+        mark_key: Option<Arc<MarkKey>>,
+        set: Option<SetMark>,
+        budget: Duration,
+    ) -> Round {
+        let request = Request {
+            mark_key,
+            ..Request::new(self.key.clone(), self.owner, Action::Mark { set })
+        };
         Round::start(&self.nodes(), &request, budget, &self.context)
     }
 

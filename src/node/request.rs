@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::announcement::{ReleaseNotice, WaitNotice};
 use super::fault::Fault;
 use super::owner::OwnerToken;
+use crate::occurrence::MarkKey;
 use crate::period::DoneMark;
 use crate::protocol::agreed_view::ViewId;
 use crate::protocol::token::FencingToken;
@@ -26,6 +27,8 @@ pub struct Request {
     pub(crate) view: ViewId,
     pub(crate) origin: u64,
     pub(crate) floor: u64,
+    /// For [`Action::Mark`]: the key of an occurrence's mark (L6).
+    pub(crate) mark_key: Option<Arc<MarkKey>>,
 }
 
 impl Request {
@@ -38,6 +41,7 @@ impl Request {
             view: ViewId::default(),
             origin: 0,
             floor: 0,
+            mark_key: None,
         }
     }
 

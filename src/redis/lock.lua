@@ -11,8 +11,8 @@
 --   r  release   if the key is ours, delete it and announce that                announcement,
 --                                                                               or nothing
 --   k  keep      as r, but let the key expire earlier instead of deleting it    as r           for how long (ms)
---   d  done      return the mark; or, if the key is ours, first store the given                the mark's end, or zero; its length;
---                one, unless the stored one ends later                                         its life (ms; zero: for ever); the
+--   d  done      return the mark; or, if the key is ours, first store the given infix, or      the mark's end, or zero; its length;
+--                one, unless the stored one ends later                          nothing (L6)   its life (ms; zero: for ever); the
 --                                                                                              latest plausible end
 --   t  term      if the key is ours, store the owner token and the term;        TTL            the term
 --                announce that if it is new
@@ -151,7 +151,7 @@ for i = 1, last - 1 do
   else
     -- The other operations need the key to be ours. But any node's mark shows that the work is done.
     local holder = try('GET', key)
-    local tells_mark = holder ~= token and operation == 'd' and unpack('<d', item, numbers_at) == 0 and try('GET', key .. DONE_MARK)
+    local tells_mark = holder ~= token and operation == 'd' and unpack('<d', item, numbers_at) == 0 and try('GET', key .. text .. DONE_MARK)
     if holder ~= token and not tells_mark then
       reply = not holder and MISSING or type(holder) == 'table' and holder or FOREIGN
     elseif operation == 'r' then
@@ -188,7 +188,7 @@ for i = 1, last - 1 do
       if not reply.err then reply, announcement = DONE, before ~= term and 't' end
     elseif operation == 'd' then
       -- The mark of the last period that is done (L5).
-      local mark = key .. DONE_MARK
+      local mark = key .. text .. DONE_MARK
       local there = try('GET', mark)
       local stored_end, length = (type(there) == 'table' and '' or there or '0:0'):match('^(%d+):(%d+)$')
       if type(there) == 'table' and not there.err:find('^WRONGTYPE') then

@@ -225,10 +225,12 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         }
         Action::Mark { set } => {
             head(b'd', to);
+            let key = request.mark_key.as_deref();
+            to.extend_from_slice(key.map_or("", |key| &key.infix).as_bytes());
             end_of_text(0, to);
             let (mark, life, last) = set.map_or((DoneMark::default(), 0, 0), |set| {
                 // The usual policies evict only keys that have an expiry.
-                let life = if item.guard.may_evict {
+                let life = if item.guard.may_evict && !key.is_some_and(|key| key.always_expires) {
                     0
                 } else {
                     millis(set.ttl).clamp(1, LATEST)

@@ -4,8 +4,10 @@ use std::time::{Duration, SystemTime};
 
 use super::lock_request::{LockRequest, One};
 use crate::error::{AcquireError, RunError};
+use crate::lease::Standing;
 use crate::lease::scoped::run_under;
 use crate::lease::{Lease, LeaseHandle};
+use crate::occurrence::Occurrence;
 use crate::options::{ConfigError, Wait};
 use crate::period::Period;
 
@@ -90,7 +92,7 @@ impl LockRequest<One> {
 
     /// Runs work once in each period of this length, in whichever process comes first: acquires the lock, asks whether the work is
     /// [done](LeaseHandle::is_done) in the period that contains this call, or since, and if not, runs it as [`run`](Self::run)
-    /// does. If it returns `Ok`, marks the period as done in which it began. Returns `None` if the work is done already.
+    /// does. If it returns `Ok`, marks that period as done. Returns `None` if the work is done already.
     ///
     /// Periods are counted from 1970, in UTC: see [`Period`]. Use one length for a resource. The work is run again if it fails, if
     /// the lease is lost, or if the nodes lose the mark with their data. [`min_hold`](Self::min_hold) holds if the work is run.
@@ -115,7 +117,7 @@ impl LockRequest<One> {
     ///
     /// # Cancel safety
     /// As [`run`](Self::run). If the future is dropped after the work, the period may be marked or not.
-    pub async fn run_once_per<F, W, T, E>(mut self, length: Duration, work: F) -> Result<Option<T>, E>
+    pub async fn run_once_per<F, W, T, E>(self, length: Duration, work: F) -> Result<Option<T>, E>
     where
         F: FnOnce(LeaseHandle) -> W,
         W: Future<Output = Result<T, E>>,
@@ -124,6 +126,26 @@ impl LockRequest<One> {
         let period = Period::containing(SystemTime::now(), length)
             .ok_or(AcquireError::Config(ConfigError::Period { length }))
             .map_err(RunError::Acquire)?;
+        self.run_once(period.into(), work).await
+    }
+
+    /// Runs work once for an [`Occurrence`], in whichever process comes first, as [`run_once_per`](Self::run_once_per) does for a
+    /// period. Returns `None` if the work is done already. A [`Doubt`](crate::Doubt) about the period is logged as a warning.
+    ///
+    /// # Errors
+    /// As [`run_once_per`](Self::run_once_per), and [`RunError::NoAttemptLeft`].
+    ///
+    /// # Cancel safety
+    /// As [`run_once_per`](Self::run_once_per).
+    pub async fn run_once<F, W, T, E>(mut self, occurrence: Occurrence, work: F) -> Result<Option<T>, E>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>,
+    {
+        // A caller that asks for another period than the current one means it.
+        let is_current = |now: &SystemTime| occurrence.start() <= Some(*now) && Some(*now) < occurrence.end();
+        let started = Some(SystemTime::now()).filter(is_current);
         let settings = self
             .settings()
             .map_err(AcquireError::Config)
@@ -135,19 +157,32 @@ impl LockRequest<One> {
         let min_hold = std::mem::take(&mut self.options.min_hold);
         let lease = self.acquire_unscoped().await.map_err(RunError::Acquire)?;
         let once = async {
-            if lease.is_done(period).await.map_err(RunError::PeriodUnknown)? {
-                lease.mark_unused();
-                return Ok(None);
+            let standing = lease.begin(&occurrence).await.map_err(RunError::PeriodUnknown)?;
+            let doubt = started.and_then(|started| {
+                let near = occurrence
+                    .near_the_end(started)
+                    .filter(|_| standing == Standing::Done);
+                lease.clock_doubt(&occurrence, started).or(near)
+            });
+            if let Some(doubt) = doubt {
+                tracing::warn!(resource = lease.resource(), %occurrence, "the period is in doubt: {doubt}");
+            }
+            match standing {
+                Standing::Open { .. } => {}
+                Standing::Done => {
+                    lease.mark_unused();
+                    return Ok(None);
+                }
+                Standing::NoAttemptLeft => return Err(RunError::NoAttemptLeft.into()),
             }
             lease
                 .min_hold(min_hold)
                 .map_err(AcquireError::Config)
                 .map_err(RunError::Acquire)?;
-            let period = period.or_later(SystemTime::now());
             let output = run_under(&[lease.handle()], || work(lease.handle()))
                 .await
                 .map_err(RunError::Lost)??;
-            lease.mark_done(period).await.map_err(RunError::NotMarked)?;
+            lease.finish(&occurrence).await.map_err(RunError::NotMarked)?;
             Ok(Some(output))
         };
         let outcome = once.await;

@@ -15,6 +15,7 @@ mod leading;
 mod losing;
 mod manual;
 mod nodes;
+mod occurrences;
 mod options;
 mod overlapping;
 mod periods;

@@ -3,6 +3,7 @@
 mod addresses;
 mod bad_replies;
 mod behaviour;
+mod calendar;
 mod data_loss;
 mod interop;
 mod stores;

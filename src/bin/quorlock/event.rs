@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorlock::change::Step;
 use quorlock::node::Reply;
-use quorlock::{Holder, LeaseHandle, Lost, Period, PeriodError, ReleaseOutcome, Votes};
+use quorlock::{Holder, LeaseHandle, Lost, Occurrence, PeriodError, ReleaseOutcome, Votes};
 use serde_json::Value;
 
 /// How important an event is. The options set the least important that is printed.
@@ -33,10 +33,10 @@ pub(crate) enum Event<'a> {
     Acquired {
         lease: &'a LeaseHandle,
     },
-    /// The period of `--once-per` is done: the command is not run.
+    /// The period or key is done: the command is not run.
     Done {
         resource: &'a str,
-        period: Period,
+        occurrence: &'a Occurrence,
     },
     Started {
         pid: u32,
@@ -69,10 +69,18 @@ pub(crate) enum Event<'a> {
         /// `false` if they belong to another user, so that no signal reached them.
         ours: bool,
     },
+    /// The command has not succeeded, so its period or key is not done.
+    NotDone {
+        resource: &'a str,
+        occurrence: &'a Occurrence,
+        attempts_left: Option<u8>,
+        /// Whether the exit code does not show it.
+        is_unnoticed: bool,
+    },
     /// The command has ended with 0, but no quorum of nodes has marked the period as done.
     NotMarked {
         resource: &'a str,
-        period: Period,
+        occurrence: &'a Occurrence,
         why: &'a PeriodError,
     },
     Released {
@@ -132,7 +140,11 @@ impl Event<'_> {
             | Event::NotStopped { .. }
             | Event::NotMarked { .. } => Weight::Error,
             Event::Released { outcome, .. } if **outcome != ReleaseOutcome::Released => Weight::Warning,
+            Event::NotDone {
+                is_unnoticed: true, ..
+            } => Weight::Error,
             Event::Changing(_)
+            | Event::NotDone { .. }
             | Event::Waiting { .. }
             | Event::Done { .. }
             | Event::Stopped { .. }

@@ -26,12 +26,14 @@ pub(crate) const TABLE: &str = "\
 Exit codes:
   the command's own, or 128+n if signal n ended it. After INT and QUIT, quorlock dies of the same
   signal, so that Ctrl-C also ends the script around it; shells show 128+n. Otherwise:
-    0  the period is done already (--once-per): the command was not run (-E sets another code)
+    0  the period or key is done already (--once-per, --once-for): the command was not run
+       (-E sets another code)
     2  usage error: options, URLs, durations; nothing was done
    69  no quorum of nodes is in reach and gives locks, or --testbed found no server: the command
        was not run
    71  the system refused a process, a pipe or a signal handler
-   75  the lock is held by another client: the command was not run (-E sets another code)
+   75  the lock is held by another client, or all --attempts have begun: the command was not run
+       (-E sets another code)
    78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names),
        or other clients use another list of nodes: the command was not run
    79  the lease was lost, or --max-hold was over: quorlock ended the command, or did not run it

@@ -50,6 +50,7 @@ mod manual;
 mod members;
 mod nested;
 mod nodes;
+mod once;
 mod orphans;
 mod out;
 mod progress;

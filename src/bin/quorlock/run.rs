@@ -1,11 +1,9 @@
 //! `quorlock run`: runs a command under a lock.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use quorlock::testbed::Testbed;
-use quorlock::{Lease, Period, Redlock, ReleaseOutcome};
-use rustix::process::Signal;
-use tokio::time::{Instant, sleep};
+use quorlock::{Lease, Occurrence, Redlock, ReleaseOutcome};
 
 use crate::acquire::acquire;
 use crate::args::Run;
@@ -13,20 +11,16 @@ use crate::command;
 use crate::end::End;
 use crate::event::Event;
 use crate::exit::{self, Failure};
-use crate::format;
 use crate::guard::Guard;
 use crate::locking;
 use crate::nested;
 use crate::nodes::{self, CLEAN_UP, clean_up};
+use crate::once::Due;
 use crate::report::Report;
 use crate::signals::Signals;
-use crate::supervise::{Outcome, Times, start, still_held, supervise};
+use crate::supervise::{Outcome, Times, start, supervise};
 use crate::variables::PERIOD;
 
-/// How long to wait before a period is marked once more.
-const MARK_AGAIN: Duration = Duration::from_millis(200);
-/// For how long.
-const MARK_WITHIN: Duration = Duration::from_secs(10);
 /// As [`CLEAN_UP`], after a release that a quorum has confirmed, or a loss.
 const TIDY_UP: Duration = Duration::from_millis(300);
 
@@ -47,37 +41,24 @@ pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure>
             min = humantime::format_duration(min_hold),
         )));
     }
-    let period = period(&arguments)?;
+    let due = Due::now(&arguments.once, report)?;
+    let due = due.as_ref();
     let mut signals = Signals::for_command()?;
     if !arguments.testbed {
         let urls = nodes::urls(&arguments.nodes)?;
-        return with_nodes(&arguments, &urls, times, period, &mut signals, report).await;
+        return with_nodes(&arguments, &urls, times, due, &mut signals, report).await;
     }
     let work = async |testbed: &Testbed, signals: &mut Signals| {
-        with_nodes(&arguments, &testbed.urls(), times, period, signals, report).await
+        with_nodes(&arguments, &testbed.urls(), times, due, signals, report).await
     };
     nodes::with_testbed(5, None, &mut signals, work).await
-}
-
-/// Returns the current period of `--once-per`, by this host's clock: the one that also starts its scheduled commands.
-fn period(arguments: &Run) -> Result<Option<Period>, Failure> {
-    let Some(length) = arguments.once_per else {
-        return Ok(None);
-    };
-    let current = Period::containing(SystemTime::now(), length);
-    current.map(Some).ok_or_else(|| {
-        let shown = humantime::format_duration(length);
-        Failure::usage(format!(
-            "--once-per {shown} is out of bounds: whole seconds, from 1s to 365days"
-        ))
-    })
 }
 
 async fn with_nodes(
     arguments: &Run,
     urls: &[String],
     times: Times,
-    period: Option<Period>,
+    due: Option<&Due>,
     signals: &mut Signals,
     report: &Report,
 ) -> Result<End, Failure> {
@@ -126,9 +107,14 @@ async fn with_nodes(
         times,
         report,
     };
-    let outcome = match period {
+    let outcome = match due {
         None => held.run_command(None, guard, signals).await,
-        Some(period) => held.once_per(period, guard, signals).await,
+        Some(due) => {
+            let command =
+                async |signals: &mut Signals| held.run_command(Some(&due.occurrence), guard, signals).await;
+            let skipped = arguments.lock.conflict_exit_code;
+            due.run((&lease, times), skipped, signals, report, command).await
+        }
     };
     let lost = match &outcome {
         Ok(outcome) => matches!(outcome, Outcome::Lost { .. }),
@@ -201,69 +187,15 @@ struct Held<'a> {
 }
 
 impl Held<'_> {
-    /// Runs the command unless the period is done, and marks it as done when the command has ended with 0.
-    async fn once_per(
-        &self,
-        period: Period,
-        guard: Guard,
-        signals: &mut Signals,
-    ) -> Result<Outcome, Failure> {
-        let resource = self.lease.resource();
-        let is_done = match signals.or(self.lease.is_done(period)).await {
-            Ok(is_done) => is_done,
-            Err(signal) => return Ok(Outcome::Ended(End::by(signal))),
-        };
-        still_held(self.lease, self.times).await?;
-        let is_done = is_done.map_err(|error| {
-            let what =
-                format!("it is not known whether {resource} is done, so the command was not run: {error}");
-            Failure::new(exit::NO_QUORUM, what)
-        })?;
-        if is_done {
-            self.report.event(&Event::Done { resource, period });
-            let code = self.arguments.lock.conflict_exit_code.unwrap_or(exit::OK);
-            return Ok(Outcome::Ended(End::Code(code)));
-        }
-        // The wait for the lock may have lasted into another period.
-        let period = period.or_later(SystemTime::now());
-        let outcome = self.run_command(Some(period), guard, signals).await?;
-        // A command that was told to end, and ends with 0, may have left work undone.
-        if !matches!(outcome, Outcome::Ended(End::Code(exit::OK))) || signals.told_to_end() {
-            return Ok(outcome);
-        }
-        let signal = self.mark(period, signals).await;
-        Ok(signal.map_or(outcome, |signal| Outcome::Ended(End::by(signal))))
-    }
-
-    /// Marks the period as done. Tries again while the lease is held, for some seconds, or until a signal comes that is meant to
-    /// end this process. Returns an interrupt. The first failure tells the most.
-    async fn mark(&self, period: Period, signals: &mut Signals) -> Option<Signal> {
-        let Held { lease, report, .. } = *self;
-        let (begin, mut first) = (Instant::now(), None);
-        loop {
-            let why = lease.mark_done(period).await.err()?;
-            let why = first.get_or_insert(why);
-            sleep(MARK_AGAIN).await;
-            if signals.told_to_end() || !lease.is_held() || begin.elapsed() > MARK_WITHIN {
-                report.event(&Event::NotMarked {
-                    resource: lease.resource(),
-                    period,
-                    why,
-                });
-                return signals.interrupt();
-            }
-        }
-    }
-
     /// Runs the command.
     async fn run_command(
         &self,
-        period: Option<Period>,
+        occurrence: Option<&Occurrence>,
         guard: Guard,
         signals: &mut Signals,
     ) -> Result<Outcome, Failure> {
         let (arguments, lease) = (self.arguments, self.lease);
-        let period = period.map(|period| format::utc(period.start()));
+        let period = occurrence.map(Occurrence::to_string);
         let mut environment = vec![(PERIOD, period.as_deref())];
         let urls = self.urls.join(",");
         if arguments.testbed {

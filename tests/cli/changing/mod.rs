@@ -109,6 +109,8 @@ async fn tokens_and_marks_move_and_each_client_is_told() {
     let period = Period::containing(SystemTime::now(), Duration::from_secs(365 * 86_400)).unwrap();
     let job = outdated.lock("job").acquire().await.unwrap();
     job.mark_done(period).await.unwrap();
+    let named = quorlock::Occurrence::named("17", Duration::from_secs(3_600)).unwrap();
+    job.finish(&named).await.unwrap();
     let ahead = job.fencing_token().unwrap().get() + 3_600_000_000;
     let _ = job.release().await;
     let others = "for n = 1, 1000 do redis.call('SET', 'quorlock:' .. n .. '#fence', n) end";
@@ -139,6 +141,7 @@ async fn tokens_and_marks_move_and_each_client_is_told() {
 
     let job = early.await.unwrap().unwrap();
     assert!(job.fencing_token().unwrap().get() > ahead && job.is_done(period).await.unwrap());
+    assert_eq!(job.begin(&named).await, Ok(quorlock::Standing::Done));
     gets_no_locks(&outdated).await;
     assert!(matches!(
         builder(old).connect().await,

@@ -31,7 +31,13 @@ async fn an_address_that_swallows_connections_does_not_keep_the_node_out() {
         Some(lost),
         "the system sorts the addresses differently, so this test shows nothing"
     );
-    let redlock = builder(format!("redis://{url}")).connect().await.unwrap();
+    let builder = builder(format!("redis://{url}"));
+    // The default budget of so short a TTL is too short for a busy machine.
+    let redlock = builder
+        .guard_window(Duration::from_secs(60))
+        .connect()
+        .await
+        .unwrap();
     let lease = redlock.lock("job").try_acquire().await.unwrap();
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }

@@ -220,3 +220,17 @@ async fn a_clock_a_century_ahead_does_not_take_a_resource_away_from_the_others()
     let honest = connect(&testbed).await;
     let _ = honest.lock("r").acquire().await.unwrap().release().await;
 }
+
+/// Each proxy is another spelling of the node, so each client's registration may meet a list that its look has not seen.
+#[tokio::test]
+async fn a_client_that_other_lists_keep_overtaking_looks_again_soon() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let clients = (0..60).map(async |number| {
+        let (proxy, _) = lying_proxy(&testbed, b"", Afterwards::GoOn).await;
+        tokio::time::sleep(Duration::from_millis(number)).await;
+        (unguarded([proxy.url()]).connect().await.map(drop), proxy)
+    });
+    for (connected, _) in join_all(clients).await {
+        connected.unwrap();
+    }
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use quorlock::DetachedLease;
 
+use super::once::Once;
 use super::times::duration;
 use super::{Existing, LockTimes, Locking, Nodes, OTHER_NODES};
 use crate::exit::{self, Failure};
@@ -47,11 +48,8 @@ pub(crate) struct Run {
     /// Keep the lock for at least this time, at most the TTL, however short the command is. quorlock does not wait for it
     #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = duration)]
     pub(crate) min_hold: Duration,
-    /// Run the command only if no run that began in the current period of this length has ended with code 0. From 1s to
-    /// 365days. Periods are counted in UTC: 24h is a day. QUORLOCK_PERIOD contains its first moment. If the period is done, exits
-    /// with 0, or the code of -E
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) once_per: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) once: Once,
     #[command(flatten)]
     pub(crate) job: Supervised,
 }

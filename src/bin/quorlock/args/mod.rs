@@ -2,6 +2,7 @@
 
 mod holding;
 mod members;
+mod once;
 mod operating;
 mod shared;
 mod shell;
@@ -15,6 +16,7 @@ use clap::{ArgAction, Args, Parser, Subcommand};
 
 pub(crate) use holding::{Acquire, Extend, Handle, Hold, Lead, Recipient, Release, Run, Supervised};
 pub(crate) use members::{Init, Members, MembersAction, Window};
+pub(crate) use once::{Once, Per};
 pub(crate) use operating::{Break, Doctor, Locks, Show, Status};
 pub(crate) use shared::{Existing, Inspected, Locking, Nodes};
 pub(crate) use shell::{Completions, Man};

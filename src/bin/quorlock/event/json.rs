@@ -32,15 +32,24 @@ impl Event<'_> {
                 "valid_ms": millis(lease.remaining()), "valid_until": at(lease.deadline()),
                 "attempts": lease.attempts(), "wait_ms": millis(lease.waited()),
             }),
-            Event::Done { resource, period } => {
-                json!({"event": "done", "resource": resource, "until": time(period.end())})
-            }
+            Event::Done { resource, occurrence } => json!({
+                "event": "done", "resource": resource, "occurrence": occurrence.to_string(), "until": occurrence.end().map(time),
+            }),
+            Event::NotDone {
+                resource,
+                occurrence,
+                attempts_left,
+                ..
+            } => json!({
+                "event": "not_done", "resource": resource, "occurrence": occurrence.to_string(), "attempts_left": attempts_left,
+            }),
             Event::NotMarked {
                 resource,
-                period,
+                occurrence,
                 why,
             } => json!({
-                "event": "not_marked", "resource": resource, "until": time(period.end()), "detail": why.to_string(),
+                "event": "not_marked", "resource": resource, "occurrence": occurrence.to_string(),
+                "until": occurrence.end().map(time), "detail": why.to_string(),
             }),
             Event::Started { pid } => json!({"event": "started", "pid": pid}),
             Event::Renewed { resource, valid } => json!({

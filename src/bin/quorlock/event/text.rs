@@ -1,5 +1,7 @@
 //! Events for people.
 
+use std::time::SystemTime;
+
 use std::time::{Duration, Instant};
 
 use quorlock::change::Step;
@@ -51,19 +53,37 @@ impl Event<'_> {
                 );
                 return lines;
             }
-            Event::Done { resource, period } => {
-                format!(
-                    "{resource} is done until {}: the command was not run",
-                    utc(period.end())
-                )
+            Event::Done { resource, occurrence } => {
+                match occurrence.end().filter(|end| *end > SystemTime::now()) {
+                    Some(end) => format!("{resource} is done until {}: the command was not run", utc(end)),
+                    None => format!("{resource} is done for {occurrence}: the command was not run"),
+                }
+            }
+            Event::NotDone {
+                resource,
+                occurrence,
+                attempts_left,
+                is_unnoticed,
+            } => {
+                let why = if *is_unnoticed {
+                    ", because its command was told to end"
+                } else {
+                    ""
+                };
+                let next = match attempts_left {
+                    None => "another run may try".to_owned(),
+                    Some(0) => "no attempt is left".to_owned(),
+                    Some(1) => "1 attempt is left".to_owned(),
+                    Some(left) => format!("{left} attempts are left"),
+                };
+                format!("{resource} is not done for {occurrence}{why}: {next}")
             }
             Event::NotMarked {
                 resource,
-                period,
+                occurrence,
                 why,
             } => format!(
-                "{resource} is done until {}, but this could not be noted, so another run may repeat it: {why}",
-                utc(period.end())
+                "{resource} has run for {occurrence}, but this could not be noted, so another run may repeat it: {why}"
             ),
             Event::Started { pid } => format!("started the command, pid {pid}"),
             Event::Renewed { resource, valid } => format!("renewed {resource}, valid {}", short(*valid)),

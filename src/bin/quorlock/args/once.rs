@@ -1,0 +1,62 @@
+//! The options that let a command run once.
+
+use std::num::NonZeroU8;
+use std::time::Duration;
+
+use clap::Args;
+use quorlock::CalendarUnit;
+
+use super::times::duration;
+
+/// For which occurrence a command runs, and how often it is tried.
+#[derive(Debug, Args)]
+pub(crate) struct Once {
+    /// Run the command only if no run that was started in the current period has ended with code 0: day, week, month or year of the
+    /// calendar; or a length from 1s to 365days, counted from 1970 in UTC. QUORLOCK_PERIOD names the period. If it is done, exits
+    /// with 0, or the code of -E
+    #[arg(long, value_name = "PERIOD", value_parser = Per::parse)]
+    pub(crate) once_per: Option<Per>,
+    /// The time zone of --once-per day, week, month or year, such as Europe/Berlin [default: this host's]
+    #[arg(long, value_name = "ZONE")]
+    pub(crate) tz: Option<String>,
+    /// As --once-per, for the occurrence that your scheduler calls KEY: its scheduled time, or the number of a pipeline
+    #[arg(long, value_name = "KEY")]
+    pub(crate) once_for: Option<String>,
+    /// How long the nodes remember a key of --once-for [default: 7days]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) remember: Option<Duration>,
+    /// Start the command at most N times (1 to 255) for a period or key, on all hosts together. With 1, it runs at most once
+    /// [default: until it succeeds]
+    #[arg(long, value_name = "N", value_parser = attempts)]
+    pub(crate) attempts: Option<NonZeroU8>,
+}
+
+/// The periods of `--once-per`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Per {
+    Calendar(CalendarUnit),
+    Length(Duration),
+}
+
+impl Per {
+    fn parse(text: &str) -> Result<Per, String> {
+        Ok(Per::Calendar(
+            match text.trim().trim_start_matches('@').to_lowercase().as_str() {
+                "day" | "daily" => CalendarUnit::Day,
+                "week" | "weekly" => CalendarUnit::Week,
+                "month" | "monthly" => CalendarUnit::Month,
+                "year" | "yearly" | "annually" => CalendarUnit::Year,
+                word if word.chars().all(char::is_alphabetic) => {
+                    return Err("use day, week, month or year, or a length such as 1h".to_owned());
+                }
+                _ => return duration(text).map(Per::Length),
+            },
+        ))
+    }
+}
+
+fn attempts(text: &str) -> Result<NonZeroU8, String> {
+    text.trim()
+        .parse()
+        .map_err(|_| "use a number from 1 to 255".to_owned())
+}

@@ -1,0 +1,160 @@
+//! `run --once-per day`, `--once-for` and `--attempts`: no run is lost, and none is skipped for a wrong reason.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use common::tell;
+use tokio::time::sleep;
+
+use crate::support::{Running, finish, holder, text, with};
+use crate::testbed;
+
+/// Returns the exit code, what the command printed, and what quorlock said.
+async fn run(urls: &[String], options: &[&str], script: &str) -> (i32, String, String) {
+    let command = [&["run"], options, &["job", "--", "sh", "-c", script]].concat();
+    let output = finish(with(urls, &command)).await;
+    (
+        output.status.code().unwrap(),
+        text(&output.stdout),
+        text(&output.stderr),
+    )
+}
+
+const SHOW: &str = "echo $QUORLOCK_PERIOD";
+
+#[tokio::test]
+async fn each_key_has_one_run_in_any_order() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    for (key, runs) in [
+        ("41", true),
+        ("43", true),
+        ("42", true),
+        ("41", false),
+        ("43", false),
+    ] {
+        let (code, printed, said) = run(&urls, &["--once-for", key], SHOW).await;
+        assert_eq!((code, printed.trim()), (0, if runs { key } else { "" }), "{said}");
+        assert_eq!(
+            said.contains(&format!("job is done for {key}: the command was not run")),
+            !runs,
+            "{said}"
+        );
+    }
+    // There is no end to such keys, so they expire also where other marks do not.
+    let node = &testbed.nodes()[0];
+    tell(
+        node,
+        &[
+            "CONFIG",
+            "SET",
+            "maxmemory",
+            "1gb",
+            "maxmemory-policy",
+            "volatile-lru",
+        ],
+    )
+    .await;
+    assert_eq!(
+        run(&urls, &["--once-for=a#b", "--remember=1h"], SHOW).await.1,
+        "a#b\n"
+    );
+    let left = tell(node, &["TTL", "quorlock:job#for:a%23b#done#done"]).await;
+    assert!((3_000..=3_600).contains(&left.as_int().unwrap()), "{left:?}");
+    let listed = finish(with(&urls, &["locks", "--leaked"])).await;
+    assert!(
+        listed.status.success() && !text(&listed.stdout).contains("#for"),
+        "{listed:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_period_of_the_calendar_and_one_of_a_length_leave_each_other_alone() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    let (year, length) = (
+        &["--once-per=Yearly", "--tz=Pacific/Fiji"][..],
+        &["--once-per=365days"][..],
+    );
+    for (options, printed) in [(year, 5), (length, 21), (year, 0), (length, 0)] {
+        let ran = run(&urls, options, SHOW).await;
+        assert_eq!((ran.0, ran.1.len()), (0, printed), "{ran:?}");
+    }
+}
+
+#[tokio::test]
+async fn attempts_are_bounded_and_each_host_is_told() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    for once in ["--once-for=7", "--once-per=year", "--once-per=365days"] {
+        for (code, printed, told) in [
+            (3, "x\n", "1 attempt is left"),
+            (3, "x\n", "no attempt is left"),
+            (75, "", "all its attempts"),
+        ] {
+            let ran = run(&urls, &[once, "--attempts=2"], "echo x; exit 3").await;
+            assert!(
+                (ran.0, &*ran.1) == (code, printed) && ran.2.contains(told),
+                "{once}: {ran:?}"
+            );
+        }
+        for printed in ["x\n", ""] {
+            let ran = run(&urls, &[once, "--attempts=3"], "echo x").await;
+            assert_eq!((ran.0, &*ran.1), (0, printed), "{once}: {ran:?}");
+        }
+    }
+    // An attempt counts before its command begins.
+    let at_most_once = ["--once-for=8", "--attempts=1", "--ttl=2s", "--wait=30s"];
+    assert_eq!(run(&urls, &at_most_once, "echo x").await.1, "x\n");
+    let at_most_once = ["--once-for=9", "--attempts=1", "--ttl=2s", "--wait=30s"];
+    let script = ["job", "--", "sh", "-c", "echo up; read line"];
+    let mut first = Running::start(with(&urls, &[&["run"], &at_most_once[..], &script].concat()));
+    assert_eq!(first.line().await, "up");
+    first.signal(rustix::process::Signal::KILL);
+    assert_eq!(run(&urls, &at_most_once, "echo x").await.0, 75);
+}
+
+#[tokio::test]
+async fn a_run_counts_for_the_period_in_which_it_was_started() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    let mut holder = holder(&urls, "job").await;
+    let command = [
+        "run",
+        "--json",
+        "--once-per=1s",
+        "--wait=forever",
+        "job",
+        "--",
+        "sh",
+        "-c",
+        SHOW,
+    ];
+    let mut late = Running::start(with(&urls, &command));
+    late.event("waiting").await;
+    let waits = SystemTime::now();
+    sleep(Duration::from_secs(2)).await;
+    holder.close_input();
+    let period = humantime::parse_rfc3339(&late.line().await).unwrap();
+    assert!(UNIX_EPOCH < period && period <= waits, "{period:?} {waits:?}");
+}
+
+#[tokio::test]
+async fn what_can_lose_a_run_is_said_also_under_quiet() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    for (options, code, told) in [
+        (&["--once-per=1month"][..], 0, "use --once-per month"),
+        (&["--once-per=1year"], 2, "use --once-per year"),
+        (&["--once-per=fortnight"], 2, "day, week, month or year"),
+        (&["--once-per=day", "--tz=CEST"], 2, "such as Europe/Berlin"),
+        (&["--once-per=24h", "--tz=UTC"], 2, "--tz needs"),
+        (&["--once-per=day", "--once-for=1"], 2, "either"),
+        (&["--once-for="], 2, "is empty"),
+        (&["--once-for=$(SCHEDULED)"], 2, "not expanded"),
+        (&["--once-for=1", "--attempts=0"], 2, "1 to 255"),
+        (&["--attempts=1"], 2, "--attempts needs"),
+    ] {
+        let ran = run(&urls, &[&["-q"], options].concat(), "true").await;
+        assert!(ran.0 == code && ran.2.contains(told), "{options:?}: {ran:?}");
+    }
+}

@@ -1,0 +1,72 @@
+//! Years of scheduled jobs on a simulated clock: each period has one run.
+
+use std::error::Error;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use jiff::civil::{Date, Weekday, date};
+use jiff::{Span, ToSpan};
+use quorlock::testbed::Testbed;
+use quorlock::{Calendar, CalendarUnit, Redlock};
+
+/// With the hour of each job: at 18:00 in Chicago it is midnight in UTC, 02:00 is skipped or repeated in Berlin and on Lord Howe
+/// Island (by half an hour), and so is midnight in Santiago.
+const ZONES: [(&str, i8); 5] = [
+    ("America/Chicago", 18),
+    ("Europe/Berlin", 2),
+    ("Australia/Lord_Howe", 2),
+    ("America/Santiago", 0),
+    ("Asia/Kathmandu", 23),
+];
+
+/// Starts the job on each host on each of its days, and asserts that the first host alone runs it.
+async fn schedule(
+    hosts: &[Redlock],
+    (zone, hour): (&str, i8),
+    unit: CalendarUnit,
+    days: impl Iterator<Item = Date>,
+) -> usize {
+    let (calendar, mut periods) = (Calendar::new(unit, zone).unwrap(), 0);
+    for day in days {
+        let due = SystemTime::try_from(day.at(hour, 0, 0, 0).in_tz(zone).unwrap()).unwrap();
+        for (host, late) in hosts.iter().zip([0, 2, 40]) {
+            let period = calendar.containing(due + Duration::from_secs(late)).unwrap();
+            let lock = host.lock(format!("{zone} {unit:?}")).forever();
+            let ran = lock.run_once(period, async |_| Ok::<_, Box<dyn Error>>(())).await;
+            assert_eq!(
+                ran.unwrap().is_some(),
+                late == 0,
+                "{zone}, {unit:?} of {day}, {late} s late"
+            );
+        }
+        periods += 1;
+    }
+    periods
+}
+
+/// `QUORLOCK_YEARS` sets the years.
+#[tokio::test]
+async fn each_period_has_one_run() {
+    let years: i64 = std::env::var("QUORLOCK_YEARS").map_or(1, |years| years.parse().unwrap());
+    let testbed = Testbed::builder().nodes(1).arg("appendonly", "no");
+    let testbed = testbed.start().await.unwrap();
+    let hosts = join_all([(); 3].map(|()| common::connect(&testbed))).await;
+    let first = date(2036, 1, 1);
+    let every = |from: Date, step: Span| {
+        from.series(step)
+            .take_while(move |day| *day < first + years.years())
+    };
+    let sunday = first.nth_weekday(1, Weekday::Sunday).unwrap();
+    let jobs = ZONES.iter().flat_map(|zone| {
+        [
+            (CalendarUnit::Day, every(first, 1.day())),
+            (CalendarUnit::Week, every(sunday, 1.week())),
+            (CalendarUnit::Month, every(first, 1.month())),
+        ]
+        .map(|(unit, days)| schedule(&hosts, *zone, unit, days))
+    });
+    let periods: usize = join_all(jobs).await.into_iter().sum();
+    assert!(periods >= 5 * (365 + 52 + 12) * years as usize, "{periods}");
+    // Each job has a counter and eight marks.
+    assert!(common::keys(&testbed.nodes()[0]).await < 15 * 9 + 10);
+}
