@@ -182,14 +182,16 @@ impl Members {
             let started = Instant::now();
             let looking = self.looking.lock().await;
             // After a shutdown, leases go on, and other clients must still know of this one.
-            if !self.closed.is_cancelled() || self.clock.has_leases() {
-                self.register(&set).await;
-            }
+            let is_needed = !self.closed.is_cancelled() || self.clock.has_leases();
+            let was_overtaken = is_needed && self.register(&set).await;
             drop(looking);
             let measure = |node: &Member| node.pipeline.measure(self.rules.guard(self.stored()));
             self.roster().nodes.iter().for_each(measure);
             // Two to four times in a period, so that one look may fail or take long.
-            let pause = self.period().mul_f64(0.25 + fastrand::f64() / 4.0);
+            let mut pause = self.period().mul_f64(0.25 + fastrand::f64() / 4.0);
+            if was_overtaken {
+                pause = pause.min(started.elapsed() + Duration::from_millis(fastrand::u64(50..250)));
+            }
             // A new list gives locks only after another look.
             let settling = lock(&self.membership).settles_in(self.clock.now());
             let settling = settling.filter(|left| !left.is_zero());
@@ -233,8 +235,9 @@ impl Members {
         }
     }
 
-    /// Registers the present list on all connected nodes, and decides whether their votes count.
-    async fn register(&self, set: &Weak<NodeSet>) {
+    /// Registers the present list on all connected nodes, and decides whether their votes count. Returns whether other clients' lists
+    /// kept coming in between on a node, so that nothing was decided for it.
+    async fn register(&self, set: &Weak<NodeSet>) -> bool {
         let (started, roster) = (self.clock.now(), self.roster());
         let addresses = roster.nodes.iter().map(|node| node.address().clone());
         lock(&self.membership).set_nodes(addresses, roster.agreed.clone());
@@ -271,7 +274,7 @@ impl Members {
             // The next look begins at once, with the new nodes.
             if !Arc::ptr_eq(&roster, &self.roster()) {
                 lock(&self.membership).abandon(was_stopped);
-                return;
+                return false;
             }
             // A node that has not answered is left for the next look.
             asked.retain(|(number, _)| answers.iter().any(|answer: &LookAnswer| answer.number == *number));
@@ -291,6 +294,7 @@ impl Members {
         // First, because a client may end as soon as it knows that the guard has begun.
         self.keep_set_records(&roster, &links, &view, &mut answers).await;
         let decisions = lock(&self.membership).decide(started, self.clock.now(), &view, &connected, &answers);
+        let was_overtaken = decisions.len() < answers.len();
         for (number, decision) in decisions {
             let pipeline = &roster.nodes[number].pipeline;
             match decision {
@@ -310,6 +314,7 @@ impl Members {
             )
             .await;
         }
+        was_overtaken
     }
 
     fn registration(&self, act: Act, view: &View) -> Registration {

@@ -1,7 +1,7 @@
 //! A lying node is reported with the right fault, and counts again once it answers correctly.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
@@ -221,16 +221,23 @@ async fn a_clock_a_century_ahead_does_not_take_a_resource_away_from_the_others()
     let _ = honest.lock("r").acquire().await.unwrap().release().await;
 }
 
-/// Each proxy is another spelling of the node, so each client's registration may meet a list that its look has not seen.
+/// A node adds no list while it has one that the client's look has not seen. In a burst of clients, that can happen again and again.
+/// Its regular looks, seconds apart, would outlast the time to connect.
 #[tokio::test]
 async fn a_client_that_other_lists_keep_overtaking_looks_again_soon() {
     let testbed = Testbed::start(1).await.unwrap();
-    let clients = (0..60).map(async |number| {
-        let (proxy, _) = lying_proxy(&testbed, b"", Afterwards::GoOn).await;
-        tokio::time::sleep(Duration::from_millis(number)).await;
-        (unguarded([proxy.url()]).connect().await.map(drop), proxy)
-    });
-    for (connected, _) in join_all(clients).await {
-        connected.unwrap();
-    }
+    let refused = Arc::new(AtomicUsize::new(0));
+    let count = refused.clone();
+    let overtaken = move |truth: &Value| match truth.clone() {
+        Value::List(kind, mut parts)
+            if parts.len() == 6 && parts[0] == Value::Int(1) && count.fetch_add(1, SeqCst) < 80 =>
+        {
+            parts[0] = Value::Int(0);
+            ForgedReply::says(Value::List(kind, parts).write())
+        }
+        truth => ForgedReply::says(truth.write()),
+    };
+    let proxy = LyingProxy::start(testbed.nodes()[0].direct_addr(), Box::new(overtaken)).await;
+    unguarded([proxy.url()]).connect().await.unwrap();
+    assert!(refused.load(SeqCst) > 80);
 }
