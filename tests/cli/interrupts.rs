@@ -204,6 +204,11 @@ async fn a_dash_script_ends_on_an_interrupt_that_the_command_catches() {
         );
         free(&testbed).await;
     }
+    // Nor is an INT that the command sends to its own group, as `timeout -s INT` does.
+    let script = "$LOCK sh -c 'trap : INT; echo ready; read -r _; sleep 1; kill -INT 0'; echo after";
+    let script = ["dash", "-c", script].map(str::to_owned);
+    let (status, shown) = on_a_terminal(&testbed, &quorlock, &script, "\n").await;
+    assert!(status.success() && shown.contains("after"), "{shown}");
 }
 
 #[tokio::test]

@@ -152,6 +152,8 @@ async fn what_can_lose_a_run_is_said_also_under_quiet() {
         (&["--once-for="], 2, "is empty"),
         (&["--once-for=$(SCHEDULED)"], 2, "not expanded"),
         (&["--once-for=1", "--attempts=0"], 2, "1 to 255"),
+        (&["--tz=UTC"], 2, "--tz needs"),
+        (&["--once-per=day", "--remember=1h"], 2, "--remember needs"),
         (&["--attempts=1"], 2, "--attempts needs"),
     ] {
         let ran = run(&urls, &[&["-q"], options].concat(), "true").await;

@@ -60,6 +60,30 @@ async fn after_a_signal_the_lock_is_kept_until_the_workers_have_ended() {
 }
 
 #[tokio::test]
+async fn a_worker_that_is_orphaned_after_the_signal_gets_it_too() {
+    let testbed = testbed().await;
+    let inner = r#"sh -c 'trap "sleep 0.5; exit" TERM; setsid sh -c "echo \$\$; exec sleep 600" & wait'"#;
+    let (running, worker) = start(&testbed, &["run"], inner).await;
+    running.signal(Signal::TERM);
+    assert_eq!(running.end().await.0, Some(143));
+    assert!(!alive(worker));
+}
+
+#[tokio::test]
+async fn a_process_in_the_background_may_queue_for_the_lock_that_it_runs_under() {
+    let testbed = testbed().await;
+    let script = format!("{TOOL} run --wait 1m r -- echo next & read -r _; true");
+    let mut running = Running::start(with(&testbed.urls(), &["run", "r", "--", "sh", "-c", &script]));
+    while !running
+        .said()
+        .await
+        .contains("held by the quorlock that runs this command")
+    {}
+    running.close_input();
+    assert_eq!(running.line().await, "next");
+}
+
+#[tokio::test]
 async fn a_command_that_ends_by_itself_may_leave_a_daemon() {
     let testbed = testbed().await;
     let (running, daemon) = start(&testbed, &["run"], "setsid sleep 600 >&- & echo $!").await;

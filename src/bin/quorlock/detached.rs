@@ -51,7 +51,13 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
         report,
     );
     let end = match signals
-        .or(nested::refuse(&redlock, &arguments.resource, acquiring))
+        .or(nested::refuse(
+            &redlock,
+            &arguments.resource,
+            locking::wait(&arguments.lock).wait,
+            report,
+            acquiring,
+        ))
         .await
     {
         Ok(Ok(lease)) => give_out(&redlock, lease, arguments.export, report).await,

@@ -221,7 +221,7 @@ Exit codes:
    71  the page could not be printed, or a file could not be written";
 
 /// Why the tool exits with a code that is not the command's.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
     /// One line: what happened, and what to do.

@@ -19,6 +19,8 @@ pub(crate) struct Family {
     began: u64,
     /// The processes of the last search, with their starts. They stay members when their parents end.
     known: BTreeSet<(i32, u64)>,
+    /// The groups of orphans that have had TERM. What they start after that is their clean-up.
+    terminated: BTreeSet<i32>,
 }
 
 /// A process, as `/proc/<pid>/stat` describes it.
@@ -44,6 +46,7 @@ impl Family {
             guard: guard.try_into().unwrap_or_default(),
             began: command.map_or(u64::MAX, |command| command.began),
             known: BTreeSet::new(),
+            terminated: BTreeSet::new(),
         }
     }
 
@@ -88,14 +91,36 @@ impl Family {
 
     /// Sends `signal` to the orphans outside the group, and to their groups. Other processes have a parent to tell them.
     pub(crate) fn signal_orphans(&mut self, signal: Signal) {
-        let members = self.search();
+        for member in self.orphans() {
+            if signal == Signal::TERM {
+                self.terminated.insert(member.group);
+            }
+            member.signal(signal);
+        }
+    }
+
+    /// Sends TERM to those of them that have not had it. A process may be orphaned at any time.
+    pub(crate) fn terminate_new_orphans(&mut self) {
+        let had_it = self.terminated.clone();
+        for member in self
+            .orphans()
+            .iter()
+            .filter(|member| !had_it.contains(&member.group))
+        {
+            self.terminated.insert(member.group);
+            member.signal(Signal::TERM);
+            member.signal(Signal::CONT);
+        }
+    }
+
+    fn orphans(&mut self) -> Vec<Process> {
+        let mut members = self.search();
         let orphans = members
             .iter()
             .filter(|member| self.is_adopted(member) && !self.is_in_group(member));
         let groups: BTreeSet<i32> = orphans.map(|orphan| orphan.group).collect();
-        for member in members.iter().filter(|member| groups.contains(&member.group)) {
-            member.signal(signal);
-        }
+        members.retain(|member| groups.contains(&member.group));
+        members
     }
 
     /// Returns all members, zombies included.

@@ -67,7 +67,7 @@ async fn connected(
         () = &mut closed => {
             return Err(Failure::usage("standard input ended before the lock was acquired: keep it open for as long as the lock is needed"));
         }
-        lease = signals.or(nested::refuse(redlock, resource, acquiring)) => match lease {
+        lease = signals.or(nested::refuse(redlock, resource, locking::wait(&arguments.lock).wait, report, acquiring)) => match lease {
             Ok(lease) => lease.map_err(|failure| locking::not_acquired(failure, &arguments.lock))?,
             Err(signal) => return Ok(End::by(signal)),
         },

@@ -8,7 +8,7 @@ use crate::exit::{self, Failure};
 use crate::report::Report;
 use crate::{nodes, out, question};
 
-const QUESTION: &str = "Emptied nodes look like new ones, and a lock that they have forgotten would get a second holder.\n\
+const QUESTION: &str = "Restarted or emptied nodes can look like new ones, and a lock that they have forgotten would get a second holder.\n\
     Are these nodes new, so that no lock was ever taken on them? [y/N] ";
 
 pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure> {

@@ -42,6 +42,8 @@ pub(crate) struct Job {
     witness: Option<Witness>,
     /// Whether the terminal has sent Ctrl-C to the command. Known once the command is reaped.
     interrupted: bool,
+    /// Whether the processes that the command has left were told to end.
+    is_ending: bool,
     /// Each signal that was passed on, once.
     forwarded: Vec<Signal>,
     children: unix::Signal,
@@ -91,6 +93,7 @@ impl Job {
             family: Family::of(group, getpid(), guard.pid()),
             witness: terminal.as_ref().and_then(|_| Witness::start(group)),
             interrupted: false,
+            is_ending: false,
             forwarded: Vec::new(),
             recipient,
             guard,
@@ -160,7 +163,8 @@ impl Job {
         if !self.was_terminated() || self.recipient == Recipient::Command {
             self.signal(Signal::TERM);
         }
-        self.family.signal_orphans(Signal::TERM);
+        self.is_ending = true;
+        self.family.terminate_new_orphans();
         self.family.signal(Signal::CONT); // a suspended process does not handle TERM
     }
 
@@ -298,6 +302,9 @@ impl Job {
     async fn gone(&mut self) {
         while self.family.is_running() {
             orphans::reap();
+            if self.is_ending {
+                self.family.terminate_new_orphans();
+            }
             // No shell knows these processes, so none would resume them after Ctrl-Z.
             if self.terminal.is_some() {
                 self.signal(Signal::CONT);

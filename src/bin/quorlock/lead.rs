@@ -6,7 +6,7 @@ use quorlock::{Election, ElectionState, Leadership, Redlock};
 use tokio::time::sleep;
 
 use crate::acquire::not_acquired;
-use crate::args::{Lead, Supervised};
+use crate::args::{Lead, Supervised, Wait};
 use crate::end::End;
 use crate::event::{Event, Weight};
 use crate::exit::{self, Failure};
@@ -69,7 +69,13 @@ impl Candidate<'_> {
             // The guard gets ready during the campaign.
             let guard = Guard::start(self.times.kill_after)?;
             let leadership = match signals
-                .or(nested::refuse(self.redlock, self.name, self.stand_by()))
+                .or(nested::refuse(
+                    self.redlock,
+                    self.name,
+                    Some(Wait::Forever),
+                    self.report,
+                    self.stand_by(),
+                ))
                 .await
             {
                 Ok(leadership) => leadership?,

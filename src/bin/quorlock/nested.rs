@@ -1,14 +1,15 @@
 //! Notices a command that asks for the lock under which it runs, and would wait for itself.
 
-use std::pin::pin;
-
 use futures_util::FutureExt;
 use quorlock::{LeaseHandle, LockStatus, Redlock};
 use serde_json::json;
 
+use crate::args::Wait;
+use crate::event::{Event, Weight};
 use crate::exit::{self, Failure};
 use crate::format::millis;
 use crate::holder;
+use crate::report::Report;
 use crate::variables::HOLDERS;
 
 /// Returns the value of [`HOLDERS`] for the command of this lease.
@@ -18,21 +19,35 @@ pub(crate) fn holders(lease: &LeaseHandle) -> String {
     all.join(" ")
 }
 
-/// Returns the result of `acquiring`, unless the lock is held for a command around this process.
+/// Returns the result of `acquiring`, and says at once if the lock is held for a command around this process. An endless wait is then
+/// refused. One with a limit goes on: this process may be in the background, and queue for the end of that command.
 pub(crate) async fn refuse<T>(
     redlock: &Redlock,
     resource: &str,
+    wait: Option<Wait>,
+    report: &Report,
     acquiring: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let mut refusal = pin!(refusal(redlock, resource).fuse());
-    let mut is_checked = false;
+    let refusal = refusal(redlock, resource).shared();
+    let at_once = async {
+        let failure = refusal.clone().await?;
+        if let Some(Wait::Within(_)) = wait {
+            let text = &format!(
+                "{resource} is held by the quorlock that runs this command, and is not free before that has ended"
+            );
+            let weight = Weight::Warning;
+            report.event(&Event::Log { weight, text });
+            return None;
+        }
+        Some(failure)
+    };
     let acquired = tokio::select! {
         biased;
-        Some(failure) = (&mut refusal).inspect(|_| is_checked = true) => return Err(failure),
+        Some(failure) = at_once => return Err(failure),
         acquired = acquiring => acquired,
     };
     match acquired {
-        Err(failure) if failure.code == exit::HELD && !is_checked => Err(refusal.await.unwrap_or(failure)),
+        Err(failure) if failure.code == exit::HELD => Err(refusal.await.unwrap_or(failure)),
         acquired => acquired,
     }
 }

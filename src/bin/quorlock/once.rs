@@ -44,6 +44,12 @@ impl Due {
                     "--tz needs --once-per day, week, month or year: a length is counted in UTC",
                 ));
             }
+            (None, _) if once.tz.is_some() => {
+                return Err(Failure::usage("--tz needs --once-per day, week, month or year"));
+            }
+            (_, None) if once.remember.is_some() => {
+                return Err(Failure::usage("--remember needs --once-for"));
+            }
             (None, None) => return Ok(None),
             (None, Some(key)) => Occurrence::named(key, once.remember.unwrap_or(REMEMBER)),
             (Some(Per::Length(length)), None) => Ok(period(started, length, report)?.into()),
@@ -110,7 +116,7 @@ impl Due {
                 resource,
                 occurrence,
                 attempts_left,
-                is_unnoticed: has_succeeded,
+                is_unnoticed: has_succeeded || matches!(outcome, Ok(Outcome::Ended(End::Caught(exit::OK)))),
             });
             return outcome;
         }

@@ -78,6 +78,8 @@ async fn with_nodes(
         .or(nested::refuse(
             &redlock,
             &arguments.resource,
+            locking::wait(&arguments.lock).wait,
+            report,
             lock(arguments, &redlock, report),
         ))
         .await

@@ -22,7 +22,10 @@ const TTL: Duration = Duration::from_secs(16);
 async fn lying_proxy(testbed: &Testbed, said: &[u8], then: Afterwards) -> (LyingProxy, Arc<AtomicBool>) {
     let lying = Arc::new(AtomicBool::new(false));
     let (lies, said) = (lying.clone(), said.to_vec());
-    let forge_reply = move |truth: &Value| match lies.load(SeqCst) {
+    // A look that hears of a cluster closes the connection, and a lock behind it would get no reply at all.
+    let spares_looks = said.starts_with(b"-MOVED") || said.starts_with(b"-ASK");
+    let is_lock = |truth: &Value| matches!(truth, Value::List(_, parts) if parts.len() == 2);
+    let forge_reply = move |truth: &Value| match lies.load(SeqCst) && (!spares_looks || is_lock(truth)) {
         true => ForgedReply {
             bytes: said.clone(),
             then,
