@@ -23,7 +23,7 @@ const IMPURE: [&str; 14] = [
 ];
 
 /// The folders and files of `src/`, from top to bottom. Each one imports only from rows below its own.
-const ROWS: [&[&str]; 11] = [
+const ROWS: [&[&str]; 12] = [
     &["builder", "simulation"],
     &["redlock", "change"],
     &["acquire"],
@@ -32,7 +32,8 @@ const ROWS: [&[&str]; 11] = [
     &["error", "round", "clients"],
     &["votes", "context", "redis"],
     &["doctor"],
-    &["node", "options", "fence_gate", "sql"],
+    &["node", "options", "fence_gate", "sql", "calendar"],
+    &["occurrence"],
     &["period"],
     &["protocol", "sys"],
 ];
