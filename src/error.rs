@@ -17,7 +17,7 @@ fn tries(attempts: u32, waited: Duration) -> String {
 }
 
 fn advice(votes: &Votes) -> &'static str {
-    match !votes.out_of_reach() && votes.any_fault(|fault| matches!(fault, Fault::Restarted { .. })) {
+    match !votes.out_of_reach() && votes.any_fault(Fault::is_restart_guard) {
         true => "; wait for them with Redlock::ready, or run `quorlock init` if they are new",
         false => "",
     }

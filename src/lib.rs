@@ -52,12 +52,11 @@ pub use fence_gate::{FenceGate, StaleToken};
 /// The client library, for [`NodeConfig::from_fred`].
 pub use fred;
 pub use inspect::{ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection};
-pub use lease::Standing;
 pub use lease::leadership::Leadership;
 pub use lease::multi::{MultiLease, MultiLeaseHandle};
 pub use lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
 pub use node::{ClientId, ClientInfo, Counter, Holder, KeyState, KeyValue};
-pub use occurrence::{Doubt, Occurrence, OccurrenceError};
+pub use occurrence::{Doubt, Occurrence, OccurrenceError, Standing};
 pub use options::{
     Backoff, ConfigError, Drift, MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_PREFIX_BYTES,
     MAX_RESOURCE_BYTES, MAX_RESOURCES, MAX_RETENTION, MAX_TTL, MIN_TTL,

@@ -53,6 +53,21 @@ pub(crate) enum Progress {
     Done,
 }
 
+/// Whether the holder of a lease is to do the work of an [`Occurrence`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Standing {
+    /// Yes.
+    Open {
+        /// How many attempts may begin after this one. `None` without a [limit](Occurrence::attempts).
+        attempts_left: Option<u8>,
+    },
+    /// No: it is done.
+    Done,
+    /// No: all attempts have begun. None is known to have succeeded.
+    NoAttemptLeft,
+}
+
 /// An occurrence cannot be made from this.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -66,7 +81,7 @@ pub enum OccurrenceError {
         why: &'static str,
     },
     /// The time to remember a key is out of bounds.
-    #[error("a key is remembered for whole seconds, from 1 s to 365 days, not for {0:?}")]
+    #[error("the time to remember a key is out of bounds: use whole seconds, from 1 s to 365 days")]
     Remember(Duration),
     /// The time zone is not known.
     #[error("the time zone {0:?} is not known: use a name such as Europe/Berlin, or UTC")]
@@ -83,7 +98,7 @@ pub enum Doubt {
     /// The start was shortly before the end of its period.
     #[error(
         "it started in the last moments of its period. A start that is a little early or late counts for another period, which can \
-         cost a period its run: schedule the work further from the boundary, or name the occurrence with a key"
+         cost a period its run: schedule the work further from the boundary, or name the occurrence (--once-for)"
     )]
     NearTheEnd,
     /// By the nodes' clocks, the start was in another period.

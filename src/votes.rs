@@ -217,8 +217,7 @@ impl fmt::Display for Votes {
         let faults = self
             .iter()
             .filter_map(|vote| Some((&*vote.node, vote.answer.as_ref()?.as_ref().err()?)));
-        let (guarded, others): (Vec<_>, Vec<_>) =
-            faults.partition(|(_, fault)| matches!(fault, Fault::Restarted { .. }));
+        let (guarded, others): (Vec<_>, Vec<_>) = faults.partition(|(_, fault)| fault.is_restart_guard());
         let counts = [
             (self.yes(), "yes"),
             (declined(|reply| matches!(reply, Reply::Held { .. })), "held"),

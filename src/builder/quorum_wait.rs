@@ -64,7 +64,7 @@ pub(super) async fn wait_for_quorum(
         if is_outage && end < last && Instant::now() >= end {
             if end == started + timeout {
                 let (waited, votes) = (timeout, votes(nodes, &states));
-                tracing::warn!("waiting: {}", ConnectError::NoQuorum { waited, votes });
+                tracing::warn!("still waiting: {}", ConnectError::NoQuorum { waited, votes });
             }
             // Step by step, so that another list is reported as soon as ever.
             end = last.min(Instant::now() + timeout);

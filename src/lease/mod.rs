@@ -37,7 +37,6 @@ use crate::sys::metrics::{self, OutcomeGuard};
 use crate::sys::spans;
 use crate::votes::Votes;
 pub use detached::{DetachedLease, NotAHandle};
-pub use occurrence::Standing;
 use renew::renew;
 use state::LeaseState;
 

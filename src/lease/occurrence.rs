@@ -6,23 +6,8 @@ use super::LeaseHandle;
 use super::period::{read_marks, set_mark};
 use crate::error::PeriodError;
 use crate::node::SetMark;
-use crate::occurrence::{Doubt, Occurrence, Progress};
+use crate::occurrence::{Doubt, Occurrence, Progress, Standing};
 use crate::period;
-
-/// Whether the holder of a lease is to do the work of an [`Occurrence`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use]
-pub enum Standing {
-    /// Yes.
-    Open {
-        /// How many attempts may begin after this one. `None` without a [limit](Occurrence::attempts).
-        attempts_left: Option<u8>,
-    },
-    /// No: it is done.
-    Done,
-    /// No: all attempts have begun. None is known to have succeeded.
-    NoAttemptLeft,
-}
 
 impl LeaseHandle {
     /// Asks the nodes whether the work of `occurrence` is to be done, as [`is_done`](Self::is_done) does for a period. If it is, and

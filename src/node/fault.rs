@@ -74,7 +74,7 @@ pub enum Fault {
     OtherMemory,
     /// Another client still uses the server that was at this address before, or may do so for a while: this one gives no locks,
     /// and confirms none, until then.
-    #[error("another client may rely on what was stored here before (the data was lost, or the name led to another server): the node grants no locks for another {} at least{}", seconds(*remaining), way_out(*remaining))]
+    #[error("another client may rely on what was stored here before (it was restarted or emptied, or the name led to another server): the node grants no locks for another {} at least{}", seconds(*remaining), way_out(*remaining))]
     Replaced {
         /// Until the other client's registration ends, unless it goes on.
         remaining: Duration,
@@ -302,6 +302,12 @@ impl Fault {
             | Fault::Unsettled { remaining } => Some(*remaining),
             _ => None,
         }
+    }
+
+    /// Returns whether the node waits because it is new, restarted or emptied. A client that used it shortly before makes that `Replaced`.
+    #[doc(hidden)]
+    pub fn is_restart_guard(&self) -> bool {
+        matches!(self, Fault::Restarted { .. } | Fault::Replaced { .. })
     }
 
     /// Returns whether the node is there, and will vote once some time has passed.

@@ -4,10 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use super::lock_request::{LockRequest, One};
 use crate::error::{AcquireError, RunError};
-use crate::lease::Standing;
 use crate::lease::scoped::run_under;
 use crate::lease::{Lease, LeaseHandle};
-use crate::occurrence::Occurrence;
+use crate::occurrence::{Occurrence, Standing};
 use crate::options::{ConfigError, Wait};
 use crate::period::Period;
 

@@ -102,13 +102,14 @@ impl Redlock {
             let is_restarted = faults
                 .iter()
                 .any(|(_, fault)| matches!(fault, Fault::Restarted { .. }));
+            let is_guarded = faults.iter().any(|(_, fault)| fault.is_restart_guard());
             let end = waited.saturating_add(ready_in.unwrap_or_default());
             // Only a restart earns more time. Other causes may come back for ever.
             if ready_in.is_some() && (is_restarted || patience.is_none()) {
                 patience = Some(end.saturating_add(PATIENCE));
             }
             match ready_in {
-                Some(remaining) if end > limit && is_restarted => return Err(NotReady::Guard { remaining }),
+                Some(remaining) if end > limit && is_guarded => return Err(NotReady::Guard { remaining }),
                 _ if end > limit.min(patience.unwrap_or(PATIENCE)) || context.closed.is_cancelled() => {
                     return Err(NotReady::NoQuorum { faults });
                 }

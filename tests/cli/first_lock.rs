@@ -66,6 +66,25 @@ async fn the_guard_is_waited_out_with_one_line_unless_the_user_gave_a_limit() {
     );
 }
 
+/// The nodes come back with the registration of a client that has used their earlier selves.
+#[tokio::test]
+async fn a_restart_from_snapshots_right_after_a_job_is_the_same_guard() {
+    let testbed = Testbed::builder().nodes(3).arg("appendonly", "no");
+    let testbed = testbed.start().await.unwrap();
+    assert_eq!(said(&testbed, &[&["init", "--yes"]]).await.0, 0);
+    assert_eq!(run(&testbed, &[]).await.0, 0);
+    for node in testbed.nodes() {
+        tell(node, &["SAVE"]).await;
+        node.restart(Data::Keep).await.unwrap();
+    }
+    let (code, output) = run(&testbed, &[&["--wait", "forever", "--guard-wait", "1s"]]).await;
+    assert_eq!((code, output.lines().count()), (69, 1), "{output}");
+    assert!(
+        output.starts_with("quorlock: wait longer") && output.contains("restarted"),
+        "{output}"
+    );
+}
+
 #[tokio::test]
 async fn a_wait_covers_nodes_that_are_down_at_the_start() {
     let testbed = crate::testbed().await;

@@ -168,7 +168,8 @@ fn slip(option: &Arg, value: &str) -> Option<String> {
         .get_value_names()
         .is_some_and(|names| names == ["DURATION"]);
     (is_duration && typed::has_capital_m(value)).then(|| {
-        format!("{option}: M in {value:?} is months; write m for minutes, or months if that is meant")
+        let option = option.get_long().unwrap_or(id);
+        format!("--{option}: M in {value:?} is months; write m for minutes, or months if that is meant")
     })
 }
 

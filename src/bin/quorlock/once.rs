@@ -13,6 +13,7 @@ use crate::exit::{self, Failure};
 use crate::report::Report;
 use crate::signals::Signals;
 use crate::supervise::{Outcome, Times, still_held};
+use crate::typed;
 
 /// How long to wait before an occurrence is marked once more.
 const MARK_AGAIN: Duration = Duration::from_millis(200);
@@ -54,8 +55,8 @@ impl Due {
             (None, Some(key)) => Occurrence::named(key, once.remember.unwrap_or(REMEMBER)),
             (Some(Per::Length(length)), None) => Ok(period(started, length, report)?.into()),
             (Some(Per::Calendar(unit)), None) => match &once.tz {
-                Some(zone) => Calendar::new(unit, zone.trim()),
-                None => Calendar::local(unit),
+                Some(zone) => Calendar::new(unit, typed::bare(zone)),
+                None => Ok(Calendar::local(unit).map_err(|error| Failure::usage(format!("TZ: {error}")))?),
             }
             .and_then(|calendar| calendar.containing(started)),
         };
@@ -87,17 +88,17 @@ impl Due {
                 format!("it is not known whether {resource} is done, so the command was not run: {error}");
             Failure::new(exit::NO_QUORUM, what)
         })?;
-        let doubt = |doubt: Option<Doubt>| {
+        let doubt = |what: &str, doubt: Option<Doubt>| {
             let Some(doubt) = doubt else { return };
-            let text = &format!("this run of {resource} counts for {occurrence}, but {doubt}");
+            let text = &format!("this run of {resource} {what} {occurrence}, but {doubt}");
             warn(text, report);
         };
-        doubt(lease.clock_doubt(occurrence, self.started));
+        doubt("counts for", lease.clock_doubt(occurrence, self.started));
         let attempts_left = match standing {
             Standing::Open { attempts_left } => attempts_left,
             Standing::Done => {
                 report.event(&Event::Done { resource, occurrence });
-                doubt(occurrence.near_the_end(self.started));
+                doubt("was skipped as done for", occurrence.near_the_end(self.started));
                 return Ok(Outcome::Ended(End::Code(skipped.unwrap_or(exit::OK))));
             }
             Standing::NoAttemptLeft => {

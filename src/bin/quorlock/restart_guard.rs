@@ -15,7 +15,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns how long the guard keeps a quorum from giving locks. `None` if it does not.
 pub(crate) fn remaining(redlock: &Redlock) -> Option<Duration> {
-    let is_guarded = |node: quorlock::NodeStatus| matches!(node.left_out, Some(Fault::Restarted { .. }));
+    let is_guarded = |node: quorlock::NodeStatus| node.left_out.as_ref().is_some_and(Fault::is_restart_guard);
     let remaining = redlock.ready_in().filter(|remaining| !remaining.is_zero());
     remaining.filter(|_| redlock.nodes().into_iter().any(is_guarded))
 }

@@ -7,6 +7,7 @@ use clap::Args;
 use quorlock::CalendarUnit;
 
 use super::times::duration;
+use crate::typed;
 
 /// For which occurrence a command runs, and how often it is tried.
 #[derive(Debug, Args)]
@@ -41,11 +42,11 @@ pub(crate) enum Per {
 impl Per {
     fn parse(text: &str) -> Result<Per, String> {
         Ok(Per::Calendar(
-            match text.trim().trim_start_matches('@').to_lowercase().as_str() {
+            match typed::bare(text).trim_start_matches('@').to_lowercase().as_str() {
                 "day" | "daily" => CalendarUnit::Day,
                 "week" | "weekly" => CalendarUnit::Week,
-                "month" | "monthly" => CalendarUnit::Month,
-                "year" | "yearly" | "annually" => CalendarUnit::Year,
+                "month" | "monthly" | "p1m" => CalendarUnit::Month,
+                "year" | "yearly" | "annually" | "p1y" => CalendarUnit::Year,
                 word if word.chars().all(char::is_alphabetic) => {
                     return Err("use day, week, month or year, or a length such as 1h".to_owned());
                 }
