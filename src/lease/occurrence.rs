@@ -72,6 +72,7 @@ impl LeaseHandle {
 
     /// Returns [`Doubt::Clock`] if, by the nodes' clocks, a start at `started` was in another period than `occurrence`. Asks no node.
     pub fn clock_doubt(&self, occurrence: &Occurrence, started: SystemTime) -> Option<Doubt> {
+        // Not `Nodes::time`: that may be this host's clock, which is the one in question.
         let mut clocks: Vec<u64> = self
             .state
             .nodes()

@@ -13,7 +13,7 @@ use crate::exit::{self, Failure};
 use crate::format::millis;
 use crate::nodes::quorum;
 use crate::report::Report;
-use crate::{holder, restart_guard};
+use crate::{holder, nested, restart_guard};
 
 /// How often the nodes' states are read during a wait. Reading them sends nothing.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,8 +27,20 @@ pub(crate) struct Patience {
     pub(crate) guard: Option<Wait>,
 }
 
-/// Acquires the lock. As cancel safe as the library's acquire.
+/// Acquires the lock, unless this process would wait for itself. As cancel safe as the library's acquire.
 pub(crate) async fn acquire(
+    redlock: &Redlock,
+    resource: &str,
+    request: LockRequest,
+    patience: Patience,
+    report: &Report,
+) -> Result<Lease, Failure> {
+    let acquiring = after_the_guard(redlock, resource, request, patience, report);
+    nested::refuse(redlock, resource, patience.wait, report, acquiring).await
+}
+
+/// Waits out the restart guard, and then asks for the lock.
+async fn after_the_guard(
     redlock: &Redlock,
     resource: &str,
     request: LockRequest,

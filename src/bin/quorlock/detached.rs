@@ -16,7 +16,7 @@ use crate::nodes::{self, CLEAN_UP, clean_up};
 use crate::report::{Report, escape_control_characters};
 use crate::signals::Signals;
 use crate::variables::{FENCING_TOKEN, HANDLE, RESOURCE};
-use crate::{acquire, locking, nested, out};
+use crate::{acquire, locking, out};
 
 /// How far this machine's clock may be behind that of the machine that has acquired a lock.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(5);
@@ -50,16 +50,7 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
         locking::wait(&arguments.lock),
         report,
     );
-    let end = match signals
-        .or(nested::refuse(
-            &redlock,
-            &arguments.resource,
-            locking::wait(&arguments.lock).wait,
-            report,
-            acquiring,
-        ))
-        .await
-    {
+    let end = match signals.or(acquiring).await {
         Ok(Ok(lease)) => give_out(&redlock, lease, arguments.export, report).await,
         Ok(Err(failure)) => Err(locking::not_acquired(failure, &arguments.lock)),
         Err(signal) => Ok(End::by(signal)),

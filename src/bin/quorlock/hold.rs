@@ -18,7 +18,7 @@ use crate::nodes::{self, CLEAN_UP, clean_up};
 use crate::report::Report;
 use crate::signals::Signals;
 use crate::supervise::Times;
-use crate::{acquire, locking, nested, out};
+use crate::{acquire, locking, out};
 
 pub(crate) async fn hold(arguments: Hold, report: &Report) -> Result<End, Failure> {
     Times::new(arguments.lock.times.ttl, None, None)?;
@@ -67,7 +67,7 @@ async fn connected(
         () = &mut closed => {
             return Err(Failure::usage("standard input ended before the lock was acquired: keep it open for as long as the lock is needed"));
         }
-        lease = signals.or(nested::refuse(redlock, resource, locking::wait(&arguments.lock).wait, report, acquiring)) => match lease {
+        lease = signals.or(acquiring) => match lease {
             Ok(lease) => lease.map_err(|failure| locking::not_acquired(failure, &arguments.lock))?,
             Err(signal) => return Ok(End::by(signal)),
         },

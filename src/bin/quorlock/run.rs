@@ -13,7 +13,6 @@ use crate::event::Event;
 use crate::exit::{self, Failure};
 use crate::guard::Guard;
 use crate::locking;
-use crate::nested;
 use crate::nodes::{self, CLEAN_UP, clean_up};
 use crate::once::Due;
 use crate::report::Report;
@@ -74,16 +73,7 @@ async fn with_nodes(
     );
     // The guard gets ready while the lock is being acquired.
     let guard = Guard::start(times.kill_after)?;
-    let lease = match signals
-        .or(nested::refuse(
-            &redlock,
-            &arguments.resource,
-            locking::wait(&arguments.lock).wait,
-            report,
-            lock(arguments, &redlock, report),
-        ))
-        .await
-    {
+    let lease = match signals.or(lock(arguments, &redlock, report)).await {
         Ok(Ok(lease)) => lease,
         Ok(Err(failure)) => {
             clean_up(&redlock, CLEAN_UP).await;
