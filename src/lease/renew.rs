@@ -10,7 +10,7 @@ use tracing::{Instrument, Span};
 
 use super::state::{LeaseState, Phase};
 use crate::error::ExtendError;
-use crate::node::{Answer, Reply};
+use crate::node::{Answer, Fault, Reply};
 use crate::options::LockSettings;
 use crate::protocol::quorum::Standing;
 use crate::round::{Outstanding, Round};
@@ -58,8 +58,16 @@ async fn renew_now(lease: &Arc<LeaseState>) -> Result<Moment, ExtendError> {
     // Read once: a nested lease may lengthen the TTL while this extension is in flight (S2).
     let settings = lease.settings();
     let mut round = extension(lease, &settings).await?;
-    if round.tally().standing() == Standing::Unclear && !round.tally().needs_copies() {
+    let nodes = round.answers().len();
+    for retry in 0..nodes {
+        if round.tally().standing() != Standing::Unclear || round.tally().needs_copies() {
+            break;
+        }
         let votes = round.votes();
+        // A retry may have counted on a connection whose end was not noticed yet. That can happen once for each node.
+        if retry > 0 && !votes.any_fault(Fault::is_of_closed_connection) {
+            break;
+        }
         // Kept as the last failure, if the lease expires meanwhile.
         let failure = lease.not_renewed(votes.clone());
         if !lease.may_retry(&votes).await {

@@ -310,6 +310,10 @@ impl Fault {
         matches!(self, Fault::Restarted { .. } | Fault::Replaced { .. })
     }
 
+    pub(crate) fn is_of_closed_connection(&self) -> bool {
+        matches!(self, Fault::Disconnected { .. } | Fault::ConnectionLost { .. })
+    }
+
     /// Returns whether the node is there, and will vote once some time has passed.
     pub(crate) fn is_temporary(&self) -> bool {
         match self {

@@ -18,8 +18,7 @@ pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context)
     let nodes = context.nodes();
     let is_outdated =
         |fault: &Fault| matches!(fault, Fault::Unregistered | Fault::OtherView(_) | Fault::NoMember);
-    let is_closed =
-        |fault: &Fault| matches!(fault, Fault::Disconnected { .. } | Fault::ConnectionLost { .. });
+    let is_closed = Fault::is_of_closed_connection;
     let was_outdated = votes.any_fault(is_outdated) || nodes.lists().is_joint();
     let mut overdue: FuturesUnordered<_> = nodes.iter().filter_map(|node| node.overdue()).collect();
     if !was_outdated && (overdue.is_empty() || !votes.any_fault(is_closed)) {
@@ -37,7 +36,13 @@ pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context)
             && !has_failed(node)
     };
     let enough = || nodes.lists().have_quorum(counts);
-    let looked = async { while !enough() && overdue.next().await.is_some() {} };
+    let looked = async {
+        // Twice: a connection may turn out to be closed only after its node was waited for.
+        for _ in 0..2 {
+            while !enough() && overdue.next().await.is_some() {}
+            overdue.extend(nodes.iter().filter_map(|node| node.overdue()));
+        }
+    };
     tokio::select! {
         biased;
         () = looked => {}
