@@ -306,6 +306,8 @@ pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
         metrics::counter!("quorlock_acquires_total", &labels).increment(0);
     }
     metrics::counter!("quorlock_stale_writes_refused_total").increment(0);
+    // Most processes never need one, and a panel without a series looks broken.
+    metrics::counter!("quorlock_token_second_rounds_total", &[label_pair(None)]).increment(0);
     metrics::gauge!("quorlock_set_version").increment(0);
     metrics::gauge!("quorlock_set_changing").increment(0);
 

@@ -94,6 +94,7 @@ async fn panels_have_data_and_alerts_fire_and_end() {
             r#"acquires_total{outcome="no_quorum",lock_label=""}"#,
             r#"leases_lost_total{reason="not_renewed",lock_label=""}"#,
             "stale_writes_refused_total",
+            r#"token_second_rounds_total{lock_label=""}"#,
         ] {
             assert!(metrics.contains(&format!("\nquorlock_{name} 0\n")), "{metrics}");
         }
