@@ -4,9 +4,6 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod acquire;
-mod builder;
-#[cfg(feature = "calendar")]
-mod calendar;
 pub mod change;
 mod clients;
 mod context;
@@ -14,67 +11,65 @@ mod context;
 pub mod docs;
 mod doctor;
 mod error;
-mod fence_gate;
+mod fencing;
 mod inspect;
 mod keys;
 mod lease;
+mod manager;
 pub mod node;
-mod occurrence;
 mod options;
-mod period;
 mod protocol;
 mod redis;
-mod redlock;
 mod round;
+mod schedule;
 #[cfg(feature = "simulation")]
 pub mod simulation;
-mod sql;
 mod sys;
 #[cfg(feature = "testbed")]
 pub mod testbed;
 mod votes;
 mod waiting;
 
-pub use builder::RedlockBuilder;
 /// For the tool.
 #[doc(hidden)]
-pub use builder::check_up::{CheckUp, CheckedNode};
-#[cfg(feature = "calendar")]
-pub use calendar::{Calendar, CalendarUnit};
-/// For the tool.
-#[doc(hidden)]
-pub use doctor::{Finding, Severity};
+pub use doctor::check_up::{CheckUp, CheckedNode};
 pub use error::{
     AcquireError, AttachError, ConnectError, ExtendError, LossReason, Lost, PeriodError, ReleaseOutcome,
     RunError,
 };
-pub use fence_gate::{FenceGate, StaleToken};
+pub use fencing::gate::{FenceGate, StaleToken};
 /// The client library, for [`NodeConfig::from_fred`].
 pub use fred;
 pub use inspect::{ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection};
 pub use lease::leadership::Leadership;
 pub use lease::multi::{MultiLease, MultiLeaseHandle};
 pub use lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
+pub use manager::builder::RedlockBuilder;
+pub use manager::election::Election;
+pub use manager::init::InitError;
+pub use manager::ready::NotReady;
+pub use manager::scope::Scope;
+pub use manager::window::WindowError;
+pub use manager::{LockRequest, NodeStatus, One, Redlock, Several};
 pub use node::{ClientId, ClientInfo, Counter, Holder, KeyState, KeyValue};
-pub use occurrence::{Doubt, Occurrence, OccurrenceError, Standing};
 pub use options::{
     Backoff, ConfigError, Drift, MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_PREFIX_BYTES,
     MAX_RESOURCE_BYTES, MAX_RESOURCES, MAX_RETENTION, MAX_TTL, MIN_TTL,
 };
-pub use period::{DoneMark, Period};
 pub use protocol::token::{FencingToken, NotAToken};
 /// For the tool.
 #[doc(hidden)]
 pub use protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip};
+/// For the tool.
+#[doc(hidden)]
+pub use redis::probe::finding::{Finding, Severity};
 pub use redis::{Credentials, CredentialsProvider, NodeConfig, NodeList, Registrations};
 #[cfg(feature = "tls")]
 pub use redis::{TlsError, TlsOptions};
-pub use redlock::election::Election;
-pub use redlock::init::InitError;
-pub use redlock::ready::NotReady;
-pub use redlock::scope::Scope;
-pub use redlock::window::WindowError;
-pub use redlock::{LockRequest, NodeStatus, One, Redlock, Several};
+#[cfg(feature = "calendar")]
+pub use schedule::calendar::{Calendar, CalendarUnit};
+pub use schedule::occurrence::{Doubt, Occurrence, OccurrenceError, Standing};
+pub use schedule::period::{DoneMark, Period};
 pub use sys::metrics::count_stale_write;
 pub use votes::{NodeVote, Votes};
 

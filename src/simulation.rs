@@ -14,7 +14,7 @@ pub use crate::node::set::Connector;
 pub use crate::node::{
     ClientId, ClientInfo, Fault, KeyPage, KeyState, ListConflict, NodeState, OwnerToken, Reply, Unfit,
 };
-pub use crate::protocol::guard::Window;
-pub use crate::protocol::memory::MemoryId;
+pub use crate::protocol::set::incarnation::MemoryId;
+pub use crate::protocol::set::restart_guard::Window;
 #[doc(hidden)]
-pub use crate::redis::exchange as lock_script;
+pub use crate::redis::scripts::exchange as lock_script;

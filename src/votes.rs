@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::{Fault, ListConflict, OwnerToken, Reply};
-use crate::protocol::election;
 use crate::protocol::quorum::{Lists, Tallies, Vote, quorum};
+use crate::protocol::tie_break;
 use crate::sys::millis;
 
 /// Each node's answer in one round.
@@ -172,7 +172,7 @@ impl Votes {
             _ => None,
         };
         let members = self.of_members();
-        election::holder(members.iter().filter_map(token).collect(), members.len())
+        tie_break::holder(members.iter().filter_map(token).collect(), members.len())
     }
 
     /// Returns how many nodes hold a key without an expiry, which never ends by itself.

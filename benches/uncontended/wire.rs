@@ -7,7 +7,7 @@ use crate::contender::{Failure, TTL};
 pub(crate) const UNLOCK: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) else return 0 end";
 
-const LOCK: &str = include_str!("../../src/redis/lock.lua");
+const LOCK: &str = include_str!("../../src/redis/scripts/lock.lua");
 
 pub(crate) fn command(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();

@@ -4,8 +4,8 @@ use tokio::time::Instant;
 
 use crate::keys::claim::Claim;
 use crate::node::{Answer, Reply};
-use crate::protocol::election::{Ballot, is_elected};
 use crate::protocol::quorum::Verdict;
+use crate::protocol::tie_break::{Ballot, is_elected};
 use crate::round::Round;
 
 /// If votes are split and only silent nodes could decide, these are waited for this fraction of the budget.

@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::survey::{Reading, Survey};
 use crate::node::{Connector, Fault, Node, Swap};
-use crate::protocol::acceptor::Acceptor;
-use crate::protocol::agreed_view::AgreedView;
-use crate::protocol::guard::{Window, look_period};
+use crate::protocol::set::acceptor::Acceptor;
+use crate::protocol::set::agreed_view::AgreedView;
+use crate::protocol::set::restart_guard::{Window, look_period};
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::{sleep_until, timeout};
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use super::acceptors::Acceptors;
 use super::error::ChangeError;
 use super::survey::Survey;
-use crate::protocol::acceptor::{Acceptor, possibly_decided};
-use crate::protocol::agreed_view::AgreedView;
 use crate::protocol::quorum::quorum;
+use crate::protocol::set::acceptor::{Acceptor, possibly_decided};
+use crate::protocol::set::agreed_view::AgreedView;
 
 /// Returns the decided successor of the surveyed view: `proposal`, or a view that was proposed earlier.
 pub(super) async fn decide(

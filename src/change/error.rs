@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::node::Fault;
 use crate::options::ConfigError;
-use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::set::agreed_view::AgreedView;
 use crate::votes::short;
 
 /// A step of a change failed. Locks are safe in each case, and the step may be repeated.

@@ -29,7 +29,7 @@ mod survey;
 mod transfer;
 mod way_out;
 
-pub use crate::protocol::agreed_view::AgreedView;
+pub use crate::protocol::set::agreed_view::AgreedView;
 pub(crate) use acceptors::{Acceptors, Times};
 pub use error::ChangeError;
 pub use plan::Plan;

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use super::error::ChangeError;
 use super::survey::{Reading, Survey, guard_left, quorum_of};
 use crate::node::{Fault, Unfit};
-use crate::protocol::agreed_view::{AgreedView, List, Member};
 use crate::protocol::quorum::quorum;
+use crate::protocol::set::agreed_view::{AgreedView, List, Member};
 
 /// A change that was found possible. Returned by [`Proposer::plan`](super::Proposer::plan).
 #[derive(Clone, Debug)]

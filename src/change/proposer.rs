@@ -12,7 +12,7 @@ use super::plan::Plan;
 use super::survey::{Survey, quorum_of};
 use super::{ballot, prefixes, transfer};
 use crate::options::check_addresses;
-use crate::protocol::agreed_view::{AgreedView, List};
+use crate::protocol::set::agreed_view::{AgreedView, List};
 
 /// The wait for leases is this much longer, for clocks that tick at different rates.
 const RATE_MARGIN: f64 = 1.02;

@@ -7,10 +7,10 @@ use std::time::Duration;
 use super::error::ChangeError;
 use crate::node::{Agreement, Fault};
 use crate::options::MAX_TTL;
-use crate::protocol::acceptor::{Acceptor, possibly_decided};
-use crate::protocol::agreed_view::{AgreedView, List, Member};
-use crate::protocol::guard::Window;
 use crate::protocol::quorum::quorum;
+use crate::protocol::set::acceptor::{Acceptor, possibly_decided};
+use crate::protocol::set::agreed_view::{AgreedView, List, Member};
+use crate::protocol::set::restart_guard::Window;
 
 /// One node's answer.
 #[derive(Clone, Debug)]

@@ -11,10 +11,10 @@ use super::acceptors::Acceptors;
 use super::error::ChangeError;
 use super::survey::{Reading, Survey, quorum_of, require_quorum};
 use crate::node::{Fault, StoredMark};
-use crate::protocol::agreed_view::{List, Member};
 use crate::protocol::fencing::TEN_YEARS;
-use crate::protocol::guard::Window;
 use crate::protocol::quorum::quorum;
+use crate::protocol::set::agreed_view::{List, Member};
+use crate::protocol::set::restart_guard::Window;
 
 /// Most marks in one request.
 const PAGE: usize = 200;

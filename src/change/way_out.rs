@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::survey::{Survey, guard_left, quorum_of};
-use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::set::agreed_view::AgreedView;
 
 /// The step that leaves a set with a quorum, and with no change under way. Returned by [`Survey::way_out`].
 ///

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use crate::node::{Counter, Fault, Holder, KeyState, KeyValue, OwnerToken};
-use crate::protocol::election;
 use crate::protocol::quorum::quorum;
+use crate::protocol::tie_break;
 
 /// One lock, as it stands on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl Inspection {
         let answered = self.states().count();
         let (free, unanswered) = (answered - keys.len(), self.nodes.len() - answered);
         let is_partial = !keys.is_empty();
-        let held = election::first(keys).map_or(0, |(nodes, _)| nodes);
+        let held = tie_break::first(keys).map_or(0, |(nodes, _)| nodes);
         match () {
             () if held >= quorum => LockStatus::Held,
             // A minority of keys keeps no client from the lock.
@@ -95,9 +95,9 @@ impl Inspection {
             _ => None,
         };
         if self.status == LockStatus::Held {
-            return election::first(self.values().collect()).and_then(|(_, value)| owner(value));
+            return tie_break::first(self.values().collect()).and_then(|(_, value)| owner(value));
         }
-        election::first(self.values().filter_map(owner).collect()).map(|(_, owner)| owner)
+        tie_break::first(self.values().filter_map(owner).collect()).map(|(_, owner)| owner)
     }
 
     /// Returns how many nodes have a key.

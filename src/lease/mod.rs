@@ -1,19 +1,24 @@
 //! A held lock: deadline, loss signal, extension, release.
 //!
-//! Entry point: [`Lease`]. `state.rs` has the deadline, `state/ending.rs` the end, `renew.rs` one renewal, `watchdog.rs` the task
-//! that renews, `deletion.rs` listens for deletions by other clients, `detached.rs` is a lease that no process has, `period.rs`
-//! marks work that is done once in a period. `multi.rs` has the leases of a set, `provisional.rs` one whose set is incomplete,
-//! `nested.rs` one with several owners. `scoped.rs` runs work under leases. `leadership.rs` is the lease of a leader.
-//! `release.rs` is a release while the set of nodes is changing.
-//! This folder knows nothing of waiting: the lock has been acquired. Rules: E, L, H5, C5, C6, S1, S2, V2.
+//! Entry point: [`Lease`]. This folder knows nothing of waiting: the lock has been acquired. Rules: E, L, H5, C5, C6, S1, S2, V2.
+//!
+//! | file | job |
+//! |---|---|
+//! | `state/` | the deadline, and the end |
+//! | `renew.rs`, `watchdog.rs` | one renewal; the task that renews |
+//! | `deletion.rs` | listens for deletions by other clients |
+//! | `release.rs` | a release while the set of nodes is changing |
+//! | `scoped.rs` | runs work under leases |
+//! | `once/` | marks work as done |
+//! | `multi.rs`, `provisional.rs` | the leases of several resources; one of them while the others are missing |
+//! | `detached.rs`, `nested.rs`, `leadership.rs` | a lease that no process has; one with several owners; that of a leader |
 
 mod deletion;
 mod detached;
 pub(crate) mod leadership;
 pub(crate) mod multi;
 mod nested;
-mod occurrence;
-mod period;
+pub(crate) mod once;
 mod provisional;
 pub(crate) mod release;
 pub(crate) mod renew;

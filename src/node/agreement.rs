@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::period::DoneMark;
-use crate::protocol::guard::Window;
-use crate::protocol::memory::MemoryId;
+use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::restart_guard::Window;
+use crate::schedule::period::DoneMark;
 
 /// A node's part in the agreement on the set of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]

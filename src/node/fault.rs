@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::set::agreed_view::AgreedView;
 use crate::sys::millis;
 
 /// Why a node gave no vote. A lock that is held, or a key that is missing, is no fault.

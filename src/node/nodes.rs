@@ -12,10 +12,10 @@ use tokio::time::Instant;
 
 use super::announcement::{Listener, Listening, ReleaseSink};
 use super::port::Node;
-use crate::protocol::agreed_view::AgreedView;
 use crate::protocol::fencing;
-use crate::protocol::memory::MemoryId;
 use crate::protocol::quorum::Lists;
+use crate::protocol::set::agreed_view::AgreedView;
+use crate::protocol::set::incarnation::MemoryId;
 use crate::protocol::token::FencingToken;
 
 /// The nodes of one view, in the order of [`Lists`]. A node's number is valid within its view only.

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use uuid::{Uuid, Variant};
 
 use super::client::ClientId;
-use crate::period;
+use crate::schedule::period;
 
 /// The value of a lock key: a UUID of version 7, one per attempt. It proves ownership.
 ///
@@ -134,7 +134,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::period::LATEST_MILLIS;
+    use crate::schedule::period::LATEST_MILLIS;
 
     #[test]
     fn a_token_tells_when_its_attempt_began_and_whose_it_is() {

@@ -12,8 +12,8 @@ use super::client::{ClientId, ClientInfo};
 use super::fault::Fault;
 use super::inspection::{KeyPage, KeyState};
 use super::request::{Reply, Request};
-use crate::protocol::guard::Window;
-use crate::protocol::memory::MemoryId;
+use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::restart_guard::Window;
 
 /// One independent vote: a single Redis or Valkey master, never a replica and never a member of a cluster.
 pub trait Node: fmt::Debug + Send + Sync + 'static {

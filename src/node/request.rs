@@ -8,10 +8,10 @@ use tokio::time::Instant;
 use super::announcement::{ReleaseNotice, WaitNotice};
 use super::fault::Fault;
 use super::owner::OwnerToken;
-use crate::occurrence::MarkKey;
-use crate::period::DoneMark;
-use crate::protocol::agreed_view::ViewId;
+use crate::protocol::set::agreed_view::ViewId;
 use crate::protocol::token::FencingToken;
+use crate::schedule::occurrence::MarkKey;
+use crate::schedule::period::DoneMark;
 
 /// A request to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use crate::context::Context;
 use crate::node::{Action, LONGEST_SLOT, Nodes, OwnerToken, ReleaseKind, Reply, Request};
 use crate::options::MAX_TTL;
-use crate::protocol::election;
 use crate::protocol::quorum::quorum;
+use crate::protocol::tie_break;
 use crate::round::ask;
 use crate::sys::timer::sleep_until;
 use crate::votes::Votes;
@@ -302,7 +302,7 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
             Seen::Held { by, .. } => *by,
             Seen::Free | Seen::NotAwaited | Seen::Unknown => None,
         };
-        election::holder(self.seen.iter().filter_map(by).collect(), self.seen.len())
+        tie_break::holder(self.seen.iter().filter_map(by).collect(), self.seen.len())
     }
 
     fn holds(&self, node: usize, owner: OwnerToken) -> bool {

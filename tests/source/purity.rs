@@ -22,27 +22,50 @@ const IMPURE: [&str; 14] = [
     "async",
 ];
 
-/// The folders and files of `src/`, from top to bottom. Each one imports only from rows below its own.
-const ROWS: [&[&str]; 12] = [
-    &["builder", "simulation"],
-    &["redlock", "change"],
-    &["acquire"],
+/// Modules from top to bottom. Each one imports only from rows below its own.
+type Rows = &'static [&'static [&'static str]];
+
+const LIBRARY: Rows = &[
+    &["doctor", "simulation"],
+    &["manager"],
+    &["acquire", "change"],
     &["lease", "waiting"],
     &["keys", "inspect"],
     &["error", "round", "clients"],
     &["votes", "context", "redis"],
-    &["doctor"],
-    &["node", "options", "fence_gate", "sql", "calendar"],
-    &["occurrence"],
-    &["period"],
+    &["node", "options", "fencing"],
+    &["schedule"],
     &["protocol", "sys"],
 ];
 
-/// Folders and files beside the rows. Neither side imports the other.
+/// Folders and files beside the library's rows. Neither side imports the other.
 const ASIDE: [&str; 3] = ["docs", "testbed", "lib"];
+
+const REDIS: Rows = &[
+    &["master"],
+    &["heartbeat"],
+    &["admin"],
+    &["pubsub"],
+    &["pipeline"],
+    &["link"],
+    &["probe", "scripts", "config"],
+    &["wire"],
+];
+
+const TOOL: Rows = &[
+    &["main"],
+    &["commands"],
+    &["holding", "survey", "settings"],
+    &["connect"],
+    &["process"],
+    &["output"],
+    &["args"],
+    &["exit"],
+];
 
 /// The path of a module, for example `["redis", "pipeline", "state"]`.
 type Module = Vec<String>;
+type Graph = BTreeMap<Module, BTreeSet<Module>>;
 
 /// Returns all modules in a folder with their code, except tests. Those of the library are without the tool's.
 fn modules(folder: &str) -> BTreeMap<Module, String> {
@@ -158,14 +181,14 @@ fn imports(module: &[String], code: &str, all: &BTreeMap<Module, String>) -> BTr
     found
 }
 
-fn row(module: &str) -> Option<usize> {
-    ROWS.iter().position(|row| row.contains(&module))
+fn row(rows: Rows, module: &str) -> Option<usize> {
+    rows.iter().position(|row| row.contains(&module))
 }
 
 /// Returns the imports that no row allows.
-fn wrong_arrows(module: &[String], imports: &BTreeSet<Module>) -> Vec<String> {
+fn wrong_arrows(rows: Rows, module: &[String], imports: &BTreeSet<Module>) -> Vec<String> {
     let from = &module[0];
-    let is_wrong = |to: &&Module| match (row(from), row(&to[0])) {
+    let is_wrong = |to: &&Module| match (row(rows, from), row(rows, &to[0])) {
         _ if *from == to[0] => false,
         (Some(from), Some(to)) => to <= from,
         (None, None) => false,
@@ -177,10 +200,44 @@ fn wrong_arrows(module: &[String], imports: &BTreeSet<Module>) -> Vec<String> {
         .collect()
 }
 
-fn circle(graph: &BTreeMap<Module, BTreeSet<Module>>) -> Option<Vec<Module>> {
+/// Returns the imports of each module in a folder.
+fn graph(folder: &str) -> Graph {
+    let all = modules(folder);
+    let named = all
+        .iter()
+        .filter(|(module, _)| !module.is_empty() && module[0] != "lib");
+    named
+        .map(|(module, code)| (module.clone(), imports(module, code, &all)))
+        .collect()
+}
+
+/// Returns the imports among the modules inside `parent`, by their paths from there.
+fn inside(graph: &Graph, parent: &str) -> Graph {
+    let below = |module: &Module| (module.len() > 1 && module[0] == parent).then(|| module[1..].to_vec());
+    let entry = |(module, imports): (_, &BTreeSet<_>)| {
+        Some((below(module)?, imports.iter().filter_map(below).collect()))
+    };
+    graph.iter().filter_map(entry).collect()
+}
+
+fn assert_points_down(graph: &Graph, rows: Rows, fewest_imports: usize) {
+    for (module, imports) in graph {
+        let folder = &module[0];
+        assert!(
+            row(rows, folder).is_some() || ASIDE.contains(&folder.as_str()),
+            "{folder} is in no row"
+        );
+        let wrong = wrong_arrows(rows, module, imports);
+        assert!(wrong.is_empty(), "{wrong:?}");
+    }
+    let found: usize = graph.values().map(BTreeSet::len).sum();
+    assert!(found > fewest_imports, "only {found} imports were found");
+}
+
+fn circle(graph: &Graph) -> Option<Vec<Module>> {
     fn walk(
         at: &Module,
-        graph: &BTreeMap<Module, BTreeSet<Module>>,
+        graph: &Graph,
         way: &mut Vec<Module>,
         done: &mut BTreeSet<Module>,
     ) -> Option<Vec<Module>> {
@@ -205,10 +262,10 @@ fn circle(graph: &BTreeMap<Module, BTreeSet<Module>>) -> Option<Vec<Module>> {
 #[test]
 fn the_protocol_and_the_judgement_of_nodes_are_pure() {
     let all = modules("src");
-    for (folder, files) in [("protocol", 4), ("doctor", 7)] {
+    for (folder, files) in [("protocol", 17), ("doctor::judge", 6), ("redis::probe", 4)] {
         let pure: Vec<_> = all
             .iter()
-            .filter(|(module, _)| module.first().is_some_and(|first| first == folder))
+            .filter(|(module, _)| module.join("::").starts_with(folder))
             .collect();
         assert!(pure.len() >= files, "{folder}");
         for (module, code) in pure {
@@ -220,45 +277,32 @@ fn the_protocol_and_the_judgement_of_nodes_are_pure() {
 
 #[test]
 fn imports_point_down_and_never_in_a_circle() {
-    let all = modules("src");
-    let mut graph = BTreeMap::new();
-    for (module, code) in all
-        .iter()
-        .filter(|(module, _)| !module.is_empty() && module[0] != "lib")
-    {
-        let folder = &module[0];
-        assert!(
-            row(folder).is_some() || ASIDE.contains(&folder.as_str()),
-            "src/{folder} is in no row: add it to `ROWS` or `ASIDE`"
-        );
-        let imports = imports(module, code, &all);
-        let wrong = wrong_arrows(module, &imports);
-        assert!(wrong.is_empty(), "{wrong:?}");
-        graph.insert(module.clone(), imports);
-    }
-    assert!(
-        graph.values().map(BTreeSet::len).sum::<usize>() > 200,
-        "too few imports were found"
-    );
-    assert_eq!(circle(&graph), None);
+    let library = graph("src");
+    assert_points_down(&library, LIBRARY, 200);
+    assert_points_down(&inside(&library, "redis"), REDIS, 80);
+    assert_eq!(circle(&library), None);
 }
 
-/// Each folder counts as one module: circles inside it are not seen.
 #[test]
-fn the_tool_imports_in_no_circle() {
-    let all = modules("src/bin/quorlock");
-    let mut graph: BTreeMap<Module, BTreeSet<Module>> = BTreeMap::new();
-    for (module, code) in &all {
-        let imports = imports(module, code, &all);
-        let others = imports.iter().filter(|to| to[0] != module[0]);
-        let others = others.map(|to| vec![to[0].clone()]);
-        graph.entry(vec![module[0].clone()]).or_default().extend(others);
+fn the_tool_imports_downwards_and_no_command_imports_another() {
+    let tool = graph("src/bin/quorlock");
+    assert_points_down(&tool, TOOL, 200);
+    let commands = inside(&tool, "commands");
+    assert!(commands.len() > 16, "{commands:?}");
+    for (command, imports) in &commands {
+        assert!(
+            imports.iter().all(|to| to[0] == command[0]),
+            "{command:?} imports {imports:?}"
+        );
     }
-    assert!(
-        graph.values().map(BTreeSet::len).sum::<usize>() > 100,
-        "too few imports were found"
-    );
-    assert_eq!(circle(&graph), None);
+    // The files of one command, of `args/` or of `event/` share their types with the folder's `mod.rs`.
+    let cut = |module: &Module| module[..module.len().min(if module[0] == "args" { 1 } else { 2 })].to_vec();
+    let mut coarse = Graph::new();
+    for (module, imports) in &tool {
+        let others = imports.iter().map(cut).filter(|to| *to != cut(module));
+        coarse.entry(cut(module)).or_default().extend(others);
+    }
+    assert_eq!(circle(&coarse), None);
 }
 
 /// The design's layout lists what is there.
@@ -281,14 +325,11 @@ fn the_layout_in_the_design_is_the_list_of_files() {
     let there: BTreeSet<String> = fs::read_dir(root.join("src"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
-        // A folder beside a file of the same name is shown once.
-        .filter(|path| !(path.is_dir() && path.with_extension("rs").exists()))
         .map(|path| {
             let name = path.file_name().unwrap().to_str().unwrap().to_owned();
             match (path.is_dir(), name.as_str()) {
                 (true, "bin") => "bin/quorlock/".to_owned(),
                 (true, _) => format!("{name}/"),
-                (false, _) if path.with_extension("").is_dir() => name.replace(".rs", "/"),
                 (false, _) => name,
             }
         })
@@ -333,7 +374,7 @@ fn the_checks_can_fail() {
     );
     assert!(imports("lease", "use std::round::Round;\nuse keys::Map;").is_empty());
 
-    let wrong = |module: &str, to: &str| wrong_arrows(&named(module), &[named(to)].into());
+    let wrong = |module: &str, to: &str| wrong_arrows(LIBRARY, &named(module), &[named(to)].into());
     assert_eq!(wrong("keys::claim", "lease"), ["keys::claim -> lease"]);
     assert_eq!(wrong("lease", "waiting"), ["lease -> waiting"]);
     assert_eq!(wrong("node", "unheard_of"), ["node -> unheard_of"]);
@@ -341,7 +382,7 @@ fn the_checks_can_fail() {
     assert!(wrong("lease", "keys::claim").is_empty() && wrong("lease", "lease::state").is_empty());
 
     let graph = |arrows: &[(&str, &str)]| {
-        let mut graph: BTreeMap<Module, BTreeSet<Module>> = BTreeMap::new();
+        let mut graph: Graph = BTreeMap::new();
         for (from, to) in arrows {
             graph.entry(named(from)).or_default().insert(named(to));
         }

@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
 
-use super::super::admission::Admission;
-use super::super::call::{InFlight, PendingRequest};
-use super::super::connection::Writer;
-use super::super::link::Link;
+use super::admission::Admission;
+use super::call::{InFlight, PendingRequest};
 use crate::node::Fault;
-use crate::protocol::memory::MemoryId;
+use crate::protocol::set::incarnation::MemoryId;
+use crate::redis::link::Link;
+use crate::redis::wire::socket::Writer;
 
 /// From this length on, the queue is searched for requests whose caller has given up.
 pub(super) const LONG_QUEUE: usize = 1_024;

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use crate::node::{
     Action, ClientId, Connector, Fencing, LocalClient, Node, NodeState, OwnerToken, Reply, Request,
 };
-use crate::protocol::agreed_view::AgreedView;
+use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::token::FencingToken;
 use crate::redis::{AddressBook, NodeConfig, Participation, RedisConnector, Rules, Settings};
 use crate::sys::clock::{Clock, machine};

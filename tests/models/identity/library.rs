@@ -6,10 +6,10 @@ use crate::identity::rules::Omitted;
 use crate::identity::search::Map;
 use crate::identity::state::{ADDRESSES, Ticks};
 use crate::identity::world::World;
-use crate::protocol::guard::{Guard, after};
-use crate::protocol::memory::{Finding, Process, Record};
-use crate::protocol::set_record::{Sighting, Visitor};
-use crate::protocol::view::{Difference, View};
+use crate::protocol::set::incarnation::{Finding, Process, Record};
+use crate::protocol::set::record::{Sighting, Visitor};
+use crate::protocol::set::restart_guard::{Guard, after};
+use crate::protocol::set::view::{Difference, View};
 use std::sync::Arc;
 use std::time::Duration;
 

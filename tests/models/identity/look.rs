@@ -1,13 +1,13 @@
 //! A look: a client connects, registers its view, judges the other views, and finds the guards (M3 to M6, M8).
 //!
-//! This follows `src/redis/members.rs` and `membership.rs`. Nothing makes a client look, so each may be stopped at any time.
+//! This follows `src/redis/heartbeat/mod.rs` and `membership.rs`. Nothing makes a client look, so each may be stopped at any time.
 
 use crate::identity::library::{Verdict, ViewNumber, Visit};
 use crate::identity::rules::Omitted;
 use crate::identity::search::{Search, Steps};
 use crate::identity::state::{Client, KnownNode, Link, Registration, Set, State};
 use crate::identity::step::Step;
-use crate::protocol::view::Difference;
+use crate::protocol::set::view::Difference;
 
 impl Search<'_> {
     pub(crate) fn look_steps(&mut self, state: &State, client: usize, steps: &mut Steps) {

@@ -3,7 +3,7 @@
 use crate::identity::library::{Data, DataNumber, Library, Members, Visit};
 use crate::identity::rules::Omitted;
 use crate::identity::state::{Client, Faults, KnownNode, Set, State, Ticks};
-use crate::protocol::memory::Durability;
+use crate::protocol::set::incarnation::Durability;
 
 #[derive(Clone, Debug)]
 pub(crate) struct World {

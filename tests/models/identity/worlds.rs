@@ -5,7 +5,7 @@
 use crate::identity::rules::Omitted;
 use crate::identity::state::{Faults, Set};
 use crate::identity::world::{Size, Spare, World};
-use crate::protocol::memory::Durability;
+use crate::protocol::set::incarnation::Durability;
 
 const SMALL: &[usize] = &[0, 1, 2];
 const LARGE: &[usize] = &[0, 1, 2, 3, 4];

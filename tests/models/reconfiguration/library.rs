@@ -6,8 +6,8 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::protocol::acceptor::{self, Acceptor};
-use crate::protocol::agreed_view::{AgreedView, List, Member};
+use crate::protocol::set::acceptor::{self, Acceptor};
+use crate::protocol::set::agreed_view::{AgreedView, List, Member};
 use crate::reconfiguration::state::{Ballot, Stored};
 use crate::reconfiguration::view::{Nodes, View};
 

@@ -1,4 +1,4 @@
-//! An error has the same name on every server, in commands and in scripts. `src/redis/fault_samples.tsv` has every wording.
+//! An error has the same name on every server, in commands and in scripts. `src/redis/wire/fault_samples.tsv` has every wording.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use quorlock::testbed::{TestNode, Testbed};
 use crate::transport::{eventually, is_up, only_fault, testbed};
 use common::unguarded;
 
-const SAMPLES: &str = include_str!("../../../src/redis/fault_samples.tsv");
+const SAMPLES: &str = include_str!("../../../src/redis/wire/fault_samples.tsv");
 
 /// Scripts that run a command in line 12, as the samples do, and catch its error or raise it.
 const CAUGHT: &str =

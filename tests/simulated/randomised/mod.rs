@@ -23,7 +23,7 @@ mod world;
 
 /// The library's own modules, not copies.
 #[allow(dead_code, unreachable_pub, unused_imports)]
-#[path = "../../../src/protocol/memory.rs"]
+#[path = "../../../src/protocol/set/incarnation.rs"]
 mod memory;
 #[allow(dead_code, unreachable_pub, unused_imports)]
 #[path = "../../../src/protocol/node_clock.rs"]

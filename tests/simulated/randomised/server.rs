@@ -1,4 +1,4 @@
-//! A simulated server: `src/redis/lock.lua` on its own clock and data.
+//! A simulated server: `src/redis/scripts/lock.lua` on its own clock and data.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

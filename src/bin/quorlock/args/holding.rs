@@ -8,9 +8,9 @@ use quorlock::DetachedLease;
 
 use super::once::Once;
 use super::times::duration;
+use super::variables::HANDLE;
 use super::{Existing, LockTimes, Locking, Nodes, OTHER_NODES};
 use crate::exit::{self, Failure};
-use crate::variables::HANDLE;
 
 /// Run a command under a lock
 ///

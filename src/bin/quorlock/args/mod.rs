@@ -8,6 +8,8 @@ mod shared;
 mod shell;
 mod times;
 mod trials;
+pub(crate) mod typed;
+pub(crate) mod variables;
 mod watching;
 
 use std::path::PathBuf;
@@ -25,7 +27,7 @@ pub(crate) use trials::{Bench, Testbed};
 pub(crate) use watching::{Exporter, Leader, Top};
 
 use crate::exit;
-use crate::variables::CONFIG;
+use variables::CONFIG;
 
 /// Options that name other nodes than those of a testbed, or their passwords.
 const OTHER_NODES: [&str; 3] = ["node", "password_file", "credentials_command"];

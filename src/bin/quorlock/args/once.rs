@@ -7,7 +7,7 @@ use clap::Args;
 use quorlock::CalendarUnit;
 
 use super::times::duration;
-use crate::typed;
+use super::typed;
 
 /// For which occurrence a command runs, and how often it is tried.
 #[derive(Debug, Args)]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::times::{LockTimes, Wait, duration};
-use crate::variables::{CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
+use super::variables::{CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
 
 /// The nodes, and how to connect to them.
 #[derive(Clone, Debug, Args)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use quorlock::{MAX_TTL, MIN_TTL};
 
-use crate::typed;
+use super::typed;
 
 /// The settings that matter to other clients, too.
 #[derive(Clone, Debug, Args)]

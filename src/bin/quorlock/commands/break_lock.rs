@@ -1,0 +1,143 @@
+//! `quorlock break`: takes a lock away from its holder, or deletes counters that block it.
+
+use std::io::{Write, stderr};
+
+use quorlock::node::{OwnerToken, Reply};
+use quorlock::{LockStatus, NodeVote, Redlock};
+use serde_json::json;
+
+use crate::args::Break;
+use crate::connect::nodes::connect;
+use crate::exit::{self, Failure};
+use crate::output::report::{Report, escape_control_characters};
+use crate::output::{out, question};
+use crate::survey::breaking::{Outcome, PATIENCE, take_away};
+use crate::survey::lock_text::text;
+
+pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, Failure> {
+    let given = arguments.owner.as_deref().map(owner).transpose()?;
+    let redlock = connect(&arguments.existing).await?;
+    let resource = &*arguments.resource;
+    let owner = match given {
+        None if !arguments.counter => match confirmed(&redlock, resource, report).await? {
+            None => return Ok(exit::OK),
+            owner => owner,
+        },
+        given => given,
+    };
+    let (outcome, votes, missing) = match owner {
+        Some(owner) => {
+            let patience = (!arguments.now).then(|| arguments.patience.unwrap_or(PATIENCE));
+            let (outcome, votes) = take_away(&redlock, resource, owner, patience)
+                .await
+                .map_err(Failure::usage)?;
+            (outcome, votes, "no key")
+        }
+        None => {
+            let votes = redlock.break_counter(resource).await.map_err(Failure::usage)?;
+            (Outcome::of(&votes), votes, "no such counter")
+        }
+    };
+    let summary = match owner {
+        Some(_) => outcome.words(&votes),
+        None => outcome.words_for_counters(&votes),
+    };
+    out::print(
+        report,
+        || {
+            let nodes: Vec<_> = votes.iter().map(|vote| node_document(vote, missing)).collect();
+            let owner = owner.map(|owner| owner.value());
+            json!({"resource": resource, "owner": owner, "outcome": outcome.name(), "nodes": nodes})
+        },
+        || {
+            let mut lines = vec![format!("{resource}: {summary}")];
+            let node = |vote: &NodeVote| format!("  {}: {}", vote.node, words(vote, missing));
+            lines.extend(votes.iter().map(node));
+            let line = |line: &String| escape_control_characters(line) + "\n";
+            lines.iter().map(line).collect()
+        },
+    )?;
+    Ok(outcome.code())
+}
+
+fn owner(text: &str) -> Result<OwnerToken, Failure> {
+    OwnerToken::from_value(text).ok_or_else(|| {
+        Failure::usage("--owner is not an owner token: give the 36 characters that `quorlock show` prints")
+    })
+}
+
+/// Shows the holder, and asks whether to go on. Returns its owner token; `None` if there is nothing to break, or the answer is no.
+async fn confirmed(
+    redlock: &Redlock,
+    resource: &str,
+    report: &Report,
+) -> Result<Option<OwnerToken>, Failure> {
+    let lock = redlock.inspect(resource).await.map_err(Failure::usage)?;
+    let owner = match (lock.status, lock.owner()) {
+        (LockStatus::Unknown, _) => {
+            return Err(Failure::new(
+                exit::NO_QUORUM,
+                "too few nodes answered to tell who holds the lock",
+            ));
+        }
+        (_, Some(owner)) => owner,
+        (_, None) if lock.keys() == 0 => {
+            let document = || json!({"resource": resource, "owner": null, "outcome": Outcome::Nothing.name(), "nodes": []});
+            out::print(report, document, || text(&lock))?;
+            return Ok(None);
+        }
+        (_, None) => {
+            return Err(Failure::usage(format!(
+                "{resource:?} holds no owner token, so quorlock does not delete it: find out whose data it is, then DEL its key on \
+                 each node (`quorlock show` names them)"
+            )));
+        }
+    };
+    if !question::is_possible() {
+        return Err(Failure::usage(format!(
+            "not on a terminal, so nobody can be asked: look at `quorlock show {resource}`, and give its owner with --owner"
+        )));
+    }
+    let question = format!(
+        "{}A holder that runs ends its work. A holder that hangs may go on to write when it wakes up.\nBreak it? [y/N] ",
+        text(&lock)
+    );
+    if question::ask(question).await {
+        return Ok(Some(owner));
+    }
+    let _ = writeln!(stderr(), "not broken");
+    Ok(None)
+}
+
+fn node_document(vote: &NodeVote, missing: &str) -> serde_json::Value {
+    let node = &*vote.node;
+    match &vote.answer {
+        Some(Err(trouble)) => {
+            json!({"node": node, "outcome": null, "reason": trouble.kind(), "trouble": trouble.to_string()})
+        }
+        _ => json!({"node": node, "outcome": words(vote, missing)}),
+    }
+}
+
+/// Describes a node's answer. `missing` is the text for a node that had nothing to delete.
+fn words(vote: &NodeVote, missing: &str) -> String {
+    match &vote.answer {
+        Some(Ok(Reply::Released { .. })) => "deleted".to_owned(),
+        Some(Ok(Reply::Missing)) => missing.to_owned(),
+        Some(Ok(Reply::Foreign)) => "another owner's key".to_owned(),
+        Some(Err(trouble)) => trouble.to_string(),
+        Some(Ok(_)) | None => "no answer".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_owner_is_given_as_it_is_shown() {
+        let shown = OwnerToken::from(7).value();
+        assert_eq!(owner(&shown).unwrap(), OwnerToken::from(7));
+        assert!(owner("7").unwrap_err().message.contains("36 characters"));
+    }
+}

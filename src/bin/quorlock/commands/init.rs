@@ -1,0 +1,45 @@
+//! `quorlock init`: lets new nodes give locks at once.
+
+use quorlock::InitError;
+use serde_json::json;
+
+use crate::args::Init;
+use crate::connect::nodes;
+use crate::exit::{self, Failure};
+use crate::output::report::Report;
+use crate::output::{out, question};
+
+const QUESTION: &str = "Restarted or emptied nodes can look like new ones, and a lock that they have forgotten would get a second holder.\n\
+    Are these nodes new, so that no lock was ever taken on them? [y/N] ";
+
+pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure> {
+    let redlock = nodes::connect_to_all(&arguments.existing).await?;
+    let gives_locks =
+        |node: &quorlock::NodeStatus| nodes::warnings(node.state.clone()).is_ok() && node.left_out.is_none();
+    let (outcome, text) = if redlock.nodes().iter().all(gives_locks) {
+        ("unchanged", "the nodes give locks already")
+    } else {
+        redlock.check_new().await.map_err(failure)?;
+        if !arguments.yes && !question::is_possible() {
+            return Err(Failure::usage(
+                "not on a terminal, so nobody can be asked: give --yes if no lock was ever taken on these nodes",
+            ));
+        }
+        if arguments.yes || question::ask(QUESTION.to_owned()).await {
+            redlock.declare_new().await.map_err(failure)?;
+            ("declared", "the nodes give locks now")
+        } else {
+            ("declined", "not changed")
+        }
+    };
+    out::print(report, || json!({"outcome": outcome}), || format!("{text}\n"))?;
+    Ok(exit::OK)
+}
+
+fn failure(error: InitError) -> Failure {
+    let code = match error {
+        InitError::InUse { .. } => exit::HELD,
+        _ => exit::NO_QUORUM,
+    };
+    Failure::new(code, error.to_string())
+}

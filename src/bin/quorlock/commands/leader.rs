@@ -1,0 +1,54 @@
+//! `quorlock leader`: shows who leads an election.
+
+use std::time::Instant;
+
+use quorlock::ElectionState;
+use serde_json::{Value, json};
+
+use crate::args::Leader;
+use crate::connect::nodes;
+use crate::exit::{self, Failure};
+use crate::output::format::millis;
+use crate::output::report::{Report, escape_control_characters};
+use crate::output::{holder, out};
+use crate::process::signals::{END, Signals};
+use crate::survey::election::{follow, words};
+use crate::survey::lock_text::require_known_format;
+
+pub(crate) async fn leader(arguments: Leader, report: &Report) -> Result<u8, Failure> {
+    let name = &arguments.election;
+    let redlock = nodes::look(&arguments.inspected).await?;
+    let election = redlock.election(name);
+    let print = |state: &ElectionState| {
+        let line = || format!("{}\n", escape_control_characters(&words(name, state)));
+        out::print_one(report, || document(name, state), line)
+    };
+    if arguments.watch {
+        let watched = Signals::listen(&END)?.or(follow(&election, print)).await;
+        return watched.unwrap_or(Ok(())).map(|()| exit::OK);
+    }
+    let state = election.state().await.map_err(Failure::usage)?;
+    print(&state)?;
+    if state == ElectionState::Unknown {
+        require_known_format(&redlock.inspect(name).await.map_err(Failure::usage)?)?;
+    }
+    Ok(match state {
+        ElectionState::Led(_) => exit::OK,
+        ElectionState::Vacant => exit::NO_LEADER,
+        _ => exit::NO_QUORUM,
+    })
+}
+
+fn document(name: &str, state: &ElectionState) -> Value {
+    let status = match state {
+        ElectionState::Led(_) => "led",
+        ElectionState::Vacant => "vacant",
+        _ => "unknown",
+    };
+    let leader = state.leader();
+    json!({
+        "election": name, "status": status, "term": leader.map(|leader| leader.term.get()),
+        "holder": leader.and_then(|leader| leader.holder.as_ref()).map(holder::document),
+        "remaining_ms": leader.map(|leader| millis(leader.until.saturating_duration_since(Instant::now()))),
+    })
+}

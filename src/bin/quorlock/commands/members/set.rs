@@ -1,0 +1,169 @@
+//! The state of the set, and the plan of a change, for people and for programs.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use quorlock::change::{Plan, Survey, SurveyedNode, WayOut};
+use quorlock::node::Fault;
+use serde_json::{Value, json};
+
+use super::{faults, words};
+use crate::connect::nodes::quorum;
+use crate::output::format::{counted, millis, short};
+use crate::output::report::escape_control_characters;
+
+/// What `--force` gives up.
+pub(super) const FORCED: &str = "\
+--force goes on without a quorum of the old nodes, or with tokens ahead of the new nodes' clocks, and takes nodes that have left \
+another set. If missing nodes, old or new, still serve a client or return with their data, a lock can have two holders. \
+Tokens rise only if the remaining nodes' clocks are right, and the work of a period may be done twice.";
+
+/// Returns a sentence with the command for a way out.
+pub(super) fn advice(way_out: WayOut) -> &'static str {
+    match way_out {
+        WayOut::Undo => {
+            "Unless the change is still running, `quorlock members undo` returns to the old nodes"
+        }
+        WayOut::Finish => "The finish may be decided: `quorlock members finish` completes it",
+        WayOut::ForcedFinish => {
+            "If the old nodes or their data are lost for good, `quorlock members finish --force` moves to the new nodes"
+        }
+        WayOut::ForcedUndo => {
+            "If the new nodes or their data are lost for good, `quorlock members undo --force` returns to the old nodes"
+        }
+        WayOut::AskAllNodes => {
+            "Some nodes of the set were not asked: repeat the command with --follow-changes"
+        }
+        _ => {
+            "If the missing nodes or their data are lost for good, `quorlock members change --force --to URL,...` \
+             moves to nodes that answer"
+        }
+    }
+}
+
+pub(super) fn document(survey: &Survey) -> Value {
+    let view = survey.view();
+    let node = |node: &SurveyedNode| {
+        let fault = node.fault.as_ref();
+        json!({"node": &*node.address, "version": node.version, "reason": fault.map(Fault::kind), "trouble": fault.map(Fault::to_string)})
+    };
+    json!({
+        "version": view.version(), "members": words(&view.members()), "target": view.target().as_deref().map(words),
+        "pinned": view.is_pinned(), "has_proposal": survey.proposed().is_some(),
+        "nodes": survey.nodes().iter().map(node).collect::<Vec<_>>(),
+    })
+}
+
+pub(super) fn text(survey: &Survey) -> String {
+    let view = survey.view();
+    let pinned = if view.is_pinned() { ", pinned" } else { "" };
+    let mut text = format!("the set, version {}{pinned}: {view}\n", view.version());
+    text += &nodes(survey, view.target().as_deref());
+    if let Some(proposed) = survey.proposed() {
+        let _ = writeln!(text, "proposed, and perhaps decided: {proposed}");
+    }
+    let is_changing = view.target().is_some() || survey.proposed().is_some();
+    match survey.way_out() {
+        None | Some(WayOut::Undo | WayOut::Finish) if is_changing => {
+            text += "a change is under way: `quorlock members finish` ends it, `quorlock members undo` takes it back\n";
+        }
+        Some(way_out) => text = text + advice(way_out) + "\n",
+        None => {}
+    }
+    text
+}
+
+pub(super) fn plan_document(plan: &Plan) -> Value {
+    let (old, new) = survived_failures(plan);
+    json!({
+        "target": words(&plan.target), "pinned": plan.is_pinned, "needs_force": plan.needs_force,
+        "guard_wait_ms": millis(plan.guard_wait), "leftover_wait_ms": millis(plan.leftover_wait),
+        "lease_wait_ms": millis(plan.lease_wait), "survives": new, "survived_before": old,
+        "other_prefixes": words(&plan.other_prefixes), "unsearched": faults(&plan.unsearched),
+    })
+}
+
+pub(super) fn plan_text(plan: &Plan) -> String {
+    let (members, pinned) = (
+        plan.survey.view().members(),
+        if plan.is_pinned { ", pinned" } else { "" },
+    );
+    let size = |nodes: usize| format!("{} (quorum {})", counted(nodes, "node"), quorum(nodes));
+    let mut text = format!(
+        "from {} to {}{pinned}:\n",
+        size(members.len()),
+        size(plan.target.len())
+    );
+    text += &nodes(&plan.survey, Some(&plan.target));
+    let (old, new) = survived_failures(plan);
+    let _ = writeln!(
+        text,
+        "the new set survives {}, the old one {old}",
+        counted(new, "failed node")
+    );
+    let _ = writeln!(
+        text,
+        "waits {} for the restart guard and old keys, then about {} for leases",
+        short(plan.guard_wait.max(plan.leftover_wait)),
+        short(plan.lease_wait)
+    );
+    if plan.target.iter().any(|address| !members.contains(address)) {
+        text += "clients need --follow-changes, or the new nodes' URLs: others may lose their leases, and get no locks afterwards\n";
+    }
+    text
+}
+
+/// Returns how many failed nodes the old list survives, and how many the new one does.
+fn survived_failures(plan: &Plan) -> (usize, usize) {
+    let survived = |nodes: usize| nodes - quorum(nodes);
+    (
+        survived(plan.survey.view().members().len()),
+        survived(plan.target.len()),
+    )
+}
+
+pub(super) fn warnings(plan: &Plan) -> Vec<String> {
+    let (old, new) = survived_failures(plan);
+    let fewer =
+        (new < old).then(|| format!("the new set survives fewer failed nodes: {new} instead of {old}"));
+    fewer.into_iter().chain(prefix_warnings(plan)).collect()
+}
+
+pub(super) fn prefix_warnings(plan: &Plan) -> Vec<String> {
+    let quoted = Vec::from_iter(plan.other_prefixes.iter().map(|prefix| format!("{prefix:?}")));
+    let found = (!quoted.is_empty()).then(|| {
+        format!(
+            "other key prefixes are on these nodes, and this change does not move them: {}. Each needs its own change, with \
+             --key-prefix, before its clients get the new list: otherwise a lock can have two holders",
+            quoted.join(", ")
+        )
+    });
+    let hidden = plan.unsearched.iter().map(|(node, fault)| {
+        format!("{node} may have other key prefixes, each of which needs its own change. It cannot be searched: {fault}")
+    });
+    let warnings = found.into_iter().chain(hidden);
+    warnings.map(|text| escape_control_characters(&text)).collect()
+}
+
+/// Returns a line for each node.
+fn nodes(survey: &Survey, target: Option<&[Arc<str>]>) -> String {
+    let (members, version) = (survey.view().members(), survey.view().version());
+    let line = |node: SurveyedNode| {
+        let is_member = members.contains(&node.address);
+        let role = match target {
+            None => "",
+            Some(target) if !target.contains(&node.address) => "leaves  ",
+            Some(_) if is_member => "stays   ",
+            Some(_) => "joins   ",
+        };
+        let state = match (node.fault, node.version) {
+            (Some(fault), _) => fault.to_string(),
+            (None, Some(stored)) if is_member && stored != version => format!("up, has version {stored}"),
+            (None, _) => "up".to_owned(),
+        };
+        escape_control_characters(&format!("  {role}{}: {state}", node.address)) + "\n"
+    };
+    let mut lines: Vec<String> = survey.nodes().into_iter().map(line).collect();
+    lines.sort_unstable();
+    lines.concat()
+}

@@ -1,0 +1,54 @@
+//! One file or folder for each command. No command imports another: what two of them need stands in a folder below.
+//!
+//! `detached.rs` has `acquire`, `extend` and `release`. `manual.rs` has `completions` and `man`.
+
+mod bench;
+mod break_lock;
+mod detached;
+mod doctor;
+mod exporter;
+mod hold;
+mod init;
+mod lead;
+mod leader;
+mod locks;
+mod manual;
+mod members;
+mod run;
+mod show;
+mod status;
+mod testbed;
+pub(crate) mod top;
+mod window;
+
+use crate::args::Command;
+use crate::exit::Failure;
+use crate::exit::end::End;
+use crate::output::report::Report;
+
+/// Carries a command out.
+pub(crate) async fn execute(command: Command, report: &Report) -> Result<End, Failure> {
+    match command {
+        Command::Run(run) => run::run(run, report).await,
+        Command::Lead(lead) => lead::lead(lead, report).await,
+        Command::Leader(leader) => leader::leader(leader, report).await.map(End::Code),
+        Command::Hold(hold) => hold::hold(hold, report).await,
+        Command::Acquire(acquire) => detached::acquire(acquire, report).await,
+        Command::Extend(extend) => detached::extend(extend, report).await.map(End::Code),
+        Command::Release(release) => detached::release(release.handle, report).await.map(End::Code),
+        Command::Status(status) => status::status(status, report).await.map(End::Code),
+        Command::Doctor(doctor) => doctor::doctor(doctor, report).await.map(End::Code),
+        Command::Init(init) => init::init(init, report).await.map(End::Code),
+        Command::Window(window) => window::window(window, report).await.map(End::Code),
+        Command::Members(members) => members::members(members, report).await.map(End::Code),
+        Command::Show(show) => show::show(show, report).await.map(End::Code),
+        Command::Locks(locks) => locks::locks(locks, report).await.map(End::Code),
+        Command::Break(breaks) => break_lock::break_lock(breaks, report).await.map(End::Code),
+        Command::Exporter(exporter) => exporter::exporter(exporter, report).await,
+        Command::Top(top) => top::top(top, report).await,
+        Command::Bench(bench) => bench::bench(bench, report).await,
+        Command::Testbed(testbed) => testbed::testbed(testbed, report).await,
+        Command::Completions(completions) => manual::completions(&completions).map(End::Code),
+        Command::Man(man) => manual::man(&man).map(End::Code),
+    }
+}

@@ -1,0 +1,45 @@
+//! `quorlock status`: shows which nodes are up, and why the others are not.
+
+use quorlock::ConnectError;
+
+use crate::args::Status;
+use crate::connect::{locking, nodes};
+use crate::exit::{self, Failure};
+use crate::output::event::{Event, Weight};
+use crate::output::out;
+use crate::output::report::Report;
+use crate::survey::node_states::{Verdict, document, lines, text};
+
+pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Failure> {
+    let builder = nodes::builder_for(&arguments.existing)?.observe();
+    let (redlock, error) = locking::with_times(builder, &arguments.times)
+        .connect_without_quorum()
+        .await
+        .map_err(|error| nodes::not_connected(&error))?;
+    locking::check_window(redlock.guard_window(), &arguments.times, true, report);
+    if let Some(window) = redlock
+        .guard_window()
+        .filter(|window| *window < arguments.times.ttl && arguments.times.is_ttl_fixed())
+    {
+        let window = humantime::format_duration(window);
+        tracing::warn!("the set's guard window is {window}: commands with this --ttl get no locks");
+    }
+    let lines = lines(&redlock).await;
+    let view = redlock.watch_nodes().borrow().clone();
+    if view.target().is_some() {
+        let text = &format!(
+            "the set is {view}: locks also need a quorum of the new nodes, which `quorlock members` shows"
+        );
+        report.event(&Event::Log {
+            weight: Weight::Warning,
+            text,
+        });
+    }
+    let verdict = Verdict::of(&lines);
+    out::print(report, || document(&lines, &verdict), || text(&lines, &verdict))?;
+    Ok(match error {
+        Some(ConnectError::Misconfigured(_)) => exit::MISCONFIGURED,
+        _ if arguments.all && verdict.ready < lines.len() => exit::NO_QUORUM,
+        _ => verdict.code(),
+    })
+}

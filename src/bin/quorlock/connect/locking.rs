@@ -1,0 +1,120 @@
+//! The options of acquiring a lock, for `run` and `acquire`.
+
+use std::time::Duration;
+
+use quorlock::{Redlock, RedlockBuilder};
+
+use super::nodes;
+use crate::args::{LockTimes, Locking, Nodes, Wait};
+use crate::exit::{self, Failure};
+use crate::output::event::{Event, Weight};
+use crate::output::report::Report;
+
+/// The guard window of clients that set none.
+pub(crate) const USUAL_WINDOW: Duration = Duration::from_secs(30);
+
+/// `--wait forever` outlasts an outage of a TTL, and of this time at least, as the library's acquire does.
+const SHORTEST_OUTAGE: Duration = Duration::from_secs(10);
+
+/// How long a command waits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Patience {
+    /// For the lock. `None`: a single attempt.
+    pub(crate) wait: Option<Wait>,
+    /// For the restart guard, before that. `None`: the guard counts as a part of `wait`.
+    pub(crate) guard: Option<Wait>,
+}
+
+/// Returns a builder for clients that acquire locks. `name` is the default name.
+pub(crate) fn builder(
+    nodes: &Nodes,
+    urls: &[String],
+    lock: &Locking,
+    name: String,
+) -> Result<RedlockBuilder, Failure> {
+    let outage = match lock.wait {
+        _ if lock.no_wait || !lock.is_wait_given => Duration::ZERO,
+        Wait::Within(limit) => limit,
+        Wait::Forever => lock.times.ttl.max(SHORTEST_OUTAGE),
+    };
+    let builder = nodes::builder(nodes, urls)?
+        .connect_within(outage)
+        .name(lock.name.clone().unwrap_or(name))
+        .fencing(!lock.no_fencing)
+        .restart_guard(!lock.no_restart_guard)
+        .key_prefix(&lock.key_prefix);
+    Ok(with_times(builder, &lock.times))
+}
+
+pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> RedlockBuilder {
+    builder = builder.accept_eviction(times.accept_eviction);
+    if times.is_ttl_fixed() {
+        builder = builder.ttl(times.ttl);
+    }
+    if let Some(window) = times.guard_window {
+        builder = builder.guard_window(window);
+    }
+    if let Some(retention) = times.counter_retention {
+        builder = builder.counter_retention(retention);
+    }
+    builder
+}
+
+/// Checks what can be checked before connecting.
+pub(crate) fn check(resource: &str, lock: &Locking) -> Result<(), Failure> {
+    let builder = Redlock::builder().key_prefix(&lock.key_prefix);
+    builder.check_resource(resource).map_err(Failure::usage)
+}
+
+/// Warns of a guard window that has no effect, or is too short for other clients. One that is `stored` on the nodes holds for all.
+pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guarded: bool, report: &Report) {
+    if stored.is_some() {
+        return;
+    }
+    let shown = humantime::format_duration;
+    let ttl = shown(times.ttl);
+    let text = match times.guard_window {
+        None if is_guarded && times.ttl > USUAL_WINDOW => format!(
+            "--ttl {ttl} is rarely needed: the default TTL is renewed for as long as the command runs. \
+             It is longer than the usual guard window of {}: when a node has lost its data, other clients would use it \
+             again while this lock is held. Give all clients of these nodes --guard-window {ttl}, this one too, unless \
+             `quorlock window` has stored one for all",
+            shown(USUAL_WINDOW)
+        ),
+        Some(window) if window < times.ttl => format!(
+            "--guard-window {} is shorter than --ttl {ttl}, so the TTL is used: set it to the longest TTL that any client uses",
+            shown(window)
+        ),
+        _ => return,
+    };
+    report.event(&Event::Log {
+        weight: Weight::Warning,
+        text: &text,
+    });
+}
+
+/// Returns how long to wait from now on. A limit that the user gave includes connecting.
+pub(crate) fn wait(lock: &Locking) -> Patience {
+    let wait = match lock.wait {
+        _ if lock.no_wait => None,
+        Wait::Within(Duration::ZERO) => None,
+        Wait::Within(limit) if lock.is_wait_given => {
+            Some(Wait::Within(limit.saturating_sub(lock.started.elapsed())))
+        }
+        wait => Some(wait),
+    };
+    let has_limit = lock.is_wait_given || lock.no_wait;
+    let guard = lock.guard_wait.or((!has_limit).then_some(Wait::Forever));
+    Patience { wait, guard }
+}
+
+/// Returns the failure with the code that was chosen for a lock that is held.
+pub(crate) fn not_acquired(failure: Failure, lock: &Locking) -> Failure {
+    match failure.code {
+        exit::HELD => Failure {
+            code: lock.conflict_exit_code.unwrap_or(exit::HELD),
+            ..failure
+        },
+        _ => failure,
+    }
+}

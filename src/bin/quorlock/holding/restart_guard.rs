@@ -1,0 +1,97 @@
+//! Waits for nodes that are new, restarted or emptied. That is start-up time, not contention.
+
+use std::time::{Duration, SystemTime};
+
+use quorlock::node::Fault;
+use quorlock::{NotReady, Redlock};
+use tokio::time::sleep;
+
+use crate::exit::{self, Failure};
+use crate::output::event::{Event, Obstacle, Weight};
+use crate::output::format::utc;
+use crate::output::report::Report;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns how long the guard keeps a quorum from giving locks. `None` if it does not.
+pub(crate) fn remaining(redlock: &Redlock) -> Option<Duration> {
+    let is_guarded = |node: quorlock::NodeStatus| node.left_out.as_ref().is_some_and(Fault::is_restart_guard);
+    let remaining = redlock.ready_in().filter(|remaining| !remaining.is_zero());
+    remaining.filter(|_| redlock.nodes().into_iter().any(is_guarded))
+}
+
+/// Waits until a quorum gives locks, if the guard keeps it from that. Fails at once if that takes longer than `limit`.
+pub(crate) async fn wait_out(
+    redlock: &Redlock,
+    resource: &str,
+    limit: Duration,
+    report: &Report,
+) -> Result<(), Failure> {
+    let Some(first) = remaining(redlock) else {
+        return Ok(());
+    };
+    for node in redlock.nodes() {
+        if let Some(fault) = node.left_out {
+            let (weight, text) = (Weight::Detail, &format!("{}: {fault}", node.name));
+            report.event(&Event::Log { weight, text });
+        }
+    }
+    if first > limit {
+        return Err(too_long(resource, first));
+    }
+    let why = &Obstacle::Guard(format!("{} (restart guard)", cause(first)));
+    report.event(&Event::Waiting { resource, why });
+    let countdown = async {
+        loop {
+            let (left, all) = (seconds(remaining(redlock).unwrap_or_default()), seconds(first));
+            let text = format!("{} to go", humantime::format_duration(left));
+            report.progress(Some((
+                all.saturating_sub(left).as_secs() as usize,
+                all.as_secs() as usize,
+                &text,
+            )));
+            sleep(SECOND / 4).await;
+        }
+    };
+    let _bar = Hidden(report);
+    tokio::select! {
+        ready = redlock.ready_within(limit) => match ready {
+            Ok(()) => Ok(()),
+            Err(NotReady::Guard { remaining, .. }) => Err(too_long(resource, remaining)),
+            Err(error) => Err(Failure::new(exit::NO_QUORUM, error.to_string())),
+        },
+        never = countdown => never,
+    }
+}
+
+/// Hides the countdown when the wait ends, also by a signal.
+struct Hidden<'a>(&'a Report);
+
+impl Drop for Hidden<'_> {
+    fn drop(&mut self) {
+        self.0.progress(None);
+    }
+}
+
+fn too_long(resource: &str, remaining: Duration) -> Failure {
+    let advice = "wait longer (--guard-wait), or run `quorlock init` if the nodes are new";
+    let message = format!(
+        "{advice}: {resource:?} was not locked, because {} (restart guard)",
+        cause(remaining)
+    );
+    Failure::new(exit::NO_QUORUM, message)
+}
+
+fn cause(remaining: Duration) -> String {
+    let remaining = seconds(remaining);
+    format!(
+        "new, restarted or emptied nodes give no locks until {}, for another {}",
+        utc(SystemTime::now() + remaining),
+        humantime::format_duration(remaining)
+    )
+}
+
+/// Rounds up.
+fn seconds(time: Duration) -> Duration {
+    Duration::from_secs(time.as_secs() + u64::from(time.subsec_nanos() > 0))
+}

@@ -1,0 +1,9 @@
+//! Completes the command line from variables and the configuration file.
+//!
+//! `layers.rs` decides which source counts. `setting.rs` is one option with its variable and key, and `file.rs` reads the file.
+//! `usage.rs` answers wrong command lines.
+
+pub(crate) mod file;
+pub(crate) mod layers;
+pub(crate) mod setting;
+pub(crate) mod usage;

@@ -1,0 +1,38 @@
+//! Follows an election, and says who leads it.
+
+use quorlock::{Election, ElectionState};
+
+use crate::exit::Failure;
+use crate::output::holder;
+
+/// Shows the state and each change, as long as `show` returns `true`.
+pub(crate) async fn follow(
+    election: &Election,
+    show: impl Fn(&ElectionState) -> Result<bool, Failure>,
+) -> Result<(), Failure> {
+    let mut states = election.observe().map_err(Failure::usage)?;
+    while states.changed().await.is_ok() {
+        let state = states.borrow_and_update().clone();
+        if !show(&state)? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn words(name: &str, state: &ElectionState) -> String {
+    match state {
+        ElectionState::Led(leader) => {
+            let by = leader
+                .holder
+                .as_ref()
+                .map_or("an unknown client".to_owned(), holder::words);
+            format!("{name} is led by {by}, in term {}", leader.term)
+        }
+        ElectionState::Vacant => format!("{name} has no leader"),
+        _ => format!(
+            "the leader of {name} is unknown: too many nodes are out of reach or left out for now, or its term cannot be read; \
+             `quorlock status` and `quorlock show` say why"
+        ),
+    }
+}

@@ -1,0 +1,41 @@
+//! An inspected lock, as the commands print it.
+
+use std::fmt::Write as _;
+
+use quorlock::{Inspection, Leak};
+
+use crate::exit::{self, Failure};
+use crate::output::holder;
+use crate::output::report::escape_control_characters;
+
+/// Returns a lock and its holder as a line.
+pub(crate) fn line(lock: &Inspection) -> String {
+    escape_control_characters(&format!("{}: {}", lock.resource, holder::line(lock))) + "\n"
+}
+
+/// Returns that line, and a line for each node.
+pub(crate) fn text(lock: &Inspection) -> String {
+    let mut text = line(lock);
+    for node in &lock.nodes {
+        let line = escape_control_characters(&holder::node_line(node));
+        let _ = writeln!(text, "  {}: {line}", node.node);
+    }
+    text
+}
+
+/// Fails if a counter, mark or term cannot be read: a script must not take it for none.
+pub(crate) fn require_known_format(lock: &Inspection) -> Result<(), Failure> {
+    lock.unknown_format().map_or(Ok(()), |fault| {
+        Err(Failure::new(exit::NO_QUORUM, fault.to_string()))
+    })
+}
+
+pub(crate) fn leak_name(leak: &Leak) -> &'static str {
+    match leak {
+        Leak::Endless => "no_expiry",
+        Leak::WrongType => "wrong_type",
+        Leak::Partial => "partial",
+        Leak::EndlessCounter => "counter_without_expiry",
+        _ => "other",
+    }
+}

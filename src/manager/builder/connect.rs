@@ -1,0 +1,267 @@
+//! Connects: turns the builder into a manager, or into a proposer.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::RedlockBuilder;
+use super::quorum_wait::wait_for_quorum;
+use crate::change::{Acceptors, AgreedView, Proposer, Times};
+use crate::context::Context;
+use crate::error::{AcquireError, ConnectError, LossReason};
+use crate::manager::Redlock;
+use crate::node::owner::OwnerTokens;
+use crate::node::{ClientId, Connector, Fault, LocalClient, Node, NodeSet, Nodes};
+use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL, check_count};
+use crate::protocol::set::restart_guard::look_period;
+use crate::redis::{
+    AddressBook, NodeConfig, RedisConnector, Registrations, Rules, Settings, registrations, this_process,
+};
+use crate::sys::clock::Clock;
+use crate::sys::metrics;
+use crate::sys::runtime::Runtime;
+
+/// The time to find other nodes misconfigured, once a quorum is up.
+const GRACE: Duration = Duration::from_millis(250);
+
+impl RedlockBuilder {
+    /// Asks the nodes which clients use them, and with which lists of nodes. Registers nothing itself.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if a setting or URL is invalid. Nodes that cannot be asked are in [`Registrations::faults`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn registrations(self) -> Result<Registrations, ConfigError> {
+        options::check_prefix(&self.prefix)?;
+        let configs = checked(self.nodes)?;
+        if let Err(unfit) = Runtime::current_with_io() {
+            let reason: Arc<str> = ConnectError::from(unfit).to_string().into();
+            let mut none = Registrations::default();
+            for config in configs {
+                let reason = reason.clone();
+                none.faults
+                    .push((config.name().clone(), Fault::Disconnected { reason }));
+            }
+            return Ok(none);
+        }
+        Ok(registrations(configs, &self.prefix, self.connect_timeout).await)
+    }
+
+    /// Connects to all nodes. Returns when a quorum is up and every node has answered, or a quarter of a second after the
+    /// quorum. Nodes that are down join when they come up. If no client has used this list before, they get 2.5 s to tell of another
+    /// one, but never beyond the timeout.
+    ///
+    /// # Errors
+    /// * [`ConnectError::Config`]: a setting or URL is invalid.
+    /// * [`ConnectError::Misconfigured`]: a node may not vote; it is a replica, for instance.
+    /// * [`ConnectError::NoQuorum`]: too few nodes came up in time.
+    /// * [`ConnectError::OtherNodes`]: other clients use another list of nodes, or the set was changed to unknown nodes.
+    /// * [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`]: there is no tokio runtime, or it lacks timers, or
+    ///   input and output. (tokio reports a lack by a panic, which is caught.)
+    ///
+    /// # Cancel safety
+    /// Dropping the future closes the connections.
+    pub async fn connect(self) -> Result<Redlock, ConnectError> {
+        match self.connect_without_quorum().await? {
+            (redlock, None) => Ok(redlock),
+            (_, Some(error)) => Err(error),
+        }
+    }
+
+    /// Connects as [`connect`](Self::connect) does, but keeps the nodes that are up if there is no quorum, or if a node may not vote.
+    /// Also returns the error that `connect` would give.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future closes the connections.
+    #[doc(hidden)]
+    pub async fn connect_without_quorum(self) -> Result<(Redlock, Option<ConnectError>), ConnectError> {
+        self.open(GRACE).await
+    }
+
+    /// Connects as [`connect_without_quorum`](Self::connect_without_quorum) does. Once a quorum is up, the other nodes have
+    /// `grace` to answer.
+    pub(crate) async fn open(self, grace: Duration) -> Result<(Redlock, Option<ConnectError>), ConnectError> {
+        metrics::describe(&LossReason::KINDS, &AcquireError::OF_NODES);
+        let runtime = Runtime::current_with_io()?;
+        let (book, settings) = self.node_settings()?;
+        let view = Arc::new(AgreedView::initial(book.own_list().into_iter()));
+        let (clock, closed, client) = (
+            Clock::new(self.slept),
+            CancellationToken::new(),
+            settings.client.id,
+        );
+        let connector = Arc::new(RedisConnector::new(
+            book,
+            settings.clone(),
+            &runtime,
+            &clock,
+            closed.clone(),
+        ));
+        let nodes = Nodes::initial(connector.connect(&view.members(), &view));
+        let set = Arc::new(NodeSet::new(nodes, connector.clone()));
+        connector.start_looks(Arc::downgrade(&set));
+        let started = Instant::now();
+        let waited = loop {
+            let nodes = set.current();
+            tokio::select! {
+                biased;
+                () = set.changed_since(&nodes) => {}
+                waited = wait_for_quorum(&nodes, connector.connected(), &settings, started, grace, &runtime) => break waited,
+            }
+        };
+        let context = Context::new(runtime, clock, closed, set, client, owners(client));
+        Ok((
+            Redlock::from_parts(self.prefix, self.defaults.of_manager(), context),
+            waited.err(),
+        ))
+    }
+
+    /// Returns a proposer, which [changes](crate::change) the set of these nodes. It connects in the background.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
+    pub fn proposer(self) -> Result<Proposer, ConnectError> {
+        let (builder, runtime) = (self.observe(), Runtime::current_with_io()?);
+        let (book, settings) = builder.node_settings()?;
+        let (own_list, clock) = (book.own_list(), Clock::new(builder.slept.clone()));
+        let connector = Arc::new(RedisConnector::new(
+            book,
+            settings,
+            &runtime,
+            &clock,
+            CancellationToken::new(),
+        ));
+        let proposer = builder.proposer_of(own_list, connector.clone(), runtime);
+        connector.start_looks(Weak::new());
+        Ok(proposer)
+    }
+
+    fn proposer_of(
+        self,
+        own_list: Vec<Arc<str>>,
+        connector: Arc<dyn Connector>,
+        runtime: Runtime,
+    ) -> Proposer {
+        let defaults = self.defaults.of_manager();
+        let times = Times {
+            window: defaults.longest_ttl + look_period(defaults.own_window()),
+            is_window_set: defaults.guard_window.is_some(),
+            is_guarded: defaults.restart_guard,
+            timeout: self.connect_timeout,
+        };
+        Proposer::new(Acceptors::new(
+            own_list,
+            (*self.prefix).into(),
+            connector,
+            times,
+            runtime,
+        ))
+    }
+
+    /// Checks all settings. Returns those of the nodes.
+    pub(crate) fn node_settings(&self) -> Result<(AddressBook, Settings), ConfigError> {
+        let timeout = self.connect_timeout;
+        if timeout.is_zero() || timeout > MAX_CONNECT_TIMEOUT {
+            return Err(ConfigError::ConnectTimeout { timeout });
+        }
+        let defaults = self.defaults.clone().of_manager();
+        defaults.settings()?;
+        options::check_prefix(&self.prefix)?;
+        options::check_name(self.name.as_deref())?;
+        let book = AddressBook {
+            own: checked(self.nodes.clone())?,
+            spare: self.spare_nodes.iter().cloned().collect::<Result<_, _>>()?,
+            follows: self.follows_changes,
+        };
+        options::check_addresses(&book.own_list())?;
+        let settings = Settings {
+            prefix: (*self.prefix).into(),
+            timeout,
+            connect_within: self.connect_within.min(MAX_TTL),
+            rules: Rules {
+                window: defaults.own_window(),
+                is_window_set: defaults.guard_window.is_some(),
+                longest_ttl: defaults.longest_ttl,
+                is_guarded: defaults.restart_guard,
+                accepts_eviction: self.accepts_eviction,
+                participation: self.participation,
+            },
+            client: LocalClient {
+                id: ClientId::random(),
+                info: (!self.is_anonymous).then(|| this_process(self.name.clone())),
+            },
+        };
+        Ok((book, settings))
+    }
+}
+
+#[cfg_attr(not(feature = "simulation"), doc(hidden))]
+impl RedlockBuilder {
+    /// Uses your own implementations of [`Node`], for instance simulated ones, instead of the nodes added before.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
+    pub fn custom_nodes(self, nodes: Vec<Arc<dyn Node>>) -> Result<Redlock, ConnectError> {
+        self.custom_set(nodes.clone(), Arc::new(nodes))
+    }
+
+    /// Does the same. After a change of the set, the nodes come from `connector`.
+    ///
+    /// # Errors
+    /// Those of [`custom_nodes`](Self::custom_nodes).
+    pub fn custom_set(
+        self,
+        nodes: Vec<Arc<dyn Node>>,
+        connector: Arc<dyn Connector>,
+    ) -> Result<Redlock, ConnectError> {
+        let runtime = Runtime::current()?;
+        let defaults = self.defaults.of_manager();
+        defaults.settings()?;
+        options::check_prefix(&self.prefix)?;
+        check_count(nodes.len())?;
+        let client = ClientId::random();
+        let owners = self.owners.unwrap_or_else(|| owners(client));
+        let set = Arc::new(NodeSet::new(Nodes::initial(nodes), connector));
+        let context = Context::new(
+            runtime,
+            Clock::new(self.slept),
+            CancellationToken::new(),
+            set,
+            client,
+            owners,
+        );
+        Ok(Redlock::from_parts(self.prefix, defaults, context))
+    }
+
+    /// Returns a proposer for your own nodes, of which those at `addresses` are its list.
+    ///
+    /// # Errors
+    /// Those of [`custom_nodes`](Self::custom_nodes).
+    pub fn custom_proposer(
+        self,
+        addresses: Vec<Arc<str>>,
+        connector: Arc<dyn Connector>,
+    ) -> Result<Proposer, ConnectError> {
+        options::check_addresses(&addresses)?;
+        Ok(self.proposer_of(addresses, connector, Runtime::current()?))
+    }
+}
+
+/// Returns the source of a client's owner tokens.
+fn owners(client: ClientId) -> crate::context::Owners {
+    let tokens = OwnerTokens::new(client);
+    Arc::new(move || tokens.next())
+}
+
+/// Returns the nodes, if all are valid and there are as many as there may be.
+fn checked(nodes: Vec<Result<NodeConfig, ConfigError>>) -> Result<Vec<NodeConfig>, ConfigError> {
+    let configs = nodes.into_iter().collect::<Result<Vec<_>, _>>()?;
+    check_count(configs.len())?;
+    Ok(configs)
+}

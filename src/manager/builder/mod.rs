@@ -1,0 +1,307 @@
+//! Builds a manager: its nodes and defaults. `connect.rs` connects, and `quorum_wait.rs` waits for a quorum.
+
+mod connect;
+mod quorum_wait;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Redlock;
+use crate::error::ConnectError;
+use crate::options::{self, Backoff, ConfigError, Drift, LockOptions, Wait};
+use crate::redis::{NodeConfig, Participation};
+use crate::sys::clock::{self, Slept};
+
+/// Builds a [`Redlock`]. The defaults are safe.
+///
+/// ```no_run
+/// # async fn example() -> Result<(), quorlock::ConnectError> {
+/// use quorlock::Redlock;
+/// use std::time::Duration;
+///
+/// let redlock = Redlock::builder()
+///     .urls(["redis://10.0.0.1", "redis://10.0.0.2", "redis://10.0.0.3"])
+///     .ttl(Duration::from_secs(10))
+///     .connect()
+///     .await?;
+/// # Ok(()) }
+/// ```
+#[must_use = "nothing is connected before connect"]
+pub struct RedlockBuilder {
+    nodes: Vec<Result<NodeConfig, ConfigError>>,
+    spare_nodes: Vec<Result<NodeConfig, ConfigError>>,
+    follows_changes: bool,
+    accepts_eviction: bool,
+    pub(crate) prefix: String,
+    pub(crate) connect_timeout: Duration,
+    connect_within: Duration,
+    participation: Participation,
+    pub(crate) defaults: LockOptions,
+    slept: Slept,
+    name: Option<String>,
+    is_anonymous: bool,
+    owners: Option<crate::context::Owners>,
+}
+
+impl Redlock {
+    /// Connects to the nodes at `urls`, with the safe defaults of [`builder`](Self::builder).
+    ///
+    /// Returns when a quorum of nodes is up. The others join later.
+    ///
+    /// # Errors
+    /// See [`RedlockBuilder::connect`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future closes the connections.
+    pub async fn connect<U>(urls: impl IntoIterator<Item = U>) -> Result<Redlock, ConnectError>
+    where
+        U: AsRef<str>,
+    {
+        Redlock::builder().urls(urls).connect().await
+    }
+
+    /// Returns a builder, with safe defaults.
+    pub fn builder() -> RedlockBuilder {
+        RedlockBuilder::new()
+    }
+}
+
+impl RedlockBuilder {
+    pub(crate) fn new() -> Self {
+        RedlockBuilder {
+            nodes: Vec::new(),
+            spare_nodes: Vec::new(),
+            follows_changes: false,
+            accepts_eviction: false,
+            prefix: "quorlock:".to_owned(),
+            connect_timeout: Duration::from_secs(5),
+            connect_within: Duration::ZERO,
+            participation: Participation::Full,
+            defaults: LockOptions::default(),
+            slept: clock::machine(),
+            name: None,
+            is_anonymous: false,
+            owners: None,
+        }
+    }
+
+    /// Adds a node by its URL. [`NodeConfig`] describes the forms of URLs.
+    pub fn url(self, url: impl AsRef<str>) -> Self {
+        self.urls([url])
+    }
+
+    /// Adds nodes by their URLs.
+    pub fn urls<U: AsRef<str>>(mut self, urls: impl IntoIterator<Item = U>) -> Self {
+        let read = |url: U| NodeConfig::from_url(url.as_ref()).and_then(NodeConfig::check);
+        self.nodes.extend(urls.into_iter().map(read));
+        self
+    }
+
+    /// Checks the name of a resource before connecting. [`acquire`](crate::LockRequest::acquire) makes the same check.
+    ///
+    /// # Errors
+    /// [`ConfigError::EmptyResource`], [`ConfigError::LongResource`], [`ConfigError::ReservedName`].
+    pub fn check_resource(&self, resource: &str) -> Result<(), ConfigError> {
+        options::key(&self.prefix, resource).map(drop)
+    }
+
+    /// Adds a node.
+    pub fn node(mut self, node: NodeConfig) -> Self {
+        self.nodes.push(node.check());
+        self
+    }
+
+    /// Adds a node that is not in the list. The client connects to it if a [change](crate::change) of the set names its address.
+    pub fn spare_node(mut self, node: NodeConfig) -> Self {
+        self.spare_nodes.push(node.check());
+        self
+    }
+
+    /// Sets whether the client connects to any address that a [change](crate::change) of the set names. It then uses the credentials
+    /// and TLS settings of its first node. Off by default, because any user who may write to a node could so obtain them.
+    ///
+    /// A client that lacks some of the new nodes renews its leases as long as the others are a quorum. Once the change is finished,
+    /// its acquires fail with [`AcquireError::OtherNodes`](crate::AcquireError::OtherNodes).
+    pub fn follow_changes(mut self, on: bool) -> Self {
+        self.follows_changes = on;
+        self
+    }
+
+    /// Sets the prefix of all keys on the nodes. Default `quorlock:`; at most [`MAX_PREFIX_BYTES`](crate::MAX_PREFIX_BYTES)
+    /// bytes.
+    ///
+    /// With an empty prefix, locks are shared with other Redlock clients that use the resource's name as the key. Their values
+    /// are plain strings, too, and released by compare-and-delete.
+    pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.prefix = prefix.into();
+        self
+    }
+
+    /// Sets the name by which operators and other clients know this one, instead of the executable's: at most
+    /// [`MAX_NAME_BYTES`](crate::MAX_NAME_BYTES) bytes.
+    ///
+    /// The name, the host's name and the process id are kept on the nodes while this client is connected, and for as long as
+    /// its locks may live. They are in the errors of clients that find a lock held ([`AcquireError::Held`](crate::AcquireError)).
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = Some(name.into());
+        self
+    }
+
+    /// Does not tell the nodes who this client is: neither name, host nor process id. Owner tokens still contain the time, and a
+    /// random number for each client.
+    pub fn anonymous(mut self) -> Self {
+        self.is_anonymous = true;
+        self
+    }
+
+    /// Sets how long [`connect`](Self::connect) waits for a quorum, and how long one attempt to connect to a node may take.
+    /// Default 5 s. An attempt takes less if the node has been connected to faster before.
+    ///
+    /// `connect` fails earlier if every node has answered, and wrong passwords, rights or TLS settings rule a quorum out.
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connect_timeout = timeout;
+        self
+    }
+
+    /// Lets [`connect`](Self::connect) wait this long for nodes that are down, if that is longer than the
+    /// [`connect_timeout`](Self::connect_timeout): they may be rebooting. Each attempt to connect keeps that timeout.
+    pub fn connect_within(mut self, limit: Duration) -> Self {
+        self.connect_within = limit;
+        self
+    }
+
+    /// Sets the default [`ttl`](crate::LockRequest::ttl), instead of 30 s (or the [`guard_window`](Self::guard_window), if that is
+    /// shorter).
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.defaults.ttl = Some(ttl);
+        self
+    }
+
+    /// Sets the default [`node_budget`](crate::LockRequest::node_budget), instead of a tenth of the TTL.
+    pub fn node_budget(mut self, budget: Duration) -> Self {
+        self.defaults.node_budget = Some(budget);
+        self
+    }
+
+    /// Sets how far clocks may drift apart. Default 1 % of the TTL and 2 ms.
+    pub fn drift(mut self, drift: Drift) -> Self {
+        self.defaults.drift = drift;
+        self
+    }
+
+    /// Sets the default [`within`](crate::LockRequest::within), instead of 10 s.
+    pub fn within(mut self, limit: Duration) -> Self {
+        self.defaults.wait = Wait::Within(limit);
+        self
+    }
+
+    /// Sets the delays between attempts. Default 10 ms to 500 ms.
+    pub fn backoff(mut self, backoff: Backoff) -> Self {
+        self.defaults.backoff = backoff;
+        self
+    }
+
+    /// Sets the default [`watchdog`](crate::LockRequest::watchdog), instead of on.
+    pub fn watchdog(mut self, on: bool) -> Self {
+        self.defaults.watchdog = on;
+        self
+    }
+
+    /// Sets the default [`max_hold`](crate::LockRequest::max_hold), instead of none.
+    pub fn max_hold(mut self, most: Duration) -> Self {
+        self.defaults.max_hold = Some(most);
+        self
+    }
+
+    /// Sets the default [`fencing`](crate::LockRequest::fencing), instead of on.
+    pub fn fencing(mut self, on: bool) -> Self {
+        self.defaults.fencing = on;
+        self
+    }
+
+    /// Sets the default [`counter_retention`](crate::LockRequest::counter_retention), instead of 24 hours or ten TTLs.
+    pub fn counter_retention(mut self, retention: Duration) -> Self {
+        self.defaults.retention = Some(retention);
+        self
+    }
+
+    /// Sets whether nodes that may have forgotten locks are left out: new, restarted, emptied or replaced ones. On by default.
+    ///
+    /// Such a node could help a second client to a lock. So it gives no locks ([`Fault::Restarted`](crate::node::Fault::Restarted)) until all forgotten locks
+    /// have expired: for the [`guard_window`](Self::guard_window), and up to 5 s more. A new set of nodes gives its first locks
+    /// that long after the first client has connected.
+    ///
+    /// This holds for a restart with data, too: the data may be an old image. With `appendonly yes` and `appendfsync always`, such a
+    /// node confirms leases at once.
+    ///
+    /// If this is off, every node votes at once, also while other clients use the server that was at its address before. That
+    /// is safe only if no lock is held while nodes restart or move.
+    pub fn restart_guard(mut self, on: bool) -> Self {
+        self.defaults.restart_guard = on;
+        self
+    }
+
+    /// Sets how long the [restart guard](Self::restart_guard) leaves a node out; a sixth of it (up to 5 s) is added. Default
+    /// 30 s, or the TTL of this builder if that is longer. All clients of a prefix should use the same window: store it on
+    /// the nodes with [`Redlock::set_guard_window`]. This setting can then only lengthen the guard.
+    ///
+    /// It must be at least the longest TTL that *any* client uses on these nodes. Longer TTLs are refused
+    /// ([`ConfigError::TtlBeyondGuard`](crate::ConfigError::TtlBeyondGuard)), also if the guard is off.
+    pub fn guard_window(mut self, window: Duration) -> Self {
+        self.defaults.guard_window = Some(window);
+        self
+    }
+
+    /// Sets whether nodes give locks although they evict keys. Off by default: an evicted lock can have two holders. The restart guard
+    /// then leaves a node out after each eviction ([`Fault::Evicted`](crate::node::Fault::Evicted)). Tokens rise either way.
+    pub fn accept_eviction(mut self, on: bool) -> Self {
+        self.accepts_eviction = on;
+        self
+    }
+
+    /// Sets a function that returns how long this machine has been suspended since some fixed point. The value must never fall.
+    ///
+    /// Leases end by a clock that goes on while the machine is suspended. On Linux, the library reads that clock itself. On
+    /// other systems (macOS, for instance) it cannot. Tests simulate a suspension with this function.
+    pub fn suspended_time(mut self, slept: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
+        self.slept = Arc::new(slept);
+        self
+    }
+
+    /// Sets the source of owner tokens for [`custom_nodes`](Self::custom_nodes), for simulations that can be repeated. It must
+    /// not return a number twice.
+    ///
+    /// For real nodes, this setting has no effect.
+    #[cfg_attr(not(feature = "simulation"), doc(hidden))]
+    pub fn simulated_owner_tokens(mut self, source: impl Fn() -> u128 + Send + Sync + 'static) -> Self {
+        self.owners = Some(Arc::new(move || crate::node::OwnerToken::from(source())));
+        self
+    }
+
+    /// Connects to look at nodes and locks, and to break locks: no locks can be taken. The list of nodes is not
+    /// registered, so it cannot conflict with other lists. A node without a record gets one, which starts its guard.
+    pub fn observe(mut self) -> Self {
+        self.participation = Participation::Observer;
+        self.defaults.only_observes = true;
+        self
+    }
+
+    /// Takes locks whatever list of nodes other clients use: for measurements. Locks that other clients may want are not safe.
+    #[doc(hidden)]
+    pub fn unregistered(mut self) -> Self {
+        self.participation = Participation::Alone;
+        self
+    }
+}
+
+impl fmt::Debug for RedlockBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RedlockBuilder")
+            .field("nodes", &self.nodes)
+            .field("prefix", &self.prefix)
+            .field("connect_timeout", &self.connect_timeout)
+            .field("defaults", &self.defaults)
+            .finish()
+    }
+}

@@ -1,0 +1,199 @@
+//! One leader among several processes (V).
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::Redlock;
+use super::request::LockRequest;
+use crate::error::AcquireError;
+use crate::inspect::{ElectionState, Observer};
+use crate::lease::leadership::Leadership;
+use crate::lease::scoped::run_under;
+use crate::options::{self, ConfigError};
+use crate::sys::timer::sleep_until;
+
+/// Chooses one leader among all candidates with the same name: the holder of the lock of that name.
+///
+/// ```no_run
+/// # use std::sync::Arc;
+/// # async fn schedule(_: &[String], _: quorlock::FencingToken) {}
+/// # fn example(redlock: quorlock::Redlock, jobs: Arc<[String]>) {
+/// // Runs in one process at a time. Cancelled when the term ends, and started again in this process's next term.
+/// tokio::spawn(redlock.election("scheduler").lead_until(tokio::signal::ctrl_c(), move |leadership| {
+///     let jobs = jobs.clone(); // for this term
+///     async move { schedule(&jobs, leadership.term()).await }
+/// }));
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "nothing happens before campaign, lead or observe"]
+pub struct Election {
+    request: LockRequest,
+}
+
+impl Redlock {
+    /// Returns the election with this name, which must be valid for a [`lock`](Self::lock).
+    ///
+    /// A leader always has a watchdog and a fencing token, and no maximum hold, whatever the manager's defaults are. It takes no
+    /// part in a [`Scope`](crate::Scope).
+    #[track_caller]
+    pub fn election(&self, name: impl AsRef<str>) -> Election {
+        let mut request = self.lock(name).forever().watchdog(true).fencing(true);
+        request.options.max_hold = None;
+        Election { request }
+    }
+}
+
+impl Election {
+    /// Sets how long there is no leader after a leader has crashed, at most: see [`LockRequest::ttl`].
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Election {
+            request: self.request.ttl(ttl),
+        }
+    }
+
+    /// Adds a label to metrics and spans: see [`LockRequest::label`].
+    pub fn label(self, label: &'static str) -> Self {
+        Election {
+            request: self.request.label(label),
+        }
+    }
+
+    /// Waits until this candidate leads, however long that takes. In an outage it goes on with a back-off, and logs a warning once.
+    ///
+    /// # Errors
+    /// Only those that no wait can mend: [`AcquireError::Config`], [`AcquireError::ShutDown`], [`AcquireError::RuntimeEnded`].
+    ///
+    /// # Cancel safety
+    /// As [`LockRequest::acquire`].
+    pub fn campaign(&self) -> impl Future<Output = Result<Leadership, AcquireError>> + Send + use<> {
+        self.clone().win()
+    }
+
+    async fn win(self) -> Result<Leadership, AcquireError> {
+        let mut has_warned = false;
+        loop {
+            match self.request.acquire_unscoped().await.map(Leadership::begin) {
+                Ok(Some(leadership)) => return Ok(leadership),
+                Err(error) if !error.is_retryable() => return Err(error),
+                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                    let resource = &*self.request.resources.0;
+                    tracing::warn!(target: "quorlock::acquire", resource, cause = %error, "campaign goes on");
+                }
+                Ok(None) | Err(_) => {}
+            }
+            // The next acquire may take over the outage from another waiter, and fail without a pause of its own.
+            let pause = self.request.options.backoff.delay(u32::MAX, fastrand::u32(..));
+            sleep_until(
+                &self.request.redlock.cleanup.context().runtime,
+                Instant::now() + pause,
+            )
+            .await;
+        }
+    }
+
+    /// Campaigns, and runs `work` while this candidate leads. If the term is lost, cancels `work` (drops its future) shortly
+    /// *before* the deadline, and campaigns again. When `work` completes, resigns and returns its output.
+    ///
+    /// The term lasts also if `work` drops its [`Leadership`]. If `work` resigns, it is not cancelled, and should return.
+    /// [`Redlock::shutdown`] ends a campaign, but no term: use [`lead_until`](Self::lead_until) to stop a leader.
+    ///
+    /// # Errors
+    /// As [`campaign`](Self::campaign).
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops `work`, and resigns in the background.
+    pub fn lead<F, W>(&self, work: F) -> impl Future<Output = Result<W::Output, AcquireError>> + use<F, W>
+    where
+        F: FnMut(Leadership) -> W,
+        W: Future,
+    {
+        self.clone().serve(work)
+    }
+
+    async fn serve<W: Future>(
+        self,
+        mut work: impl FnMut(Leadership) -> W,
+    ) -> Result<W::Output, AcquireError> {
+        loop {
+            let leadership = self.campaign().await?;
+            // A loss is logged and counted by the lease.
+            if let Ok(output) = run_under(&[leadership.handle()], || work(leadership.view())).await {
+                if leadership.is_leader() {
+                    let _ = leadership.resign().await;
+                }
+                return Ok(output);
+            }
+        }
+    }
+
+    /// Does the same as [`lead`](Self::lead) until `stop` completes. Then cancels `work`, resigns in the background, and returns
+    /// `None`. [`Redlock::shutdown`] waits for the resignation.
+    ///
+    /// # Errors
+    /// As [`campaign`](Self::campaign).
+    ///
+    /// # Cancel safety
+    /// As [`lead`](Self::lead).
+    pub fn lead_until<S, F, W>(
+        &self,
+        stop: S,
+        work: F,
+    ) -> impl Future<Output = Result<Option<W::Output>, AcquireError>> + use<S, F, W>
+    where
+        S: Future,
+        F: FnMut(Leadership) -> W,
+        W: Future,
+    {
+        let leading = self.lead(work);
+        async move {
+            tokio::select! {
+                biased;
+                _ = stop => Ok(None),
+                output = leading => output.map(Some),
+            }
+        }
+    }
+
+    /// Reads from the nodes who leads now. Takes five seconds at most. The answer may be out of date when it arrives.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if the name or the TTL is invalid.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn state(&self) -> Result<ElectionState, ConfigError> {
+        Ok(self.observer()?.read().await)
+    }
+
+    /// Returns a receiver of who leads. It needs no campaign. The value is [`Unknown`](ElectionState::Unknown) until the first
+    /// read, which always notifies.
+    ///
+    /// The nodes announce changes, and are read every second besides. A renewal updates the value without a notification. A term of
+    /// a few round trips may pass unseen. The channel closes when the manager is shut down, or dropped with its elections.
+    ///
+    /// Each call starts a task that ends with the last receiver: call it once, and clone the receiver.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if the name or the TTL is invalid.
+    pub fn observe(&self) -> Result<watch::Receiver<ElectionState>, ConfigError> {
+        Ok(self.observer()?.watch())
+    }
+
+    fn observer(&self) -> Result<Observer, ConfigError> {
+        let LockRequest {
+            redlock,
+            resources,
+            options,
+            ..
+        } = &self.request;
+        Ok(Observer {
+            inspector: redlock.inspector(),
+            resource: resources.0.clone(),
+            key: options::key(&redlock.prefix, &resources.0)?,
+            guard: options.settings()?.guard,
+        })
+    }
+}

@@ -1,0 +1,133 @@
+//! The manager, [`Redlock`]: the library's entry point for one set of nodes.
+//!
+//! `builder/` makes a manager. `request/` has the settings of an acquire, and starts it. `scope.rs` makes locks re-entrant, and
+//! `election.rs` chooses a leader. `ready.rs` waits out the restart guard. `operate.rs`, `init.rs` and `window.rs` are for operators.
+//! `inner.rs` is the state that all of these share.
+
+pub(crate) mod builder;
+pub(crate) mod election;
+pub(crate) mod init;
+mod inner;
+mod operate;
+pub(crate) mod ready;
+mod request;
+pub(crate) mod scope;
+pub(crate) mod window;
+
+use std::fmt;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::context::Context;
+use crate::node::{Fault, NodeState};
+use crate::options::LockOptions;
+use crate::protocol::set::agreed_view::AgreedView;
+use crate::sys::running_calls::End;
+use inner::Inner;
+pub use request::{LockRequest, One, Several};
+
+/// A set of independent Redis or Valkey masters that hold locks.
+///
+/// Create one per process and clone it freely. Clones share one connection per node, and a second one while a task waits for
+/// another process, or a lease that was renewed is held.
+///
+/// It uses the tokio runtime that it was connected on. Locks may be taken from other runtimes, and without one. When its
+/// runtime ends, leases can no longer be extended, and calls return an error.
+#[derive(Clone)]
+pub struct Redlock {
+    inner: Arc<Inner>,
+}
+
+/// The state of one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeStatus {
+    /// The node's name: an address without credentials.
+    pub name: Arc<str>,
+    /// Whether it is connected and may vote.
+    pub state: NodeState,
+    /// Why it gives no new locks although it is up, with the manager's own TTL and guard window; `None` if nothing prevents it.
+    ///
+    /// The restart guard ([`Fault::Restarted`](crate::node::Fault::Restarted), [`Fault::Evicted`](crate::node::Fault::Evicted)), or
+    /// what other clients use ([`Fault::Replaced`](crate::node::Fault::Replaced),
+    /// [`Fault::Unregistered`](crate::node::Fault::Unregistered), [`Fault::OtherNodes`](crate::node::Fault::OtherNodes)).
+    pub left_out: Option<Fault>,
+}
+
+impl Redlock {
+    pub(crate) fn from_parts(prefix: String, defaults: LockOptions, context: Context) -> Redlock {
+        Redlock {
+            inner: Arc::new(Inner::new(prefix, defaults, context)),
+        }
+    }
+
+    /// Returns a request to lock `resource`: any UTF-8 text of 1 to [`MAX_RESOURCE_BYTES`](crate::MAX_RESOURCE_BYTES) bytes.
+    ///
+    /// Nothing is sent before [`acquire`](LockRequest::acquire), [`try_acquire`](LockRequest::try_acquire) or
+    /// [`run`](LockRequest::run).
+    #[track_caller]
+    pub fn lock(&self, resource: impl AsRef<str>) -> LockRequest {
+        LockRequest::new(self.inner.clone(), One(resource.as_ref().into()))
+    }
+
+    /// Returns a request to lock 1 to [`MAX_RESOURCES`](crate::MAX_RESOURCES) resources, all or none. Their order does not matter,
+    /// and duplicates count once. Each is the same lock that [`lock`](Self::lock) takes.
+    ///
+    /// ```no_run
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// redlock.lock_all(["account:1", "account:2"]).run(|lease| async move {
+    ///     println!("writes to account 1 carry the token {:?}", lease.fencing_token("account:1"));
+    /// }).await
+    /// # }
+    /// ```
+    #[track_caller]
+    pub fn lock_all(&self, resources: impl IntoIterator<Item: AsRef<str>>) -> LockRequest<Several> {
+        let names = resources.into_iter().map(|name| name.as_ref().into());
+        LockRequest::new(self.inner.clone(), Several(names.collect()))
+    }
+
+    /// Returns the nodes' states, in the order in which the nodes were configured. After a [change](crate::change), these are
+    /// the [members](AgreedView::members).
+    pub fn nodes(&self) -> Vec<NodeStatus> {
+        let guard = self.inner.defaults().guard();
+        let nodes = self.inner.cleanup.context().nodes();
+        let status = |number: usize| NodeStatus {
+            name: nodes[number].name().clone(),
+            state: nodes[number].status(),
+            left_out: nodes
+                .excludes(number)
+                .then_some(Fault::NoMember)
+                .or(nodes[number].left_out(guard)),
+        };
+        nodes.lists().members().map(status).collect()
+    }
+
+    /// Returns a receiver of the set of nodes that this manager uses. The manager learns of a [change](crate::change) with its next
+    /// request, and within five seconds if it is idle.
+    pub fn watch_nodes(&self) -> watch::Receiver<Arc<AgreedView>> {
+        self.inner.cleanup.context().set.watch()
+    }
+
+    /// Refuses new locks, ends running acquires with [`AcquireError::ShutDown`](crate::AcquireError::ShutDown), and waits until
+    /// leftovers on nodes are gone.
+    ///
+    /// Acquires end even if their futures are kept and not polled. Leftovers come from dropped leases, lost attempts and
+    /// cancelled calls. They are deleted, or expire: after the longest TTL in use, two node budgets and a second at most.
+    ///
+    /// Leases that are held stay held; release them first. Call this before the runtime ends: deletions end with it.
+    ///
+    /// # Cancel safety
+    /// Cancel safe; the deletions go on.
+    pub async fn shutdown(&self) {
+        self.inner.acquires.end(End::ShutDown);
+        self.inner.queues.close();
+        self.inner.cleanup.finished().await;
+        self.inner.cleanup.context().set.connector.leave().await;
+    }
+}
+
+impl fmt::Debug for Redlock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
+    }
+}

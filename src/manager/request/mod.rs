@@ -1,0 +1,191 @@
+//! A request for locks, and its settings. `one.rs` carries it out for one resource, `several.rs` for a set of them.
+
+pub(crate) mod one;
+pub(crate) mod several;
+
+use std::collections::BTreeSet;
+use std::panic::Location;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::Span;
+
+use super::inner::Inner;
+use crate::acquire::Acquire;
+use crate::acquire::reentry::ScopeLeases;
+use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
+use crate::waiting::Retry;
+
+/// A request for the lock of [`One`] resource, or for those of [`Several`]. Its settings override the manager's.
+#[derive(Clone, Debug)]
+#[must_use = "nothing is locked before acquire, try_acquire or run"]
+pub struct LockRequest<R = One> {
+    pub(super) redlock: Arc<Inner>,
+    pub(super) resources: R,
+    pub(super) options: LockOptions,
+    /// `None`: the scope that is installed when the request is carried out, if there is one.
+    pub(super) scope: Option<ScopeLeases>,
+}
+
+/// The resource of a request from [`lock`](crate::Redlock::lock).
+#[derive(Clone, Debug)]
+pub struct One(pub(super) Arc<str>);
+
+/// The resources of a request from [`lock_all`](crate::Redlock::lock_all).
+#[derive(Clone, Debug)]
+pub struct Several(pub(super) BTreeSet<Arc<str>>);
+
+impl<R> LockRequest<R> {
+    #[track_caller]
+    pub(super) fn new(redlock: Arc<Inner>, resources: R) -> Self {
+        let options = LockOptions {
+            location: Some(Location::caller()),
+            ..redlock.defaults()
+        };
+        LockRequest {
+            redlock,
+            resources,
+            options,
+            scope: None,
+        }
+    }
+
+    /// Sets how long the lock lives on the nodes if it is not renewed. Default 30 s; 10 ms to 365 days, rounded down to
+    /// milliseconds. At most the manager's [`guard_window`](crate::RedlockBuilder::guard_window), or its own TTL if longer.
+    ///
+    /// A crashed holder blocks the resource for this long. A shorter TTL needs more renewals, and bridges shorter pauses of
+    /// this process or the network.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        (self.options.ttl, self.options.expected_hold) = (Some(ttl), None);
+        self
+    }
+
+    /// Sets the [`ttl`](Self::ttl) for work that usually takes this long: three times as long, and two seconds. For leases with
+    /// [`watchdog(false)`](Self::watchdog), whose TTL must cover all of the work.
+    ///
+    /// The TTL is cut to the longest that the manager allows. If the work would take 80 % of that, the acquire fails with
+    /// [`ConfigError::ExpectedHold`].
+    pub fn expected_hold(mut self, hold: Duration) -> Self {
+        self.options.expected_hold = Some(hold);
+        self
+    }
+
+    /// Chooses the TTL from this manager's recent holds with the same [`label`](Self::label), as
+    /// [`expected_hold`](Self::expected_hold) does for their 99th percentile. Without a label, or with fewer than 20 holds, the
+    /// request's own TTL applies. An `expected_hold` stays a lower bound.
+    ///
+    /// The percentile is rounded up to a power of two of milliseconds; a hold loses half of its weight with every 500 later ones.
+    /// The TTL is at least 3 s, and at least 100 times the 99th percentile of an attempt's duration. It is at most the longest that
+    /// the manager allows. Without the watchdog, a rare hold that is much longer than the others loses its lease.
+    pub fn ttl_from_history(mut self) -> Self {
+        self.options.uses_history = true;
+        self
+    }
+
+    /// Sets how long one node may take to answer. Default a tenth of the TTL.
+    ///
+    /// While nodes are [joining](crate::change), an attempt makes two round trips, and may take two budgets. A wait may then
+    /// end up to three budgets after its limit.
+    pub fn node_budget(mut self, budget: Duration) -> Self {
+        self.options.node_budget = Some(budget);
+        self
+    }
+
+    /// Keeps trying for this time, with a last attempt at its end. Default 10 s.
+    ///
+    /// The last attempt takes up to one node budget longer; two if a fencing token needs a second round. It takes two more
+    /// after a stop of this process, and [while nodes join](Self::node_budget).
+    pub fn within(mut self, limit: Duration) -> Self {
+        self.options.wait = Wait::Within(limit);
+        self
+    }
+
+    /// Keeps trying as long as a quorum of nodes answers. An outage of more than a TTL (and more than 10 s) ends it with
+    /// [`AcquireError::NoQuorum`](crate::AcquireError::NoQuorum).
+    ///
+    /// Nodes that the [`restart_guard`](crate::RedlockBuilder::restart_guard) leaves out are no outage.
+    pub fn forever(mut self) -> Self {
+        self.options.wait = Wait::Forever;
+        self
+    }
+
+    /// Sets whether a background task renews the lease every third of its TTL. On by default.
+    pub fn watchdog(mut self, on: bool) -> Self {
+        self.options.watchdog = on;
+        self
+    }
+
+    /// Ends the lease as lost after this time, however often it is renewed: a limit for holders that hang. Off by default.
+    pub fn max_hold(mut self, most: Duration) -> Self {
+        self.options.max_hold = Some(most);
+        self
+    }
+
+    /// Keeps the lock for at least this time, counted from the start of the attempt that acquired it, however early the lease is
+    /// released or dropped. Off by default; at most the TTL.
+    ///
+    /// For a scheduled job that is shorter than the difference between the hosts' clocks. The process need not live on: nodes let
+    /// the lock expire. A [detached](crate::Lease::detach) lease keeps its minimum hold.
+    pub fn min_hold(mut self, least: Duration) -> Self {
+        self.options.min_hold = least;
+        self
+    }
+
+    /// Adds a label to this request's metrics and to its spans in the log, such as `invoices` for the locks of all invoices. A
+    /// constant, because a label for each resource would be too many.
+    pub fn label(mut self, label: &'static str) -> Self {
+        self.options.label = Some(label);
+        self
+    }
+
+    /// Sets whether the lease gets a [fencing token](crate::LeaseHandle::fencing_token). On by default; `false` counts nothing.
+    ///
+    /// All users of a resource should agree: a lease without a token is not ordered with the others.
+    pub fn fencing(mut self, on: bool) -> Self {
+        self.options.fencing = on;
+        self
+    }
+
+    /// Sets how long each node keeps a resource's counter after its last grant. Default 24 hours, or ten TTLs if that is
+    /// longer; at least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it for ever: one small key for each resource that was
+    /// ever locked.
+    ///
+    /// The next grant follows the nodes' clocks, which are ahead of an expired counter. Tokens then rise only if clocks
+    /// agree to within this time.
+    pub fn counter_retention(mut self, retention: Duration) -> Self {
+        self.options.retention = Some(retention);
+        self
+    }
+
+    pub(super) fn settings(&self) -> Result<LockSettings, ConfigError> {
+        let mut options = self.options.clone();
+        if options.uses_history {
+            options.learned_ttl = self.redlock.cleanup.context().history().ttl(options.label);
+        }
+        // The window may have changed since the request was made: a campaign keeps its request for good.
+        self.redlock.under_window(options).settings()
+    }
+
+    pub(super) fn scope(&self) -> Option<ScopeLeases> {
+        self.scope.clone().or_else(|| self.redlock.installed_scope())
+    }
+
+    /// Returns the acquire of one resource.
+    pub(super) fn prepare(
+        &self,
+        resource: &Arc<str>,
+        settings: LockSettings,
+    ) -> Result<Acquire, ConfigError> {
+        let inner = &self.redlock;
+        Ok(Acquire {
+            cleanup: inner.cleanup.clone(),
+            queues: inner.queues.clone(),
+            clients: inner.clients.clone(),
+            resource: resource.clone(),
+            key: options::key(&inner.prefix, resource)?,
+            settings,
+            retry: Retry::new(self.options.wait, self.options.backoff, settings.ttl),
+            caller: Span::current(),
+        })
+    }
+}

@@ -1,0 +1,215 @@
+//! Carries out a request for one lock.
+
+use std::time::{Duration, SystemTime};
+
+use super::{LockRequest, One};
+use crate::error::{AcquireError, RunError};
+use crate::lease::scoped::run_under;
+use crate::lease::{Lease, LeaseHandle};
+use crate::options::{ConfigError, Wait};
+use crate::schedule::occurrence::{Occurrence, Standing};
+use crate::schedule::period::Period;
+
+impl LockRequest<One> {
+    /// Acquires the lock. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
+    ///
+    /// Tasks that wait for one resource through one manager (or its clones) get the lock in the order in which they came. Only
+    /// the first of them asks the nodes; `attempts` in errors counts an acquire's own. The nodes notify waiters of releases by
+    /// other processes, so waiters do not poll. Processes take turns.
+    ///
+    /// # Errors
+    /// [`AcquireError::Held`] if the lock is held, [`AcquireError::NoQuorum`] if too few nodes vote: both have every node's
+    /// answer. [`AcquireError::RuntimeEnded`] if the manager's runtime has ended.
+    ///
+    /// # Cancel safety
+    /// Cancel safe at any point: keys that were set on nodes are deleted in the background.
+    ///
+    /// A waiting acquire has a place in the queue of this process, and the tasks behind it wait for it. So poll it, spawn it,
+    /// or drop it. A future that is kept and not polled, as after `select!` on `&mut future`, holds all of them up.
+    pub async fn acquire(self) -> Result<Lease, AcquireError> {
+        let Some(scope) = self.scope() else {
+            return self.acquire_unscoped().await;
+        };
+        let acquire = self.prepare(&self.resources.0, self.settings()?)?;
+        let acquiring = Box::pin(scope.acquire(vec![acquire]));
+        let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
+        Ok(leases.remove(0))
+    }
+
+    pub(crate) async fn acquire_unscoped(&self) -> Result<Lease, AcquireError> {
+        let acquire = self.prepare(&self.resources.0, self.settings()?)?;
+        let acquiring = acquire.run(self.options.wait != Wait::Try);
+        self.redlock.acquires.of_one.run(acquiring).await?
+    }
+
+    /// Acquires the lock in a single attempt. The answer normally comes after one round trip, and within a node budget.
+    ///
+    /// Each of these may add a node budget: a second round for the fencing token; a node that fails during that round;
+    /// leftovers of an earlier attempt, which are deleted first. After a stop of this process, the client checks its nodes and
+    /// repeats the attempt, which may add two.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire).
+    ///
+    /// # Cancel safety
+    /// As [`acquire`](Self::acquire).
+    pub async fn try_acquire(mut self) -> Result<Lease, AcquireError> {
+        self.options.wait = Wait::Try;
+        self.acquire().await
+    }
+
+    /// Runs `work` under the lock: acquires it, renews it while `work` runs, and releases it afterwards. If the lease is lost,
+    /// `work` is cancelled (its future is dropped) shortly *before* the deadline.
+    ///
+    /// ```no_run
+    /// # async fn rebuild() -> u32 { 0 }
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// let report = redlock.lock("nightly").run(|lease| async move {
+    ///     println!("held for {:?} more unless renewed", lease.remaining());
+    ///     rebuild().await
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The cancellation takes effect when `work` awaits. Work that blocks its thread goes on past the deadline.
+    ///
+    /// # Errors
+    /// [`RunError::Acquire`] if `work` was not started, [`RunError::Lost`] if it was cancelled.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops `work` and releases the lock in the background.
+    pub async fn run<F, W>(self, work: F) -> Result<W::Output, RunError>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future,
+    {
+        let lease = self.acquire().await?;
+        let outcome = run_under(&[lease.handle()], || work(lease.handle())).await;
+        let _ = lease.release().await;
+        Ok(outcome?)
+    }
+
+    /// Runs work once in each period of this length, in whichever process comes first: acquires the lock, asks whether the work is
+    /// [done](LeaseHandle::is_done) in the period that contains this call, or since, and if not, runs it as [`run`](Self::run)
+    /// does. If it returns `Ok`, marks that period as done. Returns `None` if the work is done already.
+    ///
+    /// Periods are counted from 1970, in UTC: see [`Period`]. Use one length for a resource. The work is run again if it fails, if
+    /// the lease is lost, or if the nodes lose the mark with their data. [`min_hold`](Self::min_hold) holds if the work is run.
+    /// It takes no part in a [`Scope`](crate::Scope), because two tasks of one scope would both do the work.
+    ///
+    /// ```no_run
+    /// # async fn rebuild() -> std::io::Result<u32> { Ok(0) }
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), Box<dyn std::error::Error>> {
+    /// const DAY: std::time::Duration = std::time::Duration::from_secs(24 * 3_600);
+    /// let report = redlock.lock("nightly").forever();
+    /// match report.run_once_per(DAY, |_lease| async { Ok::<_, Box<dyn std::error::Error>>(rebuild().await?) }).await? {
+    ///     Some(pages) => println!("{pages} pages"),
+    ///     None => println!("another host has done it today"),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The work's own error, or as [`run`](Self::run). [`RunError::PeriodUnknown`] if the work was not started for that reason,
+    /// [`RunError::NotMarked`] if it was done and not marked. [`ConfigError::Period`] if the length is not in whole seconds from 1 s
+    /// to 365 days, [`ConfigError::MinHold`] if a minimum hold is longer than the TTL.
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run). If the future is dropped after the work, the period may be marked or not.
+    pub async fn run_once_per<F, W, T, E>(self, length: Duration, work: F) -> Result<Option<T>, E>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>,
+    {
+        let period = Period::containing(SystemTime::now(), length)
+            .ok_or(AcquireError::Config(ConfigError::Period { length }))
+            .map_err(RunError::Acquire)?;
+        self.run_once(period.into(), work).await
+    }
+
+    /// Runs work once for an [`Occurrence`], in whichever process comes first, as [`run_once_per`](Self::run_once_per) does for a
+    /// period. Returns `None` if the work is done already. A [`Doubt`](crate::Doubt) about the period is logged as a warning.
+    ///
+    /// # Errors
+    /// As [`run_once_per`](Self::run_once_per), and [`RunError::NoAttemptLeft`].
+    ///
+    /// # Cancel safety
+    /// As [`run_once_per`](Self::run_once_per).
+    pub async fn run_once<F, W, T, E>(mut self, occurrence: Occurrence, work: F) -> Result<Option<T>, E>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>,
+    {
+        // A caller that asks for another period than the current one means it.
+        let is_current = |now: &SystemTime| occurrence.start() <= Some(*now) && Some(*now) < occurrence.end();
+        let started = Some(SystemTime::now()).filter(is_current);
+        let settings = self
+            .settings()
+            .map_err(AcquireError::Config)
+            .map_err(RunError::Acquire)?;
+        // The TTL may depend on the minimum hold.
+        self.options.uses_history = false;
+        self = self.ttl(settings.ttl);
+        // Not for work that turns out to be done.
+        let min_hold = std::mem::take(&mut self.options.min_hold);
+        let lease = self.acquire_unscoped().await.map_err(RunError::Acquire)?;
+        let once = async {
+            let standing = lease.begin(&occurrence).await.map_err(RunError::PeriodUnknown)?;
+            let doubt = started.and_then(|started| {
+                let near = occurrence
+                    .near_the_end(started)
+                    .filter(|_| standing == Standing::Done);
+                lease.clock_doubt(&occurrence, started).or(near)
+            });
+            if let Some(doubt) = doubt {
+                tracing::warn!(resource = lease.resource(), %occurrence, "the period is in doubt: {doubt}");
+            }
+            match standing {
+                Standing::Open { .. } => {}
+                Standing::Done => {
+                    lease.mark_unused();
+                    return Ok(None);
+                }
+                Standing::NoAttemptLeft => return Err(RunError::NoAttemptLeft.into()),
+            }
+            lease
+                .min_hold(min_hold)
+                .map_err(AcquireError::Config)
+                .map_err(RunError::Acquire)?;
+            let output = run_under(&[lease.handle()], || work(lease.handle()))
+                .await
+                .map_err(RunError::Lost)??;
+            lease.finish(&occurrence).await.map_err(RunError::NotMarked)?;
+            Ok(Some(output))
+        };
+        let outcome = once.await;
+        let _ = lease.release().await;
+        outcome
+    }
+
+    /// Runs work that may fail as [`run`](Self::run) does, and returns one `Result` instead of two: the work's own error, or a
+    /// [`RunError`] converted into it.
+    ///
+    /// ```no_run
+    /// # async fn rebuild() -> std::io::Result<u32> { Ok(0) }
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), Box<dyn std::error::Error>> {
+    /// let pages = redlock.lock("nightly").try_run(|_lease| async { Ok::<_, Box<dyn std::error::Error>>(rebuild().await?) }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The work's own error, or as [`run`](Self::run).
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn try_run<F, W, T, E>(self, work: F) -> Result<T, E>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>,
+    {
+        self.run(work).await?
+    }
+}

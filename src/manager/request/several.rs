@@ -1,0 +1,88 @@
+//! Carries out a request for the locks of several resources.
+
+use super::{LockRequest, Several};
+use crate::acquire::several::AcquireAll;
+use crate::error::{AcquireError, RunError};
+use crate::lease::multi::{MultiLease, MultiLeaseHandle};
+use crate::lease::scoped::run_under;
+use crate::options::{ConfigError, MAX_RESOURCES, Wait};
+
+impl LockRequest<Several> {
+    /// Acquires all locks, or none. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
+    ///
+    /// If all are free, this takes one round trip. Otherwise it waits for a held one, and holds no other meanwhile. If that
+    /// does not lead to all locks, it acquires them in the order of their names, and keeps them while it waits. So overlapping sets
+    /// neither deadlock nor starve.
+    ///
+    /// # Errors
+    /// As for one lock; the error names a resource that was not to be had. [`ConfigError::ResourceCount`] for no resources, or more
+    /// than [`MAX_RESOURCES`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe at any point: the locks so far are released in the background. A future that is kept and not polled blocks
+    /// them for a TTL, and holds up the queue in which it waits.
+    pub async fn acquire(self) -> Result<MultiLease, AcquireError> {
+        let Several(names) = &self.resources;
+        if !(1..=MAX_RESOURCES).contains(&names.len()) {
+            return Err(ConfigError::ResourceCount {
+                resources: names.len(),
+            }
+            .into());
+        }
+        let settings = self.settings()?;
+        let members: Result<_, _> = names.iter().map(|name| self.prepare(name, settings)).collect();
+        let acquiring = match self.scope() {
+            Some(scope) => Box::pin(scope.acquire(members?)),
+            None => AcquireAll::new(members?).run(),
+        };
+        let leases = self.redlock.acquires.of_several.run(acquiring).await??;
+        Ok(MultiLease::new(leases))
+    }
+
+    /// Acquires all locks in a single attempt, or none.
+    ///
+    /// # Errors
+    /// As `acquire`.
+    ///
+    /// # Cancel safety
+    /// As `acquire`.
+    pub async fn try_acquire(mut self) -> Result<MultiLease, AcquireError> {
+        self.options.wait = Wait::Try;
+        self.acquire().await
+    }
+
+    /// Runs `work` under all locks, and releases them afterwards. If one is lost, `work` is cancelled (its future is dropped)
+    /// shortly *before* the deadline.
+    ///
+    /// # Errors
+    /// [`RunError::Acquire`] if `work` was not started, [`RunError::Lost`] if it was cancelled.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops `work` and releases the locks in the background.
+    pub async fn run<F, W>(self, work: F) -> Result<W::Output, RunError>
+    where
+        F: FnOnce(MultiLeaseHandle) -> W,
+        W: Future,
+    {
+        let lease = self.acquire().await?;
+        let outcome = run_under(lease.leases(), || work(lease.handle())).await;
+        let _ = lease.release().await;
+        Ok(outcome?)
+    }
+
+    /// Runs work that may fail as `run` does, and returns one `Result` instead of two.
+    ///
+    /// # Errors
+    /// The work's own error, or a [`RunError`] converted into it.
+    ///
+    /// # Cancel safety
+    /// As `run`.
+    pub async fn try_run<F, W, T, E>(self, work: F) -> Result<T, E>
+    where
+        F: FnOnce(MultiLeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>,
+    {
+        self.run(work).await?
+    }
+}

@@ -1,0 +1,257 @@
+//! What a node knows of its set for good: the lists that its memory has joined, its evictions, and the guard window (M8).
+//!
+//! The node only stores it. A client reads it with each look, and writes what has changed. Moments are in microseconds of the
+//! node's clock.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use super::incarnation::{MemoryId, Record};
+use super::restart_guard::{Guard, Window, after};
+use super::view::{Difference, View};
+
+const FORMAT: &str = "1";
+const MOST_LISTS: usize = 16;
+/// No version writes a longer one, and sums with it must not overflow.
+const LONGEST_WINDOW: Duration = Duration::from_secs(u32::MAX as u64);
+/// Clients that start together reach the nodes of a new set in any order. For this long, none takes the set for an older one.
+const FOUNDING: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SetRecord {
+    /// The memory that all but the window is about.
+    memory: MemoryId,
+    pub(crate) window: Option<Window>,
+    /// The server's count of evicted keys, and when it was last found to have changed.
+    evictions: u64,
+    evicted: i64,
+    lists: Vec<Joined>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Joined {
+    view: View,
+    /// Zero if the memory has missed no lock of this list.
+    at: i64,
+    /// When a client first [used](Visitor::takes_locks) this list.
+    used: Option<i64>,
+}
+
+/// One node, as a look finds it.
+#[derive(Clone, Debug)]
+pub(crate) struct Sighting {
+    pub(crate) record: Record,
+    pub(crate) set_record: Option<SetRecord>,
+    pub(crate) now: i64,
+    pub(crate) may_evict: bool,
+    /// `None` if the server does not tell.
+    pub(crate) evictions: Option<u64>,
+}
+
+/// The client that looks at a node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Visitor<'a> {
+    pub(crate) view: &'a View,
+    pub(crate) address: &'a str,
+    /// Whether it takes locks, and has met no other list: on all nodes, or for long enough.
+    pub(crate) takes_locks: bool,
+    /// Whether the client's agreed view names this memory: a change has given it all locks (N6).
+    pub(crate) is_named: bool,
+    /// Whether any node [is in use](Sighting::is_in_use).
+    pub(crate) set_is_in_use: bool,
+    /// How long the client leaves a new node out.
+    pub(crate) guard: Duration,
+}
+
+impl Sighting {
+    fn lists(&self) -> &[Joined] {
+        let own = self
+            .set_record
+            .as_ref()
+            .filter(|stored| stored.memory == self.record.id);
+        own.map_or(&[], |stored| &stored.lists)
+    }
+
+    /// Returns whether the node has served clients for a while. A node without a list is then new to the set.
+    pub(crate) fn is_in_use(&self) -> bool {
+        let mut used = self.lists().iter().filter_map(|list| list.used);
+        used.any(|used| after(used, FOUNDING) <= self.now)
+    }
+
+    /// Returns whether the node has joined a list of other nodes than these.
+    pub(crate) fn has_other_list(&self, view: &View) -> bool {
+        let is_other = |list: &Joined| view.compare(&list.view) == Difference::OtherNodes;
+        self.lists().iter().any(is_other)
+    }
+
+    /// Returns the set record as it must be now, and the node's part of the guard. The guard holds also if the record is not written:
+    /// it then begins again with the next look.
+    pub(crate) fn judge(&self, visitor: Visitor<'_>) -> (SetRecord, Guard) {
+        let mut new = self.counted();
+        let (joined, is_used) = self.join(&mut new.lists, visitor);
+        let guard = Guard {
+            joined,
+            is_used: is_used || visitor.takes_locks,
+            evicted: new.evicted,
+            evictions: self.evictions.filter(|_| self.may_evict),
+            may_evict: self.may_evict,
+            ..Guard::default()
+        };
+        (new, guard)
+    }
+
+    /// Returns the set record of this memory, with the evictions up to now. No time in it is from the future: a guard that counts
+    /// from there could last for ever.
+    pub(crate) fn counted(&self) -> SetRecord {
+        let stored = self.set_record.as_ref();
+        let known = stored.filter(|stored| stored.memory == self.record.id);
+        let (before, evicted) = known.map_or((0, 0), |known| (known.evictions, known.evicted));
+        let evictions = self.evictions.unwrap_or(before);
+        let has_evicted = match known {
+            // Each process counts from zero.
+            Some(_) if evictions == 0 && evicted <= self.record.began_or_resumed() => false,
+            Some(_) => evictions != before,
+            None => evictions > 0 && self.may_evict,
+        };
+        let in_the_past = |list: &Joined| Joined {
+            at: list.at.min(self.now),
+            ..list.clone()
+        };
+        SetRecord {
+            memory: self.record.id,
+            window: stored.and_then(|stored| stored.window),
+            evictions,
+            evicted: if has_evicted {
+                self.now
+            } else {
+                evicted.min(self.now)
+            },
+            lists: self.lists().iter().map(in_the_past).collect(),
+        }
+    }
+
+    /// Adds the visitor's list if it is new. Returns when the memory joined it, and whether clients have used it.
+    fn join(&self, lists: &mut Vec<Joined>, visitor: Visitor<'_>) -> (i64, bool) {
+        let (view, used) = (visitor.view, visitor.takes_locks.then_some(self.now));
+        let addresses = view.addresses();
+        let is_same = |list: &&Joined| match view.is_agreed {
+            _ if list.view.addresses() == addresses => true,
+            // A member stays one while changes add and remove other nodes.
+            true => {
+                (visitor.is_named || list.view.is_agreed) && list.view.has(self.record.id, visitor.address)
+            }
+            // Servers that were only checked may have got these addresses since.
+            false => {
+                list.used.is_some()
+                    && view.compare(&list.view) == Difference::SameNodes { replaced: Vec::new() }
+            }
+        };
+        let known = lists.iter().filter(is_same).map(|list| list.at).min();
+        let is_used = lists.iter().filter(is_same).any(|list| list.used.is_some());
+        let is_founder = lists.is_empty() && !visitor.set_is_in_use;
+        let has_missed_nothing = is_founder || visitor.is_named || self.record.is_from_the_beginning();
+        let at = known.unwrap_or(if has_missed_nothing { 0 } else { self.now });
+        if let Some(list) = lists.iter_mut().find(|list| list.view.addresses() == addresses) {
+            (list.at, list.used) = (at, list.used.or(used));
+            // Other spellings are compared by these memories.
+            if used.is_some() && view.known() == addresses.len() || view.is_agreed && !list.view.is_agreed {
+                list.view = view.clone();
+            }
+            return (at, is_used);
+        }
+        // An observer may have been given a part of the list. It must not make the clients' list the second one.
+        let is_old_founder = is_founder && after(self.record.began(), visitor.guard) < self.now;
+        if used.is_none() && (is_old_founder || known.is_some()) {
+            return (at, is_used);
+        }
+        if lists.len() == MOST_LISTS {
+            // Addresses may differ with each client, as those of tunnels do. Such spellings must not push each other out.
+            if known.is_some() && !view.is_agreed {
+                return (at, is_used);
+            }
+            let unused = lists.iter().position(|list| list.used.is_none());
+            lists.remove(unused.unwrap_or(MOST_LISTS - 1));
+        }
+        let view = view.clone();
+        lists.push(Joined { view, at, used });
+        (at, is_used)
+    }
+}
+
+impl SetRecord {
+    /// Makes this list the memory's only one, of which it has missed nothing.
+    pub(crate) fn found(&mut self, view: View) {
+        let used = None;
+        (self.lists, self.evicted) = (vec![Joined { view, at: 0, used }], 0);
+    }
+
+    /// Returns the lists that clients have used.
+    pub(crate) fn used_lists(&self) -> impl Iterator<Item = &View> {
+        self.lists
+            .iter()
+            .filter(|list| list.used.is_some())
+            .map(|list| &list.view)
+    }
+}
+
+impl fmt::Display for SetRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let window = self.window.unwrap_or(Duration::ZERO.into());
+        let (memory, ttl, guard) = (
+            self.memory,
+            window.shortest.as_millis(),
+            window.longest.as_millis(),
+        );
+        write!(
+            f,
+            "{FORMAT} {memory} {ttl} {guard} {} {}",
+            self.evictions, self.evicted
+        )?;
+        let line = |list: &Joined| write!(f, "\n{} {} {}", list.at, list.used.unwrap_or(0), list.view);
+        self.lists.iter().try_for_each(line)
+    }
+}
+
+impl FromStr for SetRecord {
+    type Err = ();
+
+    /// Accepts only the text that `Display` writes.
+    fn from_str(text: &str) -> Result<Self, ()> {
+        fn number<T: FromStr>(digits: &str) -> Result<T, ()> {
+            digits.parse().map_err(|_| ())
+        }
+        let list = |line: &str| {
+            let [at, used, view] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+                return Err(());
+            };
+            Ok(Joined {
+                view: view.parse()?,
+                at: number(at)?,
+                used: Some(number(used)?).filter(|used| *used != 0),
+            })
+        };
+        let mut lines = text.split('\n');
+        let [FORMAT, memory, ttl, guard, evictions, evicted] =
+            lines.next().ok_or(())?.split(' ').collect::<Vec<_>>()[..]
+        else {
+            return Err(());
+        };
+        let window = Window {
+            shortest: Duration::from_millis(number(ttl)?),
+            longest: Duration::from_millis(number(guard)?),
+        };
+        let record = SetRecord {
+            memory: memory.parse()?,
+            window: Some(window)
+                .filter(|window| !window.shortest.is_zero() && window.longest <= LONGEST_WINDOW),
+            evictions: number(evictions)?,
+            evicted: number(evicted)?,
+            lists: lines.take(MOST_LISTS).map(list).collect::<Result<_, ()>>()?,
+        };
+        (record.to_string() == text).then_some(record).ok_or(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

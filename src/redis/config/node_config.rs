@@ -1,0 +1,473 @@
+//! How to reach a server: from a URL, or from a ready-made configuration of the client library.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fred::types::config::{Config, Server, ServerConfig};
+
+use super::credentials::CredentialsProvider;
+use crate::node::Fault;
+use crate::options::ConfigError;
+use crate::redis::wire::fault;
+use crate::redis::wire::node_url::{self, NOT_ONE_MASTER};
+
+/// How to reach one node: its address and credentials.
+///
+/// | URL | |
+/// |---|---|
+/// | `redis://host:6379/0` | also `valkey://`; port and database may be left out; `?db=0` is the same as `/0` |
+/// | `redis://user:password@host`, `redis://:password@host` | percent-encoded where needed |
+/// | `redis://[::1]:6379` | IPv6 |
+/// | `rediss://host:6380` | TLS (feature `tls`); also `valkeys://` |
+/// | `redis+unix:///run/redis.sock?db=1&username=u&password=p` | also `unix://`, and `user` and `pass` |
+///
+/// Anything else is refused: an unknown scheme or parameter, a cluster, a sentinel. `Debug` shows no credentials.
+#[derive(Clone)]
+pub struct NodeConfig {
+    name: Arc<str>,
+    config: Config,
+    credentials: Option<CredentialsProvider>,
+    pub(crate) acknowledgement: Option<Acknowledgement>,
+    #[cfg(feature = "tls")]
+    tls: Option<crate::redis::wire::tls::TlsOptions>,
+    /// Why the system's authorities could not be read. That is an error only if no others are given.
+    #[cfg(feature = "tls")]
+    untrusting: Option<Arc<str>>,
+}
+
+/// How many replicas must have a vote before it counts.
+#[derive(Clone, Copy)]
+pub(crate) struct Acknowledgement {
+    pub(crate) replicas: u32,
+    pub(crate) within: Duration,
+    pub(crate) on_disk: bool,
+}
+
+impl NodeConfig {
+    /// Reads a URL. A URL with a user name and no password needs [`with_credentials`](Self::with_credentials).
+    ///
+    /// # Errors
+    /// [`ConfigError::Url`] with the reason, and the URL without its credentials.
+    pub fn from_url(text: &str) -> Result<Self, ConfigError> {
+        let node = NodeConfig::from_fred(node_url::read(text)?)?;
+        #[cfg(feature = "tls")]
+        let node =
+            (node.clone().with_tls(&crate::redis::wire::tls::TlsOptions::new())).unwrap_or_else(|error| {
+                NodeConfig {
+                    untrusting: Some(error.to_string().into()),
+                    ..node
+                }
+            });
+        Ok(node)
+    }
+
+    /// Takes a configuration of the `fred` client, for settings that a URL cannot have.
+    ///
+    /// Server, user, password, database, rustls connector and `tls_server_name` are used. Connections for locks ignore the rest,
+    /// for instance the version of the protocol. A connector of native-tls is refused when connecting.
+    ///
+    /// # Errors
+    /// [`ConfigError::Url`] if it does not name one single server.
+    pub fn from_fred(config: Config) -> Result<Self, ConfigError> {
+        let name = name_of(&config).ok_or_else(|| ConfigError::Url {
+            shown: "fred configuration".into(),
+            reason: NOT_ONE_MASTER.into(),
+        })?;
+        Ok(NodeConfig::new(name, config))
+    }
+
+    fn new(name: Arc<str>, config: Config) -> Self {
+        NodeConfig {
+            name,
+            config,
+            credentials: None,
+            acknowledgement: None,
+            #[cfg(feature = "tls")]
+            tls: None,
+            #[cfg(feature = "tls")]
+            untrusting: None,
+        }
+    }
+
+    /// Asks the provider for credentials for each connection. They replace those in the URL or the `fred` configuration.
+    pub fn with_credentials(mut self, provider: CredentialsProvider) -> Self {
+        self.credentials = Some(provider);
+        self
+    }
+
+    /// Lets this node's grants and renewals count only once so many of its replicas have them
+    /// ([`WAIT`](https://redis.io/docs/latest/commands/wait/)). For a single master with a fail-over. Off by default.
+    ///
+    /// A vote that is not acknowledged `within` this time (1 ms to an hour) is [`Fault::NotReplicated`]. Keep it below the node
+    /// budget, which limits the whole answer and reports only a timeout.
+    ///
+    /// It costs one more connection, a second round trip, and one to the replicas. The user needs the right `+wait`.
+    /// [The guarantees](crate::docs::guarantees#one-master-with-replicas) say what it buys.
+    ///
+    /// ```no_run
+    /// # use {quorlock::{NodeConfig, Redlock}, std::time::Duration};
+    /// # async fn example() -> Result<(), quorlock::ConnectError> {
+    /// let master = NodeConfig::from_url("redis://primary.example")?.acknowledged_by(1, Duration::from_millis(500));
+    /// let redlock = Redlock::builder().node(master).connect().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn acknowledged_by(self, replicas: u32, within: Duration) -> Self {
+        NodeConfig {
+            acknowledgement: Some(Acknowledgement {
+                replicas,
+                within,
+                on_disk: false,
+            }),
+            ..self
+        }
+    }
+
+    /// As [`acknowledged_by`](Self::acknowledged_by), but the replicas must have the vote on their disks
+    /// ([`WAITAOF`](https://redis.io/docs/latest/commands/waitaof/)). Needs Redis 7.2 or Valkey, the right `+waitaof`, and replicas
+    /// with `appendonly yes` and `appendfsync always`.
+    pub fn persisted_by(self, replicas: u32, within: Duration) -> Self {
+        NodeConfig {
+            acknowledgement: Some(Acknowledgement {
+                replicas,
+                within,
+                on_disk: true,
+            }),
+            ..self
+        }
+    }
+
+    /// Gives this thread's connections for locks a stream from `dial`, which is told the host, instead of a TCP socket. Its nodes
+    /// offer no announcements. For simulations on runtimes with one thread; not covered by semantic versioning.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn simulate_on_this_thread<S>(dial: impl Fn(&str) -> S + 'static)
+    where
+        S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
+    {
+        crate::redis::wire::socket::DIAL.set(Some(Box::new(move |host| Box::new(dial(host)))));
+    }
+
+    /// Refuses a user name without a password, TLS without authorities, and an acknowledgement that is out of bounds.
+    pub(crate) fn check(self) -> Result<Self, ConfigError> {
+        // To a server, a limit of 0 ms is no limit.
+        let limits = Duration::from_millis(1)..=Duration::from_secs(3_600);
+        if let Some(Acknowledgement { replicas, within, .. }) = self.acknowledgement
+            && (replicas == 0 || !limits.contains(&within))
+        {
+            return Err(ConfigError::Acknowledgement { replicas, within });
+        }
+        #[cfg(feature = "tls")]
+        if let Some(reason) = self.untrusting {
+            let shown = self.name;
+            return Err(ConfigError::Url { shown, reason });
+        }
+        match (&self.config.username, &self.config.password, &self.credentials) {
+            (Some(_), None, None) => Err(ConfigError::Url {
+                shown: self.name,
+                reason: "a user name without a password; write redis://:password@host for the default user"
+                    .into(),
+            }),
+            _ => Ok(self),
+        }
+    }
+
+    /// Returns the address without credentials, as messages show it.
+    pub fn name(&self) -> &Arc<str> {
+        &self.name
+    }
+
+    /// Returns whether connections are encrypted.
+    #[cfg(feature = "tls")]
+    pub fn uses_tls(&self) -> bool {
+        self.config.tls.is_some()
+    }
+
+    /// Uses these certificates in place of the system's. Has no effect on connections that are not encrypted.
+    ///
+    /// Files are read now, which blocks, and again in the background for each connection.
+    ///
+    /// # Errors
+    /// [`TlsError`](crate::TlsError) if a certificate or key cannot be read.
+    #[cfg(feature = "tls")]
+    pub fn with_tls(
+        mut self,
+        options: &crate::redis::wire::tls::TlsOptions,
+    ) -> Result<Self, crate::redis::wire::tls::TlsError> {
+        if self.uses_tls() {
+            self.config.tls = Some(options.connector()?.into());
+            self.untrusting = None;
+            self.tls = Some(options.clone()).filter(crate::redis::wire::tls::TlsOptions::has_files);
+        }
+        Ok(self)
+    }
+
+    /// Returns the same credentials and settings for another node. `None` if `name` is no address.
+    fn at(&self, name: &str) -> Option<NodeConfig> {
+        let with_database = name
+            .rsplit_once('/')
+            .and_then(|(address, database)| Some((address, Some(database.parse().ok()?))));
+        let (address, database) = with_database.unwrap_or((name, None));
+        let server = match address.starts_with('/') {
+            true => ServerConfig::Unix { path: address.into() },
+            false => {
+                let (host, port) = address.rsplit_once(':')?;
+                ServerConfig::Centralized {
+                    server: Server::new(host.trim_matches(['[', ']']), port.parse().ok()?),
+                }
+            }
+        };
+        let config = Config {
+            server,
+            database,
+            ..self.config.clone()
+        };
+        Some(NodeConfig {
+            name: name_of(&config).filter(|written| **written == *name)?,
+            config,
+            ..self.clone()
+        })
+    }
+
+    /// Returns the settings from the URL. The credentials and certificates in them may be outdated.
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Returns the configuration with current credentials and certificates, and how long the credentials are valid.
+    pub(crate) async fn current(&self) -> Result<(Config, Option<Duration>), Fault> {
+        #[allow(unused_mut)]
+        let (mut config, valid_for) = self.with_current_credentials().await?;
+        #[cfg(feature = "tls")]
+        if let Some(options) = self.tls.clone() {
+            let read = crate::redis::wire::blocking::on_a_thread(move || options.connector()).await;
+            let connector = read.and_then(|read| read.map_err(|error| error.to_string()));
+            let connector = connector.map_err(|reason| fault::disconnected(reason.into()))?;
+            config.tls = Some(connector.into());
+        }
+        Ok((config, valid_for))
+    }
+
+    /// Does the same, but keeps the certificates.
+    pub(crate) async fn with_current_credentials(&self) -> Result<(Config, Option<Duration>), Fault> {
+        let mut config = self.config.clone();
+        let mut valid_for = None;
+        if let Some(provider) = &self.credentials {
+            let given = provider.provide().await.map_err(|reason| {
+                let reason = format!("no credentials: {reason}");
+                fault::disconnected(reason.into())
+            })?;
+            config.username = given.username.or(config.username);
+            config.password = Some(given.password);
+            valid_for = given.valid_for;
+        }
+        Ok((config, valid_for))
+    }
+}
+
+impl fmt::Debug for NodeConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeConfig")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The nodes that a client may connect to.
+#[derive(Clone)]
+pub(crate) struct AddressBook {
+    pub(crate) own: Vec<NodeConfig>,
+    pub(crate) spare: Vec<NodeConfig>,
+    /// Whether any other address is reached like the first of the own nodes.
+    pub(crate) follows: bool,
+}
+
+impl AddressBook {
+    pub(crate) fn own_list(&self) -> Vec<Arc<str>> {
+        self.own.iter().map(|config| config.name.clone()).collect()
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<NodeConfig> {
+        let known = self
+            .own
+            .iter()
+            .chain(&self.spare)
+            .find(|config| *config.name == *name);
+        known
+            .cloned()
+            .or_else(|| self.own.first().filter(|_| self.follows)?.at(name))
+    }
+}
+
+fn name_of(config: &Config) -> Option<Arc<str>> {
+    let address = match &config.server {
+        ServerConfig::Centralized { server } if server.host.contains(':') => {
+            format!("[{}]:{}", server.host, server.port)
+        }
+        ServerConfig::Centralized { server } => format!("{}:{}", server.host, server.port),
+        ServerConfig::Unix { path } => path.display().to_string(),
+        _ => return None,
+    };
+    Some(match config.database {
+        Some(database) if database > 0 => format!("{address}/{database}").into(),
+        _ => address.into(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(url: &str) -> Config {
+        NodeConfig::from_url(url)
+            .unwrap_or_else(|error| panic!("{error}"))
+            .config
+    }
+
+    fn tcp(url: &str) -> (String, u16) {
+        match config(url).server {
+            ServerConfig::Centralized { server } => (server.host.to_string(), server.port),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn addresses() {
+        assert_eq!(tcp("redis://db1.example"), ("db1.example".into(), 6379));
+        assert_eq!(tcp("valkey://10.0.0.1:7000"), ("10.0.0.1".into(), 7000));
+        assert_eq!(tcp("redis://[::1]:7001/3"), ("::1".into(), 7001));
+        for url in ["redis://h/3", "redis://h?db=3", "redis://h/3?db=3"] {
+            assert_eq!(config(url).database, Some(3));
+        }
+        assert_eq!(
+            &**NodeConfig::from_url("redis://:pw@[::1]/2").unwrap().name(),
+            "[::1]:6379/2"
+        );
+    }
+
+    #[test]
+    fn credentials_are_decoded_and_never_shown() {
+        let url = "redis://us%65r:p%40ss%3Aw@h:1";
+        let parsed = config(url);
+        assert_eq!(parsed.username.as_deref(), Some("user"));
+        assert_eq!(parsed.password.as_deref(), Some("p@ss:w"));
+        let node = NodeConfig::from_url(url).unwrap();
+        assert_eq!(
+            format!("{node:?} {}", node.name()),
+            "NodeConfig { name: \"h:1\", .. } h:1"
+        );
+        assert_eq!(config("redis://:pw@h").password.as_deref(), Some("pw"));
+        assert_eq!(config("redis://:pw@h").username, None);
+    }
+
+    #[test]
+    fn sockets() {
+        for url in [
+            "redis+unix:///run/r.sock?db=2&password=p%40",
+            "unix:///run/r.sock?password=p%40&db=2",
+            "unix:///run/r.sock?user=u&pass=p%40&db=2",
+        ] {
+            let parsed = config(url);
+            assert!(
+                matches!(parsed.server, ServerConfig::Unix { ref path } if path.as_os_str() == "/run/r.sock")
+            );
+            assert_eq!(
+                (parsed.database, parsed.password.as_deref()),
+                (Some(2), Some("p@"))
+            );
+        }
+    }
+
+    #[test]
+    fn unusable_urls_are_refused_with_the_reason_and_without_secrets() {
+        for (url, reason) in [
+            ("", "empty"),
+            ("10.0.0.1:6379", "no scheme; write redis://host:port"),
+            ("localhost:6379", "no scheme"),
+            ("db1", "no scheme"),
+            ("redis://:s3/SECRET@h", "write %2F"),
+            ("h:6379", "no scheme"),
+            ("redis//:SECRET@h", "no ':' before"),
+            ("redis://user:SECRET", "invalid port number"),
+            ("redis://u:SECRET/x", "invalid port number"),
+            ("app:SECRET", "no scheme"),
+            ("redis://u:SECRET:1", "invalid port number"),
+            ("app:SECRET@a;redis://b;redis://c", "more than one URL"),
+            ("redis://u:SECRET@a;redis://b", "separate URLs"),
+            ("http://h:1", "unknown scheme \"http\""),
+            ("redis-cluster://h", "not a cluster or a sentinel"),
+            (
+                "redis-sentinel://h?sentinelServiceName=m",
+                "not a cluster or a sentinel",
+            ),
+            ("redis://", "no host"),
+            ("redis:///3", "no host"),
+            ("redis://h:99999", "invalid port number"),
+            ("redis://h/x", "not the number of a database"),
+            ("redis://h/300", "not the number of a database"),
+            ("redis://h?protocol=resp3", "unknown parameter \"protocol\""),
+            ("redis://h/2?db=3", "two databases"),
+            ("redis://u:1?db=SECRET@h", "not the number of a database"),
+            ("redis://h?password=SECRET", "write redis://user:password@host"),
+            ("redis://h?ssl=true", "write rediss://"),
+            ("\"redis://:SECRET@h\"", "a quote"),
+            ("[redis://:SECRET@h]", "a bracket"),
+            ("\u{feff}redis://:SECRET@h", "byte-order mark"),
+            ("redis://user@h", "a user name without a password"),
+            ("redis://:SECRET#x@h", ""),
+            ("redis://:x@SECRET#x@h", ""),
+            ("redis://:x@SECRET?x@h", ""),
+            ("redis://:SECRET", ""),
+            ("redis://u:SECRET?@h", ""),
+            ("redis://user:123/SECRET@db1:6379", "write %2F"),
+            ("redis://user:1?SECRET@h", "unknown parameter"),
+            ("redis://tok?SECRET@h", "unknown parameter"),
+            ("redis://u:12/SECRET", "not the number"),
+            ("unix:///r.sock?password=abc&SECRET", "unknown parameter"),
+            ("unix:///r.sock?x=1&password=@SECRET", "unknown parameter"),
+            ("redis://u:SECRET@h:port", "invalid port number"),
+            ("redis://::1:6379", "needs brackets: redis://[::1]:6379"),
+            ("redis://:SECRET@fe80::1:6379/2", "needs brackets"),
+            ("redis://:@h", "an empty password"),
+            ("redis://u:@h/1", "an empty password"),
+            ("unix:///r.sock?password=", "an empty password"),
+            ("redis+unix://host/path", "absolute"),
+            ("unix:///", "no path"),
+            ("unix:///r.sock?password=SECRET&x=1", "unknown parameter"),
+        ] {
+            let checked = NodeConfig::from_url(url).and_then(NodeConfig::check);
+            let error = checked.expect_err(url).to_string();
+            assert!(error.contains(reason), "{url}: {error}");
+            assert!(!error.contains("SECRET"), "{error}");
+        }
+    }
+
+    #[cfg(not(feature = "tls"))]
+    #[test]
+    fn tls_without_the_feature_says_so() {
+        assert!(
+            NodeConfig::from_url("rediss://h")
+                .unwrap_err()
+                .to_string()
+                .contains("feature \"tls\"")
+        );
+    }
+
+    #[test]
+    fn ready_made_configurations_name_one_server() {
+        assert_eq!(
+            &**NodeConfig::from_fred(Config::default()).unwrap().name(),
+            "127.0.0.1:6379"
+        );
+        let cluster = Config {
+            server: ServerConfig::new_clustered(vec![("h", 1)]),
+            ..Config::default()
+        };
+        assert!(
+            NodeConfig::from_fred(cluster)
+                .unwrap_err()
+                .to_string()
+                .contains("not a cluster")
+        );
+    }
+}

@@ -1,0 +1,68 @@
+//! A client's own settings for the rules M, and what follows from them on nodes that may store a guard window.
+
+use std::time::Duration;
+
+use crate::protocol::set::restart_guard::{Window, look_period};
+
+/// A client with a longer window of its own takes its registration back at its end. The others share one for each list.
+const LONGEST_SHARED: Duration = Duration::from_secs(300);
+
+/// The part that a client takes among the clients of the same nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Participation {
+    /// It registers its list of nodes, and takes no locks if another list is in use.
+    Full,
+    /// It takes no locks, so other clients need not know of it.
+    Observer,
+    /// It takes locks that no other client can want.
+    Alone,
+}
+
+impl Participation {
+    pub(crate) fn registers(self) -> bool {
+        self == Participation::Full
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rules {
+    /// The guard window, and whether the user has set it.
+    pub(crate) window: Duration,
+    pub(crate) is_window_set: bool,
+    /// That window, or the manager's TTL if that is longer.
+    pub(crate) longest_ttl: Duration,
+    pub(crate) is_guarded: bool,
+    pub(crate) accepts_eviction: bool,
+    pub(crate) participation: Participation,
+}
+
+impl Rules {
+    /// Returns the longest time between two looks (P), on nodes that may store a window.
+    pub(crate) fn look_period(&self, stored: Option<Window>) -> Duration {
+        look_period(stored.map_or(self.window, |stored| stored.longest))
+    }
+
+    /// Returns how long a lease of this client may live (W).
+    pub(crate) fn longest_ttl(&self, stored: Option<Window>) -> Duration {
+        stored.map_or(self.longest_ttl, |stored| stored.shortest)
+    }
+
+    /// Returns the window by which the client leaves nodes out.
+    pub(crate) fn window(&self, stored: Option<Window>) -> Duration {
+        match stored {
+            Some(stored) if self.is_window_set => stored.longest.max(self.window),
+            Some(stored) => stored.longest,
+            None => self.longest_ttl,
+        }
+    }
+
+    /// Returns the same, or `None` if the guard is off.
+    pub(crate) fn guard(&self, stored: Option<Window>) -> Option<Duration> {
+        self.is_guarded.then(|| self.window(stored))
+    }
+
+    /// Returns whether the client has a registration of its own, which it may take back.
+    pub(crate) fn registers_alone(&self, stored: Option<Window>) -> bool {
+        self.participation.registers() && stored.is_none() && self.longest_ttl > LONGEST_SHARED
+    }
+}

@@ -1,0 +1,84 @@
+//! How to reach one node of the set, and what its connections have in common.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::time::ServerTime;
+use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::restart_guard::Window;
+use crate::redis::config::node_config::NodeConfig;
+use crate::redis::config::rules::Rules;
+use crate::redis::probe::RunIds;
+use crate::redis::wire::address::Addresses;
+use crate::redis::wire::connect_timeout::Patience;
+use crate::sys::mutex::lock;
+
+pub(crate) struct Endpoint {
+    pub(crate) number: usize,
+    pub(crate) name: Arc<str>,
+    pub(crate) node: NodeConfig,
+    pub(crate) addresses: Addresses,
+    pub(crate) run_ids: Arc<RunIds>,
+    pub(crate) prefix: Arc<str>,
+    pub(crate) timeout: Duration,
+    /// For connections for locks, and for those for announcements.
+    pub(crate) patience: Patience,
+    pub(crate) announcement_patience: Patience,
+    pub(crate) time: Arc<ServerTime>,
+    pub(crate) rules: Rules,
+    /// The guard window that the nodes store.
+    pub(crate) window: watch::Receiver<Option<Window>>,
+    /// The memory in this node's record, if its data or its clock was put back. The node then gets a new memory.
+    pub(crate) rejected_memory: Arc<Mutex<Option<MemoryId>>>,
+    /// The memory that this client used last at the address, and its last look at it, in microseconds of our clock.
+    pub(crate) last_used: Mutex<Option<(MemoryId, i64)>>,
+    /// The name of the connections, in the server's list of clients.
+    pub(crate) client_name: Arc<str>,
+    /// Warnings that were logged already. Each is logged once, and not with every connection.
+    pub(crate) warned: Mutex<HashSet<String>>,
+}
+
+impl Endpoint {
+    /// Returns the longest time between two looks of a client at addresses and records (P in the design).
+    pub(crate) fn look_period(&self) -> Duration {
+        self.rules.look_period(*self.window.borrow())
+    }
+
+    /// Records that this client has just looked at the memory.
+    pub(crate) fn record_use(&self, memory: MemoryId) {
+        *lock(&self.last_used) = Some((memory, self.time.now()));
+    }
+
+    /// Returns whether the record of `memory` is older, by more than a look period, than the last look at the memory used before
+    /// it. Then the address has led back to an earlier server. The guard of its memory began too early: the other server has
+    /// granted locks since. `age` and `now` are in microseconds.
+    pub(crate) fn is_outdated(&self, memory: MemoryId, age: i64, now: i64) -> bool {
+        let period = i64::try_from(self.look_period().as_micros()).unwrap_or(i64::MAX);
+        let last = *lock(&self.last_used);
+        last.is_some_and(|(used, at)| used != memory && age > now.saturating_sub(at).saturating_add(period))
+    }
+
+    /// Lets another node of this client lead to the same server.
+    pub(crate) fn forget_server(&self) {
+        self.run_ids.remove(self.number);
+    }
+
+    /// Returns whether this is asked for the first time.
+    pub(crate) fn is_news(&self, what: String) -> bool {
+        lock(&self.warned).insert(what)
+    }
+
+    pub(crate) fn warn_once(&self, what: String, warning: &dyn fmt::Display) {
+        if self.is_news(what) {
+            tracing::warn!(node = &*self.name, "{warning}");
+        }
+    }
+
+    pub(crate) fn database(&self) -> u8 {
+        self.node.config().database.unwrap_or(0)
+    }
+}

@@ -1,0 +1,354 @@
+//! Opens a connection for locks: a [`Link`]. It is used until it breaks; `master/reconnect.rs` opens the next one.
+//!
+//! `identify.rs` finds out whether the server still has its data. `endpoint.rs` is what the links to one node share, and `time.rs` the
+//! node's clock.
+
+pub(crate) mod endpoint;
+pub(crate) mod identify;
+pub(crate) mod time;
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use fred::types::config::Config;
+use tokio::time::timeout;
+use tokio_util::bytes::BytesMut;
+use tokio_util::sync::CancellationToken;
+
+use super::probe::finding::Finding;
+use super::probe::info::Info;
+use super::probe::{self, settings};
+use super::scripts;
+use super::scripts::lock::{self, Target};
+use super::wire::connect_timeout::too_late;
+use super::wire::fault;
+use super::wire::resp::{self, Value};
+use super::wire::socket::{Reader, Setup, Writer};
+use crate::node::{Fault, Reply};
+use crate::protocol::set::incarnation::{MemoryId, Process, Record};
+use crate::protocol::set::restart_guard::Guard;
+use crate::sys::mutex::lock;
+use endpoint::Endpoint;
+use identify::Identity;
+use time::ServerTime;
+
+pub(super) struct Link {
+    /// The address that its server's name was resolved to. `None` if it has no name.
+    peer: Option<SocketAddr>,
+    /// The script's digest on this server; `None` if the server would not load it ahead.
+    digest: Option<String>,
+    time: Arc<ServerTime>,
+    /// Our times before and after the server's clock was read, and its reading. `None` if the clock is known already.
+    first_time: Option<(i64, i64, i64)>,
+    rejected_memory: Arc<Mutex<Option<MemoryId>>>,
+    process: Process,
+    target: Target,
+    warnings: Vec<String>,
+    served: AtomicBool,
+    changed: CancellationToken,
+}
+
+/// A connection that has passed the probe, with its two halves.
+pub(super) struct Opened {
+    pub(super) link: Link,
+    pub(super) reader: Reader,
+    pub(super) writer: Writer,
+    /// How long its credentials are valid. `None` if they do not expire.
+    pub(super) valid_for: Option<Duration>,
+}
+
+impl Link {
+    /// Connects and probes (R1). Dropping the future closes what it had opened.
+    ///
+    /// If the server is still that of a link which was `closed` a moment ago, the rest of the probe is left out. So a client gets through
+    /// where connections live for milliseconds.
+    pub(super) async fn open(endpoint: &Endpoint, closed: Option<Arc<Link>>) -> Result<Opened, Fault> {
+        let opening = async {
+            let (peer, config, valid_for) = resolve(endpoint, endpoint.addresses.find().await?).await?;
+            let opened = Link::connect(endpoint, peer, &config, valid_for, closed.as_deref());
+            endpoint.patience.wait_for(opened).await
+        };
+        in_time(endpoint, opening).await
+    }
+
+    /// Connects to one of these addresses and probes.
+    pub(super) async fn open_at(endpoint: &Endpoint, found: Vec<SocketAddr>) -> Result<Opened, Fault> {
+        let opening = async {
+            let (peer, config, valid_for) = resolve(endpoint, found).await?;
+            Link::connect(endpoint, peer, &config, valid_for, None).await
+        };
+        in_time(endpoint, opening).await
+    }
+
+    async fn connect(
+        endpoint: &Endpoint,
+        peer: Option<SocketAddr>,
+        config: &Config,
+        valid_for: Option<Duration>,
+        closed: Option<&Link>,
+    ) -> Result<Opened, Fault> {
+        let mut setup = Setup::open(config, peer, &endpoint.client_name).await?;
+        let info = setup.ask(resp::command(&["INFO"])).await?;
+        let info = Info::read(info.as_str().unwrap_or_default());
+        let link = match closed.and_then(|closed| closed.again(peer, &info)) {
+            Some(link) => link,
+            None => Link::probe(&mut setup, &info, peer, endpoint).await?,
+        };
+        tracing::debug!(node = &*endpoint.name, version = info.version(), "node connected");
+        let (reader, writer) = setup.into_parts();
+        Ok(Opened {
+            link,
+            reader,
+            writer,
+            valid_for,
+        })
+    }
+
+    /// Returns this link for a new connection. `None` if the server may have changed. Each request checks the record (M1).
+    fn again(&self, peer: Option<SocketAddr>, info: &Info) -> Option<Link> {
+        let is_same = !self.changed.is_cancelled() && probe::is_still(info, &self.process);
+        is_same.then(|| Link {
+            peer,
+            digest: self.digest.clone(),
+            time: self.time.clone(),
+            first_time: None,
+            rejected_memory: self.rejected_memory.clone(),
+            process: self.process.clone(),
+            target: self.target.clone(),
+            warnings: self.warnings.clone(),
+            served: AtomicBool::new(false),
+            changed: CancellationToken::new(),
+        })
+    }
+
+    /// Probes a server that has just been connected to: whether it may vote, and which memory it is (R1, R2).
+    async fn probe(
+        setup: &mut Setup,
+        info: &Info,
+        peer: Option<SocketAddr>,
+        endpoint: &Endpoint,
+    ) -> Result<Link, Fault> {
+        let process = probe::process(info).map_err(Fault::Unfit)?;
+        if info.text("loading") == Some("1") {
+            return Err(Fault::Loading);
+        }
+        let Identity {
+            record,
+            shortcoming,
+            time,
+        } = identify::identify(setup, endpoint, info, &process).await?;
+        let target = Target::new(&endpoint.prefix, endpoint.database(), record);
+        let channel = lock::channel(&endpoint.prefix, endpoint.database());
+        let replies = setup.ask_all(vec![
+            resp::command(&["PUBLISH", &channel, ""]),
+            resp::command(&["SCRIPT", "LOAD", scripts::LOCK]),
+        ]);
+        let mut replies = replies.await?.into_iter();
+        let published = replies.next();
+        let may_publish = matches!(published, Some(Ok(_)));
+        let cannot_publish = (!may_publish).then(|| settings::cannot_publish(&endpoint.prefix));
+        let eviction = settings::eviction(info);
+        // The guard makes up for the other findings, so a job that runs every minute need not be told of them.
+        let marks_at_risk = eviction.as_ref().filter(|_| settings::may_evict_marks(info));
+        let logged = Vec::from_iter(
+            marks_at_risk
+                .into_iter()
+                .chain(&cannot_publish)
+                .map(Finding::to_string),
+        );
+        let findings = Vec::from_iter([eviction, shortcoming, cannot_publish].into_iter().flatten());
+        // Without the right to load the script, each call carries its text.
+        let digest = match replies.next() {
+            // Checked, because the digest becomes part of every call.
+            Some(Ok(digest)) => digest.as_str().filter(|text| is_digest(text)).map(str::to_owned),
+            _ => None,
+        };
+        let link = Link {
+            peer,
+            digest,
+            time: endpoint.time.clone(),
+            first_time: Some(time),
+            rejected_memory: endpoint.rejected_memory.clone(),
+            process,
+            target,
+            warnings: findings.iter().map(Finding::to_string).collect(),
+            served: AtomicBool::new(false),
+            changed: CancellationToken::new(),
+        };
+        // A call without requests changes nothing. It shows whether the server runs the script for this user (R1).
+        let mut call = BytesMut::new();
+        link.encode(std::iter::empty(), false, &mut call);
+        setup.ask(call).await.map_err(fault::of_first_script)?;
+        for warning in logged {
+            endpoint.warn_once(warning.clone(), &warning);
+        }
+        Ok(link)
+    }
+
+    /// Makes this server the node's, in place of that of `before`. Fails if another node of the set has the same server.
+    pub(super) fn adopt(&self, endpoint: &Endpoint, before: Option<&Link>) -> Result<(), Fault> {
+        let entered = endpoint.run_ids.enter(
+            endpoint.number,
+            &endpoint.name,
+            &self.process.run_id,
+            self.memory().id,
+        );
+        entered.map_err(Fault::Unfit)?;
+        endpoint.record_use(self.memory().id);
+        let Some((sent, received, time)) = self.first_time else {
+            return Ok(());
+        };
+        // Another server has another clock.
+        match before.is_some_and(|before| before.process.run_id != self.process.run_id) {
+            true => self.time.start_over(sent, received, time),
+            false => self.time.observe_between(sent, received, time),
+        }
+        Ok(())
+    }
+
+    pub(super) fn run_id(&self) -> &Arc<str> {
+        &self.process.run_id
+    }
+
+    pub(super) fn peer(&self) -> Option<SocketAddr> {
+        self.peer
+    }
+
+    pub(super) fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Returns the record of the memory that the connection leads to.
+    pub(super) fn memory(&self) -> &Record {
+        &self.target.record
+    }
+
+    /// Returns the restart guard's objection to a lock. `None` if there is none, or if the node's clock is not known.
+    pub(super) fn too_early(&self, guard: &Guard, own: Option<Duration>) -> Option<Fault> {
+        let now = i64::try_from(self.time.estimate()?).unwrap_or(i64::MAX);
+        self.target
+            .too_early(guard, guard.locks_from(self.memory(), own), now)
+    }
+
+    /// Appends a call of the script: by its digest, or by its text if `by_text` is set or the digest is unknown.
+    pub(super) fn encode<'a>(
+        &self,
+        items: impl ExactSizeIterator<Item = lock::Item<'a>> + Clone,
+        by_text: bool,
+        to: &mut BytesMut,
+    ) {
+        let digest = self.digest.as_deref().filter(|_| !by_text);
+        lock::encode(digest, &self.target, items, to);
+    }
+
+    /// Decodes the script's answer to the call that was sent at `sent`. Learns the node's clock from it.
+    pub(super) fn replies<'a>(
+        &self,
+        sent: i64,
+        answer: Value,
+        items: impl ExactSizeIterator<Item = lock::Item<'a>> + Clone,
+    ) -> Result<Vec<Result<Reply, Fault>>, Fault> {
+        let answer =
+            lock::read(answer, &self.target, items).inspect_err(|_| self.mark_replies_unmatched())?;
+        if let Some(node_time) = answer.node_time {
+            self.time.observe(sent, node_time);
+        }
+        answer
+            .replies
+            .iter()
+            .for_each(|reply| self.reprobe_if_changed(reply.as_ref().err()));
+        Ok(answer.replies)
+    }
+
+    /// Has the connection replaced: an answer of the wrong shape may belong to another request, and so may all later ones.
+    fn mark_replies_unmatched(&self) {
+        self.changed.cancel();
+    }
+
+    /// Returns the reply to a request for locks; an error as the fault that it stands for.
+    pub(super) fn examine(&self, reply: Value) -> Result<Value, Fault> {
+        let reply = reply.into_result();
+        match &reply {
+            Ok(_) => self.served.store(true, Relaxed),
+            Err(fault) => self.reprobe_if_changed(Some(fault)),
+        }
+        reply
+    }
+
+    /// Has the server probed again if the fault shows that its role, its rights or its memory have changed (R1, M1).
+    pub(super) fn reprobe_if_changed(&self, fault: Option<&Fault>) {
+        if matches!(
+            fault,
+            Some(
+                Fault::OtherMemory
+                    | Fault::ReadOnly
+                    | Fault::MasterDown
+                    | Fault::ClusterDown
+                    | Fault::Unfit(_)
+                    | Fault::Auth { .. }
+            )
+        ) {
+            self.changed.cancel();
+        }
+    }
+
+    /// Has the server probed again if `INFO` shows another process, role or history: it may have been a replica (R1).
+    pub(super) fn check_process(&self, info: &Info) -> Result<(), Fault> {
+        if !probe::is_still(info, &self.process) {
+            self.changed.cancel();
+            return Err(may_have_changed());
+        }
+        Ok(())
+    }
+
+    pub(super) fn target(&self) -> &Target {
+        &self.target
+    }
+
+    /// Rejects the memory in the server's record: its data or its clock was put back. The next probe gives it a new memory.
+    pub(super) fn reject_memory(&self) {
+        *lock(&self.rejected_memory) = Some(self.memory().id);
+        self.changed.cancel();
+    }
+
+    /// Returns whether a request for a lock has been answered.
+    pub(super) fn has_served(&self) -> bool {
+        self.served.load(Relaxed)
+    }
+
+    /// Waits until the server must be probed again (R1).
+    pub(super) async fn changed(&self) -> Fault {
+        self.changed.cancelled().await;
+        may_have_changed()
+    }
+}
+
+fn may_have_changed() -> Fault {
+    fault::disconnected("the server may have changed, so it is probed again".into())
+}
+
+/// Chooses one of these addresses, and gets the credentials.
+async fn resolve(
+    endpoint: &Endpoint,
+    found: Vec<SocketAddr>,
+) -> Result<(Option<SocketAddr>, Config, Option<Duration>), Fault> {
+    let peer = endpoint.addresses.choose(found).await?;
+    let (config, valid_for) = endpoint.node.current().await?;
+    Ok((peer, config, valid_for))
+}
+
+/// Limits all of an opening: also name servers and providers of credentials may be slow.
+async fn in_time<T>(
+    endpoint: &Endpoint,
+    opening: impl Future<Output = Result<T, Fault>>,
+) -> Result<T, Fault> {
+    timeout(endpoint.timeout, opening)
+        .await
+        .unwrap_or_else(|_| Err(too_late(endpoint.timeout)))
+}
+
+fn is_digest(text: &str) -> bool {
+    text.len() == 40 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}

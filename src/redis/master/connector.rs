@@ -1,0 +1,134 @@
+//! Connects a client to the nodes of its current view, and disconnects those that have left (N13).
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, Weak};
+
+use futures_util::future::{BoxFuture, FutureExt, ready};
+use tokio::runtime::Handle;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::RedisNode;
+use crate::node::{Connector, ListConflict, Node, NodeSet};
+use crate::protocol::set::agreed_view::AgreedView;
+use crate::protocol::set::restart_guard::Window;
+use crate::redis::config::node_config::{AddressBook, NodeConfig};
+use crate::redis::config::settings::Settings;
+use crate::redis::heartbeat::{Members, Roster};
+use crate::redis::link::endpoint::Endpoint;
+use crate::redis::link::time::ServerTime;
+use crate::redis::probe::RunIds;
+use crate::redis::scripts::client_info;
+use crate::redis::wire::address::Addresses;
+use crate::redis::wire::connect_timeout::Patience;
+use crate::sys::clock::Clock;
+use crate::sys::mutex::lock;
+
+/// The masters of one client. No server may appear twice among them.
+pub(crate) struct RedisConnector {
+    book: AddressBook,
+    settings: Settings,
+    runtime: Handle,
+    clock: Clock,
+    run_ids: Arc<RunIds>,
+    members: Arc<Members>,
+    connected: Mutex<Vec<Arc<RedisNode>>>,
+    /// How many nodes were made so far.
+    made: AtomicUsize,
+    /// Ends the looks. The guard cancels it.
+    stop: (CancellationToken, DropGuard),
+}
+
+impl RedisConnector {
+    pub(crate) fn new(
+        book: AddressBook,
+        settings: Settings,
+        runtime: &Handle,
+        clock: &Clock,
+        closed: CancellationToken,
+    ) -> RedisConnector {
+        let stop = CancellationToken::new();
+        RedisConnector {
+            members: Arc::new(Members::new(&settings, clock.clone(), closed)),
+            book,
+            settings,
+            runtime: runtime.clone(),
+            clock: clock.clone(),
+            run_ids: Arc::default(),
+            connected: Mutex::default(),
+            made: AtomicUsize::new(0),
+            stop: (stop.clone(), stop.drop_guard()),
+        }
+    }
+
+    /// Starts to look at the connected nodes (M3). Views that they have installed go to `set`.
+    pub(crate) fn start_looks(&self, set: Weak<NodeSet>) {
+        let looks = self.members.clone().keep(set);
+        self.runtime
+            .spawn(self.stop.0.clone().run_until_cancelled_owned(looks));
+    }
+
+    pub(crate) fn connected(&self) -> Vec<Arc<RedisNode>> {
+        lock(&self.connected).clone()
+    }
+
+    fn endpoint(&self, config: NodeConfig) -> Endpoint {
+        let (settings, name) = (&self.settings, config.name().clone());
+        Endpoint {
+            number: self.made.fetch_add(1, Relaxed),
+            time: Arc::new(ServerTime::new(name.clone(), self.clock.clone())),
+            name,
+            addresses: Addresses::new(config.config()),
+            node: config,
+            run_ids: self.run_ids.clone(),
+            prefix: settings.prefix.clone(),
+            timeout: settings.timeout,
+            patience: Patience::new(settings.timeout),
+            announcement_patience: Patience::new(settings.timeout),
+            rules: settings.rules,
+            window: self.members.window.subscribe(),
+            rejected_memory: Arc::default(),
+            last_used: Default::default(),
+            client_name: client_info::connection_name(&settings.client).into(),
+            warned: Mutex::default(),
+        }
+    }
+}
+
+impl Connector for RedisConnector {
+    fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Node>> {
+        let mut connected = lock(&self.connected);
+        // First, because the view may have the same server under another address.
+        let leaving = connected.iter().filter(|node| !addresses.contains(node.name()));
+        leaving.for_each(|node| node.retire());
+        let node_at = |address: &Arc<str>| {
+            let known = connected.iter().find(|node| node.name() == address).cloned();
+            known.or_else(|| {
+                let endpoint = self.endpoint(self.book.find(address)?);
+                Some(Arc::new(RedisNode::start(endpoint, &self.members, &self.runtime)))
+            })
+        };
+        *connected = addresses.iter().filter_map(node_at).collect();
+        let is_outdated = connected.len() < addresses.len() && view.target.is_none();
+        self.members.set_roster(Roster {
+            nodes: connected.iter().map(|node| node.member.clone()).collect(),
+            agreed: Some(view.clone()).filter(|view| view.version() > 0),
+            conflict: is_outdated.then(|| ListConflict::with_agreed(&self.book.own_list(), view)),
+        });
+        connected
+            .iter()
+            .map(|node| node.clone() as Arc<dyn Node>)
+            .collect()
+    }
+
+    fn window(&self) -> Option<Window> {
+        *self.members.window.borrow()
+    }
+
+    fn leave(&self) -> BoxFuture<'static, ()> {
+        match self.members.has_to_leave() {
+            // The caller may be on a runtime without timers.
+            true => self.runtime.spawn(self.members.clone().leave()).map(drop).boxed(),
+            false => ready(()).boxed(),
+        }
+    }
+}

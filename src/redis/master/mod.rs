@@ -1,0 +1,242 @@
+//! One master as a node: [`RedisNode`] implements the port of `src/node/`.
+//!
+//! `connector.rs` makes the nodes of a client's view. `reconnect.rs` keeps one of them connected. `replicas.rs` holds its votes back
+//! until replicas have them.
+
+pub(crate) mod connector;
+pub(crate) mod reconnect;
+pub(crate) mod replicas;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::admin::{inspection, write_probe};
+use super::heartbeat::{Member, Members, register};
+use super::link::endpoint::Endpoint;
+use super::pipeline::Pipeline;
+use super::pubsub::announcements::Announcements;
+use crate::node::{
+    Action, Agreement, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener, Listening, Node,
+    NodeState, Reply, Request, StoredMark, Swap,
+};
+use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::restart_guard::Window;
+use replicas::Replicas;
+
+/// A Redis or Valkey master. It is kept connected in the background until it is retired or dropped.
+pub(crate) struct RedisNode {
+    pub(super) member: Member,
+    members: Arc<Members>,
+    announcements: Announcements,
+    /// `None` if votes count without replicas.
+    replicas: Option<Replicas>,
+    retired: CancellationToken,
+    _stop: DropGuard,
+}
+
+impl RedisNode {
+    pub(super) fn start(endpoint: Endpoint, members: &Arc<Members>, runtime: &Handle) -> RedisNode {
+        let (pipeline, endpoint) = (Arc::new(Pipeline::new(endpoint.time.clone())), Arc::new(endpoint));
+        let retired = CancellationToken::new();
+        let stop = retired.child_token();
+        let kept = reconnect::keep_connected(endpoint.clone(), pipeline.clone(), members.clone());
+        let replicas = endpoint.node.acknowledgement.map(|wanted| {
+            let (replicas, worker) = Replicas::new(endpoint.clone(), wanted);
+            runtime.spawn(stop.clone().run_until_cancelled_owned(worker));
+            replicas
+        });
+        let (announcements, heard) = Announcements::new(endpoint.clone(), pipeline.clone());
+        let member = Member { endpoint, pipeline };
+        let ended = Ended(member.clone(), retired.clone());
+        runtime.spawn(stop.clone().run_until_cancelled_owned(async move {
+            let _ended = ended;
+            kept.await;
+        }));
+        runtime.spawn(stop.clone().run_until_cancelled_owned(heard));
+        RedisNode {
+            member,
+            members: members.clone(),
+            announcements,
+            replicas,
+            retired,
+            _stop: stop.drop_guard(),
+        }
+    }
+
+    /// Closes the connections for good, although rounds and leases of earlier views may still refer to the node.
+    pub(super) fn retire(&self) {
+        self.retired.cancel();
+        self.member.endpoint.forget_server();
+    }
+
+    /// Returns a receiver of the node's state and its changes.
+    pub(crate) fn watch(&self) -> watch::Receiver<NodeState> {
+        self.member.pipeline.status().subscribe()
+    }
+}
+
+/// Takes the pipeline down when the task that keeps it connected ends: the node was retired or dropped, or its runtime has ended.
+struct Ended(Member, CancellationToken);
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        let Ended(Member { endpoint, pipeline }, retired) = self;
+        pipeline.set_returning(false);
+        // Once more: on another thread, the task may have connected while the node was retired.
+        endpoint.forget_server();
+        pipeline.down(&match retired.is_cancelled() {
+            true => Fault::NoMember,
+            false => Fault::Disconnected {
+                reason: "the runtime that it was connected on has ended".into(),
+            },
+        });
+    }
+}
+
+impl Node for RedisNode {
+    fn name(&self) -> &Arc<str> {
+        &self.member.endpoint.name
+    }
+
+    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>> {
+        if matches!(request.action, Action::Acquire { .. }) && self.members.only_observes() {
+            let fault = Fault::Disconnected {
+                reason: "connected only to observe: takes no locks".into(),
+            };
+            return std::future::ready(Err(fault)).boxed();
+        }
+        let Some(replicas) = self.replicas.clone() else {
+            return self.member.pipeline.call(request, budget);
+        };
+        replicas
+            .confirm(
+                self.member.pipeline.link(),
+                self.member.pipeline.call(request, budget),
+            )
+            .boxed()
+    }
+
+    fn batch(&self) -> Option<Box<dyn Send + '_>> {
+        Some(Box::new(self.member.pipeline.batch()))
+    }
+
+    fn connection(&self) -> Option<u64> {
+        Some(self.member.pipeline.connection())
+    }
+
+    fn epoch(&self) -> u64 {
+        self.member.pipeline.epoch()
+    }
+
+    fn listen(&self, key: &Arc<str>, listener: Listener) -> Option<Listening> {
+        // Announcements would need a real socket.
+        #[cfg(feature = "simulation")]
+        if super::wire::socket::DIAL.with_borrow(Option::is_some) {
+            return None;
+        }
+        Some(self.announcements.listen(key, listener))
+    }
+
+    fn clock(&self) -> Option<u64> {
+        self.member.pipeline.clock()
+    }
+
+    fn late_by(&self) -> Option<Duration> {
+        self.member.pipeline.time().late_by()
+    }
+
+    fn clock_advanced(&self) -> Duration {
+        self.member.pipeline.time().advanced()
+    }
+
+    fn left_out(&self, guard: Option<Duration>) -> Option<Fault> {
+        self.member.pipeline.left_out(guard)
+    }
+
+    fn overdue(&self) -> Option<BoxFuture<'static, ()>> {
+        let pipeline = self.member.pipeline.clone();
+        let mut changes = pipeline.status().subscribe();
+        let looked = async move { while pipeline.is_overdue() && changes.changed().await.is_ok() {} };
+        Some(looked.boxed())
+    }
+
+    fn client_info(&self, client: ClientId) -> BoxFuture<'static, Result<Option<ClientInfo>, Fault>> {
+        let (pipeline, key) = (
+            self.member.pipeline.clone(),
+            register::client_key(&self.member.endpoint.prefix, client),
+        );
+        let asked = async move { register::client_info(&pipeline, &key).await };
+        asked.boxed()
+    }
+
+    fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
+        let pipeline = self.member.pipeline.clone();
+        async move { inspection::inspect(&pipeline, &keys).await }.boxed()
+    }
+
+    fn delete_counter(&self, key: Arc<str>, least: u64) -> BoxFuture<'static, Result<bool, Fault>> {
+        let pipeline = self.member.pipeline.clone();
+        async move { inspection::delete_counter(&pipeline, &key, least).await }.boxed()
+    }
+
+    fn scan(&self, pattern: &str, from: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
+        let (pipeline, pattern) = (self.member.pipeline.clone(), pattern.to_owned());
+        async move { inspection::scan(&pipeline, &pattern, from).await }.boxed()
+    }
+
+    fn check_write(&self) -> BoxFuture<'static, Result<Duration, Fault>> {
+        let (pipeline, prefix) = (self.member.pipeline.clone(), self.member.endpoint.prefix.clone());
+        async move { write_probe::check(&pipeline, &prefix).await }.boxed()
+    }
+
+    fn memory(&self) -> Option<MemoryId> {
+        self.member.pipeline.memory()
+    }
+
+    fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
+        self.member.change_script().agreement(swap).boxed()
+    }
+
+    fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {
+        self.members
+            .clone()
+            .store_window(self.member.clone(), window)
+            .boxed()
+    }
+
+    fn declare_new(&self) -> BoxFuture<'static, Result<(), Fault>> {
+        self.members.clone().declare_new(self.member.clone()).boxed()
+    }
+
+    fn shorten_registrations(&self, longest: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+        let Member { endpoint, pipeline } = self.member.clone();
+        async move { register::shorten(&pipeline, &endpoint.prefix, longest, None).await }.boxed()
+    }
+
+    fn export(&self, memory: MemoryId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
+        self.member.change_script().export(memory, from).boxed()
+    }
+
+    fn import(&self, memory: MemoryId, marks: Vec<StoredMark>) -> BoxFuture<'static, Result<(), Fault>> {
+        self.member.change_script().import(memory, marks).boxed()
+    }
+
+    fn status(&self) -> NodeState {
+        self.member.pipeline.status().borrow().clone()
+    }
+}
+
+impl fmt::Debug for RedisNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RedisNode")
+            .field("name", &self.member.endpoint.name)
+            .field("state", &self.status())
+            .finish()
+    }
+}

@@ -1,0 +1,157 @@
+//! The lock script's requests and replies, for tests that run `lock.lua` themselves (feature `testbed`).
+//!
+//! No part of the public interface.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::bytes::BytesMut;
+
+use super::lock::{self, Item, Target};
+pub use crate::node::announcement::Announcement;
+use crate::node::{Action, Fault, OwnerToken, Reply, Request};
+use crate::options::RECORD_SUFFIX;
+use crate::protocol::set::acceptor::Acceptor;
+use crate::protocol::set::agreed_view::AgreedView;
+use crate::protocol::set::incarnation::{Durability, MemoryId, Process, Record};
+use crate::protocol::set::restart_guard::Guard;
+use crate::redis::wire::resp;
+pub use crate::redis::wire::resp::Value;
+
+const PREFIX: &str = "quorlock:";
+
+/// The script's text.
+pub const TEXT: &str = super::LOCK;
+
+/// The memory that a call names.
+#[derive(Clone, Debug)]
+pub struct Memory(Target, Guard);
+
+impl Memory {
+    /// Returns the memory that this record names. `None` if the text is no record.
+    ///
+    /// For `look_period` after the record was made, the memory counts for no guarded request.
+    pub fn of(record: &str, look_period: Duration) -> Option<Memory> {
+        let record: Record = record.parse().ok()?;
+        let guard = Guard {
+            look_period,
+            ..Guard::default()
+        };
+        Some(Memory(Target::new(PREFIX, 0, record), guard))
+    }
+
+    /// Returns its id.
+    pub fn id(&self) -> MemoryId {
+        self.0.record.id
+    }
+}
+
+/// Returns the record of a memory that begins at `since`, in microseconds of the node's clock.
+pub fn record(id: u128, since: i64) -> String {
+    let process = Process {
+        run_id: "simulated".into(),
+        former_master: None,
+    };
+    Record::new(MemoryId::from(id), since, process, Durability::Full).to_string()
+}
+
+/// Returns the view that is installed, from the lines behind a record. `None` if there is none.
+pub fn installed_view(state: &str) -> Option<Arc<AgreedView>> {
+    Acceptor::decode(state)?.view
+}
+
+/// Returns the key of the record.
+pub fn record_key() -> String {
+    format!("{PREFIX}{RECORD_SUFFIX}")
+}
+
+/// A request, with the time that a connection adds to it.
+#[derive(Clone, Debug)]
+pub struct Exchange {
+    /// The request.
+    pub request: Request,
+    /// The last moment at which the node may execute the request, in microseconds of the node's clock.
+    pub latest: i64,
+}
+
+impl Exchange {
+    fn item<'a>(&'a self, memory: &'a Memory) -> Item<'a> {
+        Item {
+            request: &self.request,
+            latest: self.latest,
+            guard: &memory.1,
+        }
+    }
+}
+
+/// Makes a request. Outside of this crate, there is no other way.
+pub fn request(key: &str, owner: OwnerToken, action: Action) -> Request {
+    Request::new(key.into(), owner, action)
+}
+
+/// Keys or arguments of a call.
+pub type Words = Vec<Vec<u8>>;
+
+/// Encodes requests as the script's `KEYS` and `ARGV`.
+pub fn arguments(memory: &Memory, exchanges: &[Exchange]) -> (Words, Words) {
+    let mut call = BytesMut::new();
+    // With a digest, so that the text of the script is not copied.
+    lock::encode(
+        Some(""),
+        &memory.0,
+        exchanges.iter().map(|exchange| exchange.item(memory)),
+        &mut call,
+    );
+    // A command is encoded like a reply that is a list of strings.
+    let Ok(Some((Value::List(words), _))) = resp::decode(&call) else {
+        return Default::default();
+    };
+    let text = |word| match word {
+        Value::Text(text) => Some(text),
+        _ => None,
+    };
+    let mut keys: Words = words.into_iter().skip(3).filter_map(text).collect();
+    let args = keys.split_off(exchanges.len() + 1);
+    (keys, args)
+}
+
+/// A reply for each request, and the node's time in microseconds if the script told it.
+pub type Replies = (Vec<Result<Reply, Fault>>, Option<i64>);
+
+/// Decodes the script's answer to `exchanges`.
+///
+/// # Errors
+///
+/// [`Fault::Protocol`] if the answer is malformed.
+pub fn read(answer: Value, memory: &Memory, exchanges: &[Exchange]) -> Result<Replies, Fault> {
+    let answer = lock::read(
+        answer,
+        &memory.0,
+        exchanges.iter().map(|exchange| exchange.item(memory)),
+    )?;
+    Ok((answer.replies, answer.node_time))
+}
+
+/// Decodes the first reply in the bytes, as a lock connection does. Returns it with its length; `None` if it is not complete.
+///
+/// # Errors
+///
+/// [`Fault::Protocol`] if the bytes are not the beginning of a reply.
+pub fn decode(bytes: &[u8]) -> Result<Option<(Value, usize)>, Fault> {
+    resp::decode(bytes)
+}
+
+/// Returns the fault that an error reply to the whole call stands for.
+pub fn fault(error: &str) -> Fault {
+    crate::redis::wire::fault::from_message(error)
+}
+
+/// Returns the channel in which releases of `key` are announced.
+pub fn channel(key: &str) -> String {
+    lock::channel(key, 0)
+}
+
+/// Decodes an announcement. `None` if `message` is not one.
+pub fn announced(message: &str) -> Option<Announcement> {
+    lock::announced(message)
+}

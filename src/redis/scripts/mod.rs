@@ -1,0 +1,26 @@
+//! All Lua, and the encoding of its arguments and replies. Each script documents its keys and arguments in its first lines.
+//!
+//! `lock.rs` encodes for `lock.lua`, and `exchange.rs` offers that to tests. `client_info.rs` encodes a client's description.
+//! `docs/design/README.md` says what a change to a script may touch.
+
+pub(crate) mod client_info;
+#[cfg(feature = "simulation")]
+pub mod exchange;
+pub(crate) mod lock;
+
+/// Acquires, renews and releases locks.
+pub(crate) const LOCK: &str = include_str!("lock.lua");
+/// Creates or replaces a node's record (M1).
+pub(crate) const RECORD: &str = include_str!("record.lua");
+/// Registers a list of nodes (M4).
+pub(crate) const VIEWS: &str = include_str!("views.lua");
+/// Lets registrations end earlier (M4).
+pub(crate) const SHORTEN: &str = include_str!("shorten.lua");
+/// Compares and sets the set record (M8).
+pub(crate) const SWAP: &str = include_str!("swap.lua");
+/// Reads the registered lists of nodes.
+pub(crate) const LISTS: &str = include_str!("lists.lua");
+/// Reads locks without taking them (H4).
+pub(crate) const INSPECT: &str = include_str!("inspect.lua");
+/// A node's part in a change of the set (N).
+pub(crate) const CHANGE: &str = include_str!("change.lua");

@@ -1,0 +1,277 @@
+//! Turns errors of servers and sockets into named faults (R5).
+
+use std::io;
+use std::sync::Arc;
+
+use crate::node::{Fault, Unfit};
+
+/// Most characters of an unknown error reply that a message shows.
+const LONGEST_MESSAGE: usize = 200;
+
+/// The rights that a restricted user needs, as the README prints them.
+const NEEDS: &str = "resetchannels ~<prefix>* &<prefix>* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr +incrby +pexpire +pttl +publish +subscribe +unsubscribe +ping +client|id +client|setname";
+
+/// Names the right that listing keys needs, in place of those of a lock.
+pub(crate) fn of_scan(fault: Fault) -> Fault {
+    match fault {
+        Fault::NoPermission { .. } => Fault::NoPermission { needs: "+scan" },
+        other => other,
+    }
+}
+
+/// Returns the fault for an error of the socket, or of TLS.
+pub(crate) fn from_io(error: &io::Error) -> Fault {
+    #[cfg(feature = "tls")]
+    if let Some(reason) = explain_tls(error) {
+        return Fault::Tls {
+            reason: reason.into(),
+        };
+    }
+    // The system's text ends in "(os error 104)".
+    let words = error.to_string();
+    let words = words.split(" (os error").next().unwrap_or_default();
+    Fault::ConnectionLost { reason: short(words) }
+}
+
+/// Returns the TLS error that an I/O error wraps. `None` if it wraps none.
+#[cfg(feature = "tls")]
+pub(crate) fn tls_cause(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// Returns what is wrong with a certificate, and what to do about it. `None` for other errors, which may pass by themselves.
+#[cfg(feature = "tls")]
+fn explain_tls(error: &io::Error) -> Option<String> {
+    use rustls::{AlertDescription, CertificateError};
+
+    Some(match tls_cause(error)? {
+        rustls::Error::InvalidCertificate(invalid) => match invalid {
+            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+                "the server's certificate is signed by an unknown authority: trust it with TlsOptions::ca_pem (--tls-ca)".into()
+            }
+            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+                "the server's certificate has expired: renew it on the server".into()
+            }
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+                "the server's certificate is not valid yet: is the clock right?".into()
+            }
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                "the server's certificate is for another name than the URL's: write that name in the URL".into()
+            }
+            // rustls has no variants for these two. `openssl req -x509` and `openssl x509 -req` make such certificates.
+            CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
+                "the server shows the certificate of an authority (CA:TRUE): give the server a certificate of its own, and trust the issuer with TlsOptions::ca_pem (--tls-ca)".into()
+            }
+            CertificateError::Other(other) if format!("{other:?}").contains("UnsupportedCertVersion") => {
+                "the server's certificate is of X.509 version 1: issue one of version 3, with a subjectAltName".into()
+            }
+            other => format!("the server's certificate is refused: {other}"),
+        },
+        rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            "the server wants a client certificate: give one with TlsOptions::client_pem (--tls-cert, --tls-key)".into()
+        }
+        rustls::Error::AlertReceived(
+            AlertDescription::UnknownCA | AlertDescription::BadCertificate | AlertDescription::CertificateExpired | AlertDescription::DecryptError,
+        ) => "the server refuses the client's certificate: give one that has not expired, from an authority that the server trusts".into(),
+        _ => return None,
+    })
+}
+
+/// Turns `ConnectionLost` into `Disconnected`: nothing was in flight that could set a key.
+pub(crate) fn as_disconnected(fault: Fault) -> Fault {
+    match fault {
+        Fault::ConnectionLost { reason } => Fault::Disconnected { reason },
+        named => named,
+    }
+}
+
+pub(crate) fn unknown_format(key: &str) -> Fault {
+    Fault::UnknownFormat { key: short(key) }
+}
+
+pub(crate) fn disconnected(reason: Arc<str>) -> Fault {
+    Fault::Disconnected { reason }
+}
+
+/// Returns the fault for a failed script of the probe. A server that does not know the command may not vote.
+pub(crate) fn of_first_script(fault: Fault) -> Fault {
+    match fault {
+        Fault::Server { message } if message.starts_with("ERR unknown command") => {
+            Fault::Unfit(Unfit::NoScripts { reply: message })
+        }
+        named => as_disconnected(named),
+    }
+}
+
+/// The texts for NOPERM of a command in a script: of Redis 6.2 (without the ERR) and 7.0, then of all others.
+const FORBIDDEN_IN_SCRIPT: [&str; 2] = ["The user executing the script can't ", "ACL failure in script: "];
+
+/// Returns the fault that an error reply stands for.
+pub(crate) fn from_message(message: &str) -> Fault {
+    named(message).unwrap_or_else(|| Fault::Server {
+        message: short(message),
+    })
+}
+
+/// Returns the fault that a server's error code stands for. `None` for an unknown code.
+///
+/// The code is the first word. Anywhere else, that word could come from a lock's name.
+pub(crate) fn named(message: &str) -> Option<Fault> {
+    let error = strip_script_prefix(message);
+    let text = error.strip_prefix("ERR ").unwrap_or(error);
+    if FORBIDDEN_IN_SCRIPT.iter().any(|words| text.starts_with(words)) {
+        return Some(Fault::NoPermission { needs: NEEDS });
+    }
+    let code = error.split(' ').next().unwrap_or_default();
+    Some(match code {
+        // The code of this library's scripts.
+        "FORMAT" => unknown_format(error.get(code.len() + 1..)?),
+        "WRONGTYPE" => Fault::WrongType,
+        "OOM" => Fault::OutOfMemory,
+        "READONLY" => Fault::ReadOnly,
+        "MASTERDOWN" => Fault::MasterDown,
+        "NOREPLICAS" => Fault::NoReplicas,
+        "LOADING" => Fault::Loading,
+        "MISCONF" => Fault::CannotPersist,
+        "BUSY" => Fault::Busy,
+        "NOAUTH" => Fault::Auth { code: "NOAUTH" },
+        "WRONGPASS" => Fault::Auth { code: "WRONGPASS" },
+        "NOPERM" => Fault::NoPermission { needs: NEEDS },
+        "CLUSTERDOWN" => Fault::ClusterDown,
+        "NOSCRIPT" => Fault::NoScript,
+        "MOVED" | "ASK" | "CROSSSLOT" => Fault::Unfit(Unfit::ClusterMember),
+        _ => return None,
+    })
+}
+
+/// Removes what Redis before version 7 puts in front of an error in a script: `@user_script: 94: -` in the text that
+/// `redis.pcall` gives, and `ERR Error running script (call to f_<digest>): @user_script:94: ` in the reply to the script.
+fn strip_script_prefix(message: &str) -> &str {
+    let raised = message
+        .strip_prefix("ERR Error running script (call to f_")
+        .and_then(|rest| rest.split_once("): ")?.1.strip_prefix("@user_script:"))
+        .and_then(behind_line);
+    let error = raised.unwrap_or(message);
+    let caught = error.strip_prefix("@user_script: ").and_then(behind_line);
+    caught.unwrap_or(error).trim_start_matches('-')
+}
+
+/// Returns the text behind a line number and a colon. `None` without them.
+fn behind_line(text: &str) -> Option<&str> {
+    let (line, rest) = text.split_once(": ")?;
+    line.bytes().all(|byte| byte.is_ascii_digit()).then_some(rest)
+}
+
+/// Returns what may be shown of a message. Servers quote the arguments of an unknown command, which include owner tokens.
+pub(crate) fn short(message: &str) -> Arc<str> {
+    let message = message
+        .split(", with args beginning with")
+        .next()
+        .unwrap_or_default()
+        .trim_end();
+    match message.char_indices().nth(LONGEST_MESSAGE) {
+        Some((end, _)) => format!("{}...", &message[..end]).into(),
+        None => message.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Version 1 is detected by rustls's `Debug` text, which may change. No other test uses such a certificate.
+    #[cfg(feature = "tls")]
+    #[test]
+    fn a_certificate_of_version_1_is_named() {
+        use rustls::pki_types::{CertificateDer, pem::PemObject};
+
+        let pem = "-----BEGIN CERTIFICATE-----
+MIG+MHICAQEwBQYDK2VwMAwxCjAIBgNVBAMMAWEwHhcNMjYxMjI1MjEzMTUzWhcN
+MjcwMTI0MjEzMTUzWjAMMQowCAYDVQQDDAFhMCowBQYDK2VwAyEAcxdwUlui9qro
+6+YeuEKEFErYrV0o0vXaV8sCtHAkPD0wBQYDK2VwA0EA5NpLxYZX5wUcytn8LntF
+WYcW89kN3Bo1VHrk6IJa1yA5NAs9cOX4pl1lbKIxc/mjZ2Tv8XM/4su4oY1am6Rp
+CA==
+-----END CERTIFICATE-----";
+        let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let refusal = rustls::server::ParsedCertificate::try_from(&certificate)
+            .err()
+            .unwrap();
+        let text = from_io(&io::Error::other(refusal)).to_string();
+        assert!(text.contains("X.509 version 1"), "{text}");
+    }
+
+    /// Collected from real servers. tests/servers/transport/faults.rs provokes them on the installed server.
+    #[test]
+    fn the_errors_of_all_servers_have_their_names() {
+        let mut seen = 0;
+        for sample in include_str!("fault_samples.tsv")
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+        {
+            let columns: Vec<&str> = sample.split('\t').collect();
+            let [name, _situation, _servers, message] = columns[..] else {
+                panic!("not four columns: {sample}")
+            };
+            let fault = format!("{:?}", from_message(message));
+            assert_eq!(fault.split(' ').next(), Some(name), "{message}");
+            seen += 1;
+        }
+        assert!(seen > 80);
+    }
+
+    /// The samples have no redirections: their servers are in no cluster.
+    #[test]
+    fn redirections_are_those_of_a_cluster() {
+        for message in [
+            "MOVED 3999 127.0.0.1:6381",
+            "ASK 3999 127.0.0.1:6381",
+            "CROSSSLOT Keys",
+        ] {
+            assert_eq!(from_message(message), Fault::Unfit(Unfit::ClusterMember));
+        }
+    }
+
+    #[test]
+    fn the_readme_prints_the_rights_that_are_needed() {
+        let rights = NEEDS.replace("<prefix>", "quorlock:");
+        let readme = include_str!("../../../README.md");
+        assert!(readme.lines().any(|line| line.trim() == rights), "{rights}");
+    }
+
+    #[test]
+    fn unknown_errors_keep_their_text_but_no_arguments_nor_their_length() {
+        let message =
+            "ERR unknown command 'EVALSHA', with args beginning with: 'sha' '1' 'key' 'a57938a90-token'";
+        let Fault::Server { message } = from_message(message) else {
+            panic!("not a server error")
+        };
+        assert_eq!(&*message, "ERR unknown command 'EVALSHA'");
+        let Fault::Server { message } = from_message("@user_script: 94: an error that Redis 6.2 ends so\r\n")
+        else {
+            panic!()
+        };
+        assert!(message.ends_with("ends so"));
+        let Fault::Server { message } = from_message(&"ä".repeat(10_000)) else {
+            panic!()
+        };
+        assert_eq!(message.chars().count(), LONGEST_MESSAGE + 3);
+    }
+
+    #[test]
+    fn a_code_anywhere_else_is_not_one() {
+        for message in [
+            "ERR your ROOM is BUSYNESS",
+            "ERR unknown command 'SET', with args beginning with: 'OOM' ",
+            "ERR unknown key OOM and NOAUTH",
+            "ERR unknown command '@user_script: 1: -OOM'",
+            "ERR Error running script (call to f_ab12): @user_script:3: @user_script: lock: -READONLY",
+            "ERR Error running script (call to f_ab12): lock: @user_script:3: READONLY",
+            "ERR lock @user_script:3: READONLY",
+            "lock @user_script: 3: -READONLY",
+            "@user_script:lock: 3: -READONLY",
+            "",
+        ] {
+            assert!(named(message).is_none(), "{message}");
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! From a node's URL to bytes on a socket. Nothing here knows of locks.
+//!
+//! `node_url.rs` parses the URL, and `address.rs` resolves its name. `socket.rs` connects, with `tls.rs` and within
+//! `connect_timeout.rs`, and speaks `resp.rs`. `fault.rs` names the errors. `blocking.rs` runs name look-ups and file reads.
+
+pub(crate) mod address;
+pub(crate) mod blocking;
+pub(crate) mod connect_timeout;
+pub(crate) mod fault;
+pub(crate) mod node_url;
+pub(crate) mod resp;
+pub(crate) mod socket;
+#[cfg(feature = "tls")]
+pub(crate) mod tls;

@@ -1,0 +1,172 @@
+//! Days, weeks, months and years in a time zone (L6).
+
+use std::time::SystemTime;
+
+use jiff::civil::{Date, date};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ToSpan};
+
+use super::occurrence::{Occurrence, OccurrenceError};
+
+/// A period of the calendar.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum CalendarUnit {
+    /// From midnight to midnight, however many hours that is.
+    Day,
+    /// From Monday to Sunday (ISO 8601).
+    Week,
+    /// From the first of a month.
+    Month,
+    /// From the first of January.
+    Year,
+}
+
+/// The days, weeks, months or years of a time zone.
+///
+/// A period is known by its date: processes in different zones do the work of a date once between them.
+///
+/// ```no_run
+/// # async fn example(redlock: quorlock::Redlock) -> Result<(), Box<dyn std::error::Error>> {
+/// use quorlock::{Calendar, CalendarUnit};
+/// let today = Calendar::new(CalendarUnit::Day, "America/Chicago")?.containing(std::time::SystemTime::now())?;
+/// let report = async |_lease| Ok::<_, Box<dyn std::error::Error>>(());
+/// redlock.lock("nightly").forever().run_once(today, report).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Calendar {
+    unit: CalendarUnit,
+    zone: TimeZone,
+}
+
+impl Calendar {
+    /// Returns the calendar of a zone such as `Europe/Berlin` or `UTC`. The rules are the system's; without them, built-in ones.
+    ///
+    /// # Errors
+    /// [`OccurrenceError::Zone`] if there is no such zone.
+    pub fn new(unit: CalendarUnit, zone: &str) -> Result<Calendar, OccurrenceError> {
+        let found = TimeZone::get(zone).ok().filter(|found| !found.is_unknown());
+        let zone = found.ok_or_else(|| OccurrenceError::Zone(zone.to_owned()))?;
+        Ok(Calendar { unit, zone })
+    }
+
+    /// Returns the calendar of this host, which its scheduler goes by: that of `TZ`, else the system's, else UTC.
+    ///
+    /// # Errors
+    /// [`OccurrenceError::Zone`] if `TZ` names no zone.
+    pub fn local(unit: CalendarUnit) -> Result<Calendar, OccurrenceError> {
+        let zone = match (TimeZone::try_system(), std::env::var_os("TZ")) {
+            (Ok(zone), _) => zone,
+            (Err(_), None) => TimeZone::UTC,
+            (Err(_), Some(name)) => return Err(OccurrenceError::Zone(name.to_string_lossy().into_owned())),
+        };
+        Ok(Calendar { unit, zone })
+    }
+
+    /// Returns the period that contains `moment`.
+    ///
+    /// # Errors
+    /// [`OccurrenceError::Moment`] outside the years 1970 to 9998.
+    pub fn containing(&self, moment: SystemTime) -> Result<Occurrence, OccurrenceError> {
+        self.period(moment).ok_or(OccurrenceError::Moment)
+    }
+
+    fn period(&self, moment: SystemTime) -> Option<Occurrence> {
+        let today = self.zone.to_datetime(Timestamp::try_from(moment).ok()?).date();
+        let days = (today - date(1970, 1, 1)).get_days();
+        let (year, weekday) = (i32::from(today.year()), today.weekday().to_monday_zero_offset());
+        let (kind, number, label, first, length) = match self.unit {
+            CalendarUnit::Day => ("day", days, "%Y-%m-%d", today, 1.day()),
+            CalendarUnit::Week => {
+                let monday = today.checked_sub(weekday.days()).ok()?;
+                // 1970 began on a Thursday.
+                ("week", (days + 3).div_euclid(7), "%G-W%V", monday, 1.week())
+            }
+            CalendarUnit::Month => {
+                let number = (year - 1970) * 12 + i32::from(today.month()) - 1;
+                ("month", number, "%Y-%m", today.first_of_month(), 1.month())
+            }
+            CalendarUnit::Year => ("year", year - 1970, "%Y", today.first_of_year(), 1.year()),
+        };
+        // Where summer time skips midnight, a day begins after the gap.
+        let midnight = |day: Date| SystemTime::try_from(day.to_zoned_datetime(self.zone.clone()).ok()?).ok();
+        let span = (midnight(first)?, midnight(first.checked_add(length).ok()?)?);
+        let label = today.strftime(label).to_string();
+        Some(Occurrence::numbered(kind, number.try_into().ok()?, label, span))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CalendarUnit::{Day, Month, Week, Year};
+    use super::*;
+
+    #[test]
+    fn periods_begin_and_end_at_local_midnights() {
+        let at = |moment: &str| humantime::parse_rfc3339(&format!("{moment}:00Z")).unwrap();
+        for (unit, zone, moment, label, start, end) in [
+            // 23 hours, and 25.
+            (
+                Day,
+                "America/Chicago",
+                "2027-03-14T23:00",
+                "2027-03-14",
+                "2027-03-14T06:00",
+                "2027-03-15T05:00",
+            ),
+            (
+                Day,
+                "america/chicago",
+                "2027-11-08T05:30",
+                "2027-11-07",
+                "2027-11-07T05:00",
+                "2027-11-08T06:00",
+            ),
+            // This day has no midnight.
+            (
+                Day,
+                "America/Santiago",
+                "2024-09-08T12:00",
+                "2024-09-08",
+                "2024-09-08T04:00",
+                "2024-09-09T03:00",
+            ),
+            (
+                Week,
+                "UTC",
+                "2027-01-03T23:59",
+                "2026-W53",
+                "2026-12-28T00:00",
+                "2027-01-04T00:00",
+            ),
+            (
+                Month,
+                "Asia/Kolkata",
+                "2028-01-31T18:30",
+                "2028-02",
+                "2028-01-31T18:30",
+                "2028-02-29T18:30",
+            ),
+            (
+                Year,
+                "Europe/Berlin",
+                "2027-12-31T23:00",
+                "2028",
+                "2027-12-31T23:00",
+                "2028-12-31T23:00",
+            ),
+        ] {
+            let period = Calendar::new(unit, zone).unwrap().containing(at(moment)).unwrap();
+            assert_eq!(period.to_string(), label);
+            assert_eq!(
+                (period.start(), period.end()),
+                (Some(at(start)), Some(at(end))),
+                "{label}"
+            );
+        }
+        for zone in ["", "Mars/Olympus", "Etc/Unknown", "../../etc/passwd"] {
+            assert!(Calendar::new(Day, zone).is_err(), "{zone}");
+        }
+    }
+}
