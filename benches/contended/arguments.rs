@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::bench::Bench;
 use crate::contender::ContenderKind;
 use crate::plan::{PAUSE, World};
-use crate::{blocked, contention, faults, idle, wake_ups};
+use crate::scenarios::{blocked, contention, faults, idle, wake_ups};
 
 #[derive(Default)]
 pub(crate) struct Arguments {

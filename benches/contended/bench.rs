@@ -5,10 +5,10 @@ use std::error::Error;
 use std::time::{Duration, Instant};
 
 use crate::contender::ContenderKind;
+use crate::contender::servers::Servers;
 use crate::plan::{Plan, World};
 use crate::record::Job;
 use crate::round::Turns;
-use crate::servers::Servers;
 
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error>>;
 

@@ -5,33 +5,21 @@
 //!
 //! `docs/benchmarks.md` describes the method. The output is Markdown; progress goes to the error output.
 
-mod advisory;
 mod arguments;
 mod bench;
-mod blocked;
-mod charts;
 mod commands;
 #[path = "../common/mod.rs"]
 mod common;
 mod contender;
-mod contention;
-mod etcd;
-mod etcd_server;
-mod faults;
-mod figures;
-mod idle;
 mod plan;
 #[path = "../../tests/common/postgres.rs"]
 #[allow(dead_code, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
 mod postgres;
 mod process_group;
-mod quorlock;
 mod record;
+mod results;
 mod round;
-mod rslock;
-mod servers;
-mod tables;
-mod wake_ups;
+mod scenarios;
 mod worker;
 
 use std::process::ExitCode;
@@ -44,8 +32,8 @@ use arguments::{Arguments, Part};
 use bench::{Bench, Outcome, Progress};
 use common::report::{self, RSLOCK_VERSION, Report};
 use contender::TTL;
+use contender::servers::{Server, Servers};
 use plan::Plan;
-use servers::{Server, Servers};
 
 fn main() -> Outcome<ExitCode> {
     if let Some(job) = worker::job()? {
@@ -96,16 +84,16 @@ async fn run(arguments: &Arguments) -> Outcome<ExitCode> {
     let mut worlds = Vec::new();
     for part in parts {
         match part {
-            Part::Contention => worlds = contention::measure(&bench, &mut report).await?,
-            Part::Faults => faults::measure(&bench, &mut report).await?,
-            Part::Idle => idle::measure(&bench, &mut report).await?,
-            Part::Blocked => blocked::measure(&bench, &mut report).await?,
-            Part::WakeUps => wake_ups::measure(&bench, &mut report).await?,
+            Part::Contention => worlds = scenarios::contention::measure(&bench, &mut report).await?,
+            Part::Faults => scenarios::faults::measure(&bench, &mut report).await?,
+            Part::Idle => scenarios::idle::measure(&bench, &mut report).await?,
+            Part::Blocked => scenarios::blocked::measure(&bench, &mut report).await?,
+            Part::WakeUps => scenarios::wake_ups::measure(&bench, &mut report).await?,
         }
     }
     bench.servers.shutdown().await;
     if let Some(folder) = &arguments.charts {
-        charts::draw(folder, &worlds)?;
+        results::charts::draw(folder, &worlds)?;
     }
 
     println!();

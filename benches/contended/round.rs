@@ -7,10 +7,10 @@ use crate::bench::Outcome;
 use crate::commands::Commands;
 use crate::common::report::Report;
 use crate::contender::ContenderKind;
-use crate::figures::{Figures, Uncontended, two_holders};
 use crate::plan::{Plan, World};
 use crate::process_group::ProcessGroup;
 use crate::record::{Job, Order, Record, nanos, now};
+use crate::results::figures::{Figures, Uncontended, two_holders};
 
 /// For all processes to read their orders.
 const LEAD: Duration = Duration::from_millis(20);

@@ -9,12 +9,12 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines, Stdin};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::advisory::Advisory;
+use crate::contender::advisory::Advisory;
+use crate::contender::etcd::Etcd;
+use crate::contender::quorlock::Quorlock;
+use crate::contender::rslock::Rslock;
 use crate::contender::{Contender, ContenderKind};
-use crate::etcd::Etcd;
-use crate::quorlock::Quorlock;
 use crate::record::{Grant, Job, Moment, Order, Record, now};
-use crate::rslock::Rslock;
 
 /// The first argument of such a process. The second is a [`Job`].
 pub(crate) const WORKER: &str = "--worker";

@@ -9,8 +9,8 @@ use quorlock::testbed::{Data, TestNode, Testbed, Value};
 use rustix::process::Signal;
 use serde_json::Value as Json;
 
+use crate::support::terminal::Terminal;
 use crate::support::{Running, finish, free, text, with};
-use crate::terminal::Terminal;
 use crate::testbed;
 
 fn lasting<'a>(duration: &'a str, options: &[&'a str]) -> Vec<&'a str> {

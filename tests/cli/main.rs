@@ -4,36 +4,16 @@
 
 mod bench;
 mod changing;
-mod config;
-mod detached;
 mod doctor;
-mod exporter;
-mod first_lock;
-mod holders;
-mod interrupts;
-mod leading;
-mod losing;
+mod holding;
+mod input;
 mod manual;
-mod nodes;
-mod occurrences;
-mod options;
-mod overlapping;
-mod periods;
+mod operating;
+mod process;
 mod recipes;
 mod released;
-mod running;
-mod schema;
-mod settings;
-mod signals;
-mod silent;
-mod status;
 mod support;
-mod suspending;
-mod terminal;
 mod testbeds;
-mod top;
-mod typed;
-mod window;
 
 use quorlock::testbed::Testbed;
 

@@ -9,7 +9,7 @@ use quorlock::Redlock;
 use tokio::time::{Instant, sleep};
 
 use super::{assert_kept, tell};
-use crate::exporter::{exporter, get};
+use crate::operating::exporter::{exporter, get};
 use crate::support::PATIENCE;
 use crate::testbed;
 

@@ -11,12 +11,12 @@ use quorlock::testbed::Testbed;
 use quorlock::{Redlock, RedlockBuilder};
 use tokio::time::{Instant, sleep};
 
-use crate::chaos::fault::FaultModel;
-use crate::chaos::history::now;
-use crate::chaos::number;
-use crate::chaos::task::{Task, Workload};
-use crate::chaos::transfers::{Interrupter, RECORD, TABLES, TTL, check_holds};
-use crate::chaos::workers::Workers;
+use super::faults::fault::FaultModel;
+use super::history::now;
+use super::number;
+use super::task::{Task, Workload};
+use super::transfers::{Interrupter, RECORD, TABLES, TTL, check_holds};
+use super::workers::Workers;
 use common::postgres::{self, Database};
 use common::{PATIENCE, acquire_on_all, eventually};
 

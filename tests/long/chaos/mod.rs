@@ -10,11 +10,8 @@ mod changes;
 mod cold;
 mod counters;
 mod elections;
-mod event;
-mod fault;
+pub(crate) mod faults;
 mod history;
-mod injector;
-mod node_faults;
 mod order;
 mod overlaps;
 mod report;
@@ -39,9 +36,9 @@ use crate::{run, test};
 use common::eventually;
 use common::postgres::Database;
 use common::server::tampered;
-use fault::{FaultModel, STEP};
+use faults::fault::{FaultModel, STEP};
+use faults::injector::Injector;
 use history::{TABLES, now, resources};
-use injector::Injector;
 use report::{Leftovers, Report};
 use task::{Task, Workload};
 use worker::TTL;
@@ -200,7 +197,10 @@ async fn trial(model: FaultModel, workload: Workload) {
             .count(),
         finally: locks(&testbed).await.len(),
     };
-    let killed = injected.get(&fault::Fault::WorkerKilled).copied().unwrap_or(0);
+    let killed = injected
+        .get(&faults::fault::Fault::WorkerKilled)
+        .copied()
+        .unwrap_or(0);
     let report = Report::make(&history, model, lasted, injected, &events, left).await;
     println!("{report}");
     report.check();
@@ -242,7 +242,7 @@ async fn locks(testbed: &Testbed) -> BTreeSet<i32> {
     let mut locks = BTreeSet::new();
     for node in testbed.nodes() {
         let list = "return table.concat(redis.call('KEYS', 'quorlock:job*'), ' ')";
-        let keys = node_faults::ask(node, &["EVAL", list, "0"]).await;
+        let keys = faults::node_faults::ask(node, &["EVAL", list, "0"]).await;
         // A counter's name has no number at the end.
         let names = keys.as_str().unwrap().split(' ');
         locks.extend(names.filter_map(|name| name.strip_prefix("quorlock:job")?.parse::<i32>().ok()));

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::chaos::event::{FaultEvent, Target};
-use crate::chaos::fault::{Fault, FaultModel};
-use crate::chaos::worker::TTL;
+use super::faults::event::{FaultEvent, Target};
+use super::faults::fault::{Fault, FaultModel};
+use super::worker::TTL;
 
 /// When a lease was held, on the clock of [`now`](crate::chaos::history::now): until its release or deadline. If it was lost earlier,
 /// until its holder last saw it as held.

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use tokio_postgres::Client;
 
-use crate::chaos::event::FaultEvent;
-use crate::chaos::fault::{Fault, FaultModel};
-use crate::chaos::history::resources;
-use crate::chaos::number;
-use crate::chaos::order::{Grant, in_order};
-use crate::chaos::overlaps::{Span, overlaps};
-use crate::chaos::workers::INTRUDERS;
+use super::faults::event::FaultEvent;
+use super::faults::fault::{Fault, FaultModel};
+use super::history::resources;
+use super::number;
+use super::order::{Grant, in_order};
+use super::overlaps::{Span, overlaps};
+use super::workers::INTRUDERS;
 
 pub(crate) type Counts = BTreeMap<String, usize>;
 

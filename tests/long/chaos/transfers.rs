@@ -9,11 +9,11 @@ use tokio::time::sleep;
 use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
 
-use crate::chaos::fault::FaultModel;
-use crate::chaos::history::{self, now};
-use crate::chaos::task::Workload;
-use crate::chaos::workers::Workers;
-use crate::chaos::{NODES, number};
+use super::faults::fault::FaultModel;
+use super::history::{self, now};
+use super::task::Workload;
+use super::workers::Workers;
+use super::{NODES, number};
 use common::postgres::Database;
 use common::{PATIENCE, eventually};
 

@@ -7,9 +7,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use crate::chaos::NODES;
-use crate::chaos::fault::FaultModel;
-use crate::chaos::task::{Task, Workload};
+use super::NODES;
+use super::faults::fault::FaultModel;
+use super::task::{Task, Workload};
 use common::PATIENCE;
 use common::postgres::Database;
 

@@ -3,26 +3,12 @@
 //! The world `external` is ignored by default. It uses the nodes of `QUORLOCK_NODES` (URLs, separated by commas), and leaves no
 //! key there. `QUORLOCK_DEAD=k` says that the last k do not answer.
 
-mod detaching;
-mod drops;
-mod errors;
-mod exclusion;
-mod expiry;
-mod extending;
-mod fencing;
+pub(crate) mod acquiring;
 mod holders;
-mod keeping;
-mod leading;
-mod names;
+pub(crate) mod holding;
 mod nodes;
 mod outages;
-mod periods;
-mod releasing;
-mod running;
 mod runtimes;
-mod scopes;
 mod secrets;
 mod servers;
-mod several;
-mod waiting;
 mod world;

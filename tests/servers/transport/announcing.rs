@@ -145,7 +145,7 @@ async fn contend(managers: Vec<Redlock>, times: usize) {
     lives.join_all().await;
 }
 
-/// Frozen processes have announced that they wait. `tests/simulated/scripted/turns.rs` measures what they cost.
+/// Frozen processes have announced that they wait. `tests/simulated/scripted/waiting/turns.rs` measures what they cost.
 #[tokio::test]
 async fn stopped_processes_keep_no_other_from_the_lock() {
     let testbed = testbed(3, false).await;

@@ -7,8 +7,8 @@ use quorlock::Redlock;
 use quorlock::testbed::{Data, Proxy, TestNode, Testbed};
 use tokio::time::{Instant, sleep_until};
 
-use crate::chaos::cold::client::GUARD;
-use crate::chaos::node_faults::{ask, copy, data, replicate, restore, tell};
+use super::client::GUARD;
+use crate::chaos::faults::node_faults::{ask, copy, data, replicate, restore, tell};
 use common::{PATIENCE, eventually};
 
 /// The set is chosen from so many addresses. Each is the proxy of the testbed's node with that number.

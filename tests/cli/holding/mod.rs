@@ -1,0 +1,9 @@
+//! The commands that hold a lock.
+
+pub(crate) mod detached;
+pub(crate) mod first_lock;
+pub(crate) mod leading;
+pub(crate) mod occurrences;
+pub(crate) mod periods;
+pub(crate) mod running;
+pub(crate) mod silent;

@@ -1,0 +1,230 @@
+//! Input as people type it, and as editors and env files leave it: the clean result, or a message that names the cause.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+
+use rustix::thread::{CapabilitySet, remove_capability_from_bounding_set};
+
+use super::settings::{NOWHERE, config, ends, one_node, set, ttl};
+use crate::secured;
+use crate::support::{finish, json, text, with};
+
+/// Returns all that the tool prints.
+async fn printed(command: tokio::process::Command) -> String {
+    let output = finish(command).await;
+    text(&output.stdout) + &text(&output.stderr)
+}
+
+#[tokio::test]
+async fn an_odd_prefix_or_name_is_used_as_it_stands_with_a_warning() {
+    let testbed = one_node().await;
+    let urls = testbed.urls();
+    for (prefix, name, cause) in [
+        ("app:\r", "job", "ends with a carriage return"),
+        ("\"app:\"", "job", "is in quotes"),
+        ("app: ", "job", "ends with a blank"),
+        (
+            "app: ;",
+            "job\r",
+            "the name \"job\\r\" ends with a carriage return",
+        ),
+        ("${APP}:", "job", "not expanded"),
+    ] {
+        let acquire = ["acquire", "-q", "--no-restart-guard", name];
+        let said = ends(set(&urls, &[("QUORLOCK_KEY_PREFIX", prefix)], &acquire), 0).await;
+        assert!(said.contains(cause), "{said}");
+        let key = format!("{prefix}{name}");
+        let exists = testbed.nodes()[0].command(&["EXISTS", &key]).await.unwrap();
+        assert_eq!(exists.as_int(), Some(1), "{key:?}");
+    }
+    let handle = text(&finish(with(&urls, &["acquire", "job"])).await.stdout).replace('\n', "\r");
+    let said = printed(set(&urls, &[("QUORLOCK_HANDLE", &handle)], &["extend"])).await;
+    assert!(said.contains("the handle ends with a carriage return"), "{said}");
+}
+
+#[tokio::test]
+async fn a_capital_m_is_months_with_a_warning() {
+    let testbed = one_node().await;
+    for (value, is_warned) in [("5M", true), ("5months", false), ("PT5M", false)] {
+        let run = ["run", "-q", "--wait", value, "r", "--", "true"];
+        let said = ends(with(&testbed.urls(), &run), 0).await;
+        assert_eq!(said.contains("is months"), is_warned, "{value}: {said}");
+    }
+}
+
+#[tokio::test]
+async fn variables_are_read_as_env_files_leave_them() {
+    let testbed = one_node().await;
+    let nodes = format!("\u{feff}[\"{}\"]\r", testbed.urls()[0]);
+    for (number, (flag, is_on)) in [
+        ("1", true),
+        ("TRUE\r", true),
+        ("'yes'", true),
+        ("0", false),
+        ("\r", false),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let variables = [
+            ("QUORLOCK_NODES", &*nodes),
+            ("QUORLOCK_CONFIG", "/dev/null\r"),
+            ("QUORLOCK_NO_FENCING", flag),
+            ("QUORLOCK_TTL", "\"20S\"\r"),
+            ("QUORLOCK_WAIT", "Forever"),
+        ];
+        let shown = printed(set(&[], &variables, &["acquire", &number.to_string()])).await;
+        assert!(shown.contains(":20000:"), "{shown}");
+        assert_eq!(shown.contains(":0:20000:"), is_on, "{flag:?}: {shown}");
+    }
+    // The mark stands in front of the first name in the file.
+    let first = [("\u{feff}QUORLOCK_KEY_PREFIX", "app:")];
+    let said = ends(set(&testbed.urls(), &first, &["show", "r"]), 0).await;
+    assert!(said.contains("no effect: \\u{feff}QUORLOCK_KEY_PREFIX"), "{said}");
+    let said = ends(with(&[format!("{NOWHERE},127.0.0.1:2")], &["status"]), 2).await;
+    assert!(said.contains("redis:// in front of every node"), "{said}");
+}
+
+#[tokio::test]
+async fn keys_may_be_spelled_like_variables_and_paths_begin_at_home() {
+    let testbed = secured(1, "pw").await;
+    let folder = testbed.folder();
+    fs::write(folder.join("password"), "pw\r\n").unwrap();
+    let url = testbed.urls()[0].replace(":pw@", "");
+    config(
+        folder,
+        &format!("\u{feff}node = '{url}'\r\npassword_file = '~/password'\r\nQUORLOCK_TTL = '20s'\r\n"),
+    );
+    let home = [("HOME", folder.to_str().unwrap())];
+    let acquire = ["acquire", "--config=~/quorlock.toml", "r"];
+    assert_eq!(ttl(set(&[], &home, &acquire)).await, "20000");
+    config(folder, "guard_window = '1m'\nguard-window = '2m'");
+    let said = ends(set(&[], &home, &acquire), 2).await;
+    assert!(said.contains("is given twice"), "{said}");
+}
+
+#[tokio::test]
+async fn an_odd_password_is_sent_as_it_stands_and_the_oddity_is_named() {
+    let testbed = secured(1, "sEcReT ").await;
+    let url = [format!("redis://{}", testbed.nodes()[0].addr())];
+    let file = testbed.folder().join("password");
+    for (content, cause, code) in [
+        ("sEcReT \n", "ends with a blank", 0),
+        ("\u{feff}sEcReT\r\n", "byte-order mark", 69),
+        ("sEcReT\n# rotated\n", "line break", 69),
+        ("\"sEcReT\"", "in quotes", 69),
+    ] {
+        fs::write(&file, content).unwrap();
+        let show = [
+            "show",
+            "--connect-timeout=30s",
+            "--password-file",
+            file.to_str().unwrap(),
+            "r",
+        ];
+        let said = ends(with(&url, &show), code).await;
+        assert!(
+            said.matches(cause).count() == 1 && !said.contains("sEcReT"),
+            "{said}"
+        );
+    }
+}
+
+#[cfg(feature = "tls")]
+#[tokio::test]
+async fn the_systems_authorities_are_needed_only_without_others() {
+    let missing = [
+        ("SSL_CERT_FILE", "/no/such/file"),
+        ("SSL_CERT_DIR", "/no/such/folder"),
+    ];
+    let url = ["rediss://127.0.0.1:1".to_owned()];
+    let said = ends(set(&url, &missing, &["status"]), 2).await;
+    assert!(said.contains("the system's certificate authorities"), "{said}");
+    // It gets as far as to read the file, which has no end.
+    let said = ends(set(&url, &missing, &["status", "--tls-ca", "/dev/zero"]), 2).await;
+    assert!(
+        said.contains("/dev/zero: the file is longer than 16 MB"),
+        "{said}"
+    );
+}
+
+#[tokio::test]
+async fn a_closed_home_is_passed_over_but_not_a_closed_folder_of_the_tool() {
+    // For the programs that this thread starts: root may enter any folder. Other users cannot do this, and need not.
+    for capability in [CapabilitySet::DAC_OVERRIDE, CapabilitySet::DAC_READ_SEARCH] {
+        let _ = remove_capability_from_bounding_set(capability);
+    }
+    let testbed = one_node().await;
+    let home = testbed.folder().join("home");
+    let own = home.join(".config/quorlock");
+    fs::create_dir_all(&own).unwrap();
+    let variables = [
+        ("QUORLOCK_CONFIG", ""),
+        ("XDG_CONFIG_HOME", ""),
+        ("HOME", home.to_str().unwrap()),
+    ];
+    for (closed, code) in [(&home, 0), (&own, 2)] {
+        fs::set_permissions(closed, Permissions::from_mode(0o000)).unwrap();
+        ends(set(&testbed.urls(), &variables, &["show", "r"]), code).await;
+        fs::set_permissions(closed, Permissions::from_mode(0o700)).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_password_in_the_url_of_a_socket_counts_as_one() {
+    let folder = tempfile::tempdir().unwrap();
+    for parameter in ["password", "pass"] {
+        let socket = folder.path().join("socket");
+        let file = config(
+            folder.path(),
+            &format!("nodes = 'unix://{}?{parameter}=pw'", socket.display()),
+        );
+        fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
+        let said = ends(
+            with(&[], &["status", "--connect-timeout=100ms", "--config", &file]),
+            69,
+        )
+        .await;
+        assert!(said.contains("all users may read it"), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn no_command_lets_a_name_act_on_the_terminal() {
+    let testbed = one_node().await;
+    let urls = testbed.urls();
+    let name = "a\u{1b}[2J\u{9b}\u{202e}\nforged";
+    // A script gets the handle as it is.
+    let handle = text(
+        &finish(with(&urls, &["acquire", "--name", name, name]))
+            .await
+            .stdout,
+    );
+    let handle = handle.trim_end();
+    assert!(handle.ends_with(name), "{handle:?}");
+    assert_eq!(json(&urls, &["show", name]).await["resource"], name);
+    let mut holder = crate::support::Running::start(with(
+        &urls,
+        &["run", "--name", name, "r", "--", "sh", "-c", "echo; cat"],
+    ));
+    holder.line().await;
+    for arguments in [
+        &["extend", handle][..],
+        &["show", name],
+        &["show", "--json", name],
+        &["locks"],
+        &["locks", "--holders"],
+        &["leader", name],
+        &["members"],
+        &["top"],
+        &["run", "--no-wait", name, "--", "true"],
+        &["release", handle],
+        &["break", name],
+    ] {
+        let shown = printed(with(&urls, arguments)).await;
+        let acts = shown.contains(['\u{1b}', '\u{9b}', '\u{202e}']) || shown.contains("\nforged");
+        assert!(shown.contains("forged") && !acts, "{arguments:?}: {shown:?}");
+    }
+    holder.close_input();
+    assert_eq!(holder.end().await.0, Some(0));
+}

@@ -1,0 +1,7 @@
+//! The operators' commands.
+
+pub(crate) mod exporter;
+pub(crate) mod holders;
+pub(crate) mod status;
+pub(crate) mod top;
+pub(crate) mod window;

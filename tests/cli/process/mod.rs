@@ -1,0 +1,7 @@
+//! The command's processes: signals, the terminal, and their end.
+
+pub(crate) mod interrupts;
+pub(crate) mod losing;
+pub(crate) mod overlapping;
+pub(crate) mod signals;
+pub(crate) mod suspending;

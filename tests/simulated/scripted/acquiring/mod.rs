@@ -1,0 +1,10 @@
+//! From a request to a lease.
+
+pub(crate) mod attempts;
+pub(crate) mod cancelling;
+pub(crate) mod certifying;
+pub(crate) mod incarnations;
+pub(crate) mod scopes;
+pub(crate) mod several;
+pub(crate) mod splits;
+pub(crate) mod ttls;

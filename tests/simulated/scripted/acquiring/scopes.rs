@@ -1,0 +1,201 @@
+//! Re-entrant locks (S).
+
+use futures_util::future::FutureExt;
+use quorlock::simulation::Action;
+use quorlock::{AcquireError, ConfigError, Redlock, ReleaseOutcome};
+use tokio::time::{sleep, timeout};
+
+use crate::scripted::nodes::{Plan, at_once, ms, redlock, scripted_nodes, yes};
+use crate::scripted::waiting::crowd::{assert_nothing_left, is_free, manager, scattered, servers};
+use common::polled::polled;
+
+#[tokio::test(start_paused = true)]
+async fn the_last_lease_releases_once_in_any_order() {
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        for dropped in 0..8 {
+            let nodes = scripted_nodes(3, |_, action| at_once(Ok(yes(action))));
+            let manager = redlock(&nodes, Redlock::builder());
+            let scope = manager.scope();
+            let first = scope.lock("x").acquire().await.unwrap();
+            let nested = || scope.lock("x").acquire().now_or_never().unwrap().unwrap();
+            let mut leases = [first, nested(), nested()].map(Some);
+            for (step, number) in order.into_iter().enumerate() {
+                let lease = leases[number].take().unwrap();
+                assert!(lease.is_held() && nodes[0].calls().len() == 1);
+                if dropped >> step & 1 == 0 {
+                    let expected = if step < 2 {
+                        ReleaseOutcome::StillHeld
+                    } else {
+                        ReleaseOutcome::Released
+                    };
+                    assert_eq!(lease.release().await, expected);
+                }
+            }
+            manager.shutdown().await;
+            assert!(matches!(&nodes[0].calls()[..], [_, last] if last.is_release()));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_work_dropped_at_any_poll_leaves_nothing() {
+    for polls in 0.. {
+        let servers = scattered(1, 1_000..=9_000, None);
+        let manager = manager(&servers);
+        let scope = manager.scope();
+        let work = scope
+            .lock("x")
+            .ttl(ms(5_000))
+            .run(|_| scope.lock_all(["w", "x"]).run(|_| sleep(ms(5))));
+        let outcome = polled(work, polls).await;
+        assert_nothing_left(&manager, &servers).await;
+        if let Some(outcome) = outcome {
+            outcome.unwrap().unwrap();
+            return assert!(polls > 10, "{polls}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_longest_ttl_and_any_watchdog_hold() {
+    let scope = manager(&servers(3)).scope();
+    let lock = async |ttl, watchdog| {
+        scope
+            .lock("x")
+            .ttl(ms(ttl))
+            .watchdog(watchdog)
+            .acquire()
+            .await
+            .unwrap()
+    };
+    let outer = lock(1_000, false).await;
+    drop(lock(5_000, false).await);
+    assert!(outer.remaining() > ms(4_900));
+    drop(lock(500, true).await);
+    timeout(ms(20_000), outer.lost()).await.unwrap_err();
+    assert_eq!(outer.ttl(), ms(5_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_extension_counts_with_the_ttl_that_it_was_sent_with() {
+    let nodes = scripted_nodes(3, |_, action| match action {
+        Action::Extend { ttl, .. } if ttl > ms(1_000) => Plan::Never,
+        action => Plan::Answer(ms(10), Ok(yes(action))),
+    });
+    let scope = redlock(&nodes, Redlock::builder().watchdog(false)).scope();
+    let outer = scope.lock("x").ttl(ms(1_000)).acquire().await.unwrap();
+    let (extended, nested) = tokio::join!(outer.extend(), scope.lock("x").ttl(ms(5_000)).try_acquire());
+    assert!(matches!(nested, Err(AcquireError::NoQuorum { .. })) && outer.ttl() == ms(1_000));
+    assert!(extended.unwrap() < ms(1_000) && outer.remaining() < ms(1_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_tasks_of_one_scope_get_the_lock_together() {
+    let servers = servers(3);
+    let other = manager(&servers).lock("x").acquire().await.unwrap();
+    let scope = manager(&servers).scope();
+    let [one, two] = [(); 2].map(|()| tokio::spawn(scope.lock("x").acquire()));
+    sleep(ms(500)).await;
+    drop(other);
+    let (one, two) = timeout(ms(100), async { tokio::join!(one, two) }).await.unwrap();
+    assert_eq!(one.unwrap().unwrap().owner(), two.unwrap().unwrap().owner());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_set_that_waits_keeps_no_lock_of_its_scope_alive() {
+    let servers = servers(3);
+    let a = manager(&servers).lock("a").acquire().await.unwrap();
+    let scope = manager(&servers).scope();
+    let b = scope.lock("b").acquire().await.unwrap();
+    let both = tokio::spawn(
+        scope
+            .lock_all(["a", "b"])
+            .min_hold(ms(20_000))
+            .within(ms(5_000))
+            .acquire(),
+    );
+    sleep(ms(500)).await;
+    assert_eq!(b.release().await, ReleaseOutcome::Released);
+    drop(a);
+    let both = both.await.unwrap().unwrap();
+    assert!(both.is_held() && !is_free(&servers, "b").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_under_a_lost_lease_gets_no_new_token_from_its_scope() {
+    let scope = manager(&servers(3)).scope();
+    let lost = scope.lock("x").watchdog(false).acquire().await.unwrap();
+    sleep(lost.ttl()).await;
+    assert_eq!(scope.lock("x").acquire().await.unwrap_err().kind(), "scope_lost");
+    let token = lost.fencing_token();
+    assert_eq!(lost.release().await, ReleaseOutcome::AlreadyGone);
+    assert!(scope.lock("x").acquire().await.unwrap().fencing_token() > token);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_work_that_is_cancelled_leaves_the_outer_lease_its_time() {
+    let scope = manager(&servers(3)).scope();
+    let outer = scope.lock("x").max_hold(ms(1_000)).acquire().await.unwrap();
+    scope.lock("x").run(|_| sleep(ms(5_000))).await.unwrap_err();
+    assert!(outer.is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_minimum_hold_counts_from_its_request() {
+    let servers = servers(3);
+    let scope = manager(&servers).scope();
+    let outer = scope.lock("x").watchdog(false).acquire().await.unwrap();
+    sleep(ms(25_000)).await;
+    drop((
+        scope.lock("x").min_hold(ms(20_000)).acquire().await.unwrap(),
+        outer,
+    ));
+    sleep(ms(19_900)).await;
+    assert_eq!(servers[0].keys(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_lease_neither_lacks_its_token_nor_detaches_the_lock() {
+    let scope = manager(&servers(3)).scope();
+    let plain = scope.lock("x").fencing(false);
+    let outer = plain.clone().acquire().await.unwrap();
+    let refused = scope.lock("x").acquire().await;
+    assert!(matches!(
+        refused,
+        Err(AcquireError::Config(ConfigError::NestedWithoutToken { .. }))
+    ));
+    assert!(plain.acquire().await.unwrap().detach().is_none() && outer.is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_installed_scope_counts_for_its_own_manager_only() {
+    let servers = servers(3);
+    let (own, other) = (manager(&servers), manager(&servers));
+    let scope = own.scope();
+    let _lease = scope.lock("x").acquire().await.unwrap();
+    assert!(scope.enter(other.lock("x").try_acquire()).await.is_err());
+    assert!(
+        scope
+            .enter(other.scope().enter(own.lock("x").try_acquire()))
+            .await
+            .is_ok()
+    );
+    assert!(
+        scope
+            .enter(own.scope().enter(own.lock("x").try_acquire()))
+            .await
+            .is_err()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_tasks_of_a_scope_do_a_periods_work_once() {
+    let scope = manager(&servers(3)).scope();
+    let once = || {
+        scope.lock("x").run_once_per(quorlock::MAX_TTL, |_| {
+            sleep(ms(100)).map(Ok::<_, quorlock::RunError>)
+        })
+    };
+    let (one, other) = tokio::join!(once(), once());
+    assert_ne!(one.unwrap(), other.unwrap());
+}

@@ -1,0 +1,229 @@
+//! Several resources, all or nothing (C).
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{FutureExt, join_all};
+use quorlock::{AcquireError, Lease, LockRequest, LossReason, MultiLease, Several};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::scripted::nodes::{Server, ms};
+use crate::scripted::waiting::crowd::{ONE_WAY, assert_nothing_left, is_free, manager, scattered, servers};
+use common::polled::polled;
+
+const TTL: Duration = ms(3_000);
+/// One round trip, and the resolution of timers.
+const ROUND_TRIP: Duration = ms(2 * ONE_WAY + 3);
+
+type Acquiring = Pin<Box<dyn Future<Output = Result<MultiLease, AcquireError>> + Send>>;
+
+async fn hold(servers: &[Arc<Server>], resource: &str) -> Lease {
+    manager(servers).lock(resource).acquire().await.unwrap()
+}
+
+/// Polls an acquire that must go on waiting.
+async fn waits(acquiring: &mut Acquiring, time: Duration) {
+    timeout(time, acquiring).await.expect_err("it must wait");
+}
+
+/// Lets a set of `a` and `b` lose two rounds, so that it holds `a` and waits for `b`. Returns it, and the holder of `b`.
+async fn half_way(
+    servers: &[Arc<Server>],
+    set: impl FnOnce(LockRequest<Several>) -> LockRequest<Several>,
+) -> (Acquiring, Lease) {
+    let a = hold(servers, "a").await;
+    let mut acquiring = set(manager(servers).lock_all(["b", "a"]).ttl(TTL))
+        .acquire()
+        .boxed();
+    waits(&mut acquiring, ms(500)).await;
+    let b = manager(servers)
+        .lock("b")
+        .try_acquire()
+        .await
+        .expect("a set that waits holds nothing at first");
+    drop(a);
+    waits(&mut acquiring, ms(500)).await;
+    let granted = servers[0].counter("quorlock:a");
+    // Ends half way between two renewals.
+    waits(&mut acquiring, 3 * TTL).await;
+    assert_eq!(
+        servers[0].counter("quorlock:a"),
+        granted,
+        "lost, and acquired again"
+    );
+    assert!(!is_free(servers, "a").await);
+    (acquiring, b)
+}
+
+#[tokio::test(start_paused = true)]
+async fn free_resources_take_one_round_trip_however_many_they_are() {
+    for count in [1, 2, 8, 64] {
+        let (manager, began) = (manager(&servers(5)), Instant::now());
+        let lease = manager
+            .lock_all((0..count).map(|number| number.to_string()))
+            .acquire()
+            .await
+            .unwrap();
+        assert!(began.elapsed() <= ROUND_TRIP, "{count}: {:?}", began.elapsed());
+        assert_eq!(lease.leases().len(), count);
+        assert!(
+            lease
+                .leases()
+                .iter()
+                .all(|one| one.owner() == lease.leases()[0].owner())
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_set_keeps_no_larger_key_while_it_waits_for_a_smaller_one() {
+    let servers = servers(5);
+    let b = hold(&servers, "b").await;
+    let mut acquiring = manager(&servers).lock_all(["a", "b"]).acquire().boxed();
+    waits(&mut acquiring, ms(500)).await;
+    let _a = hold(&servers, "a").await;
+    drop(b);
+    waits(&mut acquiring, ms(500)).await;
+    assert!(is_free(&servers, "b").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_earlier_lease_is_renewed_while_the_set_waits_and_afterwards() {
+    let servers = servers(5);
+    let (acquiring, b) = half_way(&servers, |set| set).await;
+    drop(b);
+    let lease = acquiring.await.unwrap();
+    timeout(5 * TTL, lease.lost()).await.unwrap_err();
+    assert_eq!(servers[0].expired(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_set_that_is_not_polled_blocks_for_one_ttl_and_then_begins_again() {
+    let servers = servers(5);
+    let (acquiring, b) = half_way(&servers, |set| set).await;
+    sleep(TTL).await;
+    let between = manager(&servers)
+        .lock("a")
+        .try_acquire()
+        .await
+        .unwrap()
+        .fencing_token();
+    drop(b);
+    let lease = acquiring.await.unwrap();
+    assert!(lease.is_held() && lease.fencing_token("a") > between);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_ttl_and_both_limits_of_the_hold_count_from_the_last_attempt() {
+    let complete = async |servers: &[Arc<Server>], set: fn(LockRequest<Several>) -> LockRequest<Several>| {
+        let (acquiring, b) = half_way(servers, set).await;
+        drop(b);
+        acquiring.await.unwrap()
+    };
+    let lease = complete(&servers(5), |set| set.watchdog(false)).await;
+    assert!(lease.remaining() > TTL - ms(100), "{lease:?}");
+
+    let lease = complete(&servers(5), |set| set.max_hold(ms(1_000))).await;
+    assert!((ms(950)..ms(1_000)).contains(&lease.remaining()), "{lease:?}");
+    assert_eq!(lease.lost().await.reason, LossReason::MaxHold);
+
+    let servers = servers(5);
+    drop(complete(&servers, |set| set.min_hold(TTL)).await);
+    sleep(TTL - ms(100)).await;
+    assert_eq!(servers[0].keys(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_time_limit_gives_back_what_was_got_and_names_what_was_not() {
+    let servers = servers(5);
+    let (began, limit) = (Instant::now(), 5 * TTL);
+    let (acquiring, _b) = half_way(&servers, |set| set.within(limit)).await;
+    assert!(matches!(acquiring.await, Err(AcquireError::Held { resource, .. }) if &*resource == "b"));
+    assert!((limit..limit + 3 * ROUND_TRIP).contains(&began.elapsed()));
+    sleep(ROUND_TRIP).await;
+    assert!(is_free(&servers, "a").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_set_does_not_overtake_a_waiter_of_its_process() {
+    let manager = manager(&servers(5));
+    let first = manager.lock_all(["a", "b"]).acquire().await.unwrap();
+    let waiter = tokio::spawn(manager.lock("b").acquire());
+    sleep(ms(100)).await;
+    drop(first);
+    waits(&mut manager.lock_all(["a", "b"]).acquire().boxed(), ms(500)).await;
+    assert!(waiter.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_set_gets_resources_that_are_never_free_together() {
+    let (servers, names) = (servers(3), ["a", "b", "c", "d"]);
+    for (number, name) in names.into_iter().chain(names).enumerate() {
+        let request = manager(&servers).lock(name);
+        tokio::spawn(async move {
+            while request
+                .clone()
+                .run(|_| sleep(ms(900 + 13 * number as u64)))
+                .await
+                .is_ok()
+            {}
+        });
+    }
+    sleep(ms(500)).await;
+    // Five queues, with two others in each.
+    let set = manager(&servers).lock_all(names).within(5 * 2 * ms(1_100));
+    assert!(set.acquire().await.unwrap().is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn philosophers_all_eat() {
+    for seed in 0..5 {
+        fastrand::seed(seed);
+        let servers = scattered(seed, 500..=8_000, None);
+        let dine = async |seat: usize| {
+            let forks = manager(&servers).lock_all([seat.to_string(), ((seat + 1) % 5).to_string()]);
+            for _ in 0..10 {
+                forks
+                    .clone()
+                    .within(ms(3_000))
+                    .run(|_| sleep(ms(20)))
+                    .await
+                    .unwrap();
+            }
+        };
+        join_all((0..5).map(dine)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_set_dropped_or_shut_down_at_any_poll_leaves_nothing() {
+    for is_kept in [false, true] {
+        for polls in 0.. {
+            let servers = scattered(1, 1_000..=9_000, None);
+            let (manager, other) = (manager(&servers), manager(&servers));
+            let a = other.lock("a").acquire().await.unwrap();
+            let disturb = async {
+                sleep(ms(100)).await;
+                let b = other.lock("b").acquire().await.unwrap();
+                drop(a);
+                sleep(ms(200)).await;
+                drop(b);
+                other.shutdown().await;
+            };
+            let acquire = async {
+                let mut acquiring = manager.lock_all(["a", "b", "c"]).acquire().boxed();
+                let is_done = polled(&mut acquiring, polls).await.map(Result::unwrap).is_some();
+                let kept = is_kept.then_some(acquiring);
+                manager.shutdown().await;
+                (is_done, kept)
+            };
+            let ((is_done, _kept), ()) = tokio::join!(acquire, disturb);
+            assert_nothing_left(&manager, &servers).await;
+            if is_done {
+                assert!(polls > 10, "{polls}");
+                break;
+            }
+        }
+    }
+}

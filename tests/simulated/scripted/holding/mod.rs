@@ -1,0 +1,7 @@
+//! A lease while it is held.
+
+pub(crate) mod breaking;
+pub(crate) mod healing;
+pub(crate) mod jumps;
+pub(crate) mod leading;
+pub(crate) mod renewing;

@@ -1,0 +1,8 @@
+//! Waiting for a lock that is held.
+
+pub(crate) mod announcing;
+pub(crate) mod contention;
+pub(crate) mod crowd;
+pub(crate) mod queueing;
+pub(crate) mod turns;
+pub(crate) mod worlds;
