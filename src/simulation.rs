@@ -14,7 +14,11 @@ pub use crate::node::set::Connector;
 pub use crate::node::{
     ClientId, ClientInfo, Fault, KeyPage, KeyState, ListConflict, NodeState, OwnerToken, Reply, Unfit,
 };
-pub use crate::protocol::set::incarnation::MemoryId;
+pub use crate::protocol::set::incarnation::IncarnationId;
 pub use crate::protocol::set::restart_guard::Window;
 #[doc(hidden)]
 pub use crate::redis::scripts::exchange as lock_script;
+
+/// The name of [`IncarnationId`] in 0.2.0.
+#[deprecated(since = "0.2.1", note = "use IncarnationId")]
+pub type MemoryId = IncarnationId;

@@ -88,7 +88,7 @@ impl AttemptFailure {
     }
 
     /// Whether a quorum of nodes answers.
-    pub(super) fn quorum(&self) -> bool {
+    pub(super) fn quorum_reachable(&self) -> bool {
         self.kind != FailureKind::NoQuorum || !self.votes.out_of_reach()
     }
 }

@@ -67,7 +67,7 @@ impl Acquire {
         if failure.is_held() {
             self.contended();
         }
-        let _ = self.retry.next_attempt(failure.quorum(), 0);
+        let _ = self.retry.next_attempt(failure.quorum_reachable(), 0);
         Err(self.failed(failure))
     }
 
@@ -109,7 +109,9 @@ impl Acquire {
                 Ok(lease) => return Ok(lease),
                 Err(failure) => failure,
             };
-            let moment = self.retry.next_attempt(failure.quorum(), fastrand::u32(..));
+            let moment = self
+                .retry
+                .next_attempt(failure.quorum_reachable(), fastrand::u32(..));
             self.share(&ticket, &failure);
             if failure.is_held() {
                 self.contended();
@@ -148,7 +150,7 @@ impl Acquire {
             Ok(lease) => return Ok(lease),
             Err(failure) => failure,
         };
-        let _ = self.retry.next_attempt(failure.quorum(), 0);
+        let _ = self.retry.next_attempt(failure.quorum_reachable(), 0);
         self.share(ticket, &failure);
         Err(self.failed(failure))
     }
@@ -171,7 +173,11 @@ impl Acquire {
     async fn attempt_for_all(&self, ticket: &Ticket<Arc<SharedFailure>>) -> Result<Lease, AttemptFailure> {
         let lease = self.attempt().await?;
         // An outage that another waiter met is over.
-        ticket.share(ticket.shared_failure().filter(|shared| shared.failure.quorum()));
+        ticket.share(
+            ticket
+                .shared_failure()
+                .filter(|shared| shared.failure.quorum_reachable()),
+        );
         Ok(lease)
     }
 
@@ -180,7 +186,9 @@ impl Acquire {
         if failure.is_held() {
             self.contended();
         }
-        let again = self.retry.next_attempt(failure.quorum(), fastrand::u32(..));
+        let again = self
+            .retry
+            .next_attempt(failure.quorum_reachable(), fastrand::u32(..));
         again.ok_or_else(|| self.failed(failure))
     }
 

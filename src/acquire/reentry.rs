@@ -30,33 +30,33 @@ enum Pass {
 
 impl ScopeLeases {
     /// Returns a lease for each member, in the order of their names. The members are as for [`AcquireAll::new`].
-    pub(crate) async fn acquire(self, mut members: Vec<Acquire>) -> Result<Vec<Lease>, AcquireError> {
+    pub(crate) async fn acquire(self, mut parts: Vec<Acquire>) -> Result<Vec<Lease>, AcquireError> {
         loop {
-            match self.pass(&members).await? {
+            match self.pass(&parts).await? {
                 Pass::Done(leases) => return Ok(leases),
                 Pass::ScopeChanged => {}
                 Pass::Failed(number, failure) => {
-                    let again = members[number].record_failure(failure)?;
-                    sleep_until(&members[number].cleanup.context().runtime, again).await;
+                    let again = parts[number].record_failure(failure)?;
+                    sleep_until(&parts[number].cleanup.context().runtime, again).await;
                 }
             }
         }
     }
 
-    async fn pass(&self, members: &[Acquire]) -> Result<Pass, AcquireError> {
-        let settings = &members[0].settings;
+    async fn pass(&self, parts: &[Acquire]) -> Result<Pass, AcquireError> {
+        let settings = &parts[0].settings;
         let (mut held, mut missing) = (Vec::new(), Vec::new());
-        for (number, member) in members.iter().enumerate() {
-            match self.held(member)? {
+        for (number, part) in parts.iter().enumerate() {
+            match self.held(part)? {
                 Some(state) => held.push((number, state)),
                 None => missing.push(number),
             }
         }
-        let wanted = missing.iter().map(|number| members[*number].clone());
+        let wanted = missing.iter().map(|number| parts[*number].clone());
         let Some(mut leases) = self.gather(wanted.collect()).await? else {
             return Ok(Pass::ScopeChanged);
         };
-        let t0 = members[0].cleanup.context().clock.now();
+        let t0 = parts[0].cleanup.context().clock.now();
         let lengthened = join_all(held.iter().map(|(_, state)| state.lengthen(settings))).await;
         // Nothing is awaited from here on, so this request keeps no lock alive while it waits (S4).
         let mut nested = Vec::new();
@@ -89,7 +89,7 @@ impl ScopeLeases {
             return Ok(Some(Vec::new()));
         }
         let mut changes = self.0.subscribe();
-        let lacks_all = || missing.iter().all(|member| matches!(self.held(member), Ok(None)));
+        let lacks_all = || missing.iter().all(|part| matches!(self.held(part), Ok(None)));
         tokio::select! {
             biased;
             () = async { while lacks_all() && changes.changed().await.is_ok() {} } => Ok(None),
@@ -109,16 +109,16 @@ impl ScopeLeases {
     }
 
     /// Returns the lock that a member can nest in; `None` if no lease of the scope owns it.
-    fn held(&self, member: &Acquire) -> Result<Option<Arc<LeaseState>>, AcquireError> {
-        let Some(state) = self.0.borrow().get(&member.resource).and_then(Weak::upgrade) else {
+    fn held(&self, part: &Acquire) -> Result<Option<Arc<LeaseState>>, AcquireError> {
+        let Some(state) = self.0.borrow().get(&part.resource).and_then(Weak::upgrade) else {
             return Ok(None);
         };
         // In this order: a release takes the last owner away before it ends the lease.
         match (state.is_held(), state.owners()) {
             (_, 0) => Ok(None),
             (false, _) => Err(AcquireError::ScopeLost(state.loss())),
-            _ if member.settings.fencing && state.token.is_none() => Err(ConfigError::NestedWithoutToken {
-                resource: member.resource.clone(),
+            _ if part.settings.fencing && state.token.is_none() => Err(ConfigError::NestedWithoutToken {
+                resource: part.resource.clone(),
             }
             .into()),
             _ => Ok(Some(state)),

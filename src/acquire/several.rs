@@ -26,7 +26,7 @@ const OPTIMISTIC_ROUNDS: u32 = 2;
 pub(crate) struct AcquireAll {
     context: Context,
     /// In the order of their keys.
-    members: Vec<Acquire>,
+    parts: Vec<Acquire>,
     /// The leases so far, by the members' numbers.
     held: BTreeMap<usize, Lease>,
     /// The settings of the leases once the set is complete.
@@ -36,23 +36,23 @@ pub(crate) struct AcquireAll {
 }
 
 /// The number of the member that has failed, and why.
-type MemberFailure = (usize, AttemptFailure);
+type PartFailure = (usize, AttemptFailure);
 
 impl AcquireAll {
     /// Takes an acquire for each resource: one at least, in the order of their keys, all with the same settings.
-    pub(crate) fn new(mut members: Vec<Acquire>) -> AcquireAll {
+    pub(crate) fn new(mut parts: Vec<Acquire>) -> AcquireAll {
         let Acquire {
             cleanup,
             settings,
             retry,
             ..
-        } = members[0].clone();
-        for member in &mut members {
-            member.settings = settings.provisional();
+        } = parts[0].clone();
+        for part in &mut parts {
+            part.settings = settings.provisional();
         }
         AcquireAll {
             context: cleanup.context().clone(),
-            members,
+            parts,
             held: BTreeMap::new(),
             settings,
             retry,
@@ -70,7 +70,7 @@ impl AcquireAll {
 
     /// Acquires all locks as provisional leases, and logs the outcome.
     pub(super) fn gather(self) -> BoxFuture<'static, Result<Vec<Lease>, AcquireError>> {
-        let names: Vec<&str> = self.members.iter().map(|member| &*member.resource).collect();
+        let names: Vec<&str> = self.parts.iter().map(|part| &*part.resource).collect();
         let label = self.settings.label;
         let span = spans::acquire(&names.join(", "), label);
         let log = |leases: &Vec<Lease>| latest(leases).into_iter().for_each(log_acquired);
@@ -81,9 +81,7 @@ impl AcquireAll {
         loop {
             let first_missing = self.missing().next();
             match first_missing {
-                Some(member) if self.goes_in_order() && !self.retry.is_over() => {
-                    self.wait_for(member).await?
-                }
+                Some(part) if self.goes_in_order() && !self.retry.is_over() => self.wait_for(part).await?,
                 Some(_) => self.optimistic_round().await?,
                 None => match self.complete().await {
                     Ok(()) => return Ok(self.held.into_values().collect()),
@@ -98,20 +96,20 @@ impl AcquireAll {
     }
 
     fn missing(&self) -> impl Iterator<Item = usize> {
-        (0..self.members.len()).filter(|member| !self.held.contains_key(member))
+        (0..self.parts.len()).filter(|part| !self.held.contains_key(part))
     }
 
     fn goes_in_order(&self) -> bool {
-        self.lost_rounds >= OPTIMISTIC_ROUNDS || self.members.len() == 1
+        self.lost_rounds >= OPTIMISTIC_ROUNDS || self.parts.len() == 1
     }
 
     /// Asks for all missing resources. If one is not to be had, gives back the others, and waits for that one (C2).
     async fn optimistic_round(&mut self) -> Result<(), AcquireError> {
-        let blocked = match self.busy_member() {
-            Some(member) => member,
+        let blocked = match self.busy_part() {
+            Some(part) => part,
             None => match self.attempt().await {
                 Ok(()) => return Ok(()),
-                Err((member, failure)) => self.record_failure((member, failure)).map(|_| member)?,
+                Err((part, failure)) => self.record_failure((part, failure)).map(|_| part)?,
             },
         };
         self.lost_rounds += 1;
@@ -126,19 +124,19 @@ impl AcquireAll {
     }
 
     /// Returns a missing member for which other waiters go first (C3). `None` if there is none, or no time to wait.
-    fn busy_member(&self) -> Option<usize> {
-        let is_busy = |member: &Acquire| member.queues.is_busy(&member.queue_id());
-        let busy = self.missing().find(|member| is_busy(&self.members[*member]));
+    fn busy_part(&self) -> Option<usize> {
+        let is_busy = |part: &Acquire| part.queues.is_busy(&part.queue_id());
+        let busy = self.missing().find(|part| is_busy(&self.parts[*part]));
         busy.filter(|_| !self.retry.is_over())
     }
 
     /// Makes a joint attempt, and a second one if the first has removed its own obstacle.
-    async fn attempt(&mut self) -> Result<(), MemberFailure> {
-        for member in &mut self.members {
-            member.retry = self.retry.clone();
+    async fn attempt(&mut self) -> Result<(), PartFailure> {
+        for part in &mut self.parts {
+            part.retry = self.retry.clone();
         }
         let won = match self.joint_attempt().await {
-            Err((member, failure)) if self.members[member].is_worth_another(&failure).await => {
+            Err((part, failure)) if self.parts[part].is_worth_another(&failure).await => {
                 self.joint_attempt().await
             }
             outcome => outcome,
@@ -148,20 +146,20 @@ impl AcquireAll {
     }
 
     /// Asks for all missing resources in one call to each node (C1). The first failure ends the attempt, and gives back its keys.
-    async fn joint_attempt(&self) -> Result<Vec<(usize, Lease)>, MemberFailure> {
+    async fn joint_attempt(&self) -> Result<Vec<(usize, Lease)>, PartFailure> {
         let owner = self.context.owner();
-        let attempt = |member: usize| {
-            self.members[member]
+        let attempt = |part: usize| {
+            self.parts[part]
                 .attempt_as(owner)
-                .map(move |outcome| (member, outcome))
+                .map(move |outcome| (part, outcome))
         };
         let mut attempts: FuturesUnordered<_> = self.missing().map(attempt).collect();
         let mut won = Vec::new();
         let first_failure = async {
             loop {
                 match attempts.next().await? {
-                    (member, Ok(lease)) => won.push((member, lease)),
-                    (member, Err(failure)) => return Some((member, failure)),
+                    (part, Ok(lease)) => won.push((part, lease)),
+                    (part, Err(failure)) => return Some((part, failure)),
                 }
             }
         };
@@ -174,17 +172,17 @@ impl AcquireAll {
 
     /// Waits in the queue of one resource and acquires it. Renews the other leases meanwhile, and gives all back if one is lost (C5).
     async fn wait_for(&mut self, number: usize) -> Result<(), AcquireError> {
-        let member = &mut self.members[number];
-        member.retry = self.retry.clone();
-        member.retry.reset_backoff();
+        let part = &mut self.parts[number];
+        part.retry = self.retry.clone();
+        part.retry.reset_backoff();
         let mut renewals: FuturesUnordered<_> = self.held.values().map(Lease::renew_until_lost).collect();
         let acquired = tokio::select! {
             biased;
             Some(()) = renewals.next() => None,
-            lease = member.queued() => Some(lease?),
+            lease = part.queued() => Some(lease?),
         };
         drop(renewals);
-        self.retry = member.retry.clone();
+        self.retry = part.retry.clone();
         match acquired {
             Some(lease) => {
                 // An outage is over.
@@ -197,14 +195,14 @@ impl AcquireAll {
     }
 
     /// Renews the leases of earlier attempts if the set has a minimum hold, or has no watchdog (C6). Fails if a lease has ended.
-    async fn complete(&self) -> Result<(), MemberFailure> {
+    async fn complete(&self) -> Result<(), PartFailure> {
         let leases: Vec<&Lease> = self.held.values().collect();
         if !self.settings.watchdog || !self.settings.min_hold.is_zero() {
             let last = latest(&leases).map(|lease| lease.owner());
             let mut renewals = Vec::new();
-            for (member, lease) in &self.held {
+            for (part, lease) in &self.held {
                 if Some(lease.owner()) != last {
-                    renewals.push(renew(*member, lease));
+                    renewals.push(renew(*part, lease));
                 }
             }
             begin_in_one_call(&self.context.nodes(), try_join_all(renewals)).await?;
@@ -213,23 +211,23 @@ impl AcquireAll {
     }
 
     /// Releases the leases of this member and of all later ones.
-    fn give_back_from(&mut self, member: usize) {
-        in_one_call(&self.context.nodes(), || drop(self.held.split_off(&member)));
+    fn give_back_from(&mut self, part: usize) {
+        in_one_call(&self.context.nodes(), || drop(self.held.split_off(&part)));
     }
 
     /// Counts a failed attempt. Returns when to make the next one; the error if waiting ends.
-    fn record_failure(&mut self, (member, failure): MemberFailure) -> Result<Instant, AcquireError> {
-        let member = &mut self.members[member];
-        member.retry = self.retry.clone();
-        let again = member.record_failure(failure);
-        self.retry = member.retry.clone();
+    fn record_failure(&mut self, (part, failure): PartFailure) -> Result<Instant, AcquireError> {
+        let part = &mut self.parts[part];
+        part.retry = self.retry.clone();
+        let again = part.record_failure(failure);
+        self.retry = part.retry.clone();
         again
     }
 }
 
-async fn renew(member: usize, lease: &Lease) -> Result<Duration, MemberFailure> {
+async fn renew(part: usize, lease: &Lease) -> Result<Duration, PartFailure> {
     let renewed = lease.extend().await;
-    renewed.map_err(|error| (member, AttemptFailure::of_renewal(error, lease.votes())))
+    renewed.map_err(|error| (part, AttemptFailure::of_renewal(error, lease.votes())))
 }
 
 fn latest(leases: &[impl Borrow<Lease>]) -> Option<&Lease> {
@@ -240,7 +238,7 @@ fn latest(leases: &[impl Borrow<Lease>]) -> Option<&Lease> {
 }
 
 /// Returns the failure of the first provisional lease that these settings leave no time. `None` if all are valid.
-pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -> Option<MemberFailure> {
+pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -> Option<PartFailure> {
     let last = latest(leases)?.state();
     let is_over = last.now() >= last.started + settings.first_validity();
     let late = leases

@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use crate::keys::claim::Claim;
 use crate::node::{Answer, Reply};
 use crate::protocol::quorum::Verdict;
-use crate::protocol::tie_break::{Ballot, is_elected};
+use crate::protocol::tie_break::{Ballot, wins_tie_break};
 use crate::round::Round;
 
 /// If votes are split and only silent nodes could decide, these are waited for this fraction of the budget.
@@ -13,7 +13,7 @@ const STALEMATE: u32 = 10;
 /// If they stay silent, they are not waited for again for so many times as long.
 const UNTIL_NEXT_STALEMATE: u32 = 10;
 /// Most times that the elected contender asks the other nodes again.
-const MOST_ELECTIONS: u32 = 3;
+const MOST_TIE_BREAKS: u32 = 3;
 
 /// Waits for the verdict on an attempt (A4). If no contender has a quorum and this one is elected, it keeps its votes and asks the
 /// other nodes again within the same budget. By then, the other contenders give their votes back.
@@ -22,7 +22,7 @@ const MOST_ELECTIONS: u32 = 3;
 pub(super) async fn verdict(claim: &mut Claim) -> Verdict {
     for again in 0.. {
         let verdict = verdict_or_stalemate(claim.attempt()).await;
-        if verdict == Verdict::Won || again == MOST_ELECTIONS || !wins_election(claim) {
+        if verdict == Verdict::Won || again == MOST_TIE_BREAKS || !goes_on(claim) {
             return verdict;
         }
         let request = claim.acquire_request();
@@ -71,7 +71,7 @@ async fn verdict_or_stalemate(attempt: &mut Round) -> Verdict {
 }
 
 /// Returns whether this contender is the one to go on.
-fn wins_election(claim: &Claim) -> bool {
+fn goes_on(claim: &Claim) -> bool {
     let ballot = |(node, answer): (usize, Option<&Answer>)| match answer {
         Some(Ok(Reply::Granted { .. })) => Ballot::Ours,
         // A key that this client is deleting belongs to no contender.
@@ -87,7 +87,7 @@ fn wins_election(claim: &Claim) -> bool {
         .zip(claim.answers())
         .map(ballot)
         .collect();
-    is_elected(claim.owner(), &ballots)
+    wins_tie_break(claim.owner(), &ballots)
 }
 
 /// Returns whether an answer is anything but a refusal by a key that is no lock of this library.

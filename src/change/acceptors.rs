@@ -10,7 +10,7 @@ use super::survey::{Reading, Survey};
 use crate::node::{Connector, Fault, Node, Swap};
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
-use crate::protocol::set::restart_guard::{Window, look_period};
+use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::{sleep_until, timeout};
 
@@ -140,7 +140,7 @@ impl Acceptors {
             .filter_map(|reading| reading.node.window);
         let stored = stored.reduce(Window::and);
         // The set's window counts, because the registration of a lease may be lost.
-        let of_set = stored.map(|stored| stored.longest + look_period(stored.longest));
+        let of_set = stored.map(|stored| stored.longest + heartbeat_period(stored.longest));
         let own = (self.times.is_window_set || stored.is_none()).then_some(self.times.window);
         Survey {
             view: self.view.clone(),

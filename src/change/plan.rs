@@ -123,10 +123,10 @@ impl Plan {
     fn list(&self, addresses: &[Arc<str>], is_pinned: bool) -> List {
         let member = |address: &Arc<str>| {
             let present = self.survey.of(address).ok().map(|reading| reading.node.memory);
-            let memory = present.or_else(|| self.survey.view.members.find(address)?.memory);
+            let incarnation = present.or_else(|| self.survey.view.members.find(address)?.incarnation);
             Member {
                 address: address.clone(),
-                memory,
+                incarnation,
             }
         };
         List {

@@ -32,7 +32,7 @@ impl Reading {
     /// Returns whether the node stores a view of another set, and is not part of that view under any address.
     pub(super) fn has_left_other_set(&self, ours: &AgreedView) -> bool {
         let is_this =
-            |member: &Member| member.address == self.address || member.memory == Some(self.node.memory);
+            |member: &Member| member.address == self.address || member.incarnation == Some(self.node.memory);
         self.other_set(ours).is_some_and(|stored| {
             let mut named = stored.members.nodes.iter().chain(&stored.destination().nodes);
             !named.any(is_this)
@@ -98,7 +98,7 @@ impl Survey {
                 .destination()
                 .find(address)
                 .filter(|_| self.view.is_pinned());
-            let excluded = pinned.and_then(|member| self.same_memory(member).err());
+            let excluded = pinned.and_then(|member| self.same_incarnation(member).err());
             SurveyedNode {
                 address: address.clone(),
                 version: self.of(address).ok().map(version),
@@ -159,9 +159,9 @@ impl Survey {
     }
 
     /// Returns the answer of a node that still has the memory which the view names.
-    pub(super) fn same_memory(&self, member: &Member) -> Result<&Reading, Fault> {
+    pub(super) fn same_incarnation(&self, member: &Member) -> Result<&Reading, Fault> {
         let reading = self.available(&member.address)?;
-        (member.memory == Some(reading.node.memory))
+        (member.incarnation == Some(reading.node.memory))
             .then_some(reading)
             .ok_or(Fault::NoMember)
     }
@@ -169,7 +169,7 @@ impl Survey {
     /// Returns the answer of a node that votes in this list, at the latest after its guard.
     pub(super) fn voter(&self, list: &List, member: &Member) -> Result<&Reading, Fault> {
         match list.is_pinned {
-            true => self.same_memory(member),
+            true => self.same_incarnation(member),
             false => self.available(&member.address),
         }
     }
@@ -190,7 +190,7 @@ impl Survey {
             return Err(Fault::OtherView(rival));
         }
         match self.view.target.is_some() || self.view.is_pinned() {
-            true => self.same_memory(member),
+            true => self.same_incarnation(member),
             false => self.past_guard(&member.address),
         }
     }
@@ -219,7 +219,7 @@ impl Survey {
     /// Checks that a quorum of the list would give locks under the next view (N8).
     pub(super) fn check_ready(&self, list: &List) -> Result<(), ChangeError> {
         let ready = |member: &Member| match list.is_pinned {
-            true => self.same_memory(member),
+            true => self.same_incarnation(member),
             false => self.past_guard(&member.address),
         };
         quorum_of(list, ready).map(drop)

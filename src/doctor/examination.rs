@@ -85,7 +85,7 @@ async fn examine_one(node: &NodeConfig, prefix: &str) -> Result<ServerFacts, Fau
         elsewhere,
         info,
         fsync: identify::fsync_settings(&mut setup).await,
-        memory: record.map(|record| record.id),
+        incarnation: record.map(|record| record.id),
         round_trip,
         clock,
         delays,

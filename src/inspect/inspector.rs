@@ -134,7 +134,7 @@ impl Inspector {
 
     /// Fails if the node has lost its memory since the client's last look. Only the lock script checks that, so this sends it a request
     /// that changes nothing.
-    pub(super) async fn check_memory(&self, node: usize, key: Arc<str>) -> Result<(), Fault> {
+    pub(super) async fn check_incarnation(&self, node: usize, key: Arc<str>) -> Result<(), Fault> {
         let request = Request::new(key, OwnerToken::from(0), Action::Mark { set: None });
         let asked = ask(&self.nodes, node, request, BUDGET, &self.context);
         let answer = self.in_time(asked.call).await;

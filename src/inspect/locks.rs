@@ -231,13 +231,13 @@ impl Locks {
             self.record_fault(node, &answer);
             answers.push(answer);
         }
-        let (doubted, mut found): (Vec<Inspection>, Vec<Inspection>) = self
+        let (unsettled, mut found): (Vec<Inspection>, Vec<Inspection>) = self
             .inspections(&keys, &answers)
             .partition(|lock| lock.status == LockStatus::Partial);
-        if !doubted.is_empty() {
+        if !unsettled.is_empty() {
             // Locks that are taken or released meanwhile look as if few nodes had them. All nodes at once tell.
             let key = |lock: &Inspection| format!("{}{}", self.inspector.prefix, lock.resource).into();
-            let keys: Arc<[Arc<str>]> = doubted.iter().map(key).collect();
+            let keys: Arc<[Arc<str>]> = unsettled.iter().map(key).collect();
             let again = join_all(nodes.map(|node| self.read(node, keys.clone()))).await;
             for (node, answer) in again.iter().enumerate() {
                 self.record_fault(node, answer);

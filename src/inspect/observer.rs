@@ -175,7 +175,7 @@ impl Observer {
         if states[0].value != KeyValue::Free {
             return Ok(states);
         }
-        self.inspector.check_memory(node, self.key.clone()).await?;
+        self.inspector.check_incarnation(node, self.key.clone()).await?;
         self.inspector.nodes[node]
             .left_out(self.guard)
             .map_or(Ok(states), Err)

@@ -11,7 +11,7 @@ use super::renew::renew;
 use super::state::{LeaseState, Phase};
 
 /// Longest time after a renewal until an announced deletion causes the next one.
-const DOUBT: Duration = Duration::from_secs(1);
+const LONGEST_CHECK_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) fn start(lease: &Arc<LeaseState>) {
     lease
@@ -27,7 +27,7 @@ async fn watch(lease: Arc<LeaseState>) {
     let mut deletion: Option<DeletionWatch> = None;
     let mut renewed = lease.started;
     // A deletion was announced: also a lease whose deadline cannot move asks the nodes.
-    let mut is_doubted = false;
+    let mut is_notified = false;
     let mut latest = lease.started + lease.settings().first_validity();
     loop {
         // A nested lease may have lengthened it.
@@ -52,22 +52,22 @@ async fn watch(lease: Arc<LeaseState>) {
             // Another client says that it has deleted a key, or may have done so before this one listened: the nodes tell. Forged
             // announcements cause a renewal a second at most.
             () = announced(deletion.as_ref()) => {
-                next = next.min(lease.now().max(renewed + (ttl / 30).min(DOUBT)));
-                is_doubted = true;
+                next = next.min(lease.now().max(renewed + (ttl / 30).min(LONGEST_CHECK_DELAY)));
+                is_notified = true;
             }
             // Lost at the deadline, whatever else happens (E3).
             () = sleep_until(lease.instant(deadline)) => lease.expire_if_due(),
             () = sleep_until(lease.instant(listens_from)), if is_slow && deletion.is_none() => {
                 deletion = Some(DeletionWatch::of(&lease));
             }
-            () = sleep_until(lease.instant(next)), if !lease.is_capped() || is_doubted => {
+            () = sleep_until(lease.instant(next)), if !lease.is_capped() || is_notified => {
                 let renewal = tokio::select! {
                     biased;
                     _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => return,
                     // Boxed, so that the task is small: most leases end before their first renewal.
                     renewal = Box::pin(renew(&lease)) => renewal,
                 };
-                (renewed, is_doubted) = (lease.now(), false);
+                (renewed, is_notified) = (lease.now(), false);
                 next = match renewal {
                     // From when it was sent, so that slow answers do not add up (E2).
                     Ok(sent) => sent + ttl / 3,

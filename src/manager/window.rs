@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::Redlock;
 use crate::node::{Fault, Node};
 use crate::options::{DEFAULT_GUARD_WINDOW, MAX_TTL, MIN_TTL};
-use crate::protocol::set::restart_guard::{Window, look_period};
+use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 
 /// Why the guard window was not stored on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -85,7 +85,7 @@ impl Redlock {
         if !(MIN_TTL..=MAX_TTL).contains(&window) {
             return Err(WindowError::OutOfBounds { window });
         }
-        let longest = window + look_period(window);
+        let longest = window + heartbeat_period(window);
         let check = async || {
             let states = self.on_all_nodes(|node| node.agreement(None)).await?;
             match states.iter().map(|state| state.registered_for).max() {

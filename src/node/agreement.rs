@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
 use crate::schedule::period::DoneMark;
 
@@ -11,7 +11,7 @@ use crate::schedule::period::DoneMark;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Agreement {
     /// The node's memory.
-    pub memory: MemoryId,
+    pub memory: IncarnationId,
     /// The text that was stored last. Empty if none was.
     pub state: String,
     /// How long ago the memory began, or moved to its present process.
@@ -34,7 +34,7 @@ pub struct Agreement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Swap {
     /// The memory that was read.
-    pub memory: MemoryId,
+    pub memory: IncarnationId,
     /// The text that was read.
     pub expected: String,
     /// The text to store.

@@ -15,7 +15,7 @@ use super::port::Node;
 use crate::protocol::fencing;
 use crate::protocol::quorum::Lists;
 use crate::protocol::set::agreed_view::AgreedView;
-use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::token::FencingToken;
 
 /// The nodes of one view, in the order of [`Lists`]. A node's number is valid within its view only.
@@ -33,7 +33,7 @@ struct Inner {
 #[derive(Default)]
 struct Voter {
     /// The only memory that may vote here. `None`: any.
-    pinned: Option<MemoryId>,
+    pinned: Option<IncarnationId>,
     /// How far the node's clock is known to have been put forward, in microseconds.
     advanced: AtomicU64,
     /// Until when the node counts as unresponsive, in microseconds since `began`; zero if it does not.
@@ -62,7 +62,7 @@ impl Nodes {
             view,
             lists,
             nodes: members.iter().map(|member| node_at(&member.address)).collect(),
-            voters: members.iter().map(|member| voter(member.memory)).collect(),
+            voters: members.iter().map(|member| voter(member.incarnation)).collect(),
             began: Instant::now(),
         }))
     }
@@ -98,7 +98,11 @@ impl Nodes {
 
     /// Returns whether the view is pinned to another memory than the node has (N10).
     pub(crate) fn excludes(&self, number: usize) -> bool {
-        let is_other = |pinned| self[number].memory().is_some_and(|memory| memory != pinned);
+        let is_other = |pinned| {
+            self[number]
+                .memory()
+                .is_some_and(|incarnation| incarnation != pinned)
+        };
         self.0.voters[number].pinned.is_some_and(is_other)
     }
 

@@ -12,7 +12,7 @@ use super::client::{ClientId, ClientInfo};
 use super::fault::Fault;
 use super::inspection::{KeyPage, KeyState};
 use super::request::{Reply, Request};
-use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
 
 /// One independent vote: a single Redis or Valkey master, never a replica and never a member of a cluster.
@@ -123,7 +123,7 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Returns the memory that requests go to; `None` if the node was never reached.
-    fn memory(&self) -> Option<MemoryId> {
+    fn memory(&self) -> Option<IncarnationId> {
         None
     }
 
@@ -151,14 +151,18 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Reads counters and marks: the page that begins at `from`, which is zero for the first one. Fails on another memory.
-    fn export(&self, memory: MemoryId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
-        let _ = (memory, from);
+    fn export(&self, incarnation: IncarnationId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
+        let _ = (incarnation, from);
         std::future::ready(Err(cannot_inspect())).boxed()
     }
 
     /// Stores each mark, unless the node has one that ends as late. Fails on another memory.
-    fn import(&self, memory: MemoryId, marks: Vec<StoredMark>) -> BoxFuture<'static, Result<(), Fault>> {
-        let _ = (memory, marks);
+    fn import(
+        &self,
+        incarnation: IncarnationId,
+        marks: Vec<StoredMark>,
+    ) -> BoxFuture<'static, Result<(), Fault>> {
+        let _ = (incarnation, marks);
         std::future::ready(Err(cannot_inspect())).boxed()
     }
 

@@ -33,7 +33,7 @@ pub(crate) fn holder<T: Ord + Copy>(tokens: Vec<T>, nodes: usize) -> Option<T> {
 }
 
 /// Returns whether the contender with the token `ours` goes on. Most votes win; of equals, the smallest token.
-pub(crate) fn is_elected<T: Ord + Copy>(ours: T, ballots: &[Ballot<T>]) -> bool {
+pub(crate) fn wins_tie_break<T: Ord + Copy>(ours: T, ballots: &[Ballot<T>]) -> bool {
     let nodes = ballots.len();
     let tokens: Vec<T> = ballots
         .iter()
@@ -79,17 +79,17 @@ mod tests {
     fn of_those_who_see_the_same_exactly_one_goes_on_where_somebody_can() {
         for nodes in 1..=5 {
             for spread in spreads(nodes, 4) {
-                let elected: Vec<u32> = (1..=4)
-                    .filter(|contender| is_elected(*contender, &seen_by(*contender, &spread)))
+                let winners: Vec<u32> = (1..=4)
+                    .filter(|contender| wins_tie_break(*contender, &seen_by(*contender, &spread)))
                     .collect();
                 let votes = |contender: u32| spread.iter().filter(|holder| **holder == contender).count();
                 let most = (1..=4).map(votes).max().unwrap();
                 let taken = spread.iter().filter(|holder| **holder != 0).count();
                 if most >= quorum(nodes as usize) || taken < quorum(nodes as usize) {
-                    assert!(elected.is_empty(), "{spread:?}");
+                    assert!(winners.is_empty(), "{spread:?}");
                 } else {
                     let expected = (1..=4).find(|contender| votes(*contender) == most).unwrap();
-                    assert_eq!(elected, [expected], "{spread:?}");
+                    assert_eq!(winners, [expected], "{spread:?}");
                 }
             }
         }
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn an_attempt_without_votes_is_never_elected() {
         for spread in spreads(5, 3) {
-            assert!(!is_elected(9, &seen_by(9, &spread)), "{spread:?}");
+            assert!(!wins_tie_break(9, &seen_by(9, &spread)), "{spread:?}");
         }
     }
 }

@@ -36,7 +36,7 @@ pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context)
             && !has_failed(node)
     };
     let enough = || nodes.lists().have_quorum(counts);
-    let looked = async {
+    let caught_up = async {
         // Twice: a connection may turn out to be closed only after its node was waited for.
         for _ in 0..2 {
             while !enough() && overdue.next().await.is_some() {}
@@ -45,7 +45,7 @@ pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context)
     };
     tokio::select! {
         biased;
-        () = looked => {}
+        () = caught_up => {}
         () = sleep_until(&context.runtime, Instant::now() + limit) => {}
     }
     // Under the new view, the faults at least say what is missing.

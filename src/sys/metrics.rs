@@ -253,7 +253,7 @@ impl NodeMeter {
 
     /// Whether the node gives locks, for how long it is left out if only time is missing, and its clock, in microseconds since
     /// 1970.
-    pub(crate) fn record_look(&self, gives_locks: bool, left_out: Duration, clock: Option<u64>) {
+    pub(crate) fn record_heartbeat(&self, gives_locks: bool, left_out: Duration, clock: Option<u64>) {
         self.handles.gives_locks.set(f64::from(u8::from(gives_locks)));
         self.handles.left_out.set(left_out);
         let here = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
@@ -284,7 +284,7 @@ impl NodeMeter {
 
     pub(crate) fn up(&self, _: bool) {}
     pub(crate) fn left(&self) {}
-    pub(crate) fn record_look(&self, _: bool, _: Duration, _: Option<u64>) {}
+    pub(crate) fn record_heartbeat(&self, _: bool, _: Duration, _: Option<u64>) {}
     pub(crate) fn answered(&self, _: Duration) {}
 }
 

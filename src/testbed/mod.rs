@@ -34,10 +34,10 @@ mod background;
 mod binary;
 mod error;
 mod forward;
-mod guard;
 mod node;
 mod port;
 mod proxy;
+mod reaper;
 mod resp;
 mod server;
 mod slot;
@@ -54,7 +54,7 @@ use tokio::sync::oneshot;
 
 use self::{
     background::Background,
-    guard::Guard,
+    reaper::Reaper,
     slot::{Plan, TlsFiles},
 };
 pub use self::{error::TestbedError, node::TestNode, proxy::Proxy, resp::Value, slot::Data};
@@ -66,7 +66,7 @@ pub use self::{error::TestbedError, node::TestNode, proxy::Proxy, resp::Value, s
 pub struct Testbed {
     nodes: Vec<TestNode>,
     background: Option<Background>,
-    folder_guard: Option<Guard>,
+    folder_reaper: Option<Reaper>,
     folder: Option<TempDir>,
     path: PathBuf,
 }
@@ -133,7 +133,7 @@ impl Testbed {
     fn end(&mut self) {
         let mut servers: Vec<_> = self.nodes.iter().filter_map(TestNode::close).collect();
         for server in &mut servers {
-            server.guard().release(); // so that all end at once
+            server.reaper().release(); // so that all end at once
         }
         for server in servers {
             if let Err(error) = server.end() {
@@ -141,7 +141,7 @@ impl Testbed {
             }
         }
         self.background = None; // ends proxies, and servers that are being started
-        self.folder_guard = None; // removes the folder
+        self.folder_reaper = None; // removes the folder
         if let Some(folder) = self.folder.take()
             && folder.path().exists()
             && let Err(error) = folder.close()
@@ -267,8 +267,8 @@ impl TestbedBuilder {
             .tempdir()
             .map_err(TestbedError::folder("create a folder in", temporary))?;
         let path = folder.path().to_owned();
-        let folder_guard = Guard::folder(&path).map_err(TestbedError::system(
-            "start /bin/sh to guard the testbed's folder",
+        let folder_reaper = Reaper::folder(&path).map_err(TestbedError::system(
+            "start /bin/sh to clean up the testbed's folder",
         ))?;
         let background = Background::start()?;
         let handle = background.handle().clone();
@@ -276,7 +276,7 @@ impl TestbedBuilder {
         let mut testbed = Testbed {
             nodes: Vec::new(),
             background: Some(background),
-            folder_guard: Some(folder_guard),
+            folder_reaper: Some(folder_reaper),
             folder: Some(folder),
             path,
         };

@@ -19,7 +19,7 @@ use tokio::{
 use super::{
     background::blocking,
     error::TestbedError,
-    guard::Guard,
+    reaper::Reaper,
     resp::{self, Value},
 };
 
@@ -44,7 +44,7 @@ pub(crate) struct Spec {
 /// A server that has answered PING. Dropping it ends the process.
 #[derive(Debug)]
 pub(crate) struct Server {
-    guard: Guard,
+    reaper: Reaper,
     pid: u32,
     ended: watch::Receiver<bool>,
 }
@@ -66,14 +66,14 @@ impl Server {
     pub(crate) async fn launch(spec: Arc<Spec>) -> Result<Server, Failure> {
         let mut log = Log::of(&spec);
         let to_start = spec.clone();
-        let (guard, pid, output) = blocking(move || {
-            Guard::server(&to_start.server, &to_start.arguments, &to_start.folder)
+        let (reaper, pid, output) = blocking(move || {
+            Reaper::server(&to_start.server, &to_start.arguments, &to_start.folder)
                 .map_err(TestbedError::system("start a server under /bin/sh"))
         })
         .await?;
         let mut ended = log.follow(output)?;
         let server = Server {
-            guard,
+            reaper,
             pid,
             ended: ended.clone(),
         };
@@ -119,13 +119,13 @@ impl Server {
         (!*self.ended.borrow()).then_some(self.pid)
     }
 
-    pub(crate) fn guard(&mut self) -> &mut Guard {
-        &mut self.guard
+    pub(crate) fn reaper(&mut self) -> &mut Reaper {
+        &mut self.reaper
     }
 
     /// Kills the server and returns when it is gone. Blocks for milliseconds.
     pub(crate) fn end(self) -> Result<(), TestbedError> {
-        self.guard.end().map_err(TestbedError::system("end a server"))
+        self.reaper.end().map_err(TestbedError::system("end a server"))
     }
 }
 

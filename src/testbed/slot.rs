@@ -152,7 +152,7 @@ impl Slot {
             return Err(gone);
         };
         let done = server
-            .guard()
+            .reaper()
             .signal(signal)
             .map_err(TestbedError::system("signal a server"))?;
         if done { Ok(()) } else { Err(gone) }

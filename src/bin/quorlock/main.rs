@@ -37,7 +37,7 @@ use settings::usage;
 fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
     if let Some(grace) = reaper::requested(&words) {
-        return reaper::run_guard(grace);
+        return reaper::run(grace);
     }
     if let Some(code) = witness::run_if_requested(&words) {
         return code;

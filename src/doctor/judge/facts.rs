@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::rights::Lack;
 use crate::node::Fault;
-use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::probe::info::Info;
 
 /// The part of a TTL that a node may take to answer (A3).
@@ -64,7 +64,7 @@ pub(crate) struct ServerFacts {
     /// The settings with `appendfsync` in their name. Empty if the server does not show them.
     pub(crate) fsync: Vec<(String, String)>,
     /// The memory in the node's record. `None` without a record.
-    pub(crate) memory: Option<MemoryId>,
+    pub(crate) incarnation: Option<IncarnationId>,
     /// The shortest of several.
     pub(crate) round_trip: Duration,
     pub(crate) clock: Option<Clock>,

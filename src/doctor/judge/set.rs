@@ -19,7 +19,7 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     let mut findings = Vec::from_iter(number(target.map_or(facts.nodes.len(), <[_]>::len)));
     findings.extend(target.map(unfinished_change));
     findings.extend(hosts(facts));
-    findings.extend(memories(facts));
+    findings.extend(incarnations(facts));
     findings.extend(lists(facts));
     findings.extend(endless(facts));
     findings
@@ -83,20 +83,20 @@ fn hosts(facts: &SetFacts) -> Vec<Finding> {
 }
 
 /// Finds nodes that have the record of another node: one is a copy of the other.
-fn memories(facts: &SetFacts) -> Vec<Finding> {
+fn incarnations(facts: &SetFacts) -> Vec<Finding> {
     let known = |node: &NodeFacts| {
         Some((
-            node.server.as_ref().ok()?.memory?,
+            node.server.as_ref().ok()?.incarnation?,
             node.info()?.text("run_id")?.to_owned(),
         ))
     };
     let mut seen: BTreeMap<_, (String, Arc<str>)> = BTreeMap::new();
     let mut findings = Vec::new();
     for node in &facts.nodes {
-        let Some((memory, run_id)) = known(node) else {
+        let Some((incarnation, run_id)) = known(node) else {
             continue;
         };
-        match seen.get(&memory) {
+        match seen.get(&incarnation) {
             Some((other_run, other)) if *other_run != run_id => findings.push(
                 Finding::warning(
                     "copied_data",
@@ -106,7 +106,7 @@ fn memories(facts: &SetFacts) -> Vec<Finding> {
                 .on(&node.name),
             ),
             Some(_) => {}
-            None => drop(seen.insert(memory, (run_id, node.name.clone()))),
+            None => drop(seen.insert(incarnation, (run_id, node.name.clone()))),
         }
     }
     findings

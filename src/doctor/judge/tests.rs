@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::node::Fault;
-use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::probe::finding::Severity;
 use crate::redis::probe::info::Info;
 
@@ -36,7 +36,7 @@ fn set() -> SetFacts {
         write: Ok(Duration::from_millis(2)),
         server: Ok(ServerFacts {
             host: Some(format!("h{number}").into()),
-            memory: Some(MemoryId::from(number)),
+            incarnation: Some(IncarnationId::from(number)),
             ..server()
         }),
     };
@@ -243,11 +243,11 @@ fn nodes_are_judged_together() {
     facts = set();
     facts.nodes.extend(set().nodes.pop());
     assert_eq!(found(&facts), ["all even_number", "all same_host"]);
-    facts = with_server(|server| server.memory = Some(MemoryId::from(0)));
+    facts = with_server(|server| server.incarnation = Some(IncarnationId::from(0)));
     assert_eq!(found(&facts), [""; 0], "the same process: told when it connects");
     facts = with_server(|server| {
-        (server.memory, server.info) = (
-            Some(MemoryId::from(0)),
+        (server.incarnation, server.info) = (
+            Some(IncarnationId::from(0)),
             Some(Info::read(&format!("{INFO}\nrun_id:b"))),
         );
     });

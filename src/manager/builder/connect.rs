@@ -15,7 +15,7 @@ use crate::manager::Redlock;
 use crate::node::owner::OwnerTokens;
 use crate::node::{ClientId, Connector, Fault, LocalClient, Node, NodeSet, Nodes};
 use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL, check_count};
-use crate::protocol::set::restart_guard::look_period;
+use crate::protocol::set::restart_guard::heartbeat_period;
 use crate::redis::{
     AddressBook, NodeConfig, RedisConnector, Registrations, Rules, Settings, registrations, this_process,
 };
@@ -105,7 +105,7 @@ impl RedlockBuilder {
         ));
         let nodes = Nodes::initial(connector.connect(&view.members(), &view));
         let set = Arc::new(NodeSet::new(nodes, connector.clone()));
-        connector.start_looks(Arc::downgrade(&set));
+        connector.start_heartbeats(Arc::downgrade(&set));
         let started = Instant::now();
         let waited = loop {
             let nodes = set.current();
@@ -138,7 +138,7 @@ impl RedlockBuilder {
             CancellationToken::new(),
         ));
         let proposer = builder.proposer_of(own_list, connector.clone(), runtime);
-        connector.start_looks(Weak::new());
+        connector.start_heartbeats(Weak::new());
         Ok(proposer)
     }
 
@@ -150,7 +150,7 @@ impl RedlockBuilder {
     ) -> Proposer {
         let defaults = self.defaults.of_manager();
         let times = Times {
-            window: defaults.longest_ttl + look_period(defaults.own_window()),
+            window: defaults.longest_ttl + heartbeat_period(defaults.own_window()),
             is_window_set: defaults.guard_window.is_some(),
             is_guarded: defaults.restart_guard,
             timeout: self.connect_timeout,

@@ -30,10 +30,10 @@ impl LockRequest<Several> {
             .into());
         }
         let settings = self.settings()?;
-        let members: Result<_, _> = names.iter().map(|name| self.prepare(name, settings)).collect();
+        let parts: Result<_, _> = names.iter().map(|name| self.prepare(name, settings)).collect();
         let acquiring = match self.scope() {
-            Some(scope) => Box::pin(scope.acquire(members?)),
-            None => AcquireAll::new(members?).run(),
+            Some(scope) => Box::pin(scope.acquire(parts?)),
+            None => AcquireAll::new(parts?).run(),
         };
         let leases = self.redlock.acquires.of_several.run(acquiring).await??;
         Ok(MultiLease::new(leases))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-use super::incarnation::MemoryId;
+use super::incarnation::IncarnationId;
 use crate::protocol::quorum::{Lists, MOST_NODES, quorum};
 use crate::protocol::token::FencingToken;
 
@@ -50,7 +50,7 @@ pub(crate) struct List {
 pub(crate) struct Member {
     pub(crate) address: Arc<str>,
     /// The memory that a proposer saw there last. `None` if no proposer has reached the node.
-    pub(crate) memory: Option<MemoryId>,
+    pub(crate) incarnation: Option<IncarnationId>,
 }
 
 impl AgreedView {
@@ -58,7 +58,7 @@ impl AgreedView {
     pub(crate) fn initial(addresses: impl Iterator<Item = Arc<str>>) -> AgreedView {
         let member = |address| Member {
             address,
-            memory: None,
+            incarnation: None,
         };
         let members = List {
             nodes: addresses.map(member).collect(),
@@ -116,7 +116,7 @@ impl AgreedView {
     pub(crate) fn voters(&self) -> (Vec<Member>, Lists) {
         let voter = |member: &Member| Member {
             address: member.address.clone(),
-            memory: member.memory.filter(|_| self.is_pinned()),
+            incarnation: member.incarnation.filter(|_| self.is_pinned()),
         };
         let mut voters: Vec<Member> = self.members.nodes.iter().map(voter).collect();
         let mut target: Vec<Member> = self.destination().nodes.iter().map(voter).collect();
@@ -129,11 +129,11 @@ impl AgreedView {
     }
 
     /// Returns whether a proposer has found this memory at this address.
-    pub(crate) fn names(&self, address: &str, memory: MemoryId) -> bool {
+    pub(crate) fn names(&self, address: &str, incarnation: IncarnationId) -> bool {
         let mut members = [&self.members, self.destination()]
             .into_iter()
             .filter_map(|list| list.find(address));
-        members.any(|member| member.memory == Some(memory))
+        members.any(|member| member.incarnation == Some(incarnation))
     }
 
     pub(crate) fn is_of_same_set(&self, other: &AgreedView) -> bool {
@@ -234,9 +234,9 @@ impl List {
     }
 
     fn encode(&self) -> String {
-        let member = |Member { address, memory }: &Member| {
-            let memory = memory.map_or("?".into(), |memory| memory.to_string());
-            format!(",{}={memory}", utf8_percent_encode(address, ESCAPED))
+        let member = |Member { address, incarnation }: &Member| {
+            let incarnation = incarnation.map_or("?".into(), |incarnation| incarnation.to_string());
+            format!(",{}={incarnation}", utf8_percent_encode(address, ESCAPED))
         };
         let kind = if self.is_pinned { "pinned" } else { "open" };
         self.nodes
@@ -252,7 +252,7 @@ impl List {
             is_pinned: kind == "pinned",
         };
         for member in members.split(',').take(MOST_NODES) {
-            let (address, memory) = member.split_once('=')?;
+            let (address, incarnation) = member.split_once('=')?;
             let address: Arc<str> = percent_decode_str(address).decode_utf8().ok()?.into();
             // A node that is listed twice would vote twice.
             if list.find(&address).is_some() || address.contains(char::is_control) {
@@ -260,7 +260,7 @@ impl List {
             }
             list.nodes.push(Member {
                 address,
-                memory: memory.parse().ok(),
+                incarnation: incarnation.parse().ok(),
             });
         }
         Some(list)

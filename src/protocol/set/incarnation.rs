@@ -21,32 +21,34 @@ const DURABLE: &str = "+";
 /// The random id of a memory: 128 bits, 32 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
-pub struct MemoryId(u128);
+pub struct IncarnationId(u128);
 
-impl From<u128> for MemoryId {
+impl From<u128> for IncarnationId {
     fn from(random: u128) -> Self {
-        MemoryId(random)
+        IncarnationId(random)
     }
 }
 
-impl fmt::Display for MemoryId {
+impl fmt::Display for IncarnationId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
     }
 }
 
-impl fmt::Debug for MemoryId {
+impl fmt::Debug for IncarnationId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl FromStr for MemoryId {
+impl FromStr for IncarnationId {
     type Err = ();
 
     /// Accepts only the text that `Display` writes.
     fn from_str(text: &str) -> Result<Self, ()> {
-        let id = u128::from_str_radix(text, 16).map(MemoryId).map_err(|_| ())?;
+        let id = u128::from_str_radix(text, 16)
+            .map(IncarnationId)
+            .map_err(|_| ())?;
         (id.to_string() == text).then_some(id).ok_or(())
     }
 }
@@ -75,7 +77,7 @@ pub(crate) enum Durability {
 /// The record of a node's memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
-    pub(crate) id: MemoryId,
+    pub(crate) id: IncarnationId,
     /// When the record was made, or given to its present process, in microseconds of the node's clock. Version 0.2.0 counts its guard
     /// from this time, and does not move it.
     since: i64,
@@ -88,7 +90,7 @@ pub(crate) struct Record {
 
 /// The result of comparing a server with its record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Finding {
+pub(crate) enum Continuity {
     /// The recorded memory. Nothing is to be written.
     Same,
     /// The recorded memory. This record replaces the old one.
@@ -100,7 +102,7 @@ pub(crate) enum Finding {
 }
 
 impl Record {
-    pub(crate) fn new(id: MemoryId, since: i64, process: Process, durability: Durability) -> Record {
+    pub(crate) fn new(id: IncarnationId, since: i64, process: Process, durability: Durability) -> Record {
         Record {
             id,
             since,
@@ -111,7 +113,7 @@ impl Record {
     }
 
     /// Judges the server on which this record was found.
-    pub(crate) fn judge(&self, process: &Process, durability: Durability) -> Finding {
+    pub(crate) fn judge(&self, process: &Process, durability: Durability) -> Continuity {
         let restarted = self.process.run_id != process.run_id;
         let stays = match restarted {
             // A new former master shows that the process was a replica meanwhile: its data came from another server.
@@ -120,7 +122,7 @@ impl Record {
             true => self.durable && durability == Durability::Full && process.former_master.is_none(),
         };
         if !stays {
-            return Finding::New;
+            return Continuity::New;
         }
         // A server that was once seen not to be durable counts as such after its next restart. A server that has become durable
         // counts as durable only with its next new record.
@@ -131,17 +133,17 @@ impl Record {
             ..*self
         };
         match renamed == *self {
-            true => Finding::Same,
-            false if restarted => Finding::Resumed(Record {
+            true => Continuity::Same,
+            false if restarted => Continuity::Resumed(Record {
                 resumed: self.began().max(1),
                 ..renamed
             }),
-            false => Finding::Renamed(renamed),
+            false => Continuity::Renamed(renamed),
         }
     }
 
     /// Returns the beginning of the record, which each request is checked against.
-    pub(crate) fn stamp(id: MemoryId) -> String {
+    pub(crate) fn stamp(id: IncarnationId) -> String {
         format!("{FORMAT} {id}")
     }
 
@@ -239,7 +241,7 @@ mod tests {
 
     fn record(durability: Durability, former: Option<&str>) -> Record {
         Record::new(
-            MemoryId(7),
+            IncarnationId(7),
             1_700_000_000_000_000,
             process("run1", former),
             durability,
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_memory_ends_with_whatever_can_have_lost_a_part_of_it() {
+    fn an_incarnation_ends_with_whatever_can_have_lost_a_part_of_it() {
         #[derive(Debug, PartialEq)]
         enum Is {
             Same,
@@ -289,17 +291,17 @@ mod tests {
         {
             let (found, server) = (record(written, former), process(run_id, came_from));
             let finding = found.judge(&server, kept);
-            if let Finding::Renamed(record) | Finding::Resumed(record) = &finding {
+            if let Continuity::Renamed(record) | Continuity::Resumed(record) = &finding {
                 assert_eq!((record.id, record.began()), (found.id, found.since), "{case}");
                 assert_eq!(record.process, server, "{case}");
             }
             let is = match finding {
-                Finding::Same => Is::Same,
-                Finding::Renamed(record) => Is::Renamed {
+                Continuity::Same => Is::Same,
+                Continuity::Renamed(record) => Is::Renamed {
                     durable: record.durable,
                 },
-                Finding::Resumed(_) => Is::Resumed,
-                Finding::New => Is::New,
+                Continuity::Resumed(_) => Is::Resumed,
+                Continuity::New => Is::New,
             };
             assert_eq!(is, expected, "{case}");
         }
@@ -332,7 +334,7 @@ mod tests {
     #[test]
     fn a_resumed_record_has_both_times_in_either_order() {
         let first = record(Full, None);
-        let Finding::Resumed(resumed) = first.judge(&process("run2", None), Full) else {
+        let Continuity::Resumed(resumed) = first.judge(&process("run2", None), Full) else {
             panic!("not resumed");
         };
         let (later, (head, tail)) = (first.since + 9, resumed.around_since());

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::incarnation::Record;
 
-const LONGEST_LOOK: Duration = Duration::from_secs(5);
-const SHORTEST_LOOK: Duration = Duration::from_millis(500);
+const LONGEST_PERIOD: Duration = Duration::from_secs(5);
+const SHORTEST_PERIOD: Duration = Duration::from_millis(500);
 
 /// Returns the longest time between two looks of a client at its nodes (P). It is well within the guard window.
-pub(crate) fn look_period(window: Duration) -> Duration {
-    (window / 6).clamp(SHORTEST_LOOK, LONGEST_LOOK)
+pub(crate) fn heartbeat_period(window: Duration) -> Duration {
+    (window / 6).clamp(SHORTEST_PERIOD, LONGEST_PERIOD)
 }
 
 /// The guard window that nodes store. Its two numbers differ only while it is being changed.
@@ -44,7 +44,7 @@ impl From<Duration> for Window {
 /// What a look has found about one node. With the node's record, it gives the guard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Guard {
-    pub(crate) look_period: Duration,
+    pub(crate) heartbeat_period: Duration,
     pub(crate) window: Option<Window>,
     /// When the memory joined the client's list, and whether clients have used that list (M8).
     pub(crate) joined: i64,
@@ -65,7 +65,7 @@ impl Guard {
     /// Returns for how long a node is left out, for a client with this window of its own.
     pub(crate) fn length(&self, own: Duration) -> Duration {
         let window = self.window.map_or(own, |stored| stored.longest.max(own));
-        window.saturating_add(self.look_period)
+        window.saturating_add(self.heartbeat_period)
     }
 
     /// Returns the first moment at which the node gives a lock. `own` is `None` if the client's guard is off.
@@ -75,7 +75,7 @@ impl Guard {
 
     /// Returns the first moment at which the node's confirmation of a renewal counts.
     pub(crate) fn renewals_from(&self, record: &Record) -> i64 {
-        after(record.began().max(self.joined), self.look_period)
+        after(record.began().max(self.joined), self.heartbeat_period)
     }
 
     /// Returns the first moment at which the node takes a heal. Until then, an attempt may count a vote that the node has lost under the
@@ -84,7 +84,7 @@ impl Guard {
         let resumed = Some(record.began_or_resumed()).filter(|resumed| *resumed > record.began());
         match resumed.unwrap_or(0).max(self.evicted) {
             0 => self.evictions.is_some().into(),
-            lost => after(lost, self.look_period),
+            lost => after(lost, self.heartbeat_period),
         }
     }
 
@@ -117,7 +117,7 @@ mod tests {
         };
         let seconds = Duration::from_secs;
         let usual = Guard {
-            look_period: seconds(5),
+            heartbeat_period: seconds(5),
             ..Guard::default()
         };
         let (late, long) = (

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-use super::incarnation::MemoryId;
+use super::incarnation::IncarnationId;
 
 /// The characters that are escaped in a written address.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'@');
@@ -27,7 +27,7 @@ pub(crate) struct View {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Member {
     /// `None` if the client never reached the node, which then has never voted.
-    id: Option<MemoryId>,
+    id: Option<IncarnationId>,
     /// As this client writes it.
     address: Arc<str>,
 }
@@ -45,7 +45,7 @@ pub(crate) enum Difference {
 }
 
 impl View {
-    pub(crate) fn new(members: impl IntoIterator<Item = (Option<MemoryId>, Arc<str>)>) -> View {
+    pub(crate) fn new(members: impl IntoIterator<Item = (Option<IncarnationId>, Arc<str>)>) -> View {
         let member = |(id, address)| Member { id, address };
         let mut members: Vec<Member> = members.into_iter().map(member).collect();
         members.sort_unstable();
@@ -62,7 +62,7 @@ impl View {
     }
 
     /// Returns whether the view has this memory at this address.
-    pub(crate) fn has(&self, id: MemoryId, address: &str) -> bool {
+    pub(crate) fn has(&self, id: IncarnationId, address: &str) -> bool {
         let is_it = |member: &Member| member.id == Some(id) && *member.address == *address;
         self.members.iter().any(is_it)
     }
@@ -105,7 +105,7 @@ impl View {
 
     /// Returns the members whose memory is not in the other view.
     fn without(&self, other: &View) -> Vec<&Member> {
-        let ids: HashSet<MemoryId> = other.members.iter().filter_map(|member| member.id).collect();
+        let ids: HashSet<IncarnationId> = other.members.iter().filter_map(|member| member.id).collect();
         let has = |member: &&Member| member.id.is_some_and(|id| ids.contains(&id));
         self.members.iter().filter(|member| !has(member)).collect()
     }
@@ -163,7 +163,7 @@ mod tests {
     fn view(text: &str) -> View {
         View::new(text.split(' ').map(|member| {
             let (id, address) = member.split_once('@').unwrap();
-            let id = id.parse::<u128>().ok().map(MemoryId::from);
+            let id = id.parse::<u128>().ok().map(IncarnationId::from);
             (id, address.into())
         }))
     }
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_the_same_by_memory_or_by_address_and_never_reached_ones_may_be_any() {
+    fn nodes_are_the_same_by_incarnation_or_by_address_and_never_reached_ones_may_be_any() {
         let same = |replaced: &[&str]| Some(replaced.iter().map(|&address| address.to_owned()).collect());
         let cases = [
             ("1@a 2@b 3@c", "3@c 1@a 2@b", same(&[])),
@@ -219,7 +219,7 @@ mod tests {
             "3@[::1]:6379/2",
         ] {
             let view = View::new([
-                (Some(MemoryId::from(1)), Arc::from(text)),
+                (Some(IncarnationId::from(1)), Arc::from(text)),
                 (None, Arc::from("x y@\n%")),
             ]);
             let written = view.to_string();

@@ -7,11 +7,11 @@ use super::inspection::mark;
 use crate::node::{Agreement, Export, Fault, NodeState, StoredMark, Swap};
 use crate::options::{DONE_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::acceptor::Acceptor;
-use crate::protocol::set::incarnation::{MemoryId, Record};
+use crate::protocol::set::incarnation::{IncarnationId, Record};
 use crate::protocol::set::record::SetRecord;
 use crate::protocol::set::view::View;
 use crate::redis::pipeline::Pipeline;
-use crate::redis::scripts::lock::OTHER_MEMORY;
+use crate::redis::scripts::lock::OTHER_INCARNATION;
 use crate::redis::scripts::{CHANGE, LISTS};
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
@@ -33,7 +33,7 @@ impl ChangeScript {
             // The sender is in the pipeline.
             let _ = status.wait_for(|state| *state != NodeState::Connecting).await;
         }
-        let record = self.pipeline.connected()?.memory().clone();
+        let record = self.pipeline.connected()?.incarnation().clone();
         let arguments = match swap {
             Some(swap) if swap.memory != record.id => return Err(Fault::OtherMemory),
             Some(swap) => vec![swap.expected, swap.new],
@@ -95,10 +95,10 @@ impl ChangeScript {
         Ok(own.map(|view| view.addresses()).collect())
     }
 
-    pub(crate) async fn export(self, memory: MemoryId, from: u64) -> Result<Export, Fault> {
+    pub(crate) async fn export(self, incarnation: IncarnationId, from: u64) -> Result<Export, Fault> {
         let pattern = format!("{}*#*", literal(&self.prefix));
         let answer = self
-            .run(memory, "export", vec![from.to_string(), pattern])
+            .run(incarnation, "export", vec![from.to_string(), pattern])
             .await
             .map_err(fault::of_scan)?;
         let [next, Value::List(counters), Value::List(marks), seconds] = &answer[..] else {
@@ -129,7 +129,11 @@ impl ChangeScript {
         })
     }
 
-    pub(crate) async fn import(self, memory: MemoryId, marks: Vec<StoredMark>) -> Result<(), Fault> {
+    pub(crate) async fn import(
+        self,
+        incarnation: IncarnationId,
+        marks: Vec<StoredMark>,
+    ) -> Result<(), Fault> {
         let words = |StoredMark { key, mark, ttl }| {
             [
                 key.to_string(),
@@ -138,24 +142,24 @@ impl ChangeScript {
             ]
         };
         let arguments = marks.into_iter().flat_map(words).collect();
-        self.run(memory, "import", arguments).await.map(drop)
+        self.run(incarnation, "import", arguments).await.map(drop)
     }
 
     async fn run(
         &self,
-        memory: MemoryId,
+        incarnation: IncarnationId,
         operation: &str,
         arguments: Vec<String>,
     ) -> Result<Vec<Value>, Fault> {
         let keys = [self.key(RECORD_SUFFIX), self.key(VIEWS_SUFFIX)];
-        let arguments = [vec![Record::stamp(memory), operation.to_owned()], arguments].concat();
+        let arguments = [vec![Record::stamp(incarnation), operation.to_owned()], arguments].concat();
         match self
             .pipeline
             .ask_one(resp::eval(CHANGE, &keys, &arguments))
             .await?
         {
             Value::List(answer) => Ok(answer),
-            Value::Integer(OTHER_MEMORY) => Err(Fault::OtherMemory),
+            Value::Integer(OTHER_INCARNATION) => Err(Fault::OtherMemory),
             _ => Err(nonsense()),
         }
     }

@@ -221,7 +221,7 @@ fn parse(description: &str) -> Option<Described> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::set::incarnation::MemoryId;
+    use crate::protocol::set::incarnation::IncarnationId;
 
     #[test]
     fn lists_differ_by_what_is_known_of_their_nodes() {
@@ -229,7 +229,7 @@ mod tests {
             let view = |text: &&str| {
                 let members = text.split(' ').map(|member| {
                     let (id, address) = member.split_once('@').unwrap();
-                    (id.parse::<u128>().ok().map(MemoryId::from), address.into())
+                    (id.parse::<u128>().ok().map(IncarnationId::from), address.into())
                 });
                 View::new(members)
             };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::protocol::set::restart_guard::{Window, look_period};
+use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 
 /// A client with a longer window of its own takes its registration back at its end. The others share one for each list.
 const LONGEST_SHARED: Duration = Duration::from_secs(300);
@@ -38,8 +38,8 @@ pub(crate) struct Rules {
 
 impl Rules {
     /// Returns the longest time between two looks (P), on nodes that may store a window.
-    pub(crate) fn look_period(&self, stored: Option<Window>) -> Duration {
-        look_period(stored.map_or(self.window, |stored| stored.longest))
+    pub(crate) fn heartbeat_period(&self, stored: Option<Window>) -> Duration {
+        heartbeat_period(stored.map_or(self.window, |stored| stored.longest))
     }
 
     /// Returns how long a lease of this client may live (W).

@@ -24,13 +24,13 @@ use super::pipeline::Pipeline;
 use crate::node::{Fault, ListConflict, NodeSet, NodeState, Swap};
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
-use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::record::SetRecord;
 use crate::protocol::set::restart_guard::{Guard, Window};
 use crate::protocol::set::view::View;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
-use decide::{Beginning, LookAnswer, Membership};
+use decide::{Beginning, HeartbeatAnswer, Membership};
 use register::{Act, Registered, Registrar, Registration, date_back};
 
 /// How long the first registration waits for other nodes after the first one has connected.
@@ -40,7 +40,7 @@ const SHORTEST_ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
 const MOST_TRIES: u32 = 4;
 
 /// The nodes of one set, and the registration of this client on them.
-pub(super) struct Members {
+pub(super) struct Heartbeat {
     roster: Mutex<Arc<Roster>>,
     registrar: Registrar,
     rules: Rules,
@@ -51,14 +51,14 @@ pub(super) struct Members {
     closed: CancellationToken,
     changed: Notify,
     /// Held during a look, so that none registers behind the client's leave.
-    looking: tokio::sync::Mutex<()>,
+    beating: tokio::sync::Mutex<()>,
     membership: Mutex<Membership>,
 }
 
 /// The nodes that the client is connected to under one view.
 #[derive(Default)]
 pub(super) struct Roster {
-    pub(super) nodes: Vec<Member>,
+    pub(super) nodes: Vec<Participant>,
     /// `None` if they are the client's own list.
     pub(super) agreed: Option<Arc<AgreedView>>,
     /// Set if the client does not know some of the members, and so takes no new locks (N13).
@@ -66,12 +66,12 @@ pub(super) struct Roster {
 }
 
 #[derive(Clone)]
-pub(super) struct Member {
+pub(super) struct Participant {
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) pipeline: Arc<Pipeline>,
 }
 
-impl Member {
+impl Participant {
     fn address(&self) -> &Arc<str> {
         &self.endpoint.name
     }
@@ -84,10 +84,10 @@ impl Member {
     }
 }
 
-impl Members {
-    pub(super) fn new(settings: &Settings, clock: Clock, closed: CancellationToken) -> Members {
+impl Heartbeat {
+    pub(super) fn new(settings: &Settings, clock: Clock, closed: CancellationToken) -> Heartbeat {
         let membership = Mutex::new(Membership::new(settings.rules));
-        Members {
+        Heartbeat {
             roster: Mutex::default(),
             registrar: Registrar::new(&settings.prefix, settings.client.clone()),
             rules: settings.rules,
@@ -95,7 +95,7 @@ impl Members {
             clock,
             closed,
             changed: Notify::new(),
-            looking: tokio::sync::Mutex::default(),
+            beating: tokio::sync::Mutex::default(),
             membership,
         }
     }
@@ -123,7 +123,7 @@ impl Members {
     }
 
     fn period(&self) -> Duration {
-        self.rules.look_period(self.stored())
+        self.rules.heartbeat_period(self.stored())
     }
 
     /// Returns whether the client has a registration of its own that no lease needs.
@@ -133,8 +133,8 @@ impl Members {
 
     /// Takes that registration back. Where that fails, it ends by itself.
     pub(super) async fn leave(self: Arc<Self>) {
-        let (_looking, roster) = (self.looking.lock().await, self.roster());
-        let left = |node: &'_ Member| {
+        let (_beating, roster) = (self.beating.lock().await, self.roster());
+        let left = |node: &'_ Participant| {
             let (this, pipeline) = (&self, node.pipeline.clone());
             async move { timeout(this.answer_timeout(), this.registrar.leave(&pipeline)).await }
         };
@@ -142,25 +142,33 @@ impl Members {
     }
 
     /// Stores the set's window on one node.
-    pub(super) async fn store_window(self: Arc<Self>, node: Member, window: Window) -> Result<(), Fault> {
+    pub(super) async fn store_window(
+        self: Arc<Self>,
+        node: Participant,
+        window: Window,
+    ) -> Result<(), Fault> {
         self.edit_set_record(&node, |record| record.window = Some(window))
             .await
     }
 
     /// Dates a node's records back, so that it has been in this client's list for ever.
-    pub(super) async fn declare_new(self: Arc<Self>, node: Member) -> Result<(), Fault> {
-        let known = |node: &Member| (node.pipeline.memory(), node.address().clone());
+    pub(super) async fn declare_new(self: Arc<Self>, node: Participant) -> Result<(), Fault> {
+        let known = |node: &Participant| (node.pipeline.incarnation(), node.address().clone());
         let view = View::new(self.roster().nodes.iter().map(known));
         self.edit_set_record(&node, |record| record.found(view.clone()))
             .await?;
         date_back(&node.pipeline, &node.endpoint.prefix).await
     }
 
-    async fn edit_set_record(&self, node: &Member, edit: impl Fn(&mut SetRecord)) -> Result<(), Fault> {
+    async fn edit_set_record(&self, node: &Participant, edit: impl Fn(&mut SetRecord)) -> Result<(), Fault> {
         let link = node.pipeline.connected()?;
-        let look = self.registration(Act::Look, &View::new([]));
+        let reading = self.registration(Act::Read, &View::new([]));
         for _ in 0..MOST_TRIES {
-            let seen = self.registrar.register(&node.pipeline, &link, &look).await?.node;
+            let seen = self
+                .registrar
+                .register(&node.pipeline, &link, &reading)
+                .await?
+                .node;
             let mut new = seen.counted();
             edit(&mut new);
             if self
@@ -183,12 +191,12 @@ impl Members {
         let mut jumps = self.clock.jumps().count();
         loop {
             let started = Instant::now();
-            let looking = self.looking.lock().await;
+            let beating = self.beating.lock().await;
             // After a shutdown, leases go on, and other clients must still know of this one.
             let is_needed = !self.closed.is_cancelled() || self.clock.has_leases();
             let was_overtaken = is_needed && self.register(&set).await;
-            drop(looking);
-            let measure = |node: &Member| node.pipeline.measure(self.rules.guard(self.stored()));
+            drop(beating);
+            let measure = |node: &Participant| node.pipeline.measure(self.rules.guard(self.stored()));
             self.roster().nodes.iter().for_each(measure);
             // Two to four times in a period, so that one look may fail or take long.
             let mut pause = self.period().mul_f64(0.25 + fastrand::f64() / 4.0);
@@ -212,7 +220,7 @@ impl Members {
 
     /// Waits until each node has connected or failed to, but not longer than `GATHER` after the first has.
     async fn gather(&self) {
-        let settled = |Member { pipeline, .. }: &Member| {
+        let settled = |Participant { pipeline, .. }: &Participant| {
             pipeline.link().is_some() || matches!(*pipeline.status().borrow(), NodeState::Down(_))
         };
         let mut end = None;
@@ -250,8 +258,11 @@ impl Members {
             .enumerate()
             .filter_map(|(number, node)| Some((number, node.pipeline.link()?)))
             .collect();
-        let connected: Vec<(usize, MemoryId)> =
-            Vec::from_iter(links.iter().map(|(number, link)| (*number, link.memory().id)));
+        let connected: Vec<(usize, IncarnationId)> = Vec::from_iter(
+            links
+                .iter()
+                .map(|(number, link)| (*number, link.incarnation().id)),
+        );
         let Beginning {
             view,
             is_new,
@@ -259,7 +270,7 @@ impl Members {
         } = lock(&self.membership).begin(started, connected.iter().copied());
         let registers = self.rules.participation.registers();
         // A new client reads the other lists first, so that its own does not get in the way of clients that hold locks.
-        let mut act = if is_new || !registers { Act::Look } else { Act::Add };
+        let mut act = if is_new || !registers { Act::Read } else { Act::Add };
         let mut asked = links.clone();
         let mut answers = Vec::new();
         for _ in 0..MOST_TRIES {
@@ -270,7 +281,7 @@ impl Members {
             answers = Vec::from_iter(join_all(asking).await.into_iter().flatten());
             let stored = answers
                 .iter()
-                .filter_map(|answer: &LookAnswer| Acceptor::decode(&answer.registered.acceptor)?.view);
+                .filter_map(|answer: &HeartbeatAnswer| Acceptor::decode(&answer.registered.acceptor)?.view);
             if let Some(set) = set.upgrade() {
                 set.learn_from(&Vec::from_iter(stored));
             }
@@ -280,7 +291,11 @@ impl Members {
                 return false;
             }
             // A node that has not answered is left for the next look.
-            asked.retain(|(number, _)| answers.iter().any(|answer: &LookAnswer| answer.number == *number));
+            asked.retain(|(number, _)| {
+                answers
+                    .iter()
+                    .any(|answer: &HeartbeatAnswer| answer.number == *number)
+            });
             let in_conflict = lock(&self.membership).judge(self.clock.now(), &view, &answers);
             let added_or_full = |registered: &Registered| registered.added || registered.is_full;
             // A registration must last as long as the window allows.
@@ -324,7 +339,7 @@ impl Members {
         let (stored, period) = (self.stored(), self.period());
         Registration {
             act,
-            lease: self.rules.longest_ttl(stored) + period,
+            lifetime: self.rules.longest_ttl(stored) + period,
             fresh: period,
             view: view.to_string(),
             compatible: lock(&self.membership).compatible(),
@@ -339,7 +354,7 @@ impl Members {
     }
 
     /// Returns whether the nodes store another window than before.
-    fn adopt_window(&self, answers: &[LookAnswer]) -> bool {
+    fn adopt_window(&self, answers: &[HeartbeatAnswer]) -> bool {
         let stored = lock(&self.membership).adopt_window(answers);
         let is_new = self
             .window
@@ -365,14 +380,14 @@ impl Members {
         roster: &Roster,
         links: &[(usize, Arc<Link>)],
         view: &View,
-        answers: &mut [LookAnswer],
+        answers: &mut [HeartbeatAnswer],
     ) {
         if self.rules.participation == Participation::Alone {
             return;
         }
-        let look = self.registration(Act::Look, view);
+        let reading = self.registration(Act::Read, view);
         // Returns `Some` if another client was faster. The answer then has that client's record.
-        let swap = async |answer: &mut LookAnswer, new: SetRecord| {
+        let swap = async |answer: &mut HeartbeatAnswer, new: SetRecord| {
             let (pipeline, node) = (&roster.nodes[answer.number].pipeline, &mut answer.registered.node);
             let (_, link) = links.iter().find(|(number, _)| *number == answer.number)?;
             let read = node.set_record.as_ref();
@@ -380,7 +395,7 @@ impl Members {
                 node.set_record = Some(new);
                 return None;
             }
-            *node = self.registrar.register(pipeline, link, &look).await.ok()?.node;
+            *node = self.registrar.register(pipeline, link, &reading).await.ok()?.node;
             Some(())
         };
         for _ in 0..MOST_TRIES {
@@ -396,11 +411,11 @@ impl Members {
     }
 
     /// Logs once that the guard leaves a node out. `left_out` reports it from then on.
-    fn tell_of_guard(&self, node: &Member, guard: &Guard) {
+    fn tell_of_guard(&self, node: &Participant, guard: &Guard) {
         if let Some(link) = node.pipeline.link()
             && let Some(fault) = link.too_early(guard, self.rules.guard(self.stored()))
         {
-            let event = format!("{} {}", link.run_id(), link.memory().id);
+            let event = format!("{} {}", link.run_id(), link.incarnation().id);
             if node.endpoint.is_news(event) {
                 tracing::warn!(target: "quorlock::guard", node = &**node.address(), "{fault}");
             }
@@ -408,13 +423,13 @@ impl Members {
     }
 
     /// Installs the view on a node that has missed it, or has lost it (N5). After a failure, the next look tries again.
-    async fn install(&self, view: &Arc<AgreedView>, node: &Member, answer: &LookAnswer) {
+    async fn install(&self, view: &Arc<AgreedView>, node: &Participant, answer: &HeartbeatAnswer) {
         let expected = answer.registered.acceptor.clone();
         let Some(new) = Acceptor::decode(&expected).and_then(|acceptor| acceptor.install(view)) else {
             return;
         };
         let swap = Swap {
-            memory: answer.memory,
+            memory: answer.incarnation,
             expected,
             new: new.encode(),
         };
@@ -442,7 +457,7 @@ impl Members {
         link: &Arc<Link>,
         registration: &Registration,
         was_stopped: bool,
-    ) -> Option<LookAnswer> {
+    ) -> Option<HeartbeatAnswer> {
         let node = &roster.nodes[number];
         let asked = async {
             if was_stopped && !node.endpoint.addresses.still_leads_to(link.peer()).await {
@@ -453,12 +468,12 @@ impl Members {
             match self.registrar.register(&node.pipeline, link, registration).await {
                 // A node at its memory limit grants no locks to other clients either. Leases go on.
                 Err(Fault::OutOfMemory) => {
-                    let look = Registration {
-                        act: Act::Look,
+                    let read = Registration {
+                        act: Act::Read,
                         ..registration.clone()
                     };
-                    let looked = self.registrar.register(&node.pipeline, link, &look).await;
-                    looked.map(|registered| Registered {
+                    let answer = self.registrar.register(&node.pipeline, link, &read).await;
+                    answer.map(|registered| Registered {
                         is_full: true,
                         ..registered
                     })
@@ -477,39 +492,39 @@ impl Members {
                 return None;
             }
         };
-        if link.memory().is_from_after(registered.node.now) {
+        if link.incarnation().is_from_after(registered.node.now) {
             tracing::info!(
                 node = &**node.address(),
                 "clock was put back to before the node's record was made: the node counts as new"
             );
-            link.reject_memory();
+            link.reject_incarnation();
             return None;
         }
-        let memory = link.memory().id;
+        let incarnation = link.incarnation().id;
         // An operator may shorten a registration of the client's own, and a stored window any.
         let stored = registered
             .node
             .set_record
             .as_ref()
             .and_then(|record| record.window);
-        let lease = match registration.is_own {
+        let lifetime = match registration.is_own {
             true => Duration::ZERO,
-            false => stored.map_or(registration.lease, |stored| {
-                stored.shortest.min(registration.lease)
+            false => stored.map_or(registration.lifetime, |stored| {
+                stored.shortest.min(registration.lifetime)
             }),
         };
-        if !lock(&self.membership).remembers(number, memory, &registered, lease) {
+        if !lock(&self.membership).remembers(number, incarnation, &registered, lifetime) {
             tracing::warn!(
                 node = &**node.address(),
                 "put back to an older state, or replaced by a copy: may have forgotten locks, so it counts as new"
             );
-            link.reject_memory();
+            link.reject_incarnation();
             return None;
         }
-        node.endpoint.record_use(memory);
-        Some(LookAnswer {
+        node.endpoint.record_use(incarnation);
+        Some(HeartbeatAnswer {
             number,
-            memory,
+            incarnation,
             registered,
         })
     }

@@ -13,7 +13,7 @@ use crate::redis::link::Link;
 use crate::redis::pipeline::Pipeline;
 use crate::redis::probe::info::Info;
 use crate::redis::probe::settings::eviction_policy;
-use crate::redis::scripts::lock::OTHER_MEMORY;
+use crate::redis::scripts::lock::OTHER_INCARNATION;
 use crate::redis::scripts::{RECORD, SHORTEN, SWAP, VIEWS, client_info};
 use crate::redis::wire::fault::unknown_format;
 use crate::redis::wire::resp::{self, Value};
@@ -23,7 +23,7 @@ use crate::redis::wire::resp::{self, Value};
 pub(crate) struct Registration {
     pub(crate) act: Act,
     /// How long the list counts as in use.
-    pub(crate) lease: Duration,
+    pub(crate) lifetime: Duration,
     /// How long this client may take locks without another look.
     pub(crate) fresh: Duration,
     /// This client's list, in its written form.
@@ -40,7 +40,7 @@ pub(crate) struct Registration {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Act {
-    Look,
+    Read,
     /// Adds the list, unless an unknown list is there.
     Add,
     /// Adds the list whatever is there: leases are held.
@@ -106,7 +106,7 @@ impl Registrar {
             self.set_key.clone(),
         ];
         let act = match registration.act {
-            Act::Look => "look",
+            Act::Read => "look",
             Act::Add => "add",
             Act::Keep => "keep",
         };
@@ -118,9 +118,9 @@ impl Registrar {
             who += &format!("&own={}", self.id);
         }
         let mut args = vec![
-            Record::stamp(link.memory().id),
+            Record::stamp(link.incarnation().id),
             act.to_owned(),
-            registration.lease.as_millis().to_string(),
+            registration.lifetime.as_millis().to_string(),
             registration.view.clone(),
             who,
             registration.fresh.as_millis().to_string(),
@@ -132,10 +132,10 @@ impl Registrar {
         let info = Info::read(info.as_str().unwrap_or_default());
         link.check_process(&info)?;
         let answer = replies.next().unwrap_or(Value::Nil);
-        if answer == Value::Integer(OTHER_MEMORY) {
+        if answer == Value::Integer(OTHER_INCARNATION) {
             return Err(Fault::OtherMemory);
         }
-        let registered = self.read(answer, link.memory(), &info)?;
+        let registered = self.read(answer, link.incarnation(), &info)?;
         match Acceptor::decode(&registered.acceptor) {
             Some(_) => Ok(registered),
             // It may tell of a change of the set.
@@ -238,7 +238,10 @@ pub(crate) async fn shorten(
 /// Gives the record of the present connection a beginning so long ago that no guard counts from it, and has the node probed again.
 pub(crate) async fn date_back(pipeline: &Pipeline, prefix: &str) -> Result<(), Fault> {
     let link = pipeline.connected()?;
-    let args = [link.memory().to_string(), link.memory().dated_back().to_string()];
+    let args = [
+        link.incarnation().to_string(),
+        link.incarnation().dated_back().to_string(),
+    ];
     let command = resp::eval(RECORD, &[format!("{prefix}{RECORD_SUFFIX}")], &args);
     let is_written = match pipeline.ask_one(command).await? {
         Value::List(parts) => parts.first().and_then(Value::as_str) == Some(&args[1]),

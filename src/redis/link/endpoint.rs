@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::time::ServerTime;
-use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::rules::Rules;
@@ -33,9 +33,9 @@ pub(crate) struct Endpoint {
     /// The guard window that the nodes store.
     pub(crate) window: watch::Receiver<Option<Window>>,
     /// The memory in this node's record, if its data or its clock was put back. The node then gets a new memory.
-    pub(crate) rejected_memory: Arc<Mutex<Option<MemoryId>>>,
+    pub(crate) rejected_incarnation: Arc<Mutex<Option<IncarnationId>>>,
     /// The memory that this client used last at the address, and its last look at it, in microseconds of our clock.
-    pub(crate) last_used: Mutex<Option<(MemoryId, i64)>>,
+    pub(crate) last_used: Mutex<Option<(IncarnationId, i64)>>,
     /// The name of the connections, in the server's list of clients.
     pub(crate) client_name: Arc<str>,
     /// Warnings that were logged already. Each is logged once, and not with every connection.
@@ -44,22 +44,24 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     /// Returns the longest time between two looks of a client at addresses and records (P in the design).
-    pub(crate) fn look_period(&self) -> Duration {
-        self.rules.look_period(*self.window.borrow())
+    pub(crate) fn heartbeat_period(&self) -> Duration {
+        self.rules.heartbeat_period(*self.window.borrow())
     }
 
     /// Records that this client has just looked at the memory.
-    pub(crate) fn record_use(&self, memory: MemoryId) {
-        *lock(&self.last_used) = Some((memory, self.time.now()));
+    pub(crate) fn record_use(&self, incarnation: IncarnationId) {
+        *lock(&self.last_used) = Some((incarnation, self.time.now()));
     }
 
     /// Returns whether the record of `memory` is older, by more than a look period, than the last look at the memory used before
     /// it. Then the address has led back to an earlier server. The guard of its memory began too early: the other server has
     /// granted locks since. `age` and `now` are in microseconds.
-    pub(crate) fn is_outdated(&self, memory: MemoryId, age: i64, now: i64) -> bool {
-        let period = i64::try_from(self.look_period().as_micros()).unwrap_or(i64::MAX);
+    pub(crate) fn is_outdated(&self, incarnation: IncarnationId, age: i64, now: i64) -> bool {
+        let period = i64::try_from(self.heartbeat_period().as_micros()).unwrap_or(i64::MAX);
         let last = *lock(&self.last_used);
-        last.is_some_and(|(used, at)| used != memory && age > now.saturating_sub(at).saturating_add(period))
+        last.is_some_and(|(used, at)| {
+            used != incarnation && age > now.saturating_sub(at).saturating_add(period)
+        })
     }
 
     /// Lets another node of this client lead to the same server.

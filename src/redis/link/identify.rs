@@ -3,9 +3,9 @@
 use super::endpoint::Endpoint;
 use crate::node::{Fault, Unfit};
 use crate::options::RECORD_SUFFIX;
-use crate::protocol::set::incarnation::{Finding, MemoryId, Process, Record};
+use crate::protocol::set::incarnation::{Continuity, IncarnationId, Process, Record};
 use crate::redis::probe::info::Info;
-use crate::redis::probe::{finding, settings};
+use crate::redis::probe::{finding::Finding, settings};
 use crate::redis::scripts::RECORD;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
@@ -18,7 +18,7 @@ const MOST_TRIES: u32 = 8;
 pub(crate) struct Identity {
     pub(crate) record: Record,
     /// Why the server may lose what it has acknowledged. `None` if it keeps everything.
-    pub(crate) shortcoming: Option<finding::Finding>,
+    pub(crate) shortcoming: Option<Finding>,
     /// Our times before and after the node's clock was read, and its reading.
     pub(crate) time: (i64, i64, i64),
 }
@@ -35,7 +35,7 @@ pub(crate) async fn identify(
     let (durability, shortcoming) = settings::durability(info, &fsync_settings(setup).await);
     let new = || {
         Record::new(
-            MemoryId::from(uuid::Uuid::new_v4().as_u128()),
+            IncarnationId::from(uuid::Uuid::new_v4().as_u128()),
             0,
             process.clone(),
             durability,
@@ -52,8 +52,8 @@ pub(crate) async fn identify(
                 }));
             }
         };
-        let finding = found.as_ref().map_or(Finding::New, |record| {
-            let is_rejected = *lock(&endpoint.rejected_memory) == Some(record.id);
+        let finding = found.as_ref().map_or(Continuity::New, |record| {
+            let is_rejected = *lock(&endpoint.rejected_incarnation) == Some(record.id);
             let is_copy = endpoint
                 .run_ids
                 .is_taken(endpoint.number, &process.run_id, record.id);
@@ -61,21 +61,21 @@ pub(crate) async fn identify(
             let is_outdated = endpoint.is_outdated(record.id, age, seen.time.1);
             // A guard that counts from a time in the future could last for ever.
             match is_rejected || is_copy || is_outdated || record.is_from_after(seen.time.2) {
-                true => Finding::New,
+                true => Continuity::New,
                 false => record.judge(process, durability),
             }
         });
         let mut args = vec![seen.record.clone()];
         match finding {
-            Finding::Same => {
+            Continuity::Same => {
                 return Ok(Identity {
                     record: found.unwrap_or_else(new),
                     shortcoming,
                     time: seen.time,
                 });
             }
-            Finding::Renamed(record) => args.push(record.to_string()),
-            Finding::Resumed(record) => {
+            Continuity::Renamed(record) => args.push(record.to_string()),
+            Continuity::Resumed(record) => {
                 let (head, tail) = record.around_since();
                 args.extend([head, tail]);
                 tracing::debug!(
@@ -83,7 +83,7 @@ pub(crate) async fn identify(
                     "restarted with its data: confirms leases, and gives new locks after the guard"
                 );
             }
-            Finding::New => {
+            Continuity::New => {
                 let (head, tail) = new().around_since();
                 args.extend([head, tail]);
                 tracing::info!(

@@ -27,7 +27,7 @@ use super::wire::fault;
 use super::wire::resp::{self, Value};
 use super::wire::socket::{Reader, Setup, Writer};
 use crate::node::{Fault, Reply};
-use crate::protocol::set::incarnation::{MemoryId, Process, Record};
+use crate::protocol::set::incarnation::{IncarnationId, Process, Record};
 use crate::protocol::set::restart_guard::Guard;
 use crate::sys::mutex::lock;
 use endpoint::Endpoint;
@@ -42,7 +42,7 @@ pub(super) struct Link {
     time: Arc<ServerTime>,
     /// Our times before and after the server's clock was read, and its reading. `None` if the clock is known already.
     first_time: Option<(i64, i64, i64)>,
-    rejected_memory: Arc<Mutex<Option<MemoryId>>>,
+    rejected_incarnation: Arc<Mutex<Option<IncarnationId>>>,
     process: Process,
     target: Target,
     warnings: Vec<String>,
@@ -114,7 +114,7 @@ impl Link {
             digest: self.digest.clone(),
             time: self.time.clone(),
             first_time: None,
-            rejected_memory: self.rejected_memory.clone(),
+            rejected_incarnation: self.rejected_incarnation.clone(),
             process: self.process.clone(),
             target: self.target.clone(),
             warnings: self.warnings.clone(),
@@ -170,7 +170,7 @@ impl Link {
             digest,
             time: endpoint.time.clone(),
             first_time: Some(time),
-            rejected_memory: endpoint.rejected_memory.clone(),
+            rejected_incarnation: endpoint.rejected_incarnation.clone(),
             process,
             target,
             warnings: findings.iter().map(Finding::to_string).collect(),
@@ -193,10 +193,10 @@ impl Link {
             endpoint.number,
             &endpoint.name,
             &self.process.run_id,
-            self.memory().id,
+            self.incarnation().id,
         );
         entered.map_err(Fault::Unfit)?;
-        endpoint.record_use(self.memory().id);
+        endpoint.record_use(self.incarnation().id);
         let Some((sent, received, time)) = self.first_time else {
             return Ok(());
         };
@@ -221,7 +221,7 @@ impl Link {
     }
 
     /// Returns the record of the memory that the connection leads to.
-    pub(super) fn memory(&self) -> &Record {
+    pub(super) fn incarnation(&self) -> &Record {
         &self.target.record
     }
 
@@ -229,7 +229,7 @@ impl Link {
     pub(super) fn too_early(&self, guard: &Guard, own: Option<Duration>) -> Option<Fault> {
         let now = i64::try_from(self.time.estimate()?).unwrap_or(i64::MAX);
         self.target
-            .too_early(guard, guard.locks_from(self.memory(), own), now)
+            .too_early(guard, guard.locks_from(self.incarnation(), own), now)
     }
 
     /// Appends a call of the script: by its digest, or by its text if `by_text` is set or the digest is unknown.
@@ -308,8 +308,8 @@ impl Link {
     }
 
     /// Rejects the memory in the server's record: its data or its clock was put back. The next probe gives it a new memory.
-    pub(super) fn reject_memory(&self) {
-        *lock(&self.rejected_memory) = Some(self.memory().id);
+    pub(super) fn reject_incarnation(&self) {
+        *lock(&self.rejected_incarnation) = Some(self.incarnation().id);
         self.changed.cancel();
     }
 

@@ -13,7 +13,7 @@ use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::restart_guard::Window;
 use crate::redis::config::node_config::{AddressBook, NodeConfig};
 use crate::redis::config::settings::Settings;
-use crate::redis::heartbeat::{Members, Roster};
+use crate::redis::heartbeat::{Heartbeat, Roster};
 use crate::redis::link::endpoint::Endpoint;
 use crate::redis::link::time::ServerTime;
 use crate::redis::probe::RunIds;
@@ -30,7 +30,7 @@ pub(crate) struct RedisConnector {
     runtime: Handle,
     clock: Clock,
     run_ids: Arc<RunIds>,
-    members: Arc<Members>,
+    heartbeat: Arc<Heartbeat>,
     connected: Mutex<Vec<Arc<RedisNode>>>,
     /// How many nodes were made so far.
     made: AtomicUsize,
@@ -48,7 +48,7 @@ impl RedisConnector {
     ) -> RedisConnector {
         let stop = CancellationToken::new();
         RedisConnector {
-            members: Arc::new(Members::new(&settings, clock.clone(), closed)),
+            heartbeat: Arc::new(Heartbeat::new(&settings, clock.clone(), closed)),
             book,
             settings,
             runtime: runtime.clone(),
@@ -61,10 +61,10 @@ impl RedisConnector {
     }
 
     /// Starts to look at the connected nodes (M3). Views that they have installed go to `set`.
-    pub(crate) fn start_looks(&self, set: Weak<NodeSet>) {
-        let looks = self.members.clone().keep(set);
+    pub(crate) fn start_heartbeats(&self, set: Weak<NodeSet>) {
+        let heartbeats = self.heartbeat.clone().keep(set);
         self.runtime
-            .spawn(self.stop.0.clone().run_until_cancelled_owned(looks));
+            .spawn(self.stop.0.clone().run_until_cancelled_owned(heartbeats));
     }
 
     pub(crate) fn connected(&self) -> Vec<Arc<RedisNode>> {
@@ -85,8 +85,8 @@ impl RedisConnector {
             patience: Patience::new(settings.timeout),
             announcement_patience: Patience::new(settings.timeout),
             rules: settings.rules,
-            window: self.members.window.subscribe(),
-            rejected_memory: Arc::default(),
+            window: self.heartbeat.window.subscribe(),
+            rejected_incarnation: Arc::default(),
             last_used: Default::default(),
             client_name: client_info::connection_name(&settings.client).into(),
             warned: Mutex::default(),
@@ -104,13 +104,17 @@ impl Connector for RedisConnector {
             let known = connected.iter().find(|node| node.name() == address).cloned();
             known.or_else(|| {
                 let endpoint = self.endpoint(self.book.find(address)?);
-                Some(Arc::new(RedisNode::start(endpoint, &self.members, &self.runtime)))
+                Some(Arc::new(RedisNode::start(
+                    endpoint,
+                    &self.heartbeat,
+                    &self.runtime,
+                )))
             })
         };
         *connected = addresses.iter().filter_map(node_at).collect();
         let is_outdated = connected.len() < addresses.len() && view.target.is_none();
-        self.members.set_roster(Roster {
-            nodes: connected.iter().map(|node| node.member.clone()).collect(),
+        self.heartbeat.set_roster(Roster {
+            nodes: connected.iter().map(|node| node.participant.clone()).collect(),
             agreed: Some(view.clone()).filter(|view| view.version() > 0),
             conflict: is_outdated.then(|| ListConflict::with_agreed(&self.book.own_list(), view)),
         });
@@ -121,13 +125,17 @@ impl Connector for RedisConnector {
     }
 
     fn window(&self) -> Option<Window> {
-        *self.members.window.borrow()
+        *self.heartbeat.window.borrow()
     }
 
     fn leave(&self) -> BoxFuture<'static, ()> {
-        match self.members.has_to_leave() {
+        match self.heartbeat.has_to_leave() {
             // The caller may be on a runtime without timers.
-            true => self.runtime.spawn(self.members.clone().leave()).map(drop).boxed(),
+            true => self
+                .runtime
+                .spawn(self.heartbeat.clone().leave())
+                .map(drop)
+                .boxed(),
             false => ready(()).boxed(),
         }
     }

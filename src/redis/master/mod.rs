@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::admin::{inspection, write_probe};
-use super::heartbeat::{Member, Members, register};
+use super::heartbeat::{Heartbeat, Participant, register};
 use super::link::endpoint::Endpoint;
 use super::pipeline::Pipeline;
 use super::pubsub::announcements::Announcements;
@@ -25,14 +25,14 @@ use crate::node::{
     Action, Agreement, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener, Listening, Node,
     NodeState, Reply, Request, StoredMark, Swap,
 };
-use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
 use replicas::Replicas;
 
 /// A Redis or Valkey master. It is kept connected in the background until it is retired or dropped.
 pub(crate) struct RedisNode {
-    pub(super) member: Member,
-    members: Arc<Members>,
+    pub(super) participant: Participant,
+    heartbeat: Arc<Heartbeat>,
     announcements: Announcements,
     /// `None` if votes count without replicas.
     replicas: Option<Replicas>,
@@ -41,27 +41,27 @@ pub(crate) struct RedisNode {
 }
 
 impl RedisNode {
-    pub(super) fn start(endpoint: Endpoint, members: &Arc<Members>, runtime: &Handle) -> RedisNode {
+    pub(super) fn start(endpoint: Endpoint, heartbeat: &Arc<Heartbeat>, runtime: &Handle) -> RedisNode {
         let (pipeline, endpoint) = (Arc::new(Pipeline::new(endpoint.time.clone())), Arc::new(endpoint));
         let retired = CancellationToken::new();
         let stop = retired.child_token();
-        let kept = reconnect::keep_connected(endpoint.clone(), pipeline.clone(), members.clone());
+        let kept = reconnect::keep_connected(endpoint.clone(), pipeline.clone(), heartbeat.clone());
         let replicas = endpoint.node.acknowledgement.map(|wanted| {
             let (replicas, worker) = Replicas::new(endpoint.clone(), wanted);
             runtime.spawn(stop.clone().run_until_cancelled_owned(worker));
             replicas
         });
         let (announcements, heard) = Announcements::new(endpoint.clone(), pipeline.clone());
-        let member = Member { endpoint, pipeline };
-        let ended = Ended(member.clone(), retired.clone());
+        let participant = Participant { endpoint, pipeline };
+        let ended = Ended(participant.clone(), retired.clone());
         runtime.spawn(stop.clone().run_until_cancelled_owned(async move {
             let _ended = ended;
             kept.await;
         }));
         runtime.spawn(stop.clone().run_until_cancelled_owned(heard));
         RedisNode {
-            member,
-            members: members.clone(),
+            participant,
+            heartbeat: heartbeat.clone(),
             announcements,
             replicas,
             retired,
@@ -72,21 +72,21 @@ impl RedisNode {
     /// Closes the connections for good, although rounds and leases of earlier views may still refer to the node.
     pub(super) fn retire(&self) {
         self.retired.cancel();
-        self.member.endpoint.forget_server();
+        self.participant.endpoint.forget_server();
     }
 
     /// Returns a receiver of the node's state and its changes.
     pub(crate) fn watch(&self) -> watch::Receiver<NodeState> {
-        self.member.pipeline.status().subscribe()
+        self.participant.pipeline.status().subscribe()
     }
 }
 
 /// Takes the pipeline down when the task that keeps it connected ends: the node was retired or dropped, or its runtime has ended.
-struct Ended(Member, CancellationToken);
+struct Ended(Participant, CancellationToken);
 
 impl Drop for Ended {
     fn drop(&mut self) {
-        let Ended(Member { endpoint, pipeline }, retired) = self;
+        let Ended(Participant { endpoint, pipeline }, retired) = self;
         pipeline.set_returning(false);
         // Once more: on another thread, the task may have connected while the node was retired.
         endpoint.forget_server();
@@ -101,37 +101,37 @@ impl Drop for Ended {
 
 impl Node for RedisNode {
     fn name(&self) -> &Arc<str> {
-        &self.member.endpoint.name
+        &self.participant.endpoint.name
     }
 
     fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>> {
-        if matches!(request.action, Action::Acquire { .. }) && self.members.only_observes() {
+        if matches!(request.action, Action::Acquire { .. }) && self.heartbeat.only_observes() {
             let fault = Fault::Disconnected {
                 reason: "connected only to observe: takes no locks".into(),
             };
             return std::future::ready(Err(fault)).boxed();
         }
         let Some(replicas) = self.replicas.clone() else {
-            return self.member.pipeline.call(request, budget);
+            return self.participant.pipeline.call(request, budget);
         };
         replicas
             .confirm(
-                self.member.pipeline.link(),
-                self.member.pipeline.call(request, budget),
+                self.participant.pipeline.link(),
+                self.participant.pipeline.call(request, budget),
             )
             .boxed()
     }
 
     fn batch(&self) -> Option<Box<dyn Send + '_>> {
-        Some(Box::new(self.member.pipeline.batch()))
+        Some(Box::new(self.participant.pipeline.batch()))
     }
 
     fn connection(&self) -> Option<u64> {
-        Some(self.member.pipeline.connection())
+        Some(self.participant.pipeline.connection())
     }
 
     fn epoch(&self) -> u64 {
-        self.member.pipeline.epoch()
+        self.participant.pipeline.epoch()
     }
 
     fn listen(&self, key: &Arc<str>, listener: Listener) -> Option<Listening> {
@@ -144,98 +144,111 @@ impl Node for RedisNode {
     }
 
     fn clock(&self) -> Option<u64> {
-        self.member.pipeline.clock()
+        self.participant.pipeline.clock()
     }
 
     fn late_by(&self) -> Option<Duration> {
-        self.member.pipeline.time().late_by()
+        self.participant.pipeline.time().late_by()
     }
 
     fn clock_advanced(&self) -> Duration {
-        self.member.pipeline.time().advanced()
+        self.participant.pipeline.time().advanced()
     }
 
     fn left_out(&self, guard: Option<Duration>) -> Option<Fault> {
-        self.member.pipeline.left_out(guard)
+        self.participant.pipeline.left_out(guard)
     }
 
     fn overdue(&self) -> Option<BoxFuture<'static, ()>> {
-        let pipeline = self.member.pipeline.clone();
+        let pipeline = self.participant.pipeline.clone();
         let mut changes = pipeline.status().subscribe();
-        let looked = async move { while pipeline.is_overdue() && changes.changed().await.is_ok() {} };
-        Some(looked.boxed())
+        let caught_up = async move { while pipeline.is_overdue() && changes.changed().await.is_ok() {} };
+        Some(caught_up.boxed())
     }
 
     fn client_info(&self, client: ClientId) -> BoxFuture<'static, Result<Option<ClientInfo>, Fault>> {
         let (pipeline, key) = (
-            self.member.pipeline.clone(),
-            register::client_key(&self.member.endpoint.prefix, client),
+            self.participant.pipeline.clone(),
+            register::client_key(&self.participant.endpoint.prefix, client),
         );
         let asked = async move { register::client_info(&pipeline, &key).await };
         asked.boxed()
     }
 
     fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
-        let pipeline = self.member.pipeline.clone();
+        let pipeline = self.participant.pipeline.clone();
         async move { inspection::inspect(&pipeline, &keys).await }.boxed()
     }
 
     fn delete_counter(&self, key: Arc<str>, least: u64) -> BoxFuture<'static, Result<bool, Fault>> {
-        let pipeline = self.member.pipeline.clone();
+        let pipeline = self.participant.pipeline.clone();
         async move { inspection::delete_counter(&pipeline, &key, least).await }.boxed()
     }
 
     fn scan(&self, pattern: &str, from: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
-        let (pipeline, pattern) = (self.member.pipeline.clone(), pattern.to_owned());
+        let (pipeline, pattern) = (self.participant.pipeline.clone(), pattern.to_owned());
         async move { inspection::scan(&pipeline, &pattern, from).await }.boxed()
     }
 
     fn check_write(&self) -> BoxFuture<'static, Result<Duration, Fault>> {
-        let (pipeline, prefix) = (self.member.pipeline.clone(), self.member.endpoint.prefix.clone());
+        let (pipeline, prefix) = (
+            self.participant.pipeline.clone(),
+            self.participant.endpoint.prefix.clone(),
+        );
         async move { write_probe::check(&pipeline, &prefix).await }.boxed()
     }
 
-    fn memory(&self) -> Option<MemoryId> {
-        self.member.pipeline.memory()
+    fn memory(&self) -> Option<IncarnationId> {
+        self.participant.pipeline.incarnation()
     }
 
     fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
-        self.member.change_script().agreement(swap).boxed()
+        self.participant.change_script().agreement(swap).boxed()
     }
 
     fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {
-        self.members
+        self.heartbeat
             .clone()
-            .store_window(self.member.clone(), window)
+            .store_window(self.participant.clone(), window)
             .boxed()
     }
 
     fn declare_new(&self) -> BoxFuture<'static, Result<(), Fault>> {
-        self.members.clone().declare_new(self.member.clone()).boxed()
+        self.heartbeat
+            .clone()
+            .declare_new(self.participant.clone())
+            .boxed()
     }
 
     fn shorten_registrations(&self, longest: Duration) -> BoxFuture<'static, Result<(), Fault>> {
-        let Member { endpoint, pipeline } = self.member.clone();
+        let Participant { endpoint, pipeline } = self.participant.clone();
         async move { register::shorten(&pipeline, &endpoint.prefix, longest, None).await }.boxed()
     }
 
-    fn export(&self, memory: MemoryId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
-        self.member.change_script().export(memory, from).boxed()
+    fn export(&self, incarnation: IncarnationId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
+        self.participant.change_script().export(incarnation, from).boxed()
     }
 
-    fn import(&self, memory: MemoryId, marks: Vec<StoredMark>) -> BoxFuture<'static, Result<(), Fault>> {
-        self.member.change_script().import(memory, marks).boxed()
+    fn import(
+        &self,
+        incarnation: IncarnationId,
+        marks: Vec<StoredMark>,
+    ) -> BoxFuture<'static, Result<(), Fault>> {
+        self.participant
+            .change_script()
+            .import(incarnation, marks)
+            .boxed()
     }
 
     fn status(&self) -> NodeState {
-        self.member.pipeline.status().borrow().clone()
+        self.participant.pipeline.status().borrow().clone()
     }
 }
 
 impl fmt::Debug for RedisNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RedisNode")
-            .field("name", &self.member.endpoint.name)
+            .field("name", &self.participant.endpoint.name)
             .field("state", &self.status())
             .finish()
     }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::node::Fault;
 use crate::protocol::backoff::Backoff;
 use crate::redis::config::credentials::{SHORTEST_PERIOD, renewed_after};
-use crate::redis::heartbeat::Members;
+use crate::redis::heartbeat::Heartbeat;
 use crate::redis::link::endpoint::Endpoint;
 use crate::redis::link::{Link, Opened};
 use crate::redis::pipeline::Pipeline;
@@ -36,7 +36,11 @@ const GRACE: Duration = Duration::from_millis(500);
 type Opening<'a> = Pin<Box<dyn Future<Output = Result<Opened, Fault>> + Send + 'a>>;
 
 /// Runs until dropped.
-pub(crate) async fn keep_connected(endpoint: Arc<Endpoint>, pipeline: Arc<Pipeline>, members: Arc<Members>) {
+pub(crate) async fn keep_connected(
+    endpoint: Arc<Endpoint>,
+    pipeline: Arc<Pipeline>,
+    heartbeat: Arc<Heartbeat>,
+) {
     let mut breaker = Breaker::default();
     let (mut is_out_of_reach, mut is_announced) = (false, false);
     let mut opening: Opening<'_> = Box::pin(Link::open(&endpoint, None));
@@ -46,7 +50,7 @@ pub(crate) async fn keep_connected(endpoint: Arc<Endpoint>, pipeline: Arc<Pipeli
         let (end, fault, next) = match adopted {
             Ok(opened) => {
                 is_announced = false;
-                let serving = pin!(serve(&endpoint, &pipeline, &members, opened));
+                let serving = pin!(serve(&endpoint, &pipeline, &heartbeat, opened));
                 tell_when_back(&endpoint, &mut is_out_of_reach, serving).await
             }
             Err(fault) => (End::Failed, fault, None),
@@ -59,7 +63,7 @@ pub(crate) async fn keep_connected(endpoint: Arc<Endpoint>, pipeline: Arc<Pipeli
         pipeline.down(&fault);
         // The loss is announced once: each announcement makes the client look at all nodes.
         if !is_returning && !std::mem::replace(&mut is_announced, true) {
-            members.changed();
+            heartbeat.changed();
         }
         if !std::mem::replace(&mut is_out_of_reach, true) {
             tracing::info!(node = &*endpoint.name, %fault, "node out of reach");
@@ -97,7 +101,7 @@ async fn tell_when_back<T>(
 async fn serve<'a>(
     endpoint: &'a Endpoint,
     pipeline: &Pipeline,
-    members: &Members,
+    heartbeat: &Heartbeat,
     mut opened: Opened,
 ) -> (End, Fault, Option<Opening<'a>>) {
     // Whether the previous connection answered nothing but the probe (R3).
@@ -112,7 +116,7 @@ async fn serve<'a>(
         let link = Arc::new(link);
         let since = Instant::now();
         if !pipeline.up(Arc::clone(&link), writer) {
-            members.changed();
+            heartbeat.changed();
         }
         endpoint.addresses.set_current(link.peer());
         let closed = || match link.has_served() || since.elapsed() > SLOWEST {
@@ -157,7 +161,7 @@ async fn replacement<'a>(
 ) -> Result<Opened, Option<Opening<'a>>> {
     let mut end = Instant::now();
     loop {
-        pipeline.wait_until_doubted().await;
+        pipeline.wait_until_suspect().await;
         // At most once per grace period, because a node may be slow each time.
         tokio::select! {
             () = pipeline.wait_until_trusted() => continue,
@@ -199,7 +203,7 @@ async fn follow(endpoint: &Endpoint, link: &Link) -> Opened {
     loop {
         let found = tokio::select! {
             // Half a period, so that a new server is also connected to and probed within the period.
-            found = endpoint.addresses.moved(link.peer(), endpoint.look_period() / 2) => found,
+            found = endpoint.addresses.moved(link.peer(), endpoint.heartbeat_period() / 2) => found,
             Ok(()) = window.changed() => continue,
         };
         let opened = Link::open_at(endpoint, found).await;

@@ -244,11 +244,11 @@ mod tests {
             conflict: Some(conflict()),
             ..good.clone()
         };
-        let doubted = Admission {
+        let disputed = Admission {
             in_use_until: Some(now + SECOND),
             ..good.clone()
         };
-        assert!(bad.is_worse_than(&good, now) && doubted.is_worse_than(&good, now));
+        assert!(bad.is_worse_than(&good, now) && disputed.is_worse_than(&good, now));
         assert!(
             !good.is_worse_than(&good, now)
                 && !good.is_worse_than(&bad, now)

@@ -13,9 +13,9 @@ use crate::redis::wire::resp::Value;
 
 /// A connection is doubted after half a budget of silence: another one can still answer in time (T4). This is the shortest such
 /// time, however short the budget.
-const SHORTEST_DOUBT_DELAY: Duration = Duration::from_millis(50);
+const SHORTEST_SILENCE: Duration = Duration::from_millis(50);
 /// The longest such time, however long the budget: a second connection costs little, and a lease cannot wait.
-const LONGEST_DOUBT_DELAY: Duration = Duration::from_millis(500);
+const LONGEST_SILENCE: Duration = Duration::from_millis(500);
 
 /// A request, and where its reply goes.
 pub(crate) struct PendingRequest {
@@ -55,7 +55,7 @@ impl PendingRequest {
 pub(crate) struct InFlight {
     pub(crate) sent: Instant,
     /// The connection is doubted after this long a silence (T4).
-    pub(crate) doubt_delay: Duration,
+    pub(crate) suspect_after: Duration,
     pub(crate) sent_as: Sent,
 }
 
@@ -74,7 +74,7 @@ impl InFlight {
             .unwrap_or_default();
         InFlight {
             sent,
-            doubt_delay: (budget / 2).clamp(SHORTEST_DOUBT_DELAY, LONGEST_DOUBT_DELAY),
+            suspect_after: (budget / 2).clamp(SHORTEST_SILENCE, LONGEST_SILENCE),
             sent_as: Sent::Call(call),
         }
     }
@@ -82,7 +82,7 @@ impl InFlight {
     pub(crate) fn command(reply: oneshot::Sender<Result<Value, Fault>>, sent: Instant) -> InFlight {
         InFlight {
             sent,
-            doubt_delay: LONGEST_DOUBT_DELAY,
+            suspect_after: LONGEST_SILENCE,
             sent_as: Sent::Command(reply),
         }
     }

@@ -26,7 +26,7 @@ use super::link::time::ServerTime;
 use super::wire::resp::Value;
 use super::wire::socket::{Reader, Writer};
 use crate::node::{Action, Fault, NodeState, Reply, Request};
-use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::incarnation::IncarnationId;
 use crate::sys::metrics::NodeMeter;
 use crate::sys::mutex::lock;
 use admission::Admission;
@@ -42,7 +42,7 @@ pub(crate) struct Pipeline {
     changes: AtomicU64,
     epoch: AtomicU64,
     status: watch::Sender<NodeState>,
-    doubted: watch::Sender<bool>,
+    suspect: watch::Sender<bool>,
     time: Arc<ServerTime>,
     meter: NodeMeter,
 }
@@ -54,7 +54,7 @@ impl Pipeline {
             changes: AtomicU64::new(0),
             epoch: AtomicU64::new(0),
             status: watch::Sender::new(NodeState::Connecting),
-            doubted: watch::Sender::new(false),
+            suspect: watch::Sender::new(false),
             meter: NodeMeter::new(time.node()),
             time,
         }
@@ -178,9 +178,9 @@ impl Pipeline {
             if state.watched_until.is_some() && watch.as_mut().poll(cx).is_ready() {
                 state.watched_until = None;
             }
-            match state.doubted_from() {
+            match state.suspect_from() {
                 Some(due) if due <= Instant::now() => {
-                    self.set_doubted(true);
+                    self.set_suspect(true);
                 }
                 Some(due) if state.watched_until.is_none_or(|until| due < until) => {
                     watch.as_mut().reset(due);
@@ -205,7 +205,7 @@ impl Pipeline {
             (state.heard, state.has_answered) = (Instant::now(), true);
             state.in_flight.pop_front()
         };
-        self.set_doubted(false);
+        self.set_suspect(false);
         if let Some(call) = pending.as_ref().filter(|pending| pending.is_call()) {
             self.meter.answered(call.sent.elapsed());
         }
@@ -286,30 +286,30 @@ impl Pipeline {
     }
 
     /// Completes once the connection has been silent for too long (T4).
-    pub(super) async fn wait_until_doubted(&self) {
-        self.wait_until_doubted_is(true).await;
+    pub(super) async fn wait_until_suspect(&self) {
+        self.wait_until_suspect_is(true).await;
     }
 
     /// Completes once the connection has answered after all.
     pub(super) async fn wait_until_trusted(&self) {
-        self.wait_until_doubted_is(false).await;
+        self.wait_until_suspect_is(false).await;
     }
 
-    fn set_doubted(&self, to: bool) {
-        self.doubted
-            .send_if_modified(|doubted| std::mem::replace(doubted, to) != to);
+    fn set_suspect(&self, to: bool) {
+        self.suspect
+            .send_if_modified(|suspect| std::mem::replace(suspect, to) != to);
     }
 
-    async fn wait_until_doubted_is(&self, doubted: bool) {
-        let mut changes = self.doubted.subscribe();
+    async fn wait_until_suspect_is(&self, suspect: bool) {
+        let mut changes = self.suspect.subscribe();
         // The sender is in `self`.
-        let _ = changes.wait_for(|now| *now == doubted).await;
+        let _ = changes.wait_for(|now| *now == suspect).await;
     }
 
     /// Takes a new connection, perhaps in place of another one. Requests in flight on the other one fail. The node counts as up
     /// once its memory is admitted; at once, if it was admitted before. Returns whether its votes count without a look.
     pub(super) fn up(&self, link: Arc<Link>, writer: Writer) -> bool {
-        let id = link.memory().id;
+        let id = link.incarnation().id;
         let warnings = link.warnings().to_vec();
         let (is_known, lost, unsent) = {
             let mut state = self.state();
@@ -318,7 +318,7 @@ impl Pipeline {
             (state.watched_until, state.broken) = (None, None);
             self.changes.fetch_add(1, SeqCst);
             let lost = std::mem::take(&mut state.in_flight);
-            let is_known = state.memory.replace(id) == Some(id) && state.admission.registered;
+            let is_known = state.incarnation.replace(id) == Some(id) && state.admission.registered;
             let unsent = match is_known {
                 true => VecDeque::new(),
                 false => std::mem::take(&mut state.queue),
@@ -330,7 +330,7 @@ impl Pipeline {
             state.is_returning &= !is_known;
             (is_known, lost, unsent)
         };
-        self.set_doubted(false);
+        self.set_suspect(false);
         if is_known {
             self.set_status(NodeState::Up { warnings });
         }
@@ -344,10 +344,10 @@ impl Pipeline {
     }
 
     /// Sets which votes of the node count, if the connection still leads to the memory `id`.
-    pub(super) fn admit(&self, id: MemoryId, admission: Admission) {
+    pub(super) fn admit(&self, id: IncarnationId, admission: Admission) {
         let warnings = {
             let mut state = self.state();
-            let Some(link) = state.link().filter(|link| link.memory().id == id) else {
+            let Some(link) = state.link().filter(|link| link.incarnation().id == id) else {
                 return;
             };
             let warnings = link.warnings().to_vec();
@@ -397,8 +397,8 @@ impl Pipeline {
     }
 
     /// Returns the memory that the last connection led to.
-    pub(super) fn memory(&self) -> Option<MemoryId> {
-        self.state().memory
+    pub(super) fn incarnation(&self) -> Option<IncarnationId> {
+        self.state().incarnation
     }
 
     /// Takes the connection away, if there is one. Queued requests fail with `fault`, requests in flight as lost.
@@ -411,7 +411,7 @@ impl Pipeline {
             (lost, std::mem::take(&mut state.queue), state.up.take())
         };
         drop(closed);
-        self.set_doubted(false);
+        self.set_suspect(false);
         self.set_status(NodeState::Down(fault.clone()));
         let closed = match fault {
             Fault::Protocol { .. } | Fault::NoMember => fault.clone(),
@@ -472,7 +472,7 @@ impl Pipeline {
         let gives_locks = left_out.is_none() && matches!(*self.status.borrow(), NodeState::Up { .. });
         let remaining = left_out.and_then(|fault| fault.gives_locks_in());
         self.meter
-            .record_look(gives_locks, remaining.unwrap_or_default(), self.clock());
+            .record_heartbeat(gives_locks, remaining.unwrap_or_default(), self.clock());
     }
 
     pub(super) fn status(&self) -> &watch::Sender<NodeState> {

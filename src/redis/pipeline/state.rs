@@ -11,7 +11,7 @@ use tokio_util::bytes::BytesMut;
 use super::admission::Admission;
 use super::call::{InFlight, PendingRequest};
 use crate::node::Fault;
-use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::link::Link;
 use crate::redis::wire::socket::Writer;
 
@@ -28,7 +28,7 @@ pub(super) struct State {
     /// Whether a good connection was closed, and the next one has neither failed nor been admitted.
     pub(super) is_returning: bool,
     /// The memory that the last connection led to.
-    pub(super) memory: Option<MemoryId>,
+    pub(super) incarnation: Option<IncarnationId>,
     pub(super) queue: VecDeque<PendingRequest>,
     pub(super) prune_at: usize,
     /// The number of callers that are still adding requests for one call.
@@ -55,7 +55,7 @@ impl State {
             },
             admission: Admission::pending(),
             is_returning: false,
-            memory: None,
+            incarnation: None,
             queue: VecDeque::new(),
             prune_at: LONG_QUEUE,
             open_batches: 0,
@@ -115,7 +115,7 @@ impl State {
 
     /// Adds a call or command to those in flight.
     pub(super) fn watch(&mut self, pending: InFlight) {
-        let due = pending.sent + pending.doubt_delay;
+        let due = pending.sent + pending.suspect_after;
         if self.watched_until.is_none_or(|until| due < until) {
             self.task.wake_by_ref();
         }
@@ -123,8 +123,8 @@ impl State {
     }
 
     /// Returns when the connection is doubted if no reply comes before (T4). `None` if nothing is in flight.
-    pub(super) fn doubted_from(&self) -> Option<Instant> {
-        let due = |pending: &InFlight| self.heard.max(pending.sent) + pending.doubt_delay;
+    pub(super) fn suspect_from(&self) -> Option<Instant> {
+        let due = |pending: &InFlight| self.heard.max(pending.sent) + pending.suspect_after;
         self.in_flight.iter().map(due).min()
     }
 

@@ -53,7 +53,7 @@ async fn an_acquire_that_is_sent_again_changes_the_number_of_the_connection() {
         CancellationToken::new(),
     );
     connector.connect(&view.members(), &view.into());
-    connector.start_looks(Default::default());
+    connector.start_heartbeats(Default::default());
     let set = connector.connected();
     let node = &set[0];
     let is_up = |state: &NodeState| matches!(state, NodeState::Up { .. });

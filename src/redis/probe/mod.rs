@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use crate::node::Unfit;
-use crate::protocol::set::incarnation::{MemoryId, Process};
+use crate::protocol::set::incarnation::{IncarnationId, Process};
 use crate::sys::mutex::lock;
 use info::Info;
 
@@ -88,7 +88,7 @@ pub(crate) struct RunIds(Mutex<HashMap<usize, Entry>>);
 struct Entry {
     name: Arc<str>,
     run_id: Arc<str>,
-    memory: MemoryId,
+    incarnation: IncarnationId,
 }
 
 impl RunIds {
@@ -103,7 +103,7 @@ impl RunIds {
         node: usize,
         name: &Arc<str>,
         run_id: &Arc<str>,
-        memory: MemoryId,
+        incarnation: IncarnationId,
     ) -> Result<(), Unfit> {
         let mut entries = lock(&self.0);
         refuse_twice(&entries, node, run_id)?;
@@ -112,7 +112,7 @@ impl RunIds {
             Entry {
                 name: name.clone(),
                 run_id: run_id.clone(),
-                memory,
+                incarnation,
             },
         );
         Ok(())
@@ -125,10 +125,10 @@ impl RunIds {
 
     /// Returns whether another server, that of another node, has this memory. Then this node has a copy, or the other one has changed
     /// since its probe. The same server under two names is no copy: it is refused, and keeps its memory.
-    pub(super) fn is_taken(&self, node: usize, run_id: &Arc<str>, memory: MemoryId) -> bool {
+    pub(super) fn is_taken(&self, node: usize, run_id: &Arc<str>, incarnation: IncarnationId) -> bool {
         let entries = lock(&self.0);
         let mut others = entries.iter().filter(|(number, _)| **number != node);
-        others.any(|(_, entry)| entry.memory == memory && entry.run_id != *run_id)
+        others.any(|(_, entry)| entry.incarnation == incarnation && entry.run_id != *run_id)
     }
 }
 
@@ -260,8 +260,8 @@ mod tests {
     }
 
     #[test]
-    fn a_memory_is_taken_while_another_node_is_known_to_be_it() {
-        let (run_ids, one, other) = (RunIds::default(), MemoryId::from(7), MemoryId::from(8));
+    fn an_incarnation_is_taken_while_another_node_is_known_to_be_it() {
+        let (run_ids, one, other) = (RunIds::default(), IncarnationId::from(7), IncarnationId::from(8));
         let enter = |node, name: &str, id| run_ids.enter(node, &name.into(), &name.into(), id).unwrap();
         enter(0, "a:1", one);
         enter(1, "b:1", other);
@@ -276,7 +276,7 @@ mod tests {
     fn a_server_is_entered_once_and_a_restarted_one_again() {
         let run_ids = RunIds::default();
         let (a, b): (Arc<str>, Arc<str>) = ("a:1".into(), "b:1".into());
-        let enter = |node, name, run: &str| run_ids.enter(node, name, &run.into(), MemoryId::from(7));
+        let enter = |node, name, run: &str| run_ids.enter(node, name, &run.into(), IncarnationId::from(7));
         enter(0, &a, "run1").unwrap();
         enter(0, &a, "run1").unwrap();
         let duplicate = Unfit::Duplicate { other: a.clone() };

@@ -13,7 +13,7 @@ use crate::node::{Action, Fault, OwnerToken, Reply, Request};
 use crate::options::RECORD_SUFFIX;
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
-use crate::protocol::set::incarnation::{Durability, MemoryId, Process, Record};
+use crate::protocol::set::incarnation::{Durability, IncarnationId, Process, Record};
 use crate::protocol::set::restart_guard::Guard;
 use crate::redis::wire::resp;
 pub use crate::redis::wire::resp::Value;
@@ -25,23 +25,23 @@ pub const TEXT: &str = super::LOCK;
 
 /// The memory that a call names.
 #[derive(Clone, Debug)]
-pub struct Memory(Target, Guard);
+pub struct Incarnation(Target, Guard);
 
-impl Memory {
+impl Incarnation {
     /// Returns the memory that this record names. `None` if the text is no record.
     ///
-    /// For `look_period` after the record was made, the memory counts for no guarded request.
-    pub fn of(record: &str, look_period: Duration) -> Option<Memory> {
+    /// For `heartbeat_period` after the record was made, the memory counts for no guarded request.
+    pub fn of(record: &str, heartbeat_period: Duration) -> Option<Incarnation> {
         let record: Record = record.parse().ok()?;
         let guard = Guard {
-            look_period,
+            heartbeat_period,
             ..Guard::default()
         };
-        Some(Memory(Target::new(PREFIX, 0, record), guard))
+        Some(Incarnation(Target::new(PREFIX, 0, record), guard))
     }
 
     /// Returns its id.
-    pub fn id(&self) -> MemoryId {
+    pub fn id(&self) -> IncarnationId {
         self.0.record.id
     }
 }
@@ -52,7 +52,7 @@ pub fn record(id: u128, since: i64) -> String {
         run_id: "simulated".into(),
         former_master: None,
     };
-    Record::new(MemoryId::from(id), since, process, Durability::Full).to_string()
+    Record::new(IncarnationId::from(id), since, process, Durability::Full).to_string()
 }
 
 /// Returns the view that is installed, from the lines behind a record. `None` if there is none.
@@ -75,11 +75,11 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    fn item<'a>(&'a self, memory: &'a Memory) -> Item<'a> {
+    fn item<'a>(&'a self, incarnation: &'a Incarnation) -> Item<'a> {
         Item {
             request: &self.request,
             latest: self.latest,
-            guard: &memory.1,
+            guard: &incarnation.1,
         }
     }
 }
@@ -93,13 +93,13 @@ pub fn request(key: &str, owner: OwnerToken, action: Action) -> Request {
 pub type Words = Vec<Vec<u8>>;
 
 /// Encodes requests as the script's `KEYS` and `ARGV`.
-pub fn arguments(memory: &Memory, exchanges: &[Exchange]) -> (Words, Words) {
+pub fn arguments(incarnation: &Incarnation, exchanges: &[Exchange]) -> (Words, Words) {
     let mut call = BytesMut::new();
     // With a digest, so that the text of the script is not copied.
     lock::encode(
         Some(""),
-        &memory.0,
-        exchanges.iter().map(|exchange| exchange.item(memory)),
+        &incarnation.0,
+        exchanges.iter().map(|exchange| exchange.item(incarnation)),
         &mut call,
     );
     // A command is encoded like a reply that is a list of strings.
@@ -123,11 +123,11 @@ pub type Replies = (Vec<Result<Reply, Fault>>, Option<i64>);
 /// # Errors
 ///
 /// [`Fault::Protocol`] if the answer is malformed.
-pub fn read(answer: Value, memory: &Memory, exchanges: &[Exchange]) -> Result<Replies, Fault> {
+pub fn read(answer: Value, incarnation: &Incarnation, exchanges: &[Exchange]) -> Result<Replies, Fault> {
     let answer = lock::read(
         answer,
-        &memory.0,
-        exchanges.iter().map(|exchange| exchange.item(memory)),
+        &incarnation.0,
+        exchanges.iter().map(|exchange| exchange.item(incarnation)),
     )?;
     Ok((answer.replies, answer.node_time))
 }

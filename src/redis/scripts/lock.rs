@@ -26,7 +26,7 @@ const DONE: i64 = 0;
 const TOO_LATE: i64 = -1;
 const MISSING: i64 = -2;
 const FOREIGN: i64 = -3;
-pub(crate) const OTHER_MEMORY: i64 = -4;
+pub(crate) const OTHER_INCARNATION: i64 = -4;
 const TOO_EARLY: i64 = -5;
 const EVICTED: i64 = -6;
 
@@ -437,7 +437,7 @@ fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
                 None => fault::from_message(&text),
             })
         }
-        (Value::Integer(OTHER_MEMORY), action) if !matches!(action, Action::Release { .. }) => {
+        (Value::Integer(OTHER_INCARNATION), action) if !matches!(action, Action::Release { .. }) => {
             Err(Fault::OtherMemory)
         }
         (Value::Integer(TOO_LATE), action) if sets || matches!(action, Action::Extend { .. }) => {

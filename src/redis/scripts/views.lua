@@ -1,7 +1,7 @@
 -- Registers a client's list of nodes, and returns the other lists in use (M4).
 --
 --   KEYS   the lists in use; the node's record; this client's description; the set record
---   ARGV   the 34 characters that the record begins with; the act; the lease (ms); this client's list; who the client is; for how
+--   ARGV   the 34 characters that the record begins with; the act; the lifetime (ms); this client's list; who the client is; for how
 --          long (ms) it may take locks without another look; then the other lists that it knows
 --
 -- The act is "look" to read only, "add" to register unless there is an unknown list, "keep" to register in any case.
@@ -24,7 +24,7 @@ local function text(key)
   return nil, value.err:find('^WRONGTYPE') and { err = 'FORMAT ' .. key } or value
 end
 
-local stamp, act, lease, own, who, fresh = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[4], ARGV[5], tonumber(ARGV[6])
+local stamp, act, lifetime, own, who, fresh = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[4], ARGV[5], tonumber(ARGV[6])
 local record = redis.call('GET', KEYS[2])
 if not record or record:sub(1, 34) ~= stamp then return -4 end
 
@@ -39,8 +39,8 @@ if failure then return failure end
 local set_record, failure = text(KEYS[4])
 if failure then return failure end
 -- The client learns of a shorter window only from this answer, and takes no longer TTL from then on.
-lease = math.min(lease, (set_record:match('^1 %x+ ([1-9]%d*) ') or lease) + fresh)
-local added, last, owner = now, now + lease, who:match('own=%x+$')
+lifetime = math.min(lifetime, (set_record:match('^1 %x+ ([1-9]%d*) ') or lifetime) + fresh)
+local added, last, owner = now, now + lifetime, who:match('own=%x+$')
 local longest = last
 for line in stored:gmatch('[^\n]+') do
   local since, confirmed, locks, ends, user, view = line:match('^(%d+) (%d+) (%d+) (%d+) (%S+) (.+)$')
@@ -73,7 +73,7 @@ local there, told = 0, (redis.call('GET', KEYS[3]) or '0 '):match('^(%d+) ')
 if act == 'keep' or act == 'add' and not strange then
   lines[#lines + 1] = ('%.0f %.0f %.0f %.0f %s %s'):format(added, now, fresh, last, who, own)
   redis.call('SET', KEYS[1], table.concat(lines, '\n'), 'PX', ('%.0f'):format(math.max(longest, last) - now))
-  redis.call('SET', KEYS[3], ('%.0f %s %s'):format(now, who, own), 'PX', ('%.0f'):format(lease))
+  redis.call('SET', KEYS[3], ('%.0f %s %s'):format(now, who, own), 'PX', ('%.0f'):format(lifetime))
   there = 1
 end
 return { there, tonumber(told), time[1] * 1000000 + time[2], others, record:match('\n.*') or '', set_record }

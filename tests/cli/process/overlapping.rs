@@ -115,7 +115,7 @@ async fn a_loss_ends_descendants_in_other_groups() {
 }
 
 #[tokio::test]
-async fn the_guard_ends_descendants_in_other_groups() {
+async fn the_reaper_ends_descendants_in_other_groups() {
     let [timeout, _, daemon] = escapes();
     for (script, signal) in [(timeout, Signal::KILL), (daemon, Signal::STOP)] {
         let testbed = testbed().await;

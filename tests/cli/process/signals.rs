@@ -63,7 +63,11 @@ async fn a_signal_for_everybody_is_a_signal_for_the_command() {
     let children = std::fs::read_to_string(format!("/proc/{own}/task/{own}/children")).unwrap();
     let everybody = children.split_whitespace().map(|pid| pid.parse().unwrap());
     let everybody: Vec<i32> = everybody.chain([i32::try_from(own).unwrap()]).collect();
-    assert_eq!(everybody.len(), 3, "expected the guard, the command and quorlock");
+    assert_eq!(
+        everybody.len(),
+        3,
+        "expected the reaper, the command and quorlock"
+    );
     for pid in everybody {
         kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
     }

@@ -108,8 +108,8 @@ async fn one_that_is_suspended_for_too_long_is_said_to_have_been() {
     terminal.shows("status: 79").await;
     terminal.press("exit 0\n");
     let (_, shown) = terminal.end().await;
-    // The guard has done its work.
-    assert!(!shown.contains("the guard process exited"), "{shown}");
+    // The reaper has done its work.
+    assert!(!shown.contains("the reaper process exited"), "{shown}");
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ impl Search<'_> {
             for node in &mut known.nodes {
                 ends(&mut node.replaced);
                 ends(&mut node.in_use);
-                if !self.world.omits(Omitted::LooksEnd) && ends(&mut node.fresh) {
+                if !self.world.omits(Omitted::BeatsEnd) && ends(&mut node.fresh) {
                     node.link = None;
                 }
                 if let Some(link) = &mut node.link {

@@ -6,7 +6,7 @@ use crate::identity::rules::Omitted;
 use crate::identity::search::Map;
 use crate::identity::state::{ADDRESSES, Ticks};
 use crate::identity::world::World;
-use crate::protocol::set::incarnation::{Finding, Process, Record};
+use crate::protocol::set::incarnation::{Continuity, Process, Record};
 use crate::protocol::set::record::{Sighting, Visitor};
 use crate::protocol::set::restart_guard::{Guard, after};
 use crate::protocol::set::view::{Difference, View};
@@ -136,16 +136,16 @@ impl Library<'_> {
         let found = data.record.as_ref().map(|text| text.parse::<Record>().unwrap());
         let record = match found
             .as_ref()
-            .map_or(Finding::New, |old| old.judge(&process, durability))
+            .map_or(Continuity::New, |old| old.judge(&process, durability))
         {
-            Finding::Same => found.unwrap(),
-            Finding::Renamed(record) => record,
-            Finding::Resumed(record) if self.world.omits(Omitted::Restart) => record,
-            Finding::Resumed(record) => {
+            Continuity::Same => found.unwrap(),
+            Continuity::Renamed(record) => record,
+            Continuity::Resumed(record) if self.world.omits(Omitted::Restart) => record,
+            Continuity::Resumed(record) => {
                 let (head, tail) = record.around_since();
                 format!("{head}{NOW:016}{tail}").parse().unwrap()
             }
-            Finding::New => Record::new(u128::from(data.next_id).into(), NOW, process, durability),
+            Continuity::New => Record::new(u128::from(data.next_id).into(), NOW, process, durability),
         };
         data.record = Some(record.to_string());
         let met = Met {
@@ -192,7 +192,7 @@ impl Library<'_> {
             guard.evicted = 0;
         }
         let with_period_unless = |rule| Guard {
-            look_period: if omits(rule) { Duration::ZERO } else { PERIOD },
+            heartbeat_period: if omits(rule) { Duration::ZERO } else { PERIOD },
             ..guard
         };
         let own = (!omits(Omitted::Guard)).then_some(window);

@@ -68,7 +68,7 @@ impl Search<'_> {
             return (is_expected || world.omits(Omitted::IdInRenewals))
                 && gets_key
                 && link.renewals_in == 0
-                && (node.in_use == 0 || world.omits(Omitted::DoubtInRenewals));
+                && (node.in_use == 0 || world.omits(Omitted::DisputeInRenewals));
         }
         (is_expected || world.omits(Omitted::IdInGrants))
             && link.locks_in == 0

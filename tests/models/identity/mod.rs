@@ -1,15 +1,15 @@
 //! Checks the rules of memories (M) exhaustively in small worlds, and that weaker rules fail.
 //!
-//! `rules.rs` has the rules that can be left out, `worlds.rs` the worlds; `lock.rs`, `look.rs` and `events.rs` have the
+//! `rules.rs` has the rules that can be left out, `worlds.rs` the worlds; `lock.rs`, `heartbeat.rs` and `events.rs` have the
 //! steps. `library.rs` asks the library's own decisions. `search.rs` tries all interleavings.
 //!
 //! In every world, a client may end at any time, leave its lease behind, and begin anew without any knowledge. The model has none
 //! of the hints by which a running client notices that data went back.
 
 mod events;
+mod heartbeat;
 mod library;
 mod lock;
-mod look;
 mod rules;
 mod search;
 mod state;

@@ -24,15 +24,15 @@ pub(crate) enum Omitted {
     /// A grant does not compare the count of evicted keys (M2).
     EvictionCount,
     /// A look stays fresh for ever (M3).
-    LooksEnd,
+    BeatsEnd,
     /// A round of votes outlasts the look under which it began (M3, A9).
     RoundsEnd,
     /// Conflicts are ignored (M4).
     Conflict,
     /// A memory votes although a live registration names another one for its address (M4).
-    Doubt,
-    /// As `Doubt`, for renewals only.
-    DoubtInRenewals,
+    Dispute,
+    /// As `Dispute`, for renewals only.
+    DisputeInRenewals,
     /// A client takes its registration back at its end, although it leaves a lease behind (M4).
     RegistrationStays,
     /// A holder that finds a conflict does not register (M5).

@@ -39,7 +39,7 @@ impl Search<'_> {
         let mut steps = Vec::new();
         for client in 0..2 {
             self.lock_steps(state, client, &mut steps);
-            self.look_steps(state, client, &mut steps);
+            self.beat_steps(state, client, &mut steps);
         }
         steps.push((Step::Tick, state.changed(|next| self.tick(next))));
         self.fault_steps(state, &mut steps);

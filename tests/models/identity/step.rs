@@ -9,7 +9,7 @@ pub(crate) enum Step {
     Grant(usize, Set),
     Confirm(usize, Set),
     Release(usize),
-    Look(usize),
+    Beat(usize),
     Visit(usize, usize),
     Exit(usize),
     Cut(usize, usize),
@@ -33,7 +33,7 @@ impl fmt::Display for Step {
                 write!(f, "{:?} confirm {}'s renewal", list(servers), who(client))
             }
             Step::Release(client) => write!(f, "{} releases", who(client)),
-            Step::Look(client) => write!(f, "{} looks", who(client)),
+            Step::Beat(client) => write!(f, "{} looks", who(client)),
             Step::Visit(client, address) => write!(f, "{}'s look reaches address {address}", who(client)),
             Step::Exit(client) => write!(f, "{}'s process ends, a new one begins", who(client)),
             Step::Cut(client, address) => write!(f, "{} is cut from address {address}", who(client)),

@@ -25,7 +25,7 @@ fn lists(name: &'static str, first: &[usize], second: &[usize]) -> World {
         frail: Set::of(&[0]),
         spare: Spare::Empty,
         durability: Durability::Full,
-        has_slow_looks: false,
+        has_slow_beats: false,
         has_slow_votes: false,
         period: 1,
         window: 1,
@@ -109,8 +109,8 @@ impl World {
         self.with(|world| world.is_respelt = true)
     }
 
-    fn slow_looks(self) -> World {
-        self.with(|world| world.has_slow_looks = true)
+    fn slow_beats(self) -> World {
+        self.with(|world| world.has_slow_beats = true)
     }
 
     fn slow_votes(self) -> World {
@@ -192,7 +192,7 @@ fn one_list() -> Vec<World> {
             .moved(Spare::Checked)
             .moved(Spare::Checked)
             .larger(),
-        same("emptied, slow looks").lost().slow_looks().larger(),
+        same("emptied, slow looks").lost().slow_beats().larger(),
     ]
 }
 
@@ -223,7 +223,7 @@ fn one_address() -> Vec<World> {
             .frail(&[0, 1])
             .moved(Spare::Empty)
             .larger(),
-        lied("B is lied to, slow looks").slow_looks().larger(),
+        lied("B is lied to, slow looks").slow_beats().larger(),
     ]
 }
 
@@ -239,7 +239,7 @@ fn two_lists() -> Vec<World> {
         late("{0,1,2} beside a new {0,..,4}, node 2 late"),
         mixed("{0,1,2} beside {2,3,4}, both known, slow looks")
             .served(2)
-            .slow_looks()
+            .slow_beats()
             .larger(),
     ]
 }
@@ -273,15 +273,15 @@ pub(crate) fn weaker() -> Vec<World> {
         apart("M2, the count in grants")
             .evicted()
             .without(Omitted::EvictionCount),
-        moved("M3").without(Omitted::LooksEnd),
+        moved("M3").without(Omitted::BeatsEnd),
         mixed("M4, conflicts").without(Omitted::Conflict),
-        lied("M4, doubts").without(Omitted::Doubt),
-        lied("M4, doubts in renewals").without(Omitted::DoubtInRenewals),
+        lied("M4, doubts").without(Omitted::Dispute),
+        lied("M4, doubts in renewals").without(Omitted::DisputeInRenewals),
         mixed("M4, a detached lease stays registered").without(Omitted::RegistrationStays),
         late("M5").without(Omitted::HoldersRegister),
         mixed("M6, registering first")
             .served(2)
-            .slow_looks()
+            .slow_beats()
             .without(Omitted::Admission),
         same("M6, the old view stays")
             .led_back()

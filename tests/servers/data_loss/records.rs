@@ -118,7 +118,7 @@ async fn other_data_under_the_key_of_the_record_is_left_alone() {
 
 /// Each of these ends the memory. A client learns that from its next request, which sets no key.
 #[tokio::test]
-async fn the_end_of_a_memory_shows_in_the_next_request() {
+async fn the_end_of_an_incarnation_shows_in_the_next_request() {
     let testbed = durable(1).await;
     let node = &testbed.nodes()[0];
     for losses in 0..4 {
@@ -152,7 +152,7 @@ async fn the_end_of_a_memory_shows_in_the_next_request() {
 }
 
 #[tokio::test]
-async fn idle_clients_find_out_by_themselves_that_a_memory_has_ended() {
+async fn idle_clients_find_out_by_themselves_that_an_incarnation_has_ended() {
     let testbed = durable(3).await;
     let clients = [
         on(&testbed).connect().await.unwrap(),

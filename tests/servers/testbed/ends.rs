@@ -61,7 +61,7 @@ async fn a_cancelled_start_leaves_nothing() {
         .arg("proc-title-template", marker.as_str())
         .start()
         .await;
-    assert_eq!(processes_naming(Path::new(&marker)).len(), 6); // servers and guards
+    assert_eq!(processes_naming(Path::new(&marker)).len(), 6); // servers and reapers
     drop(testbed);
     for millis in [0, 3, 10, 20, 40] {
         let start = Testbed::builder()
@@ -76,7 +76,7 @@ async fn a_cancelled_start_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn neither_ctrl_c_nor_a_lost_guard_matters() {
+async fn neither_ctrl_c_nor_a_lost_reaper_matters() {
     let testbed = Testbed::start(1).await.unwrap();
     let (pids, folder) = (pids(&testbed), testbed.folder().to_owned());
     // Fields of /proc/pid/stat after the name: state, parent, process group.
@@ -88,12 +88,12 @@ async fn neither_ctrl_c_nor_a_lost_guard_matters() {
     let (server, us) = (stat(pids[0]), stat(std::process::id()));
     assert_ne!(server[2], us[2], "Ctrl-C would reach the server");
 
-    let guard = &server[1];
-    assert_eq!(&server[2], guard);
-    assert_eq!(stat(guard.parse().unwrap())[1], std::process::id().to_string());
+    let reaper = &server[1];
+    assert_eq!(&server[2], reaper);
+    assert_eq!(stat(reaper.parse().unwrap())[1], std::process::id().to_string());
     assert!(
         Command::new("/bin/sh")
-            .args(["-c", "kill -9 $0", guard])
+            .args(["-c", "kill -9 $0", reaper])
             .status()
             .unwrap()
             .success()
@@ -197,7 +197,7 @@ async fn a_killed_parent_leaves_nothing() {
         !pids.iter().any(|&pid| exists(pid)) && !folder.exists()
     })
     .await;
-    eventually("the guards have ended", || async {
+    eventually("the reapers have ended", || async {
         processes_naming(&folder).is_empty()
     })
     .await;

@@ -80,7 +80,7 @@ async fn a_node_that_never_evicts_is_not_asked() {
 }
 
 #[tokio::test]
-async fn an_evicted_registration_costs_the_node_no_new_memory() {
+async fn an_evicted_registration_costs_the_node_no_new_incarnation() {
     let testbed = evicting().await;
     let node = &testbed.nodes()[0];
     let redlock = short(&testbed.urls())

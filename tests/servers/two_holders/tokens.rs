@@ -84,7 +84,7 @@ async fn slow_answers(server: SocketAddr, delay: Duration) -> SocketAddr {
 /// A client with slow answers takes clocks to be behind by half of the delay. It must not start a counter below one that was lost
 /// just after its start.
 #[tokio::test]
-async fn memory_that_is_lost_just_after_counters_were_started() {
+async fn incarnation_that_is_lost_just_after_counters_were_started() {
     // Well below the 500 ms of silence after which a client opens a second connection (T4).
     const DELAY: Duration = Duration::from_millis(300);
     let testbed = Testbed::start(3).await.unwrap();

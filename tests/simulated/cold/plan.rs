@@ -98,7 +98,7 @@ impl Plan {
     }
 
     /// Returns P.
-    pub(super) fn look_period(&self) -> u64 {
+    pub(super) fn heartbeat_period(&self) -> u64 {
         (self.window / 6).clamp(500, 5_000)
     }
 

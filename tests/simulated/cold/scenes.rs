@@ -119,7 +119,7 @@ impl World {
         };
         // The guard begins when a client meets the node.
         self.probe(false);
-        self.pass(self.plan.window + looks * self.plan.look_period());
+        self.pass(self.plan.window + looks * self.plan.heartbeat_period());
         self.probe(true);
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorlock::DoneMark;
 use quorlock::change::AgreedView;
 use quorlock::simulation::lock_script::{installed_view, record_key};
-use quorlock::simulation::{Agreement, Export, Fault, MemoryId, StoredMark, Swap};
+use quorlock::simulation::{Agreement, Export, Fault, IncarnationId, StoredMark, Swap};
 
 use super::{Keyspace, Resp};
 
@@ -16,7 +16,7 @@ pub(crate) fn record(keyspace: &Keyspace) -> (&str, &str) {
     record.split_at(record.find('\n').unwrap_or(record.len()))
 }
 
-pub(crate) fn memory(keyspace: &Keyspace) -> Option<MemoryId> {
+pub(crate) fn incarnation(keyspace: &Keyspace) -> Option<IncarnationId> {
     record(keyspace).0.split(' ').nth(1)?.parse().ok()
 }
 
@@ -24,8 +24,8 @@ pub(crate) fn view(keyspace: &Keyspace) -> Option<Arc<AgreedView>> {
     installed_view(record(keyspace).1)
 }
 
-pub(crate) fn check(keyspace: &Keyspace, expected: MemoryId) -> Result<(), Fault> {
-    (memory(keyspace) == Some(expected))
+pub(crate) fn check(keyspace: &Keyspace, expected: IncarnationId) -> Result<(), Fault> {
+    (incarnation(keyspace) == Some(expected))
         .then_some(())
         .ok_or(Fault::OtherMemory)
 }
@@ -36,10 +36,10 @@ pub(crate) fn agreement(keyspace: &mut Keyspace, swap: Option<Swap>) -> Result<A
         let new = format!("{}{}", record(keyspace).0, swap.new);
         keyspace.execute(&["SET", &record_key(), &new]);
     }
-    let memory = memory(keyspace).ok_or(Fault::OtherMemory)?;
+    let incarnation = incarnation(keyspace).ok_or(Fault::OtherMemory)?;
     let since: i64 = record(keyspace).0.split(' ').nth(2).unwrap().parse().unwrap();
     Ok(Agreement {
-        memory,
+        memory: incarnation,
         state: record(keyspace).1.to_owned(),
         age: Duration::from_micros((keyspace.now - since).max(0) as u64),
         clock: keyspace.now as u64,
@@ -67,8 +67,8 @@ fn registered_for(keyspace: &mut Keyspace) -> Duration {
 }
 
 /// Returns one counter in each page, and the marks in the first.
-pub(crate) fn export(keyspace: &Keyspace, memory: MemoryId, from: u64) -> Result<Export, Fault> {
-    check(keyspace, memory)?;
+pub(crate) fn export(keyspace: &Keyspace, incarnation: IncarnationId, from: u64) -> Result<Export, Fault> {
+    check(keyspace, incarnation)?;
     // As with SCAN, a key's place does not depend on other keys.
     let place = |key: &str| {
         key.bytes()
@@ -98,8 +98,12 @@ pub(crate) fn marks(keyspace: &Keyspace) -> Vec<StoredMark> {
     keyspace.strings().filter_map(stored).collect()
 }
 
-pub(crate) fn import(keyspace: &mut Keyspace, memory: MemoryId, new: &[StoredMark]) -> Result<(), Fault> {
-    check(keyspace, memory)?;
+pub(crate) fn import(
+    keyspace: &mut Keyspace,
+    incarnation: IncarnationId,
+    new: &[StoredMark],
+) -> Result<(), Fault> {
+    check(keyspace, incarnation)?;
     let stored = marks(keyspace);
     for StoredMark { key, mark, ttl } in new {
         if !stored

@@ -6,7 +6,7 @@ mod keyspace;
 mod lua;
 
 use quorlock::node::Fault;
-use quorlock::simulation::lock_script::{self, Exchange, Memory, Replies, Value};
+use quorlock::simulation::lock_script::{self, Exchange, Incarnation, Replies, Value};
 
 pub(crate) use keyspace::{Effects, Keyspace, Resp, Snapshot, Trouble};
 pub(crate) use lua::Runner;
@@ -18,14 +18,14 @@ thread_local! {
 /// Runs the lock script for `exchanges`, as one call over a connection to `memory`.
 pub(crate) fn run(
     keyspace: &mut Keyspace,
-    memory: &Memory,
+    incarnation: &Incarnation,
     exchanges: &[Exchange],
 ) -> Result<Replies, Fault> {
-    let (keys, args) = lock_script::arguments(memory, exchanges);
+    let (keys, args) = lock_script::arguments(incarnation, exchanges);
     let (keys, args) = (keys.iter().map(Vec::as_slice), args.iter().map(Vec::as_slice));
     match LOCK.with(|lock| lock.run(keyspace, keys, args)) {
         Resp::Error(error) => Err(lock_script::fault(&error)),
-        answer => lock_script::read(value(answer), memory, exchanges),
+        answer => lock_script::read(value(answer), incarnation, exchanges),
     }
 }
 

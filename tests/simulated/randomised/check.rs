@@ -29,7 +29,7 @@ pub(crate) struct Accepted {
 }
 
 impl Accepted {
-    pub(crate) fn look(&mut self, records: &mut Records, write: Write, written: WriteOutcome) {
+    pub(crate) fn beat(&mut self, records: &mut Records, write: Write, written: WriteOutcome) {
         if written == WriteOutcome::Stale {
             records.tally.count("stale write refused by the store");
             return;

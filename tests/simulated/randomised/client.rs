@@ -53,7 +53,7 @@ impl Client {
             .unwrap();
         let connections = {
             let _inside = runtime.enter();
-            Connections::new(plan.clocks.len(), plan.look_period())
+            Connections::new(plan.clocks.len(), plan.heartbeat_period())
         };
         Client {
             runtime,
@@ -66,9 +66,9 @@ impl Client {
         }
     }
 
-    pub(crate) fn inside<T>(&self, look: impl FnOnce(&Connections) -> T) -> T {
+    pub(crate) fn inside<T>(&self, beat: impl FnOnce(&Connections) -> T) -> T {
         let _inside = self.runtime.enter();
-        look(&self.connections)
+        beat(&self.connections)
     }
 
     /// Runs until `horizon`, or until the client sends something.
@@ -140,12 +140,12 @@ impl Client {
 
     pub(crate) fn lease_views(&self) -> Vec<LeaseView> {
         let _inside = self.runtime.enter();
-        let look = |(grant, lease): (usize, LeaseHandle)| LeaseView {
+        let beat = |(grant, lease): (usize, LeaseHandle)| LeaseView {
             grant,
             deadline: self.connections.moment(lease.deadline()),
             is_held: lease.is_held(),
         };
-        self.connections.leases().into_iter().map(look).collect()
+        self.connections.leases().into_iter().map(beat).collect()
     }
 
     pub(crate) fn alive_tasks(&self) -> usize {

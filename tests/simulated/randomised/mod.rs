@@ -24,7 +24,7 @@ mod world;
 /// The library's own modules, not copies.
 #[allow(dead_code, unreachable_pub, unused_imports)]
 #[path = "../../../src/protocol/set/incarnation.rs"]
-mod memory;
+mod incarnation;
 #[allow(dead_code, unreachable_pub, unused_imports)]
 #[path = "../../../src/protocol/node_clock.rs"]
 mod node_clock;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::randomised::server::{Memory, ServerClock};
+use crate::randomised::server::{Incarnation, ServerClock};
 
 /// The servers' time at the beginning of every run, in microseconds since 1970.
 const EPOCH: i64 = 1_795_000_000_000_000;
@@ -87,7 +87,7 @@ impl Latency {
 pub(crate) enum Trouble {
     Crash {
         server: usize,
-        memory: Memory,
+        incarnation: Incarnation,
         down: u64,
     },
     Stop {
@@ -148,7 +148,7 @@ pub(crate) struct Plan {
     /// Clocks run at about the same rate, and are never set.
     pub(crate) clocks_behave: bool,
     /// No server loses data.
-    pub(crate) memory_intact: bool,
+    pub(crate) incarnation_intact: bool,
     /// Tokens rise: lost counters start anew ahead of the old ones.
     pub(crate) counters_keep_order: bool,
 }
@@ -209,10 +209,10 @@ impl Plan {
             durable: (0..servers).map(|_| !forgets || rng.u8(..4) == 0).collect(),
             troubles: Vec::new(),
             clocks_behave,
-            memory_intact: !forgets,
+            incarnation_intact: !forgets,
             counters_keep_order: false,
         };
-        plan.counters_keep_order = plan.memory_intact || (plan.guard.is_some() && clocks_behave);
+        plan.counters_keep_order = plan.incarnation_intact || (plan.guard.is_some() && clocks_behave);
         if changes {
             (plan.proposers, plan.pins) = (rng.usize(1..=2), rng.u8(..4) == 0);
             plan.first_members = [1, 3, 3, 3, servers - 1][rng.usize(..5)];
@@ -227,14 +227,14 @@ impl Plan {
     }
 
     /// Returns the look period (P).
-    pub(crate) fn look_period(&self) -> Duration {
+    pub(crate) fn heartbeat_period(&self) -> Duration {
         let window = self.guard.unwrap_or(Duration::from_secs(30));
         (window / 6).clamp(Duration::from_millis(500), Duration::from_secs(5))
     }
 
     /// Returns whether leases must not overlap (I1).
     pub(crate) fn excludes(&self) -> bool {
-        self.clocks_behave && (self.memory_intact || self.guard.is_some())
+        self.clocks_behave && (self.incarnation_intact || self.guard.is_some())
     }
 
     fn trouble(&mut self, rng: &mut Rng) {
@@ -245,7 +245,7 @@ impl Plan {
         let has = |profile| self.profile.has(profile);
         if has(Profile::Crashes) {
             kinds.extend([0, 0]);
-            if !self.memory_intact {
+            if !self.incarnation_intact {
                 kinds.push(7);
             }
         }
@@ -277,10 +277,10 @@ impl Plan {
         match kind {
             0 => Trouble::Crash {
                 server,
-                memory: match (self.durable[server], rng.u8(..3)) {
-                    (true, _) => Memory::Kept,
-                    (false, 0) => Memory::Older(rng.u64(0..=1_000)),
-                    (false, _) => Memory::Lost,
+                incarnation: match (self.durable[server], rng.u8(..3)) {
+                    (true, _) => Incarnation::Kept,
+                    (false, 0) => Incarnation::Older(rng.u64(0..=1_000)),
+                    (false, _) => Incarnation::Lost,
                 },
                 down: if rng.bool() { rng.u64(5..=100) } else { time },
             },

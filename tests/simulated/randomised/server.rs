@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use quorlock::simulation::lock_script::{self, Announcement, Exchange, Memory as Target};
+use quorlock::simulation::lock_script::{self, Announcement, Exchange, Incarnation as Target};
 use quorlock::simulation::{Action, OwnerToken, Reply};
 
 use crate::node_model::{self, Keyspace, Snapshot, change};
 use crate::randomised::connections::{Answer, Call, Probe};
-use crate::randomised::memory::{Durability, Finding, MemoryId, Process, Record};
+use crate::randomised::incarnation::{Continuity, Durability, IncarnationId, Process, Record};
 use crate::randomised::plan::Plan;
 
 const ONE_SECOND: i64 = 1_000_000;
@@ -43,7 +43,7 @@ pub(crate) struct Mark {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Memory {
+pub(crate) enum Incarnation {
     Kept,
     Lost,
     /// The data as it was so many milliseconds ago.
@@ -86,7 +86,7 @@ pub(crate) struct Server {
 
 impl Server {
     /// Returns a server whose memory began an hour ago.
-    pub(crate) fn new(clock: ServerClock, durable: bool, id: MemoryId) -> Self {
+    pub(crate) fn new(clock: ServerClock, durable: bool, id: IncarnationId) -> Self {
         let since = clock.micros(0) - 3_600 * ONE_SECOND;
         let mut server = Server {
             clock,
@@ -133,21 +133,21 @@ impl Server {
         sent_local: i64,
         random: u128,
         plan: &Plan,
-    ) -> (Probe, Option<Finding>) {
+    ) -> (Probe, Option<Continuity>) {
         self.keyspace.now = self.clock.micros(now);
         let time = self.keyspace.now;
         let found: Option<Record> = self.record();
-        let finding = found.as_ref().map_or(Finding::New, |record| {
+        let finding = found.as_ref().map_or(Continuity::New, |record| {
             record.judge(&self.process(), self.durability())
         });
         let written = match &finding {
-            Finding::Same => None,
-            Finding::Renamed(record) => Some(record.to_string()),
-            Finding::Resumed(record) => {
+            Continuity::Same => None,
+            Continuity::Renamed(record) => Some(record.to_string()),
+            Continuity::Resumed(record) => {
                 let (head, tail) = record.around_since();
                 Some(format!("{head}{time:016}{tail}"))
             }
-            Finding::New => {
+            Continuity::New => {
                 Some(Record::new(random.into(), time, self.process(), self.durability()).to_string())
             }
         };
@@ -159,7 +159,7 @@ impl Server {
             run: self.run,
             time,
             id: text.parse::<Record>().expect("a record").id,
-            memory: Target::of(text, plan.look_period()).expect("a record"),
+            incarnation: Target::of(text, plan.heartbeat_period()).expect("a record"),
             sent_local,
         };
         (probe, written.map(|_| finding))
@@ -185,13 +185,13 @@ impl Server {
         self.subscriptions.clear();
     }
 
-    pub(crate) fn restart(&mut self, now: u64, memory: Memory) {
+    pub(crate) fn restart(&mut self, now: u64, incarnation: Incarnation) {
         self.up = true;
         self.run += 1;
-        match memory {
-            Memory::Kept => {}
-            Memory::Lost => self.keyspace.restore(Snapshot::default()),
-            Memory::Older(age) => {
+        match incarnation {
+            Incarnation::Kept => {}
+            Incarnation::Lost => self.keyspace.restore(Snapshot::default()),
+            Incarnation::Older(age) => {
                 let wanted = now.saturating_sub(age);
                 let older = self.kept.iter().rev().find(|(at, _)| *at <= wanted);
                 if let Some((_, snapshot)) = older.or(self.kept.front()) {
@@ -235,7 +235,7 @@ impl Server {
             request: call.request.clone(),
             latest: call.latest,
         };
-        let (answer, time) = match node_model::run(keyspace, &call.memory, &[exchange]) {
+        let (answer, time) = match node_model::run(keyspace, &call.incarnation, &[exchange]) {
             Ok((mut replies, time)) => (replies.remove(0), time),
             Err(fault) => (Err(fault), None),
         };

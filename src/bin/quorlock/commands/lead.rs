@@ -17,7 +17,7 @@ use crate::holding::{nested, restart_guard};
 use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 use crate::process::command;
-use crate::process::reaper::Guard;
+use crate::process::reaper::Reaper;
 use crate::process::signals::{STOP, Signals};
 use crate::survey::election;
 
@@ -69,8 +69,8 @@ impl Candidate<'_> {
     /// Serves one term after the other, until the command ends by itself or a signal comes.
     async fn serve(&self, signals: &mut Signals) -> Result<End, Failure> {
         loop {
-            // The guard gets ready during the campaign.
-            let guard = Guard::start(self.times.kill_after)?;
+            // The reaper gets ready during the campaign.
+            let reaper = Reaper::start(self.times.kill_after)?;
             let leadership = match signals
                 .or(nested::refuse(
                     self.redlock,
@@ -85,13 +85,13 @@ impl Candidate<'_> {
                 Err(signal) => return Ok(End::by(signal)),
             };
             let lease = &leadership.handle();
-            let (times, guard) = self.times.fitted(guard, lease, self.job.kill_after, None)?;
+            let (times, reaper) = self.times.fitted(reaper, lease, self.job.kill_after, None)?;
             self.report.event(&Event::Acquired { lease });
             self.say(
                 Weight::Notice,
                 &format!("leading {} in term {}", self.name, leadership.term()),
             );
-            let mut job = match start(self.job, &[(PERIOD, None)], lease, times, guard).await {
+            let mut job = match start(self.job, &[(PERIOD, None)], lease, times, reaper).await {
                 Err(failure) if failure.code == exit::LOST => {
                     self.say(Weight::Warning, &failure.message);
                     continue;

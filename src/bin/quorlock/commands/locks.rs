@@ -7,7 +7,7 @@ use quorlock::{ClientId, Holder, Inspection, Leak, LockStatus};
 use serde_json::{Value, json};
 
 use crate::args::Locks;
-use crate::connect::nodes::{self, look, quorum};
+use crate::connect::nodes::{self, observe_nodes, quorum};
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, Weight};
 use crate::output::format::counted;
@@ -19,7 +19,7 @@ use crate::survey::lock_text::{leak_name, line};
 const UNKNOWN: &str = "clients that their keys do not name (quorlock 0.1, or another library)";
 
 pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failure> {
-    let redlock = look(&arguments.inspected).await?;
+    let redlock = observe_nodes(&arguments.inspected).await?;
     let mut locks = match arguments.leaked {
         true => redlock.locks_and_counters(&arguments.pattern),
         false => redlock.locks(&arguments.pattern),

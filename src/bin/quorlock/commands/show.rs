@@ -3,14 +3,14 @@
 use quorlock::{LockStatus, NodeInspection};
 
 use crate::args::Show;
-use crate::connect::nodes::{self, look, quorum};
+use crate::connect::nodes::{self, observe_nodes, quorum};
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
 use crate::output::{holder, out};
 use crate::survey::lock_text::{require_known_format, text};
 
 pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure> {
-    let redlock = look(&arguments.inspected).await?;
+    let redlock = observe_nodes(&arguments.inspected).await?;
     let lock = redlock
         .inspect(&arguments.resource)
         .await

@@ -14,7 +14,7 @@ use crate::exit::{self, Failure};
 use crate::output::out;
 use crate::output::report::Report;
 use crate::process::job::{Change, Job};
-use crate::process::reaper::Guard;
+use crate::process::reaper::Reaper;
 use crate::process::signals::Signals;
 
 /// The time between TERM and KILL if this process is killed.
@@ -64,10 +64,10 @@ fn listed(urls: &[String], export: bool) -> String {
 }
 
 async fn command(arguments: &args::Testbed, urls: &[String], signals: &mut Signals) -> Result<End, Failure> {
-    let guard = Guard::start(GRACE)?;
+    let reaper = Reaper::start(GRACE)?;
     let urls = urls.join(",");
     let environment = nodes::testbed_variables(&urls);
-    let mut job = Job::start(&arguments.command, &environment, Recipient::Group, guard).await?;
+    let mut job = Job::start(&arguments.command, &environment, Recipient::Group, reaper).await?;
     loop {
         tokio::select! {
             change = job.change() => match change {

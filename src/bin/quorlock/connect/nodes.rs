@@ -136,7 +136,7 @@ pub(crate) fn builder_for(existing: &Existing) -> Result<RedlockBuilder, Failure
 }
 
 /// Connects to nodes to look at locks, without taking part. Fewer nodes than a quorum are enough.
-pub(crate) async fn look(inspected: &Inspected) -> Result<Redlock, Failure> {
+pub(crate) async fn observe_nodes(inspected: &Inspected) -> Result<Redlock, Failure> {
     let (builder, window) = (observer(&inspected.existing)?, inspected.guard_window);
     connect_to_any(window.into_iter().fold(builder, RedlockBuilder::guard_window)).await
 }

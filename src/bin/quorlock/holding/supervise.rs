@@ -16,7 +16,7 @@ use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 use crate::process::job::{Change, Job};
 use crate::process::orphans;
-use crate::process::reaper::Guard;
+use crate::process::reaper::Reaper;
 use crate::process::signals::{STOP, Signals};
 
 /// The least time between KILL and the deadline.
@@ -84,19 +84,19 @@ impl Times {
         Ok(times)
     }
 
-    /// Returns the times and the guard for a lease. Its TTL is shorter than planned if the set's guard window is.
+    /// Returns the times and the reaper for a lease. Its TTL is shorter than planned if the set's guard window is.
     pub(crate) fn fitted(
         self,
-        guard: Guard,
+        reaper: Reaper,
         lease: &LeaseHandle,
         kill_after: Option<Duration>,
         max_hold: Option<Duration>,
-    ) -> Result<(Times, Guard), Failure> {
+    ) -> Result<(Times, Reaper), Failure> {
         if lease.ttl().as_millis() == self.ttl.as_millis() {
-            return Ok((self, guard));
+            return Ok((self, reaper));
         }
         let times = Times::new(lease.ttl(), kill_after, max_hold)?;
-        Ok((times, Guard::start(times.kill_after)?))
+        Ok((times, Reaper::start(times.kill_after)?))
     }
 
     /// How long before the deadline the command gets TERM.
@@ -129,7 +129,7 @@ pub(crate) async fn start(
     more: &[(&str, Option<&str>)],
     lease: &LeaseHandle,
     times: Times,
-    guard: Guard,
+    reaper: Reaper,
 ) -> Result<Job, Failure> {
     let token = lease.fencing_token().map(|token| token.to_string());
     let holders = nested::holders(lease);
@@ -144,8 +144,8 @@ pub(crate) async fn start(
     }
     still_held(lease, times).await?;
     orphans::adopt();
-    let job = Job::start(&job.command, &environment, job.signal, guard).await?;
-    // At once: without times, the guard does not act if this process is stopped.
+    let job = Job::start(&job.command, &environment, job.signal, reaper).await?;
+    // At once: without times, the reaper does not act if this process is stopped.
     schedule(&job, times, Instant::from_std(lease.deadline()));
     Ok(job)
 }
@@ -185,7 +185,7 @@ pub(crate) async fn supervise(
     schedule(job, times, known);
     loop {
         let mut is_gone = false;
-        // So often that the guard knows of each renewal well before it would act.
+        // So often that the reaper knows of each renewal well before it would act.
         let check = (Instant::now() + times.ttl / 8).min(times.term_at(known));
         let lost = tokio::select! {
             biased;
@@ -251,7 +251,7 @@ pub(crate) async fn supervise(
             .or(cut_short.filter(|_| is_gone))
             .filter(|_| lease.is_held());
         match (ended, lost) {
-            (Some(_), _) if job.guard().has_acted() => {
+            (Some(_), _) if job.reaper().has_acted() => {
                 report.event(&Event::HeldUp {
                     resource: lease.resource(),
                 });
@@ -280,9 +280,9 @@ pub(crate) async fn supervise(
     }
 }
 
-/// Tells the guard when to act if this process is late: for TERM by half of the time until KILL, for KILL by half a margin.
+/// Tells the reaper when to act if this process is late: for TERM by half of the time until KILL, for KILL by half a margin.
 fn schedule(job: &Job, times: Times, deadline: Instant) {
-    job.guard().schedule(
+    job.reaper().schedule(
         Some((times.term_at(deadline) + times.kill_after / 2).into_std()),
         (times.kill_at(deadline) + times.margin / 2).into_std(),
     );
@@ -298,7 +298,7 @@ async fn end(
 ) -> Outcome {
     let now = Instant::now();
     let kill_at = latest.min(now + times.kill_after);
-    job.guard()
+    job.reaper()
         .schedule(None, (kill_at + times.margin / 2).into_std());
     job.family().signal(Signal::TERM);
     if kill_at > now {
@@ -328,7 +328,7 @@ async fn end(
             signal = signals.next() => job.forward(signal),
         }
     }
-    job.guard().dismiss();
+    job.reaper().dismiss();
     job.take_terminal_back(true);
     report.event(&Event::Stopped {
         killed: killed.is_some(),

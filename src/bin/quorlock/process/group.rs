@@ -14,7 +14,7 @@ pub(crate) struct Family {
     /// The command's parent, which adopts its orphans.
     parent: Option<Process>,
     /// The parent's child that is not the command's, although it is in another group than the parent.
-    guard: i32,
+    reaper: i32,
     /// When the command was started.
     began: u64,
     /// The processes of the last search, with their starts. They stay members when their parents end.
@@ -37,13 +37,13 @@ struct Process {
 
 impl Family {
     /// Returns the family of the command that leads `group`. Call this before the command is reaped.
-    pub(crate) fn of(group: Pid, parent: Pid, guard: u32) -> Family {
+    pub(crate) fn of(group: Pid, parent: Pid, reaper: u32) -> Family {
         let command = Process::read(group.as_raw_pid());
         Family {
             group: Some(group),
             // Not the command's present parent: if the first one has died, that is a process with other orphans, too.
             parent: Process::read(parent.as_raw_pid()),
-            guard: guard.try_into().unwrap_or_default(),
+            reaper: reaper.try_into().unwrap_or_default(),
             began: command.map_or(u64::MAX, |command| command.began),
             known: BTreeSet::new(),
             terminated: BTreeSet::new(),
@@ -54,9 +54,9 @@ impl Family {
     pub(crate) fn is_running(&mut self) -> bool {
         // Twice: one search may miss a process that gets another parent meanwhile.
         (0..2).any(|_| {
-            let members = self.search();
-            let hidden = self.group.is_some() && !members.iter().any(|member| self.is_in_group(member));
-            hidden || members.iter().any(|member| !member.has_ended)
+            let relatives = self.search();
+            let hidden = self.group.is_some() && !relatives.iter().any(|relative| self.is_in_group(relative));
+            hidden || relatives.iter().any(|relative| !relative.has_ended)
         })
     }
 
@@ -67,19 +67,19 @@ impl Family {
 
     /// Returns the pids of the processes that run.
     pub(crate) fn running(&mut self) -> Vec<i32> {
-        let running = self.search().into_iter().filter(|member| !member.has_ended);
-        running.map(|member| member.pid).collect()
+        let running = self.search().into_iter().filter(|relative| !relative.has_ended);
+        running.map(|relative| relative.pid).collect()
     }
 
     /// Sends `signal` to all processes. Returns `false` if all belong to another user.
     pub(crate) fn signal(&mut self, signal: Signal) -> bool {
         // The group first: a search takes time.
         let mut sent = Vec::from_iter(self.group.map(|group| kill_process_group(group, signal)));
-        let members = self.search();
-        let others = members
+        let relatives = self.search();
+        let others = relatives
             .iter()
-            .filter(|member| !member.has_ended && !self.is_in_group(member));
-        sent.extend(others.filter_map(|member| member.signal(signal)));
+            .filter(|relative| !relative.has_ended && !self.is_in_group(relative));
+        sent.extend(others.filter_map(|relative| relative.signal(signal)));
         sent.contains(&Ok(())) || !sent.contains(&Err(Errno::PERM))
     }
 
@@ -91,36 +91,36 @@ impl Family {
 
     /// Sends `signal` to the orphans outside the group, and to their groups. Other processes have a parent to tell them.
     pub(crate) fn signal_orphans(&mut self, signal: Signal) {
-        for member in self.orphans() {
+        for relative in self.orphans() {
             if signal == Signal::TERM {
-                self.terminated.insert(member.group);
+                self.terminated.insert(relative.group);
             }
-            member.signal(signal);
+            relative.signal(signal);
         }
     }
 
     /// Sends TERM to those of them that have not had it. A process may be orphaned at any time.
     pub(crate) fn terminate_new_orphans(&mut self) {
         let had_it = self.terminated.clone();
-        for member in self
+        for relative in self
             .orphans()
             .iter()
-            .filter(|member| !had_it.contains(&member.group))
+            .filter(|relative| !had_it.contains(&relative.group))
         {
-            self.terminated.insert(member.group);
-            member.signal(Signal::TERM);
-            member.signal(Signal::CONT);
+            self.terminated.insert(relative.group);
+            relative.signal(Signal::TERM);
+            relative.signal(Signal::CONT);
         }
     }
 
     fn orphans(&mut self) -> Vec<Process> {
-        let mut members = self.search();
-        let orphans = members
+        let mut relatives = self.search();
+        let orphans = relatives
             .iter()
-            .filter(|member| self.is_adopted(member) && !self.is_in_group(member));
+            .filter(|relative| self.is_adopted(relative) && !self.is_in_group(relative));
         let groups: BTreeSet<i32> = orphans.map(|orphan| orphan.group).collect();
-        members.retain(|member| groups.contains(&member.group));
-        members
+        relatives.retain(|relative| groups.contains(&relative.group));
+        relatives
     }
 
     /// Returns all members, zombies included.
@@ -131,17 +131,17 @@ impl Family {
         let all = Process::candidates(self.parent);
         self.parent
             .take_if(|parent| !all.iter().any(|process| process.id() == parent.id()));
-        let (mut members, mut others): (Vec<_>, Vec<_>) = all.into_iter().partition(|process| {
+        let (mut relatives, mut others): (Vec<_>, Vec<_>) = all.into_iter().partition(|process| {
             self.is_in_group(process) || self.is_adopted(process) || self.known.contains(&process.id())
         });
         let mut next = 0;
-        while let Some(&Process { pid, .. }) = members.get(next) {
-            members.extend(others.iter().filter(|process| process.parent == pid));
+        while let Some(&Process { pid, .. }) = relatives.get(next) {
+            relatives.extend(others.iter().filter(|process| process.parent == pid));
             others.retain(|process| process.parent != pid);
             next += 1;
         }
-        self.known = members.iter().map(Process::id).collect();
-        members
+        self.known = relatives.iter().map(Process::id).collect();
+        relatives
     }
 
     fn is_in_group(&self, process: &Process) -> bool {
@@ -152,7 +152,7 @@ impl Family {
     /// The parent's own children are older than the command (a testbed), or in its own group (`--credentials-command`).
     fn is_adopted(&self, process: &Process) -> bool {
         let is_foreign = |parent: Process| process.parent == parent.pid && process.group != parent.group;
-        self.parent.is_some_and(is_foreign) && process.began >= self.began && process.pid != self.guard
+        self.parent.is_some_and(is_foreign) && process.began >= self.began && process.pid != self.reaper
     }
 }
 
@@ -191,7 +191,7 @@ impl Process {
             }
             next += 1;
         }
-        // The guard is always among the children, so a list without any was not readable.
+        // The reaper is always among the children, so a list without any was not readable.
         let lives = Process::read(self.pid).is_some_and(|now| now.id() == self.id() && !now.has_ended);
         (lives && tree.len() > 1).then_some(tree)
     }

@@ -1,4 +1,4 @@
-//! The command: its own process group, with the terminal if there is one, and with a guard.
+//! The command: its own process group, with the terminal if there is one, and with a reaper.
 
 use std::ffi::OsString;
 use std::io;
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::group::Family;
 use super::orphans::{self, Awaited};
-use super::reaper::Guard;
+use super::reaper::Reaper;
 use super::signals::Signals;
 use super::terminal::Terminal;
 use super::witness::Witness;
@@ -34,7 +34,7 @@ pub(crate) struct Job {
     group: Pid,
     family: Family,
     recipient: Recipient,
-    guard: Guard,
+    reaper: Reaper,
     terminal: Option<Terminal>,
     witness: Option<Witness>,
     /// Whether the terminal has sent Ctrl-C to the command. Known once the command is reaped.
@@ -68,32 +68,32 @@ pub(crate) enum Ended {
 }
 
 impl Job {
-    /// Starts `command` under `guard`, with these variables. A variable without a value is removed, as it may be an outer run's.
+    /// Starts `command` under `reaper`, with these variables. A variable without a value is removed, as it may be an outer run's.
     pub(crate) async fn start(
         command: &[OsString],
         environment: &[(&str, Option<&str>)],
         recipient: Recipient,
-        mut guard: Guard,
+        mut reaper: Reaper,
     ) -> Result<Job, Failure> {
         let system = |doing| move |error: io::Error| Failure::system(doing, &error);
-        guard.ready().await?;
+        reaper.ready().await?;
         let children = unix::signal(SignalKind::child()).map_err(system("watch child processes"))?;
         let terminal = Terminal::open();
         let control = Signals::listen(&[Signal::CONT, Signal::WINCH])?;
         let (child, awaited) =
             orphans::spawn(|| command::spawn(command, environment), |child| Some(child.id()))?;
         let group = Pid::from_child(&child);
-        guard.watch(group);
+        reaper.watch(group);
         let mut job = Job {
             child,
             group,
-            family: Family::of(group, getpid(), guard.pid()),
+            family: Family::of(group, getpid(), reaper.pid()),
             witness: terminal.as_ref().and_then(|_| Witness::start(group)),
             interrupted: false,
             is_ending: false,
             forwarded: Vec::new(),
             recipient,
-            guard,
+            reaper,
             terminal,
             children,
             control,
@@ -111,8 +111,8 @@ impl Job {
         self.child.id()
     }
 
-    pub(crate) fn guard(&self) -> &Guard {
-        &self.guard
+    pub(crate) fn reaper(&self) -> &Reaper {
+        &self.reaper
     }
 
     pub(crate) fn forward(&mut self, signal: Signal) {
@@ -264,9 +264,9 @@ impl Job {
         }
     }
 
-    /// Dismisses the guard after the command's own end. Returns how this process has to end.
+    /// Dismisses the reaper after the command's own end. Returns how this process has to end.
     pub(crate) fn finish(&mut self, ended: Ended) -> End {
-        self.guard.dismiss();
+        self.reaper.dismiss();
         self.reap();
         let had_terminal = self.take_terminal_back(matches!(ended, Ended::Signal(_)));
         let code = |code| u8::try_from(code).unwrap_or(u8::MAX);

@@ -1,14 +1,14 @@
-//! The guard: a second process that ends the command if this process cannot.
+//! The reaper: a second process that ends the command if this process cannot.
 //!
-//! The guard is the same program. It reads orders from a pipe, and this process has the only other end. If this process ends in
-//! any way (`kill -9` included), the kernel closes the pipe. The guard then sends TERM to the command's processes, and KILL
+//! The reaper is the same program. It reads orders from a pipe, and this process has the only other end. If this process ends in
+//! any way (`kill -9` included), the kernel closes the pipe. The reaper then sends TERM to the command's processes, and KILL
 //! after the grace or before the lease ends, whichever comes first. If this process exists but does not run (stopped, swapped
-//! out), the guard acts at the times of the last order, a little later than this process should have acted.
+//! out), the reaper acts at the times of the last order, a little later than this process should have acted.
 //!
-//! The guard must not signal another program's group that has got the same number. This process dismisses the guard
+//! The reaper must not signal another program's group that has got the same number. This process dismisses the reaper
 //! as soon as it has reaped the command, or finds the processes gone that it still waits for. If this process has
-//! ended, the guard checks every few milliseconds that the group still exists. Between the command's start and the first orders,
-//! the command has no guard: for microseconds, or on a busy machine until this process is scheduled again.
+//! ended, the reaper checks every few milliseconds that the group still exists. Between the command's start and the first orders,
+//! the command has no reaper: for microseconds, or on a busy machine until this process is scheduled again.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, Write, stdin, stdout};
@@ -28,19 +28,19 @@ use tokio::net::unix::pipe;
 use super::group::Family;
 use crate::exit::{self, Failure};
 
-/// How often the guard checks whether an orphaned group is gone.
+/// How often the reaper checks whether an orphaned group is gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How often the guard sends KILL at most: a process may start another while it is being found.
+/// How often the reaper sends KILL at most: a process may start another while it is being found.
 const KILLS: usize = 5;
 
-/// How late the guard may act after a suspension of the machine.
+/// How late the reaper may act after a suspension of the machine.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Makes this program a guard. No command of clap: completions and manual pages would list it.
+/// Makes this program a reaper. No command of clap: completions and manual pages would list it.
 const ARGUMENT: &str = "guard";
 
-/// Returns the grace if this process is to be a guard.
+/// Returns the grace if this process is to be a reaper.
 pub(crate) fn requested(words: &[OsString]) -> Option<Duration> {
     match words {
         [_, argument, grace] if argument == ARGUMENT => {
@@ -69,23 +69,23 @@ pub(crate) fn this_program(role: &str) -> io::Result<Command> {
     Ok(command)
 }
 
-/// A running guard, as its parent process sees it.
+/// A running reaper, as its parent process sees it.
 #[derive(Debug)]
-pub(crate) struct Guard {
+pub(crate) struct Reaper {
     child: Child,
     orders: pipe::Sender,
     ready: pipe::Receiver,
-    /// The guard has said that it ended the command.
+    /// The reaper has said that it ended the command.
     acted: AtomicBool,
 }
 
-impl Guard {
-    /// Starts a guard. `grace` is the time between TERM and KILL if this process dies.
-    pub(crate) fn start(grace: Duration) -> Result<Guard, Failure> {
-        Guard::spawn(grace).map_err(not_started)
+impl Reaper {
+    /// Starts a reaper. `grace` is the time between TERM and KILL if this process dies.
+    pub(crate) fn start(grace: Duration) -> Result<Reaper, Failure> {
+        Reaper::spawn(grace).map_err(not_started)
     }
 
-    fn spawn(grace: Duration) -> io::Result<Guard> {
+    fn spawn(grace: Duration) -> io::Result<Reaper> {
         let mut child = this_program(ARGUMENT)?
             .arg(grace.as_millis().to_string())
             .process_group(0)
@@ -93,7 +93,7 @@ impl Guard {
             .spawn()?;
         let ends = child.stdin.take().zip(child.stdout.take());
         let (orders, ready) = ends.ok_or(io::ErrorKind::BrokenPipe)?;
-        Ok(Guard {
+        Ok(Reaper {
             child,
             orders: pipe::Sender::from_owned_fd(orders.into())?,
             ready: pipe::Receiver::from_owned_fd(ready.into())?,
@@ -105,12 +105,12 @@ impl Guard {
         self.child.id()
     }
 
-    /// Waits until the guard reads orders.
+    /// Waits until the reaper reads orders.
     pub(crate) async fn ready(&mut self) -> Result<(), Failure> {
         self.ready.read_u8().await.map(drop).map_err(not_started)
     }
 
-    /// Tells the guard which group to end.
+    /// Tells the reaper which group to end.
     pub(crate) fn watch(&self, group: Pid) {
         self.order_or_warn(format!(
             "group {} {}\n",
@@ -119,13 +119,13 @@ impl Guard {
         ));
     }
 
-    /// Tells the guard when to act unless a later order comes. `None`: TERM has been sent already.
+    /// Tells the reaper when to act unless a later order comes. `None`: TERM has been sent already.
     pub(crate) fn schedule(&self, term: Option<Instant>, kill: Instant) {
         let term = term.map_or("-".to_owned(), |term| moment(term).as_micros().to_string());
         self.order_or_warn(format!("times {term} {}\n", moment(kill).as_micros()));
     }
 
-    /// Returns whether the guard has ended the command because this process did not run in time.
+    /// Returns whether the reaper has ended the command because this process did not run in time.
     pub(crate) fn has_acted(&self) -> bool {
         // Read directly: the runtime may not have noticed yet.
         if matches!(rustix::io::read(&self.ready, &mut [0; 8]), Ok(1..)) {
@@ -134,7 +134,7 @@ impl Guard {
         self.acted.load(Relaxed)
     }
 
-    /// Lets the guard exit.
+    /// Lets the reaper exit.
     pub(crate) fn dismiss(&self) {
         let _ = self.order("done\n"); // fails if it was dismissed before
     }
@@ -145,21 +145,21 @@ impl Guard {
         {
             tracing::warn!(
                 %error,
-                "the guard process exited; if it was killed from outside, the command will survive quorlock being killed"
+                "the reaper process exited; if it was killed from outside, the command will survive quorlock being killed"
             );
         }
     }
 
-    /// Sends an order, without blocking: a pipe holds hundreds of orders, and only a stopped or dead guard does not read them.
+    /// Sends an order, without blocking: a pipe holds hundreds of orders, and only a stopped or dead reaper does not read them.
     fn order(&self, line: &str) -> io::Result<()> {
         self.orders.try_write(line.as_bytes()).map(drop)
     }
 }
 
-impl Drop for Guard {
+impl Drop for Reaper {
     fn drop(&mut self) {
         self.dismiss();
-        // A guard that does not end in time is left to init.
+        // A reaper that does not end in time is left to init.
         let give_up = Instant::now() + Duration::from_millis(100);
         while let Ok(None) = self.child.try_wait()
             && Instant::now() < give_up
@@ -170,7 +170,7 @@ impl Drop for Guard {
 }
 
 fn not_started(error: io::Error) -> Failure {
-    Failure::system("start the guard process", &error)
+    Failure::system("start the reaper process", &error)
 }
 
 /// Returns `instant` on a system clock, which processes share.
@@ -197,7 +197,7 @@ pub(crate) fn time(clock: ClockId) -> Duration {
 
 /// The last orders.
 #[derive(Debug, Default)]
-struct GuardOrders {
+struct Orders {
     family: Option<Family>,
     term: Option<Duration>,
     kill: Option<Duration>,
@@ -209,12 +209,12 @@ enum Order {
     End,
 }
 
-/// Runs the guard, until it is dismissed or has ended the group.
-pub(crate) fn run_guard(grace: Duration) -> ExitCode {
-    // So that `pkill quorlock` does not kill the guard.
+/// Runs the reaper, until it is dismissed or has ended the group.
+pub(crate) fn run(grace: Duration) -> ExitCode {
+    // So that `pkill quorlock` does not kill the reaper.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::set_name(c"lock-guard");
-    // The guard must survive signals to all processes of a service, such as systemd's TERM.
+    // The reaper must survive signals to all processes of a service, such as systemd's TERM.
     let _ = nix::sys::signal::SigSet::all().thread_block();
     let (sender, orders) = channel();
     let listen = move || {
@@ -227,18 +227,18 @@ pub(crate) fn run_guard(grace: Duration) -> ExitCode {
     if thread::Builder::new().spawn(listen).is_err() || notify_parent().is_err() {
         return ExitCode::from(exit::SYSTEM);
     }
-    GuardOrders::default().enforce(&orders, grace);
+    Orders::default().enforce(&orders, grace);
     ExitCode::SUCCESS
 }
 
-/// Tells the parent that the guard is ready, and later that it acts.
+/// Tells the parent that the reaper is ready, and later that it acts.
 fn notify_parent() -> io::Result<()> {
     let mut out = stdout().lock();
     out.write_all(b".")?;
     out.flush()
 }
 
-impl GuardOrders {
+impl Orders {
     fn enforce(&mut self, orders: &Receiver<Order>, grace: Duration) {
         loop {
             match self.next(orders) {

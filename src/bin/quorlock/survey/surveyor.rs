@@ -140,7 +140,7 @@ impl Surveyor {
     /// Looks at the nodes and their locks, unless that was done lately.
     pub(crate) async fn survey(self: &Arc<Self>) -> Survey {
         let this = self.clone();
-        let locks = completed(async move { this.fresh(&this.locks, this.look_at_locks()).await });
+        let locks = completed(async move { this.fresh(&this.locks, this.read_locks()).await });
         let (nodes, (at, locks)) = tokio::join!(self.nodes(), locks);
         Survey {
             at,
@@ -159,16 +159,16 @@ impl Surveyor {
     }
 
     /// Returns the latest look, or looks again if that is too old. However many ask, one looks at a time.
-    async fn fresh<T>(&self, latest: &Cached<T>, look: impl Future<Output = T>) -> (Instant, Arc<T>) {
+    async fn fresh<T>(&self, latest: &Cached<T>, reading: impl Future<Output = T>) -> (Instant, Arc<T>) {
         let mut latest = latest.lock().await;
-        if let Some(look) = latest.as_ref().filter(|(at, _)| at.elapsed() < self.fresh) {
-            return look.clone();
+        if let Some(reading) = latest.as_ref().filter(|(at, _)| at.elapsed() < self.fresh) {
+            return reading.clone();
         }
-        let new = Arc::new(look.await);
+        let new = Arc::new(reading.await);
         latest.insert((Instant::now(), new)).clone()
     }
 
-    async fn look_at_locks(&self) -> Locks {
+    async fn read_locks(&self) -> Locks {
         let mut found = Locks::default();
         let end = Instant::now() + LISTING;
         let mut list = self.redlock.locks("*");

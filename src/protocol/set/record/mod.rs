@@ -7,7 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use super::incarnation::{MemoryId, Record};
+use super::incarnation::{IncarnationId, Record};
 use super::restart_guard::{Guard, Window, after};
 use super::view::{Difference, View};
 
@@ -21,7 +21,7 @@ const FOUNDING: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SetRecord {
     /// The memory that all but the window is about.
-    memory: MemoryId,
+    incarnation: IncarnationId,
     pub(crate) window: Option<Window>,
     /// The server's count of evicted keys, and when it was last found to have changed.
     evictions: u64,
@@ -69,7 +69,7 @@ impl Sighting {
         let own = self
             .set_record
             .as_ref()
-            .filter(|stored| stored.memory == self.record.id);
+            .filter(|stored| stored.incarnation == self.record.id);
         own.map_or(&[], |stored| &stored.lists)
     }
 
@@ -105,7 +105,7 @@ impl Sighting {
     /// from there could last for ever.
     pub(crate) fn counted(&self) -> SetRecord {
         let stored = self.set_record.as_ref();
-        let known = stored.filter(|stored| stored.memory == self.record.id);
+        let known = stored.filter(|stored| stored.incarnation == self.record.id);
         let (before, evicted) = known.map_or((0, 0), |known| (known.evictions, known.evicted));
         let evictions = self.evictions.unwrap_or(before);
         let has_evicted = match known {
@@ -119,7 +119,7 @@ impl Sighting {
             ..list.clone()
         };
         SetRecord {
-            memory: self.record.id,
+            incarnation: self.record.id,
             window: stored.and_then(|stored| stored.window),
             evictions,
             evicted: if has_evicted {
@@ -198,14 +198,14 @@ impl SetRecord {
 impl fmt::Display for SetRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let window = self.window.unwrap_or(Duration::ZERO.into());
-        let (memory, ttl, guard) = (
-            self.memory,
+        let (incarnation, ttl, guard) = (
+            self.incarnation,
             window.shortest.as_millis(),
             window.longest.as_millis(),
         );
         write!(
             f,
-            "{FORMAT} {memory} {ttl} {guard} {} {}",
+            "{FORMAT} {incarnation} {ttl} {guard} {} {}",
             self.evictions, self.evicted
         )?;
         let line = |list: &Joined| write!(f, "\n{} {} {}", list.at, list.used.unwrap_or(0), list.view);
@@ -232,7 +232,7 @@ impl FromStr for SetRecord {
             })
         };
         let mut lines = text.split('\n');
-        let [FORMAT, memory, ttl, guard, evictions, evicted] =
+        let [FORMAT, incarnation, ttl, guard, evictions, evicted] =
             lines.next().ok_or(())?.split(' ').collect::<Vec<_>>()[..]
         else {
             return Err(());
@@ -242,7 +242,7 @@ impl FromStr for SetRecord {
             longest: Duration::from_millis(number(guard)?),
         };
         let record = SetRecord {
-            memory: memory.parse()?,
+            incarnation: incarnation.parse()?,
             window: Some(window)
                 .filter(|window| !window.shortest.is_zero() && window.longest <= LONGEST_WINDOW),
             evictions: number(evictions)?,

@@ -102,11 +102,11 @@ fn each_change_of_the_count_is_an_eviction() {
 }
 
 #[test]
-fn another_memory_keeps_only_the_window() {
+fn another_incarnation_keeps_only_the_window() {
     let mut node = node();
     visit(&mut node, "abc", client);
     let stored = node.set_record.as_mut().unwrap();
-    (stored.memory, stored.window) = (9.into(), Some(FOUNDING.into()));
+    (stored.incarnation, stored.window) = (9.into(), Some(FOUNDING.into()));
     assert_eq!(
         (node.counted().window, node.counted().lists),
         (Some(FOUNDING.into()), Vec::new())

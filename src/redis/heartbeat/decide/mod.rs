@@ -11,7 +11,7 @@ use super::register::{Other, Registered};
 use crate::node::ListConflict;
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::AgreedView;
-use crate::protocol::set::incarnation::MemoryId;
+use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::record::{SetRecord, Visitor};
 use crate::protocol::set::restart_guard::{Guard, Window, after};
 use crate::protocol::set::view::{Difference, View};
@@ -49,21 +49,21 @@ pub(crate) struct Membership {
 struct Node {
     address: Arc<str>,
     /// The memory seen last, while its votes may count.
-    id: Option<MemoryId>,
+    id: Option<IncarnationId>,
     /// The memory whose votes count.
-    admitted: Option<MemoryId>,
+    admitted: Option<IncarnationId>,
     /// When the node last answered a look.
     heard: Option<Moment>,
     /// The doubt that other clients' lists cast on the memory (M4).
-    doubt: Option<Doubt>,
+    dispute: Option<Dispute>,
     /// This client's last registration, which the node should know.
     last_registration: Option<LastRegistration>,
 }
 
 /// Other clients use, or have used, another memory in place of this one. Times are of this client's clock.
 #[derive(Clone, Copy)]
-struct Doubt {
-    memory: MemoryId,
+struct Dispute {
+    incarnation: IncarnationId,
     /// Until when a lease on the other memory may live.
     replaced_until: Moment,
     /// Until when locks may be taken on the other memory.
@@ -73,14 +73,14 @@ struct Doubt {
 /// When this client registered on a memory, and when the registration expires, by the node's clock.
 #[derive(Clone, Copy)]
 struct LastRegistration {
-    memory: MemoryId,
+    incarnation: IncarnationId,
     at_millis: i64,
     until_millis: i64,
 }
 
-pub(crate) struct LookAnswer {
+pub(crate) struct HeartbeatAnswer {
     pub(crate) number: usize,
-    pub(crate) memory: MemoryId,
+    pub(crate) incarnation: IncarnationId,
     pub(crate) registered: Registered,
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct Beginning {
 }
 
 /// `None`: the node is at its memory limit, so this client cannot register there.
-pub(crate) type Decision = Option<(MemoryId, Admission)>;
+pub(crate) type Decision = Option<(IncarnationId, Admission)>;
 
 impl Membership {
     pub(crate) fn new(rules: Rules) -> Membership {
@@ -112,7 +112,7 @@ impl Membership {
     }
 
     fn period(&self) -> Duration {
-        self.rules.look_period(self.window)
+        self.rules.heartbeat_period(self.window)
     }
 
     /// Sets the nodes of the next look. Those that stay keep their state.
@@ -138,7 +138,7 @@ impl Membership {
     pub(crate) fn begin(
         &mut self,
         now: Moment,
-        connected: impl Iterator<Item = (usize, MemoryId)>,
+        connected: impl Iterator<Item = (usize, IncarnationId)>,
     ) -> Beginning {
         let period = self.period();
         // Other clients would doubt the memory that has taken its place, for as long as this client cannot reach it.
@@ -177,7 +177,7 @@ impl Membership {
     }
 
     /// Adopts the window that the nodes store, and returns it. Nodes that have lost it get it back from this client.
-    pub(crate) fn adopt_window(&mut self, answers: &[LookAnswer]) -> Option<Window> {
+    pub(crate) fn adopt_window(&mut self, answers: &[HeartbeatAnswer]) -> Option<Window> {
         let stored = answers
             .iter()
             .filter_map(|answer| answer.registered.node.set_record.as_ref()?.window);
@@ -186,11 +186,11 @@ impl Membership {
     }
 
     /// Returns the set record that each of these nodes must have now, and its guard (M2, M8).
-    pub(crate) fn guards(&self, view: &View, answers: &[LookAnswer]) -> Vec<(SetRecord, Guard)> {
+    pub(crate) fn guards(&self, view: &View, answers: &[HeartbeatAnswer]) -> Vec<(SetRecord, Guard)> {
         let set_is_in_use = answers.iter().any(|answer| answer.registered.node.is_in_use());
         let registers = self.rules.participation.registers();
         let takes_locks = registers && self.is_settled;
-        let of = |answer: &LookAnswer| {
+        let of = |answer: &HeartbeatAnswer| {
             let address = &self.nodes[answer.number].address;
             let (mut record, mut guard) = answer.registered.node.judge(Visitor {
                 view,
@@ -199,7 +199,7 @@ impl Membership {
                 is_named: self
                     .agreed
                     .as_ref()
-                    .is_some_and(|agreed| agreed.names(address, answer.memory)),
+                    .is_some_and(|agreed| agreed.names(address, answer.incarnation)),
                 set_is_in_use,
                 guard: self.rules.window(self.window) + self.period(),
             });
@@ -210,7 +210,7 @@ impl Membership {
             if self.rules.accepts_eviction || !self.rules.is_guarded {
                 (guard.evicted, guard.evictions) = (0, None);
             }
-            (guard.look_period, guard.window) = (self.period(), self.window);
+            (guard.heartbeat_period, guard.window) = (self.period(), self.window);
             (record, guard)
         };
         answers.iter().map(of).collect()
@@ -218,7 +218,7 @@ impl Membership {
 
     /// Returns whether the list gets no lock before the next look, because nodes of another list have just joined it. Its registration
     /// would only stop the clients of that one.
-    pub(crate) fn is_newcomer(&self, view: &View, answers: &[LookAnswer]) -> bool {
+    pub(crate) fn is_newcomer(&self, view: &View, answers: &[HeartbeatAnswer]) -> bool {
         let Some(window) = self.rules.guard(self.window) else {
             return false;
         };
@@ -231,7 +231,7 @@ impl Membership {
     }
 
     /// Judges the other lists. Returns whether one of them, or one met earlier, is a conflict.
-    pub(crate) fn judge(&mut self, now: Moment, view: &View, answers: &[LookAnswer]) -> bool {
+    pub(crate) fn judge(&mut self, now: Moment, view: &View, answers: &[HeartbeatAnswer]) -> bool {
         self.compatible.clear();
         let mut met: Option<(Arc<ListConflict>, Moment)> = None;
         for other in others(answers) {
@@ -295,8 +295,8 @@ impl Membership {
         started: Moment,
         now: Moment,
         view: &View,
-        connected: &[(usize, MemoryId)],
-        answers: &[LookAnswer],
+        connected: &[(usize, IncarnationId)],
+        answers: &[HeartbeatAnswer],
     ) -> Vec<(usize, Decision)> {
         for answer in answers {
             self.nodes[answer.number].heard = Some(now);
@@ -321,7 +321,7 @@ impl Membership {
             .map(|left| now + left + period);
         let mut decisions = Vec::with_capacity(answers.len());
         for (answer, (_, guard)) in answers.iter().zip(guards) {
-            let (registered, id) = (&answer.registered, answer.memory);
+            let (registered, id) = (&answer.registered, answer.incarnation);
             let node = &mut self.nodes[answer.number];
             // Other lists changed during the look, so nothing was added: the admission stays until the next look.
             if !registered.added && !registered.is_full && conflict.is_none() && registers && !is_newcomer {
@@ -337,11 +337,11 @@ impl Membership {
             }
             for (other, replaced) in &replacing {
                 if replaced.contains(&node.address) {
-                    node.record_doubt(id, now + other.remaining, now + other.fresh);
+                    node.record_dispute(id, now + other.remaining, now + other.fresh);
                 }
             }
             // A list that this look has not met counts until its end.
-            let doubt = node.doubt.filter(|doubt| doubt.memory == id);
+            let dispute = node.dispute.filter(|dispute| dispute.incarnation == id);
             let admission = Admission {
                 registered: node.admitted == Some(id),
                 // Other clients assume that no vote counts later than this.
@@ -350,8 +350,8 @@ impl Membership {
                 unreadable: None,
                 guard,
                 settles_at: settles_at.filter(|_| !guard.is_used),
-                replaced_until: doubt.map(|doubt| doubt.replaced_until),
-                in_use_until: doubt.map(|doubt| doubt.in_use_until),
+                replaced_until: dispute.map(|dispute| dispute.replaced_until),
+                in_use_until: dispute.map(|dispute| dispute.in_use_until),
             };
             decisions.push((answer.number, Some((id, admission))));
         }
@@ -360,7 +360,7 @@ impl Membership {
 
     /// Returns whether all connected nodes with valid votes have answered this look. Votes are valid for a period after an
     /// answer.
-    fn is_complete(&self, now: Moment, connected: &[(usize, MemoryId)]) -> bool {
+    fn is_complete(&self, now: Moment, connected: &[(usize, IncarnationId)]) -> bool {
         connected.iter().all(|(number, id)| {
             let node = &self.nodes[*number];
             node.admitted != Some(*id) || node.heard == Some(now) || node.is_silent(now, self.period())
@@ -371,9 +371,9 @@ impl Membership {
     pub(crate) fn remembers(
         &mut self,
         number: usize,
-        memory: MemoryId,
+        incarnation: IncarnationId,
         registered: &Registered,
-        lease: Duration,
+        lifetime: Duration,
     ) -> bool {
         let node = &mut self.nodes[number];
         let now_millis = registered.node.now / 1_000;
@@ -381,16 +381,16 @@ impl Membership {
         let has_evicted = registered.node.evictions.is_some_and(|evictions| evictions > 0);
         let known = node
             .last_registration
-            .filter(|last| last.memory == memory && !has_evicted);
+            .filter(|last| last.incarnation == incarnation && !has_evicted);
         let remembers = known.is_none_or(|last| {
             registered.registered_at_millis >= last.at_millis || now_millis >= last.until_millis
         });
         if registered.added {
-            let lease = i64::try_from(lease.as_millis()).unwrap_or(i64::MAX);
+            let lifetime = i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX);
             node.last_registration = Some(LastRegistration {
-                memory,
+                incarnation,
                 at_millis: now_millis,
-                until_millis: now_millis.saturating_add(lease),
+                until_millis: now_millis.saturating_add(lifetime),
             });
         }
         remembers
@@ -404,17 +404,19 @@ impl Node {
     }
 
     /// Records that other clients use another memory in place of this one.
-    fn record_doubt(&mut self, memory: MemoryId, replaced_until: Moment, in_use_until: Moment) {
-        let known = self.doubt.filter(|doubt| doubt.memory == memory);
-        self.doubt = Some(Doubt {
-            memory,
-            replaced_until: known.map_or(replaced_until, |doubt| doubt.replaced_until.max(replaced_until)),
-            in_use_until: known.map_or(in_use_until, |doubt| doubt.in_use_until.max(in_use_until)),
+    fn record_dispute(&mut self, incarnation: IncarnationId, replaced_until: Moment, in_use_until: Moment) {
+        let known = self.dispute.filter(|dispute| dispute.incarnation == incarnation);
+        self.dispute = Some(Dispute {
+            incarnation,
+            replaced_until: known.map_or(replaced_until, |dispute| {
+                dispute.replaced_until.max(replaced_until)
+            }),
+            in_use_until: known.map_or(in_use_until, |dispute| dispute.in_use_until.max(in_use_until)),
         });
     }
 }
 
-fn others(answers: &[LookAnswer]) -> impl Iterator<Item = &Other> {
+fn others(answers: &[HeartbeatAnswer]) -> impl Iterator<Item = &Other> {
     answers.iter().flat_map(|answer| &answer.registered.others)
 }
 

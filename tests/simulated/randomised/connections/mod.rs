@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quorlock::LeaseHandle;
-use quorlock::simulation::lock_script::{Announcement, Memory};
+use quorlock::simulation::lock_script::{Announcement, Incarnation};
 use quorlock::simulation::{Fault, Listener, OwnerToken, Reply, Request};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use crate::node_model::Keyspace;
-use crate::randomised::memory::MemoryId;
+use crate::randomised::incarnation::IncarnationId;
 use crate::randomised::node_clock::NodeClock;
 use crate::randomised::store::{Write, WriteOutcome};
 
@@ -32,7 +32,7 @@ pub(crate) struct Call {
     /// The last moment at which the request may act, on the server's clock (A9).
     pub(crate) latest: i64,
     /// The memory that the client expects there (M1).
-    pub(crate) memory: Memory,
+    pub(crate) incarnation: Incarnation,
     /// When it was sent, and how long its caller waits, in milliseconds.
     pub(crate) sent: u64,
     pub(crate) budget: u64,
@@ -66,8 +66,8 @@ pub(crate) enum Message {
 pub(crate) struct Probe {
     pub(crate) run: u32,
     pub(crate) time: i64,
-    pub(crate) id: MemoryId,
-    pub(crate) memory: Memory,
+    pub(crate) id: IncarnationId,
+    pub(crate) incarnation: Incarnation,
     pub(crate) sent_local: i64,
 }
 
@@ -79,9 +79,9 @@ struct Link {
     /// How far the server's clock was put forward, in microseconds.
     advanced: u64,
     /// The memory found at the last connect.
-    memory: Option<(MemoryId, Memory)>,
+    incarnation: Option<(IncarnationId, Incarnation)>,
     /// When the last look began, in microseconds of the client's clock (M3).
-    looked: i64,
+    last_beat: i64,
     /// How often the node turned out to be another memory (M7).
     epoch: u64,
     waiting: BTreeMap<u64, oneshot::Sender<Answer>>,
@@ -106,7 +106,7 @@ pub(crate) struct Connections {
     inner: Mutex<Inner>,
     pub(crate) sent: Notify,
     /// The look period (P), in microseconds.
-    look_period: i64,
+    heartbeat_period: i64,
     start: Instant,
     /// How long the client has been suspended, in milliseconds.
     slept: AtomicU64,
@@ -114,15 +114,15 @@ pub(crate) struct Connections {
 
 impl Connections {
     /// To be called on the client's runtime.
-    pub(crate) fn new(servers: usize, look_period: Duration) -> Arc<Connections> {
+    pub(crate) fn new(servers: usize, heartbeat_period: Duration) -> Arc<Connections> {
         let link = |_| Link {
             up: false,
             connection: 0,
             run: 0,
             clock: None,
             advanced: 0,
-            memory: None,
-            looked: i64::MIN,
+            incarnation: None,
+            last_beat: i64::MIN,
             epoch: 0,
             waiting: BTreeMap::new(),
         };
@@ -139,7 +139,7 @@ impl Connections {
                 listeners: BTreeMap::new(),
             }),
             sent: Notify::new(),
-            look_period: look_period.as_micros() as i64,
+            heartbeat_period: heartbeat_period.as_micros() as i64,
             start: Instant::now(),
             slept: AtomicU64::new(0),
         })
@@ -253,36 +253,36 @@ impl Connections {
         link.connection += 1;
         link.run = probe.run;
         link.observe(probe.sent_local, received, probe.time);
-        let before = link.memory.replace((probe.id, probe.memory.clone()));
+        let before = link.incarnation.replace((probe.id, probe.incarnation.clone()));
         if before.is_some_and(|(id, _)| id != probe.id) {
             link.epoch += 1;
         }
-        link.looked = probe.sent_local;
+        link.last_beat = probe.sent_local;
     }
 
     /// Records a look. Returns `false` if the node has another memory than the client uses there.
-    pub(crate) fn looked(
+    pub(crate) fn last_beat(
         &self,
         server: usize,
         connection: u32,
-        found: Option<MemoryId>,
+        found: Option<IncarnationId>,
         sent_local: i64,
     ) -> bool {
         let link = &mut self.inner().links[server];
         if !link.up || link.connection != connection {
             return true;
         }
-        let is_known = link.memory.as_ref().map(|(id, _)| *id) == found;
+        let is_known = link.incarnation.as_ref().map(|(id, _)| *id) == found;
         if is_known {
-            link.looked = sent_local;
+            link.last_beat = sent_local;
         }
         is_known
     }
 
     /// Returns the memory and the run that the client knows. `None` while it is not connected.
-    pub(crate) fn memory(&self, server: usize) -> Option<(MemoryId, u32)> {
+    pub(crate) fn incarnation(&self, server: usize) -> Option<(IncarnationId, u32)> {
         let link = &self.inner().links[server];
-        link.memory
+        link.incarnation
             .as_ref()
             .filter(|_| link.up)
             .map(|(id, _)| (*id, link.run))

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use quorlock::simulation::{
-    Action, Agreement, Export, Fault, Listener, Listening, MemoryId, Node, NodeState, Request, Swap,
+    Action, Agreement, Export, Fault, IncarnationId, Listener, Listening, Node, NodeState, Request, Swap,
 };
 use tokio::sync::oneshot;
 
@@ -48,7 +48,7 @@ impl SimulatedNode {
         work: impl FnOnce(&mut Keyspace) -> Result<T, Fault> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Fault>> {
         let (reply, answer) = oneshot::channel();
-        if let Some((_, run)) = self.connections.memory(self.server) {
+        if let Some((_, run)) = self.connections.incarnation(self.server) {
             let execute = Box::new(|keyspace: &mut Keyspace| -> Delivery {
                 let outcome = work(keyspace);
                 Box::new(|| drop(reply.send(outcome)))
@@ -76,12 +76,13 @@ impl Node for SimulatedNode {
         let mut inner = self.connections.inner();
         let link = &inner.links[self.server];
         // Votes count only after a recent look (M3).
-        let needs_look = matches!(
+        let needs_beat = matches!(
             request.action,
             Action::Acquire { guard: Some(_), .. } | Action::Extend { guarded: true, .. }
         );
-        let is_known = !needs_look || local < link.looked.saturating_add(self.connections.look_period);
-        let Some((_, memory)) = link.memory.clone().filter(|_| link.up && is_known) else {
+        let is_known =
+            !needs_beat || local < link.last_beat.saturating_add(self.connections.heartbeat_period);
+        let Some((_, incarnation)) = link.incarnation.clone().filter(|_| link.up && is_known) else {
             let reason = "simulated".into();
             return ready(Err(Fault::Disconnected { reason })).boxed();
         };
@@ -92,7 +93,7 @@ impl Node for SimulatedNode {
             run: link.run,
             id: inner.id(),
             latest: latest.saturating_add(budget.as_micros() as i64),
-            memory,
+            incarnation,
             sent: now,
             budget: budget.as_millis() as u64,
             sent_local: local,
@@ -168,20 +169,20 @@ impl Node for SimulatedNode {
         Duration::from_micros(self.connections.inner().links[self.server].advanced)
     }
 
-    fn memory(&self) -> Option<MemoryId> {
+    fn memory(&self) -> Option<IncarnationId> {
         let inner = self.connections.inner();
         inner.links[self.server]
-            .memory
+            .incarnation
             .as_ref()
-            .map(|(_, memory)| memory.id())
+            .map(|(_, incarnation)| incarnation.id())
     }
 
     fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
         self.command(|keyspace| change::agreement(keyspace, swap))
     }
 
-    fn export(&self, memory: MemoryId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
-        self.command(move |keyspace| change::export(keyspace, memory, from))
+    fn export(&self, incarnation: IncarnationId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
+        self.command(move |keyspace| change::export(keyspace, incarnation, from))
     }
 
     fn status(&self) -> NodeState {

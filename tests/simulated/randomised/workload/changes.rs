@@ -20,7 +20,7 @@ impl Workload {
             .views
             .last()
             .cloned()
-            .filter(|_| !self.plan.memory_intact);
+            .filter(|_| !self.plan.incarnation_intact);
         latest.map_or_else(
             || (0..self.plan.first_members).map(address).collect(),
             |view| view.members(),
@@ -29,7 +29,7 @@ impl Workload {
 
     /// Returns whether losses of data may have left the set without a quorum for good.
     pub(super) fn may_need_operator(&self) -> bool {
-        self.plan.pins && !self.plan.memory_intact || self.ledger.records().change_is_forgotten
+        self.plan.pins && !self.plan.incarnation_intact || self.ledger.records().change_is_forgotten
     }
 
     fn proposer(&self) -> Proposer {

@@ -291,10 +291,10 @@ impl Workload {
         let until =
             self.connections.now() + rng.u64(0..=if watchdog || manual { ttl * 2 } else { ttl * 5 / 4 });
         // Some holders check the lease before they write, which alone is not safe.
-        let looks = rng.bool();
+        let beats = rng.bool();
         loop {
             if let Some(token) = lease.fencing_token()
-                && (!looks || lease.is_held())
+                && (!beats || lease.is_held())
             {
                 let write = Write {
                     resource,
@@ -307,7 +307,7 @@ impl Workload {
                 }
             }
             let now = self.connections.now();
-            if now >= until || (looks && !lease.is_held()) {
+            if now >= until || (beats && !lease.is_held()) {
                 break;
             }
             sleep(ms(rng.u64(1..=ttl / 3).min(until - now))).await;

@@ -3,9 +3,9 @@
 use quorlock::simulation::lock_script::Announcement;
 
 use crate::randomised::connections::{Answer, Call, Command, Delivery};
-use crate::randomised::memory::MemoryId;
+use crate::randomised::incarnation::IncarnationId;
 use crate::randomised::plan::Trouble;
-use crate::randomised::server::Memory;
+use crate::randomised::server::Incarnation;
 use crate::randomised::store::{Write, WriteOutcome};
 
 pub(crate) enum Event {
@@ -20,7 +20,7 @@ pub(crate) enum Event {
         connection: u32,
     },
     /// Checks whether a connection hangs.
-    Doubt(usize, Call),
+    Dispute(usize, Call),
     Dial {
         client: usize,
         server: usize,
@@ -32,23 +32,23 @@ pub(crate) enum Event {
         sent_local: i64,
     },
     /// A client's next look is due (M3).
-    Look {
+    Beat {
         client: usize,
         server: usize,
     },
     /// The look reaches the server. The client expects that memory, in that run.
-    Looks {
+    Beats {
         client: usize,
         server: usize,
         connection: u32,
-        taken_for: Option<(MemoryId, u32)>,
+        taken_for: Option<(IncarnationId, u32)>,
         sent_local: i64,
     },
-    Looked {
+    BeatEnded {
         client: usize,
         server: usize,
         connection: u32,
-        found: Option<MemoryId>,
+        found: Option<IncarnationId>,
         sent_local: i64,
     },
     Subscribe(usize, usize, u64),
@@ -62,7 +62,7 @@ pub(crate) enum Event {
     Trouble(Trouble),
     Restart {
         server: usize,
-        memory: Memory,
+        incarnation: Incarnation,
     },
     Continue {
         server: usize,
@@ -94,7 +94,7 @@ impl Event {
             | Event::Answered(client, ..)
             | Event::Command(client, _)
             | Event::Executed(client, ..)
-            | Event::Doubt(client, _)
+            | Event::Dispute(client, _)
             | Event::Subscribe(client, ..)
             | Event::Subscribed(client, ..)
             | Event::ListenersLost(client, ..)
@@ -102,9 +102,9 @@ impl Event {
             | Event::Write(client, ..)
             | Event::WriteOutcome(client, ..)
             | Event::Lost { client, .. }
-            | Event::Look { client, .. }
-            | Event::Looks { client, .. }
-            | Event::Looked { client, .. }
+            | Event::Beat { client, .. }
+            | Event::Beats { client, .. }
+            | Event::BeatEnded { client, .. }
             | Event::Dial { client, .. }
             | Event::Dialled { client, .. }
             | Event::Mend { client, .. }

@@ -3,7 +3,7 @@
 mod announcements;
 mod changes;
 pub(crate) mod event;
-mod looks;
+mod heartbeats;
 mod network;
 mod trouble;
 
@@ -21,7 +21,7 @@ use crate::randomised::heap::Heap;
 use crate::randomised::ledger::{Ledger, Records};
 use crate::randomised::log::Log;
 use crate::randomised::plan::{LONGEST_TTL, Plan};
-use crate::randomised::server::{Memory, Server};
+use crate::randomised::server::{Incarnation, Server};
 use crate::randomised::store::Store;
 
 use event::Event;
@@ -91,7 +91,7 @@ impl World {
         for client in 0..world.clients.len() {
             for server in 0..world.servers.len() {
                 world.connect(client, server, -2_000);
-                world.look_again(client, server);
+                world.beat_again(client, server);
             }
             let rng = world.rng.fork();
             world.clients[client].start(client, &world.plan, &world.ledger, rng);
@@ -217,14 +217,14 @@ impl World {
             Event::Command(client, command) => self.execute(client, command),
             Event::Lost { client, server, .. }
             | Event::Executed(client, server, _)
-            | Event::Looked { client, server, .. }
+            | Event::BeatEnded { client, server, .. }
             | Event::Subscribed(client, server, _)
             | Event::ListenersLost(client, server)
             | Event::Announced(client, server, ..) => self.bring(client, server, event),
             Event::Subscribe(client, server, id) => self.subscribed(client, server, id),
-            Event::Doubt(client, call) => self.doubt(client, call),
-            Event::Look { client, server } => self.look(client, server),
-            Event::Looks { client, .. } => self.looks(client, event),
+            Event::Dispute(client, call) => self.dispute(client, call),
+            Event::Beat { client, server } => self.beat(client, server),
+            Event::Beats { client, .. } => self.beats(client, event),
             Event::Dial { client, server } => self.dial(client, server),
             Event::Dialled {
                 client,
@@ -240,7 +240,7 @@ impl World {
                     .note(self.now, &[1, client as u64, write.token, written as u64], || {
                         format!("store: {write:?} of client {client} {written:?}")
                     });
-                self.accepted.look(&mut self.ledger.records(), write, written);
+                self.accepted.beat(&mut self.ledger.records(), write, written);
                 let latency = self.rng.u64(1..=5);
                 self.push(self.now + latency, Event::WriteOutcome(client, id, written));
             }
@@ -252,13 +252,13 @@ impl World {
                 }
             }
             Event::Trouble(trouble) => self.trouble(trouble),
-            Event::Restart { server, memory } => {
-                self.servers[server].restart(self.now, memory);
-                if memory != Memory::Kept {
+            Event::Restart { server, incarnation } => {
+                self.servers[server].restart(self.now, incarnation);
+                if incarnation != Incarnation::Kept {
                     self.check_traces();
                 }
                 self.log.note(self.now, &[2, server as u64], || {
-                    format!("server {server} started, memory {memory:?}")
+                    format!("server {server} started, memory {incarnation:?}")
                 });
             }
             Event::Continue { server, run } => {
@@ -336,7 +336,7 @@ impl World {
             }
         } else if self.clients.iter().all(|client| client.phases == 1) {
             // By then, leftovers have expired, and servers give locks again.
-            let guard = self.plan.guard.unwrap_or_default() + self.plan.look_period();
+            let guard = self.plan.guard.unwrap_or_default() + self.plan.heartbeat_period();
             let ready =
                 (self.last_record + guard.as_millis() as u64 + 2_500).max(self.now + LONGEST_TTL + 500);
             self.push(ready, Event::Finish { client: 0 });

@@ -43,7 +43,7 @@ impl World {
             self.tally("split vote: asked again");
         }
         let patience = (call.budget / 2).clamp(SHORTEST_PATIENCE, LONGEST_PATIENCE);
-        self.push(now + patience, Event::Doubt(client, call.clone()));
+        self.push(now + patience, Event::Dispute(client, call.clone()));
         let tail = &mut self.wires[client][call.server].there;
         self.heap
             .push_behind(client, tail, now + latency, tie, Event::Arrive(client, call));
@@ -146,13 +146,13 @@ impl World {
                 }
             }
             Event::Executed(_, _, deliver) => deliver(),
-            Event::Looked {
+            Event::BeatEnded {
                 connection,
                 found,
                 sent_local,
                 ..
             } if !self.clients[client]
-                .inside(|connections| connections.looked(server, connection, found, sent_local)) =>
+                .inside(|connections| connections.last_beat(server, connection, found, sent_local)) =>
             {
                 self.tally("another memory found");
                 self.give_up(client, server, connection);
@@ -170,9 +170,9 @@ impl World {
     }
 
     /// Gives a connection up if it still has not answered (T4).
-    pub(super) fn doubt(&mut self, client: usize, call: Call) {
+    pub(super) fn dispute(&mut self, client: usize, call: Call) {
         if self.clients[client].frozen.is_some() {
-            self.push(self.now + 20, Event::Doubt(client, call));
+            self.push(self.now + 20, Event::Dispute(client, call));
         } else if self.clients[client].connections.waits_for(&call) {
             let server = call.server;
             self.log

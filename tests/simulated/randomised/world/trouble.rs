@@ -8,7 +8,11 @@ impl World {
     pub(super) fn trouble(&mut self, trouble: Trouble) {
         self.log.note(self.now, &[9], || format!("{trouble:?}"));
         match trouble {
-            Trouble::Crash { server, memory, down } => {
+            Trouble::Crash {
+                server,
+                incarnation,
+                down,
+            } => {
                 if !self.servers[server].up {
                     return;
                 }
@@ -18,7 +22,7 @@ impl World {
                     self.break_off(client, server);
                     self.disconnect_listeners(client, server);
                 }
-                self.push(self.now + down, Event::Restart { server, memory });
+                self.push(self.now + down, Event::Restart { server, incarnation });
             }
             Trouble::Stop { server, time } => {
                 let it = &mut self.servers[server];

@@ -22,7 +22,7 @@ fn nodes(action_that_takes_long: fn(&Action) -> bool) -> Vec<Arc<ScriptedNode>> 
 
 /// The node begins a new memory in the middle of the attempt: after its vote (0), before its vote (1), or without a vote (2).
 #[tokio::test(start_paused = true)]
-async fn a_grant_counts_only_while_the_memory_is_known_to_be_there() {
+async fn a_grant_counts_only_while_the_incarnation_is_known_to_be_there() {
     for (node, is_won) in [(None, true), (Some(0), false), (Some(1), false), (Some(2), true)] {
         let nodes = nodes(|action| matches!(action, Action::Acquire { .. }));
         let manager = redlock(&nodes, Redlock::builder());
@@ -45,7 +45,7 @@ async fn a_grant_counts_only_while_the_memory_is_known_to_be_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_counts_only_while_the_memory_is_known_to_be_there() {
+async fn a_renewal_counts_only_while_the_incarnation_is_known_to_be_there() {
     for (node, is_renewed) in [(None, true), (Some(0), false), (Some(2), true)] {
         let nodes = nodes(|action| matches!(action, Action::Extend { .. }));
         let manager = redlock(&nodes, Redlock::builder());

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 use quorlock::change::{AgreedView, ChangeError, Proposer};
 use quorlock::simulation::{
-    Agreement, Export, Fault, Listener, Listening, MemoryId, Node, Request, StoredMark, Swap,
+    Agreement, Export, Fault, IncarnationId, Listener, Listening, Node, Request, StoredMark, Swap,
 };
 use quorlock::{Redlock, RedlockBuilder};
 use tokio::time::sleep;
@@ -188,22 +188,27 @@ impl Node for Wire {
         self.line.clock()
     }
 
-    fn memory(&self) -> Option<MemoryId> {
-        self.server.with_keyspace(|keyspace| change::memory(keyspace))
+    fn memory(&self) -> Option<IncarnationId> {
+        self.server
+            .with_keyspace(|keyspace| change::incarnation(keyspace))
     }
 
     fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
         self.command(|keyspace| change::agreement(keyspace, swap))
     }
 
-    fn export(&self, memory: MemoryId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
-        let page = self.command(move |keyspace| change::export(keyspace, memory, from));
+    fn export(&self, incarnation: IncarnationId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
+        let page = self.command(move |keyspace| change::export(keyspace, incarnation, from));
         sleep(*self.faults.page_time.lock().unwrap())
             .then(|()| page)
             .boxed()
     }
 
-    fn import(&self, memory: MemoryId, marks: Vec<StoredMark>) -> BoxFuture<'static, Result<(), Fault>> {
-        self.command(move |keyspace| change::import(keyspace, memory, &marks))
+    fn import(
+        &self,
+        incarnation: IncarnationId,
+        marks: Vec<StoredMark>,
+    ) -> BoxFuture<'static, Result<(), Fault>> {
+        self.command(move |keyspace| change::import(keyspace, incarnation, &marks))
     }
 }

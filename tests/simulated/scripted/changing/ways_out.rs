@@ -219,7 +219,7 @@ async fn a_forced_step_takes_marks_and_tokens_from_the_abandoned_nodes_and_waits
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_finish_copies_the_marks_of_a_member_with_a_new_memory() {
+async fn a_finish_copies_the_marks_of_a_member_with_a_new_incarnation() {
     let network = Network::new();
     network.mark(0);
     network.begin(&NEW).await.unwrap();

@@ -171,7 +171,7 @@ fn a_heal_raises_a_counter_to_the_token_and_the_time_and_counts_nothing() {
 
 /// A counter that was lost with the earlier memory may have been a second ahead of the clock (F5).
 #[test]
-fn the_first_second_of_a_memory_counts_as_over() {
+fn the_first_second_of_an_incarnation_counts_as_over() {
     const HALF: i64 = SECOND / 2;
     // The memory's beginning, the proposed time, the counter.
     for (since, time, after) in [

@@ -274,7 +274,7 @@ fn one_call_passes_the_lock_on() {
         other,
         script.exchange(owner(2), acquire(fencing(NOW, None)), NOW),
     ];
-    let (answers, time) = node_model::run(&mut script.keyspace, &script.memory, &call).unwrap();
+    let (answers, time) = node_model::run(&mut script.keyspace, &script.incarnation, &call).unwrap();
     let released = Ok(Reply::Released { notified: false });
     assert_eq!(answers, [released, Err(Fault::WrongType), granted(NOW + 1)]);
     assert_eq!(time, Some(NOW));

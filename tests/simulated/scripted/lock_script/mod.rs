@@ -2,12 +2,12 @@
 
 mod announcements;
 mod counters;
+mod incarnations;
 mod keys;
-mod memories;
 
 use std::time::Duration;
 
-use quorlock::simulation::lock_script::{self, Exchange, Memory};
+use quorlock::simulation::lock_script::{self, Exchange, Incarnation};
 use quorlock::simulation::{Action, Fault, Fencing, OwnerToken, ReleaseKind, ReleaseNotice, Reply, SetMark};
 use quorlock::{DoneMark, FencingToken};
 
@@ -95,7 +95,7 @@ fn granted(counter: i64) -> Answer {
 struct Script {
     keyspace: Keyspace,
     /// The memory that the client believes the node to be.
-    memory: Memory,
+    incarnation: Incarnation,
 }
 
 impl Script {
@@ -112,8 +112,11 @@ impl Script {
         let mut keyspace = Keyspace::default();
         keyspace.now = NOW;
         keyspace.execute(&["SET", &lock_script::record_key(), record]);
-        let memory = Memory::of(record, LOOK_PERIOD).unwrap();
-        Script { keyspace, memory }
+        let incarnation = Incarnation::of(record, LOOK_PERIOD).unwrap();
+        Script {
+            keyspace,
+            incarnation,
+        }
     }
 
     /// Returns a node on which owner 1 has the lock, with this counter.
@@ -147,7 +150,7 @@ impl Script {
 
     fn ask_by(&mut self, owner: OwnerToken, action: Action, latest: i64) -> Answer {
         let exchange = self.exchange(owner, action, latest);
-        node_model::run(&mut self.keyspace, &self.memory, &[exchange])?
+        node_model::run(&mut self.keyspace, &self.incarnation, &[exchange])?
             .0
             .remove(0)
     }

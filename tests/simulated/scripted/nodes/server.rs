@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quorlock::FencingToken;
-use quorlock::simulation::lock_script::{self, Announcement, Exchange, Memory};
+use quorlock::simulation::lock_script::{self, Announcement, Exchange, Incarnation};
 use quorlock::simulation::{Action, Listener, OwnerToken, Reply, Request};
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ pub(crate) struct Server {
 
 pub(super) struct State {
     keyspace: Keyspace,
-    memory: Memory,
+    incarnation: Incarnation,
     raised: usize,
     healed: usize,
     acquires: usize,
@@ -144,7 +144,7 @@ impl Server {
         state
             .keyspace
             .execute(&["SET", &lock_script::record_key(), &record]);
-        state.memory = Memory::of(&record, Duration::ZERO).unwrap();
+        state.incarnation = Incarnation::of(&record, Duration::ZERO).unwrap();
     }
 
     pub(crate) fn with_keyspace<T>(&self, work: impl FnOnce(&mut Keyspace) -> T) -> T {
@@ -172,7 +172,7 @@ impl State {
         State {
             empty: keyspace.snapshot(),
             keyspace,
-            memory: Memory::of(&record, Duration::ZERO).unwrap(),
+            incarnation: Incarnation::of(&record, Duration::ZERO).unwrap(),
             raised: 0,
             healed: 0,
             acquires: 0,
@@ -196,8 +196,11 @@ impl State {
         self.keyspace.now = micros();
         self.keyspace.subscribers = [(lock_script::channel(key), audience)].into();
         let had_it = self.keyspace.string(key) == Some(&owner.value());
-        let answer = match node_model::run(&mut self.keyspace, &self.memory, std::slice::from_ref(&exchange))
-        {
+        let answer = match node_model::run(
+            &mut self.keyspace,
+            &self.incarnation,
+            std::slice::from_ref(&exchange),
+        ) {
             Ok((mut replies, _)) => replies.remove(0),
             Err(fault) => Err(fault),
         };

@@ -18,7 +18,7 @@ use crate::holding::supervise::{Outcome, Times, start, supervise};
 use crate::output::event::Event;
 use crate::output::report::Report;
 use crate::process::command;
-use crate::process::reaper::Guard;
+use crate::process::reaper::Reaper;
 use crate::process::signals::Signals;
 use once::Due;
 
@@ -73,8 +73,8 @@ async fn with_nodes(
         !arguments.lock.no_restart_guard,
         report,
     );
-    // The guard gets ready while the lock is being acquired.
-    let guard = Guard::start(times.kill_after)?;
+    // The reaper gets ready while the lock is being acquired.
+    let reaper = Reaper::start(times.kill_after)?;
     let lease = match signals.or(lock(arguments, &redlock, report)).await {
         Ok(Ok(lease)) => lease,
         Ok(Err(failure)) => {
@@ -86,7 +86,7 @@ async fn with_nodes(
             return Ok(End::by(signal));
         }
     };
-    let (times, guard) = match times.fitted(guard, &lease, arguments.job.kill_after, arguments.max_hold) {
+    let (times, reaper) = match times.fitted(reaper, &lease, arguments.job.kill_after, arguments.max_hold) {
         Ok(fitted) => fitted,
         Err(failure) => {
             drop(lease);
@@ -102,10 +102,10 @@ async fn with_nodes(
         report,
     };
     let outcome = match due {
-        None => held.run_command(None, guard, signals).await,
+        None => held.run_command(None, reaper, signals).await,
         Some(due) => {
             let command =
-                async |signals: &mut Signals| held.run_command(Some(&due.occurrence), guard, signals).await;
+                async |signals: &mut Signals| held.run_command(Some(&due.occurrence), reaper, signals).await;
             let skipped = arguments.lock.conflict_exit_code;
             due.run((&lease, times), skipped, signals, report, command).await
         }
@@ -185,7 +185,7 @@ impl Held<'_> {
     async fn run_command(
         &self,
         occurrence: Option<&Occurrence>,
-        guard: Guard,
+        reaper: Reaper,
         signals: &mut Signals,
     ) -> Result<Outcome, Failure> {
         let (arguments, lease) = (self.arguments, self.lease);
@@ -195,7 +195,7 @@ impl Held<'_> {
         if arguments.testbed {
             environment.extend(nodes::testbed_variables(&urls));
         }
-        let mut job = start(&arguments.job, &environment, lease, self.times, guard).await?;
+        let mut job = start(&arguments.job, &environment, lease, self.times, reaper).await?;
         // Only now: a command that was not run needs no minimum. The TTL of the lease is in whole milliseconds.
         let least = arguments.min_hold.min(lease.ttl());
         lease.min_hold(least).map_err(Failure::usage)?;

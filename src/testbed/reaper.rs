@@ -1,16 +1,16 @@
-//! Guards: small shell processes that clean up after this process.
+//! Reapers: small shell processes that clean up after this process.
 //!
-//! A guard reads a pipe, and this process has the only other end. If this process ends in any way (return, panic, `kill -9`), the
-//! kernel closes the pipe. The guard then sees the end of its input and cleans up.
+//! A reaper reads a pipe, and this process has the only other end. If this process ends in any way (return, panic, `kill -9`), the
+//! kernel closes the pipe. The reaper then sees the end of its input and cleans up.
 //!
 //! Rules of the scripts:
-//! * Guard and server share a process group of their own. Ctrl-C on the terminal does not reach them, and processes that the
+//! * Reaper and server share a process group of their own. Ctrl-C on the terminal does not reach them, and processes that the
 //!   server forked end with the group.
-//! * A guard ignores signals that would end it before it has cleaned up. SIGHUP is one: the kernel sends it to the group if this
+//! * A reaper ignores signals that would end it before it has cleaned up. SIGHUP is one: the kernel sends it to the group if this
 //!   process dies while a member of the group is stopped.
-//! * A guard signals only its child, the server. A zombie keeps its pid until it is reaped. dash reaps only on `wait`, bash at
+//! * A reaper signals only its child, the server. A zombie keeps its pid until it is reaped. dash reaps only on `wait`, bash at
 //!   once. So `mine` reads the pid's parent from `/proc`, if there is one, before each signal.
-//! * The server does not inherit the guard's pipes, so a stopped server keeps none of them open.
+//! * The server does not inherit the reaper's pipes, so a stopped server keeps none of them open.
 
 use std::{
     ffi::OsStr,
@@ -56,45 +56,45 @@ done
 exit 1
 "#;
 
-/// How long a guard may take to end before the whole process group is killed.
+/// How long a reaper may take to end before the whole process group is killed.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A running guard. Dropping this ends the server or removes the folder, and returns when that is done.
+/// A running reaper. Dropping this ends the server or removes the folder, and returns when that is done.
 #[derive(Debug)]
-pub(crate) struct Guard {
+pub(crate) struct Reaper {
     child: Child,
     lifeline: Option<ChildStdin>,
     answers: Option<BufReader<ChildStdout>>,
 }
 
-impl Guard {
-    /// Starts `server` with `arguments` in the folder `cwd`. Returns the guard, the server's pid, and a pipe with the server's
+impl Reaper {
+    /// Starts `server` with `arguments` in the folder `cwd`. Returns the reaper, the server's pid, and a pipe with the server's
     /// output. The pipe ends when the server and all its forks have ended. Blocks for as long as a fork takes.
     pub(crate) fn server(
         server: &Path,
         arguments: &[impl AsRef<OsStr>],
         cwd: &Path,
-    ) -> io::Result<(Guard, u32, ChildStderr)> {
+    ) -> io::Result<(Reaper, u32, ChildStderr)> {
         let mut command = shell(SERVER);
         command
             .arg(server)
             .args(arguments)
             .current_dir(cwd)
             .stderr(Stdio::piped());
-        let mut guard = Guard::spawn(command)?;
-        let output = guard.child.stderr.take().ok_or_else(lost)?;
-        let pid = guard.answer()?.parse().map_err(|_| lost())?;
-        Ok((guard, pid, output))
+        let mut reaper = Reaper::spawn(command)?;
+        let output = reaper.child.stderr.take().ok_or_else(lost)?;
+        let pid = reaper.answer()?.parse().map_err(|_| lost())?;
+        Ok((reaper, pid, output))
     }
 
-    /// Returns a guard that removes `folder` at its end.
-    pub(crate) fn folder(folder: &Path) -> io::Result<Guard> {
+    /// Returns a reaper that removes `folder` at its end.
+    pub(crate) fn folder(folder: &Path) -> io::Result<Reaper> {
         let mut command = shell(FOLDER);
         command.arg(folder).stderr(Stdio::null());
-        Guard::spawn(command)
+        Reaper::spawn(command)
     }
 
-    fn spawn(mut command: Command) -> io::Result<Guard> {
+    fn spawn(mut command: Command) -> io::Result<Reaper> {
         let mut child = command
             .process_group(0)
             .stdin(Stdio::piped())
@@ -102,7 +102,7 @@ impl Guard {
             .spawn()?;
         let lifeline = child.stdin.take();
         let answers = child.stdout.take().map(BufReader::new);
-        Ok(Guard {
+        Ok(Reaper {
             child,
             lifeline,
             answers,
@@ -156,7 +156,7 @@ impl Guard {
     }
 }
 
-impl Drop for Guard {
+impl Drop for Reaper {
     fn drop(&mut self) {
         if let Err(error) = self.finish() {
             tracing::warn!(%error, "a testbed process could not be ended properly");
@@ -171,5 +171,5 @@ fn shell(script: &str) -> Command {
 }
 
 fn lost() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "the guard process has ended")
+    io::Error::new(io::ErrorKind::BrokenPipe, "the reaper process has ended")
 }

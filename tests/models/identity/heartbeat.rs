@@ -10,10 +10,10 @@ use crate::identity::step::Step;
 use crate::protocol::set::view::Difference;
 
 impl Search<'_> {
-    pub(crate) fn look_steps(&mut self, state: &State, client: usize, steps: &mut Steps) {
+    pub(crate) fn beat_steps(&mut self, state: &State, client: usize, steps: &mut Steps) {
         let to_visit = state.clients[client].to_visit;
         if to_visit == Set::EMPTY {
-            steps.push((Step::Look(client), state.changed(|next| self.look(next, client))));
+            steps.push((Step::Beat(client), state.changed(|next| self.beat(next, client))));
         }
         for address in to_visit.iter() {
             let next = state.changed(|next| self.visit(next, client, Set::of(&[address])));
@@ -39,7 +39,7 @@ impl Search<'_> {
             .view(self.world.members(client, |address| nodes[address].id))
     }
 
-    fn look(&mut self, state: &mut State, client: usize) {
+    fn beat(&mut self, state: &mut State, client: usize) {
         let old = self
             .world
             .omits(Omitted::OldViewStays)
@@ -64,7 +64,7 @@ impl Search<'_> {
         if self.world.omits(Omitted::Admission) {
             self.decide(state, client, view, true);
         }
-        if !self.world.has_slow_looks {
+        if !self.world.has_slow_beats {
             self.visit(state, client, reached);
         }
     }
@@ -158,7 +158,7 @@ impl Search<'_> {
                     known.conflict = known.conflict.max(other.left);
                     has_conflict = true;
                 }
-                Difference::SameNodes { replaced } if !world.omits(Omitted::Doubt) => {
+                Difference::SameNodes { replaced } if !world.omits(Omitted::Dispute) => {
                     for name in replaced {
                         let is_it = |address: &usize| name.starts_with(world.spelling(client, *address));
                         let node = &mut known.nodes[world.lists[client].iter().find(is_it).unwrap()];

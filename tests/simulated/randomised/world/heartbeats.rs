@@ -2,7 +2,7 @@
 
 use super::World;
 use super::event::Event;
-use crate::randomised::memory::Finding;
+use crate::randomised::incarnation::Continuity;
 
 impl World {
     pub(super) fn connect(&mut self, client: usize, server: usize, sent_local: i64) {
@@ -11,7 +11,7 @@ impl World {
         if let Some(made) = made {
             self.last_record = self.now;
             self.tally(match made {
-                Finding::New => "memory began",
+                Continuity::New => "memory began",
                 _ => "memory resumed",
             });
             self.log.note(self.now, &[11, server as u64], || {
@@ -22,32 +22,32 @@ impl World {
     }
 
     /// Schedules the next look: two to four in each look period.
-    pub(super) fn look_again(&mut self, client: usize, server: usize) {
-        let period = self.plan.look_period().as_millis() as u64;
+    pub(super) fn beat_again(&mut self, client: usize, server: usize) {
+        let period = self.plan.heartbeat_period().as_millis() as u64;
         let wait = self.rng.u64(period / 4..=period / 2);
-        self.push(self.now + wait, Event::Look { client, server });
+        self.push(self.now + wait, Event::Beat { client, server });
     }
 
-    pub(super) fn look(&mut self, client: usize, server: usize) {
+    pub(super) fn beat(&mut self, client: usize, server: usize) {
         if self.clients[client].frozen.is_some() {
-            return self.push(self.now + 20, Event::Look { client, server });
+            return self.push(self.now + 20, Event::Beat { client, server });
         }
         let connections = &self.clients[client].connections;
-        let looks = Event::Looks {
+        let beats = Event::Beats {
             client,
             server,
             connection: connections.connection(server),
-            taken_for: connections.memory(server),
+            taken_for: connections.incarnation(server),
             sent_local: self.clients[client].inside(|connections| connections.local()),
         };
         let latency = self.plan.latencies[client][server].draw(&mut self.rng);
-        self.push(self.now + latency, looks);
-        self.look_again(client, server);
+        self.push(self.now + latency, beats);
+        self.beat_again(client, server);
     }
 
     /// Executes a look. If the server cannot be reached, the client waits for the next one.
-    pub(super) fn looks(&mut self, client: usize, event: Event) {
-        let Event::Looks {
+    pub(super) fn beats(&mut self, client: usize, event: Event) {
+        let Event::Beats {
             server,
             connection,
             taken_for: Some((_, run)),
@@ -64,13 +64,13 @@ impl World {
         }
         let found = it.record().map(|record| record.id);
         let latency = self.plan.latencies[client][server].draw(&mut self.rng);
-        let looked = Event::Looked {
+        let last_beat = Event::BeatEnded {
             client,
             server,
             connection,
             found,
             sent_local,
         };
-        self.push(self.now + latency, looked);
+        self.push(self.now + latency, last_beat);
     }
 }

@@ -21,7 +21,7 @@ fn restarted(ago: u64, remaining: u64) -> Answer {
 
 /// With another record, or none, a node only executes deletions (M1).
 #[test]
-fn another_memory_releases_and_does_nothing_else() {
+fn another_incarnation_releases_and_does_nothing_else() {
     let seed = fencing(NOW, None);
     let other = lock_script::record(2, 0);
     // A record that ends after its id.
@@ -86,14 +86,14 @@ fn another_memory_releases_and_does_nothing_else() {
 
 /// In one call, the release succeeds and the acquire after it fails.
 #[test]
-fn a_lock_is_not_passed_on_by_another_memory() {
+fn a_lock_is_not_passed_on_by_another_incarnation() {
     let mut script = Script::held("5");
     script.command(&["SET", &lock_script::record_key(), &lock_script::record(2, 0)]);
     let call = [
         script.exchange(owner(1), release(None), NOW),
         script.exchange(owner(2), acquire(fencing(NOW, None)), NOW),
     ];
-    let (answers, _) = node_model::run(&mut script.keyspace, &script.memory, &call).unwrap();
+    let (answers, _) = node_model::run(&mut script.keyspace, &script.incarnation, &call).unwrap();
     let released = Ok(Reply::Released { notified: false });
     assert_eq!(answers, [released, Err(Fault::OtherMemory)]);
     assert_eq!(script.state().0, None);
@@ -101,7 +101,7 @@ fn a_lock_is_not_passed_on_by_another_memory() {
 
 /// A new memory gives locks after the guard window and the look period, and confirms extensions after the look period (M2).
 #[test]
-fn a_memory_that_has_just_begun_counts_for_nothing_yet() {
+fn an_incarnation_that_has_just_begun_counts_for_nothing_yet() {
     let seed = fencing(NOW, None);
     for (age, remaining) in [(0, 40_000), (5_000, 35_000), (39_999, 1)] {
         for action in [guarded(Some(seed)), guarded(None)] {
@@ -136,7 +136,7 @@ fn a_memory_that_has_just_begun_counts_for_nothing_yet() {
 
 /// A restart with all data keeps the memory (M1).
 #[test]
-fn a_memory_that_goes_on_in_another_process_confirms_at_once_and_gives_locks_after_the_guard() {
+fn an_incarnation_that_goes_on_in_another_process_confirms_at_once_and_gives_locks_after_the_guard() {
     let never = format!(" {:016} ", 0);
     let resumed = format!(" {:016} ", NOW - 4_000 * MILLISECOND);
     let since = NOW - 100_000 * MILLISECOND;
