@@ -7,6 +7,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 use tracing::Span;
 
+use crate::context::Context;
 use crate::error::{AttachError, LossReason, Lost, ReleaseOutcome};
 use crate::keys::claim::Claim;
 use crate::keys::cleanup::Cleanup;
@@ -34,6 +35,7 @@ const STARTS_AHEAD: u64 = 1_000_000;
 
 /// A detached lease, and what it takes to go on with it.
 pub(crate) struct Attach<'a> {
+    pub(crate) context: &'a Context,
     pub(crate) cleanup: &'a Cleanup,
     pub(crate) queues: &'a Queues<Arc<SharedFailure>>,
     pub(crate) key: Arc<str>,
@@ -45,7 +47,7 @@ impl Attach<'_> {
     /// Asks the nodes to keep the lock. If a quorum confirms, the lease is held from before the request was sent (E1).
     pub(crate) async fn attach(self) -> Result<Lease, AttachError> {
         let (mut settings, began) = (self.settings, Instant::now());
-        let (context, budget) = (self.cleanup.context(), settings.node_budget);
+        let (context, budget) = (self.context, settings.node_budget);
         let clock = &context.clock;
         let min_until = clock.now() + self.least();
         let max_until = self
@@ -156,7 +158,7 @@ impl Attach<'_> {
             }
             all_read.then_some(false)
         };
-        let is_issued = timeout(&self.cleanup.context().runtime, self.settings.node_budget, check).await;
+        let is_issued = timeout(&self.context.runtime, self.settings.node_budget, check).await;
         match is_issued.flatten() {
             Some(true) => Ok(()),
             Some(false) => Err(AttachError::NotIssued { token }),
@@ -179,7 +181,7 @@ impl Attach<'_> {
     /// Returns the faults of the nodes that this client may not connect to (N13), if no quorum is left without them. A release then
     /// deletes nothing, so a client that knows them still finds the lease held.
     fn unknown_nodes(&self) -> Option<Votes> {
-        let nodes = self.cleanup.context().nodes();
+        let nodes = self.context.nodes();
         let vote = |node: &Arc<dyn Node>| NodeVote {
             node: node.name().clone(),
             answer: match node.status() {
@@ -201,12 +203,13 @@ impl Attach<'_> {
 
     /// Returns the time until a limit of the handle; zero if it has passed.
     fn time_to(&self, limit_ms: u64) -> Duration {
-        let time = Duration::from_micros(self.cleanup.context().nodes().time().get());
+        let time = Duration::from_micros(self.context.nodes().time().get());
         Duration::from_millis(limit_ms).saturating_sub(time)
     }
 
     fn claim(&self, token: Option<FencingToken>) -> Claim {
         Claim::of_detached(
+            self.context,
             self.cleanup,
             self.key.clone(),
             self.detached.owner,

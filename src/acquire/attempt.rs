@@ -23,7 +23,7 @@ use crate::waiting::{HolderSlot, LocalLease};
 impl Acquire {
     /// Makes an attempt, and a second one if the first has removed its own obstacle.
     pub(super) async fn attempt(&self) -> Result<Lease, AttemptFailure> {
-        let context = self.cleanup.context();
+        let context = &self.context;
         match self.attempt_as(context.owner()).await {
             Err(failure) if self.is_worth_another(&failure).await => self.attempt_as(context.owner()).await,
             outcome => outcome,
@@ -35,8 +35,7 @@ impl Acquire {
             // Earlier steps of clocks are known now, and own leftovers are deleted ahead of the next attempt.
             FailureKind::ClocksMoved | FailureKind::BlockedByOwnKeys => true,
             FailureKind::NoQuorum => {
-                let (limit, context) = (self.settings.node_budget, self.cleanup.context());
-                may_retry(&failure.votes, limit, context).await
+                may_retry(&failure.votes, self.settings.node_budget, &self.context).await
             }
             FailureKind::Held | FailureKind::TooLate => false,
         }
@@ -45,12 +44,20 @@ impl Acquire {
     /// Makes one attempt under this owner token. Sends its requests when it is first polled.
     pub(super) async fn attempt_as(&self, owner: OwnerToken) -> Result<Lease, AttemptFailure> {
         let (span, began) = (spans::attempt(), Instant::now());
-        let claim = || Claim::acquire(&self.cleanup, self.key.clone(), owner, &self.settings);
+        let claim = || {
+            Claim::acquire(
+                &self.context,
+                &self.cleanup,
+                self.key.clone(),
+                owner,
+                &self.settings,
+            )
+        };
         // Boxed: a waiter has no room for an attempt while it makes none.
         let judging = self.judge(span.in_scope(claim)).boxed();
         let outcome = judging.instrument(span.clone()).await;
         let took = began.elapsed();
-        self.cleanup.context().history().record_attempt(took);
+        self.context.history().record_attempt(took);
         span.in_scope(|| report_attempt(&outcome, self.settings.label, took));
         outcome
     }
@@ -83,7 +90,7 @@ impl Acquire {
             false => (None, claim.attempt().votes()),
         };
         // The deadline is checked last, after every await (A5).
-        let clock = &cleanup.context().clock;
+        let clock = &self.context.clock;
         if clock.now() >= t0 + settings.first_validity() {
             return Err(AttemptFailure::new(FailureKind::TooLate, votes, &mut claim));
         }

@@ -8,6 +8,7 @@ use crate::node::{Action, Answer, Fault, Reply, Request};
 use crate::options::LockSettings;
 use crate::protocol::fencing::{Certification, Ruling};
 use crate::protocol::token::FencingToken;
+use crate::round::ask;
 use crate::sys::metrics;
 use crate::votes::Votes;
 
@@ -57,7 +58,8 @@ pub(super) async fn certify(claim: &mut Claim, settings: &LockSettings) -> (Opti
                         continue;
                     }
                     asked[node] = target;
-                    raises.push(acquire.ask(node, request(Action::Raise { token }), budget));
+                    let raise = request(Action::Raise { token });
+                    raises.push(ask(acquire.nodes(), node, raise, budget, acquire.context()));
                 }
             }
             Ruling::Wait => {}

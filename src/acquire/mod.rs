@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use crate::clients::Clients;
+use crate::context::Context;
 use crate::error::AcquireError;
 use crate::keys::cleanup::Cleanup;
 use crate::lease::Lease;
@@ -35,6 +36,7 @@ use failure::{AttemptFailure, FailureKind};
 /// One acquire.
 #[derive(Clone)]
 pub(crate) struct Acquire {
+    pub(crate) context: Context,
     pub(crate) cleanup: Cleanup,
     pub(crate) queues: Queues<Arc<SharedFailure>>,
     pub(crate) clients: Clients,
@@ -73,7 +75,7 @@ impl Acquire {
 
     /// Waits for the lock. Only the first waiter of this process asks the nodes (W1).
     async fn queued(&mut self) -> Result<Lease, AcquireError> {
-        let context = self.cleanup.context().clone();
+        let context = self.context.clone();
         let mut ticket = self.queues.enter(self.queue_id());
         let mut waits = None;
         let in_front = {
@@ -105,8 +107,11 @@ impl Acquire {
         }
         loop {
             front.attempt_starts();
-            let failure = match self.attempt_for_all(&ticket).await {
-                Ok(lease) => return Ok(lease),
+            let failure = match self.attempt().await {
+                Ok(lease) => {
+                    forget_outage(&ticket);
+                    return Ok(lease);
+                }
                 Err(failure) => failure,
             };
             let moment = self
@@ -128,7 +133,6 @@ impl Acquire {
     /// Asks once more when time is up, for every waiter of this queue that has no time left. Returns the failure of another waiter
     /// if it is newer than this acquire.
     async fn final_attempt(&mut self, ticket: &Ticket<Arc<SharedFailure>>) -> Result<Lease, AcquireError> {
-        let context = self.cleanup.context().clone();
         let answer = |acquire: &Self| {
             let still_held = || {
                 ticket
@@ -141,13 +145,16 @@ impl Acquire {
             return Err(self.failed(shared.failure_now()));
         }
         let _alone = ticket
-            .final_attempt(self.settings.node_budget, &context.runtime)
+            .final_attempt(self.settings.node_budget, &self.context.runtime)
             .await;
         if let Some(shared) = answer(self) {
             return Err(self.failed(shared.failure_now()));
         }
-        let failure = match self.attempt_for_all(ticket).await {
-            Ok(lease) => return Ok(lease),
+        let failure = match self.attempt().await {
+            Ok(lease) => {
+                forget_outage(ticket);
+                return Ok(lease);
+            }
             Err(failure) => failure,
         };
         let _ = self.retry.next_attempt(failure.quorum_reachable(), 0);
@@ -168,17 +175,6 @@ impl Acquire {
             failure: failure.clone(),
             out_of_reach_since: self.retry.out_of_reach_since(),
         })));
-    }
-
-    async fn attempt_for_all(&self, ticket: &Ticket<Arc<SharedFailure>>) -> Result<Lease, AttemptFailure> {
-        let lease = self.attempt().await?;
-        // An outage that another waiter met is over.
-        ticket.share(
-            ticket
-                .shared_failure()
-                .filter(|shared| shared.failure.quorum_reachable()),
-        );
-        Ok(lease)
     }
 
     /// Counts a failed attempt outside of a queue. Returns when to make the next one; the error if waiting ends.
@@ -244,6 +240,15 @@ impl Acquire {
             },
         }
     }
+}
+
+/// Tells the queue that an outage which another waiter met is over.
+fn forget_outage(ticket: &Ticket<Arc<SharedFailure>>) {
+    ticket.share(
+        ticket
+            .shared_failure()
+            .filter(|shared| shared.failure.quorum_reachable()),
+    );
 }
 
 /// Logs and counts the outcome of an acquire, in its span.

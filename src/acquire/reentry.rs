@@ -37,7 +37,7 @@ impl ScopeLeases {
                 Pass::ScopeChanged => {}
                 Pass::Failed(number, failure) => {
                     let again = parts[number].record_failure(failure)?;
-                    sleep_until(&parts[number].cleanup.context().runtime, again).await;
+                    sleep_until(&parts[number].context.runtime, again).await;
                 }
             }
         }
@@ -56,7 +56,7 @@ impl ScopeLeases {
         let Some(mut leases) = self.gather(wanted.collect()).await? else {
             return Ok(Pass::ScopeChanged);
         };
-        let t0 = parts[0].cleanup.context().clock.now();
+        let t0 = parts[0].context.clock.now();
         let lengthened = join_all(held.iter().map(|(_, state)| state.lengthen(settings))).await;
         // Nothing is awaited from here on, so this request keeps no lock alive while it waits (S4).
         let mut nested = Vec::new();

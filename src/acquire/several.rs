@@ -42,7 +42,7 @@ impl AcquireAll {
     /// Takes an acquire for each resource: one at least, in the order of their keys, all with the same settings.
     pub(crate) fn new(mut parts: Vec<Acquire>) -> AcquireAll {
         let Acquire {
-            cleanup,
+            context,
             settings,
             retry,
             ..
@@ -51,7 +51,7 @@ impl AcquireAll {
             part.settings = settings.provisional();
         }
         AcquireAll {
-            context: cleanup.context().clone(),
+            context,
             parts,
             held: BTreeMap::new(),
             settings,

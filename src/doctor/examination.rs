@@ -16,6 +16,7 @@ use crate::protocol::set::incarnation::Record;
 use crate::redis::admin::write_probe::ProbeKey;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::link::identify;
+use crate::redis::link::route::Route;
 use crate::redis::probe::info::Info;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault;
@@ -50,9 +51,9 @@ pub(crate) async fn examine(
 async fn examine_one(node: &NodeConfig, prefix: &str) -> Result<ServerFacts, Fault> {
     let addresses = Addresses::new(node.config());
     let found = addresses.find().await?;
-    let peer = addresses.choose(found.clone()).await?;
-    let (config, _) = node.current().await?;
-    let mut setup = match Setup::open(&config, peer, CLIENT_NAME).await {
+    let route = Route::to(node, addresses.choose(found.clone()).await?).await?;
+    let (peer, config) = (route.peer, &route.config);
+    let mut setup = match route.dial(CLIENT_NAME).await {
         // The user may log in, but not select the database.
         Err(Fault::NoPermission { .. }) => return Ok(without_database()),
         opened => opened?,
@@ -74,14 +75,14 @@ async fn examine_one(node: &NodeConfig, prefix: &str) -> Result<ServerFacts, Fau
     let (delays, sentinels) = (delays(&reply()), subscribers(&reply()));
     let mut elsewhere = Vec::new();
     for other in found.into_iter().filter(|other| Some(*other) != peer) {
-        let run_id = run_id(&config, other).await;
+        let run_id = run_id(config, other).await;
         let own = info.as_ref().and_then(|info| info.text("run_id"));
         if own.is_some() && run_id.is_some() && run_id.as_deref() != own {
             elsewhere.push(other.to_string());
         }
     }
     Ok(ServerFacts {
-        host: Some(host(&config, peer.map(|peer| peer.ip()))),
+        host: Some(host(config, peer.map(|peer| peer.ip()))),
         elsewhere,
         info,
         fsync: identify::fsync_settings(&mut setup).await,

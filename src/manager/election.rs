@@ -86,11 +86,7 @@ impl Election {
             }
             // The next acquire may take over the outage from another waiter, and fail without a pause of its own.
             let pause = self.request.options.backoff.delay(u32::MAX, fastrand::u32(..));
-            sleep_until(
-                &self.request.redlock.cleanup.context().runtime,
-                Instant::now() + pause,
-            )
-            .await;
+            sleep_until(&self.request.redlock.context.runtime, Instant::now() + pause).await;
         }
     }
 

@@ -25,6 +25,7 @@ tokio::task_local! {
 pub(super) struct Inner {
     pub(super) prefix: String,
     defaults: LockOptions,
+    pub(super) context: Context,
     pub(super) cleanup: Cleanup,
     pub(super) acquires: Arc<Acquires>,
     pub(super) queues: Queues<Arc<SharedFailure>>,
@@ -61,10 +62,11 @@ impl Inner {
         });
         let queues = Queues::new(&context.set, &context.runtime, context.closed.clone());
         let clients = Clients::new(&context);
-        let cleanup = Cleanup::new(context);
+        let cleanup = Cleanup::new(context.clone());
         Inner {
             prefix,
             defaults,
+            context,
             cleanup,
             acquires,
             _open: queues.until_closed(),
@@ -79,15 +81,15 @@ impl Inner {
     }
 
     pub(super) fn under_window(&self, options: LockOptions) -> LockOptions {
-        options.under(self.cleanup.context().set.connector.window())
+        options.under(self.context.set.connector.window())
     }
 
     pub(super) fn inspector(&self) -> Inspector {
         Inspector {
-            nodes: self.cleanup.context().nodes(),
+            nodes: self.context.nodes(),
             prefix: (*self.prefix).into(),
             clients: self.clients.clone(),
-            context: self.cleanup.context().clone(),
+            context: self.context.clone(),
         }
     }
 
@@ -113,7 +115,7 @@ impl Inner {
 impl fmt::Debug for Inner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Redlock")
-            .field("nodes", &self.cleanup.context().nodes())
+            .field("nodes", &self.context.nodes())
             .finish_non_exhaustive()
     }
 }

@@ -90,7 +90,7 @@ impl Redlock {
     /// the [members](AgreedView::members).
     pub fn nodes(&self) -> Vec<NodeStatus> {
         let guard = self.inner.defaults().guard();
-        let nodes = self.inner.cleanup.context().nodes();
+        let nodes = self.inner.context.nodes();
         let status = |number: usize| NodeStatus {
             name: nodes[number].name().clone(),
             state: nodes[number].status(),
@@ -105,7 +105,7 @@ impl Redlock {
     /// Returns a receiver of the set of nodes that this manager uses. The manager learns of a [change](crate::change) with its next
     /// request, and within five seconds if it is idle.
     pub fn watch_nodes(&self) -> watch::Receiver<Arc<AgreedView>> {
-        self.inner.cleanup.context().set.watch()
+        self.inner.context.set.watch()
     }
 
     /// Refuses new locks, ends running acquires with [`AcquireError::ShutDown`](crate::AcquireError::ShutDown), and waits until
@@ -122,7 +122,7 @@ impl Redlock {
         self.inner.acquires.end(End::ShutDown);
         self.inner.queues.close();
         self.inner.cleanup.finished().await;
-        self.inner.cleanup.context().set.connector.leave().await;
+        self.inner.context.set.connector.leave().await;
     }
 }
 

@@ -25,7 +25,7 @@ impl Redlock {
         &self,
         ask: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<Vec<T>, (Arc<str>, Fault)> {
-        let context = self.inner.cleanup.context();
+        let context = &self.inner.context;
         let nodes = context.nodes();
         let asked = nodes
             .iter()
@@ -209,6 +209,7 @@ impl Redlock {
     ) -> Result<Attach<'a>, ConfigError> {
         let inner = &self.inner;
         Ok(Attach {
+            context: &inner.context,
             cleanup: &inner.cleanup,
             queues: &inner.queues,
             key: options::key(&inner.prefix, detached.resource())?,

@@ -87,7 +87,7 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn ready_within(&self, limit: Duration) -> Result<(), NotReady> {
-        let (context, started) = (self.inner.cleanup.context(), Instant::now());
+        let (context, started) = (&self.inner.context, Instant::now());
         let mut patience = None;
         loop {
             let (waited, ready_in) = (started.elapsed(), self.ready_in());

@@ -53,7 +53,7 @@ impl Redlock {
     /// Returns the guard window that the nodes store; the shortest, if they disagree. `None` if they store none, and each client
     /// uses its own [setting](crate::RedlockBuilder::guard_window).
     pub fn guard_window(&self) -> Option<Duration> {
-        let stored = self.inner.cleanup.context().set.connector.window();
+        let stored = self.inner.context.set.connector.window();
         stored.map(|stored| stored.shortest)
     }
 
@@ -102,7 +102,7 @@ impl Redlock {
         // Lists are spelled in many ways, but a part of one is shorter.
         let is_other = |lists: &&Vec<Vec<Arc<str>>>| lists.iter().all(|list| list.len() != states.len());
         let mut others = states.iter().map(|state| &state.used_lists).filter(is_other);
-        let is_checked = !is_forced && self.inner.cleanup.context().set.version() == 0;
+        let is_checked = !is_forced && self.inner.context.set.version() == 0;
         if let Some(list) = others
             .find_map(|lists| lists.last().cloned())
             .filter(|_| is_checked)

@@ -78,7 +78,7 @@ impl Round {
     /// Sends a request to all nodes (A2). When this returns, it has its place in every node's pipeline.
     pub(crate) fn start(nodes: &Nodes, request: &Request, budget: Duration, context: &Context) -> Round {
         let mut round = Round::new(nodes, budget, context);
-        round.send(|_| request.clone());
+        round.send(request);
         round
     }
 
@@ -102,12 +102,10 @@ impl Round {
         }
     }
 
-    /// Sends each node its request, by the node's number.
-    pub(crate) fn send(&mut self, request: impl Fn(usize) -> Request) {
-        for number in 0..self.nodes.len() {
-            let call = self.ask(number, request(number), self.budget);
-            self.outstanding.push(call);
-        }
+    /// Sends the request to all nodes.
+    pub(crate) fn send(&mut self, request: &Request) {
+        let to = |number| ask(&self.nodes, number, request.clone(), self.budget, &self.context);
+        self.outstanding.extend((0..self.nodes.len()).map(to));
     }
 
     /// Sends the request to the members. Nodes that are joining get it once a quorum of the members has said yes. So a contender
@@ -115,14 +113,8 @@ impl Round {
     pub(crate) fn send_to_members_first(&mut self, request: Request) {
         let members = self.nodes.lists().members();
         self.deferred = (members.end < self.nodes.len()).then(|| Box::new(request.clone()));
-        self.send_to(members, &request, self.budget);
-    }
-
-    fn send_to(&mut self, numbers: Range<usize>, request: &Request, budget: Duration) {
-        for number in numbers {
-            let call = self.ask(number, request.clone(), budget);
-            self.outstanding.push(call);
-        }
+        let to = |number| ask(&self.nodes, number, request.clone(), self.budget, &self.context);
+        self.outstanding.extend(members.map(to));
     }
 
     /// Returns the numbers of the nodes that were asked.
@@ -141,16 +133,11 @@ impl Round {
         for number in 0..self.nodes.len() {
             if is_held(&self.answers[number]) {
                 self.answers[number] = None;
-                let call = self.ask(number, request.clone(), left);
+                let call = ask(&self.nodes, number, request.clone(), left, &self.context);
                 self.outstanding.push(call);
             }
         }
         self.count_again();
-    }
-
-    /// Sends a request to one node. The answer is returned to the caller, and is no part of this round.
-    pub(crate) fn ask(&self, number: usize, request: Request, budget: Duration) -> Outstanding {
-        ask(&self.nodes, number, request, budget, &self.context)
     }
 
     /// Waits for the next answer, and returns its node. `None` if all have come. Cancel safe.
@@ -166,11 +153,9 @@ impl Round {
             .take_if(|_| self.tally.members.verdict() == Verdict::Won)
         {
             let joining = self.nodes.members().len()..self.nodes.len();
-            self.send_to(
-                joining,
-                &request,
-                self.budget.saturating_sub(self.started.elapsed()),
-            );
+            let left = self.budget.saturating_sub(self.started.elapsed());
+            let to = |number| ask(&self.nodes, number, (*request).clone(), left, &self.context);
+            self.outstanding.extend(joining.map(to));
         }
         Some(number)
     }

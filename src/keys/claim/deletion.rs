@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use super::{Claim, PossibleKey, ReleaseObserver, late_by};
+use super::{Announcing, Claim, PossibleKey, ReleaseObserver, late_by};
 use crate::error::ReleaseOutcome;
 use crate::keys::cleanup::deletion_answer;
 use crate::keys::pending_delete::{DeleteHorizon, OnNotified, PendingDelete};
@@ -18,9 +18,9 @@ impl Claim {
         self.acquire.abandon();
         self.collecting = None;
         self.move_to_latest_view();
-        let mut round = Round::new(&self.nodes, self.release_budget, self.cleanup.context());
+        let mut round = Round::new(&self.nodes, self.release_budget, self.context());
         self.give_up();
-        round.send(|_| self.release_request());
+        round.send(&self.release_request());
         self.notify_local_waiters();
         let round = self.release.insert(round);
         // Nodes that are joining may never have had the key.
@@ -60,7 +60,10 @@ impl Claim {
     fn release_request(&self) -> Request {
         self.request(Action::Release {
             counter: None,
-            notice: self.given_up.flatten(),
+            notice: match self.announcement {
+                Announcing::Notice(notice) => Some(notice),
+                Announcing::Undecided | Announcing::Nothing => None,
+            },
             keep_until: self.keep_until,
         })
     }
@@ -68,19 +71,20 @@ impl Claim {
     /// Decides what the deletion announces. A lost attempt that cannot have had a quorum announces nothing: waiters elsewhere would
     /// ask in vain.
     fn give_up(&mut self) {
-        if self.given_up.is_some() {
+        if !matches!(self.announcement, Announcing::Undecided) {
             return;
         }
-        let abandoned = ReleaseNotice {
+        let abandoned = Announcing::Notice(ReleaseNotice {
             kind: ReleaseKind::Abandoned,
             turn: None,
-        };
-        self.given_up = Some(match &self.observer {
-            // Waiters ask once, and learn when the keys expire now.
-            Some(_) if self.keeps_on() => Some(abandoned),
-            Some(observer) => Some(observer.notice()),
-            None => (self.possible_keys().len() >= quorum(self.nodes.members().len())).then_some(abandoned),
         });
+        self.announcement = match &self.observer {
+            // Waiters ask once, and learn when the keys expire now.
+            Some(_) if self.keeps_on() => abandoned,
+            Some(observer) => Announcing::Notice(observer.notice()),
+            None if self.possible_keys().len() >= quorum(self.nodes.members().len()) => abandoned,
+            None => Announcing::Nothing,
+        };
     }
 
     /// Returns whether the keys stay for a while after the release.

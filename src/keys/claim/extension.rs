@@ -16,7 +16,7 @@ impl Claim {
     pub(crate) fn extend(&mut self, settings: &LockSettings, budget: Duration) -> Round {
         let (ttl, guarded) = (settings.ttl, settings.guard.is_some());
         let request = self.request(Action::Extend { ttl, guarded });
-        let round = Round::start(&self.nodes, &request, budget, self.cleanup.context());
+        let round = Round::start(&self.nodes, &request, budget, self.context());
         self.expired_at = self.expired_at.max(expired_at(round.started, budget, ttl));
         round
     }
@@ -44,13 +44,7 @@ impl Claim {
             }
         }
         self.expired_at = self.expired_at.max(expired_at(sent, budget, settings.ttl));
-        ask(
-            &self.nodes,
-            node,
-            self.request(action),
-            budget,
-            self.cleanup.context(),
-        )
+        ask(&self.nodes, node, self.request(action), budget, self.context())
     }
 
     /// Moves a won claim to the nodes of the latest view. Keys on nodes that have left expire.

@@ -54,12 +54,20 @@ pub(crate) struct Claim {
     release: Option<Round>,
     /// Until when the keys stay after the release (L4). `None`: not at all.
     keep_until: Option<Instant>,
-    /// The announcement of the deletion, once that is decided. The inner `None` announces nothing.
-    given_up: Option<Option<ReleaseNotice>>,
+    announcement: Announcing,
     /// The span of the lease, once the lock was won.
     span: Span,
     /// The waiters of this process, once the lock was won.
     observer: Option<Arc<dyn ReleaseObserver>>,
+}
+
+/// What the deletion of a claim's keys tells waiters in other processes.
+#[derive(Clone, Copy)]
+enum Announcing {
+    /// The claim has not been given up yet.
+    Undecided,
+    Nothing,
+    Notice(ReleaseNotice),
 }
 
 /// The waiters of this process for a lock that is held here.
@@ -77,19 +85,20 @@ pub(crate) trait ReleaseObserver: Send + Sync {
 impl Claim {
     /// Sends an acquire to all nodes. The owner token must be new for this key (A1). From then on, dropping the claim cleans up.
     pub(crate) fn acquire(
+        context: &Context,
         cleanup: &Cleanup,
         key: Arc<str>,
         owner: OwnerToken,
         settings: &LockSettings,
     ) -> Claim {
-        let nodes = &cleanup.context().nodes();
+        let nodes = &context.nodes();
         let action = Action::Acquire {
             ttl: settings.ttl,
             fencing: settings.fencing.then(|| counting(nodes, settings)),
             guard: settings.guard,
         };
         let request = Request::new(key.clone(), owner, action);
-        let mut claim = Claim::unsent(nodes, cleanup, key, owner, action, settings);
+        let mut claim = Claim::unsent(nodes, context, cleanup, key, owner, action, settings);
         // After the claim was made, which cleans up: a user's implementation of `Node` may panic half way.
         claim.acquire.send_to_members_first(request);
         claim
@@ -98,6 +107,7 @@ impl Claim {
     /// Returns a claim whose acquire is not sent.
     fn unsent(
         nodes: &Nodes,
+        context: &Context,
         cleanup: &Cleanup,
         key: Arc<str>,
         owner: OwnerToken,
@@ -107,7 +117,7 @@ impl Claim {
         // Nodes that are joining are asked after the members.
         let round_trips = if nodes.members().len() < nodes.len() { 2 } else { 1 };
         let budget = (round_trips * settings.node_budget).min(settings.ttl);
-        let acquire = Round::new(nodes, budget, cleanup.context());
+        let acquire = Round::new(nodes, budget, context);
         Claim {
             nodes: nodes.clone(),
             cleanup: cleanup.clone(),
@@ -124,7 +134,7 @@ impl Claim {
             late_grants: LateGrants::default(),
             release: None,
             keep_until: None,
-            given_up: None,
+            announcement: Announcing::Undecided,
             span: Span::none(),
             observer: None,
         }
@@ -132,18 +142,19 @@ impl Claim {
 
     /// Returns a claim on the keys of a lease that another process has detached. Deletes nothing until it is taken over.
     pub(crate) fn of_detached(
+        context: &Context,
         cleanup: &Cleanup,
         key: Arc<str>,
         owner: OwnerToken,
         token: Option<FencingToken>,
         settings: &LockSettings,
     ) -> Claim {
-        let nodes = &cleanup.context().nodes();
+        let nodes = &context.nodes();
         let unsent = Action::Extend {
             ttl: settings.ttl,
             guarded: settings.guard.is_some(),
         };
-        let mut claim = Claim::unsent(nodes, cleanup, key, owner, unsent, settings);
+        let mut claim = Claim::unsent(nodes, context, cleanup, key, owner, unsent, settings);
         claim.token = token;
         claim.won_on = Some(Vec::new());
         claim
@@ -156,10 +167,10 @@ impl Claim {
         let nodes = 0..self.nodes.len();
         self.won_on = Some(nodes.map(|node| PossibleKey { node, horizon }).collect());
         if self.observer.is_none() {
-            self.given_up = Some(Some(ReleaseNotice {
+            self.announcement = Announcing::Notice(ReleaseNotice {
                 kind: ReleaseKind::Free,
                 turn: None,
-            }));
+            });
         }
     }
 
@@ -192,7 +203,7 @@ impl Claim {
     }
 
     pub(crate) fn context(&self) -> &Context {
-        self.cleanup.context()
+        self.acquire.context()
     }
 
     /// Returns the late grants, and each node's state before it was asked. To be called once, when the lock is won.
@@ -263,9 +274,7 @@ impl Claim {
         let outstanding = self.acquire.take_outstanding();
         self.acquire.forget_answers();
         if !outstanding.is_empty() {
-            let collecting = self
-                .late_grants
-                .collect(outstanding, &self.cleanup.context().runtime);
+            let collecting = self.late_grants.collect(outstanding, &self.context().runtime);
             self.collecting = Some(collecting);
         }
     }

@@ -27,12 +27,16 @@ use worker::{BUDGET, CleanupWorker, Item, MOST_IN_FLIGHT};
 
 /// Accepts keys to delete, and knows when all of them are gone.
 #[derive(Clone, Debug)]
-pub(crate) struct Cleanup {
+pub(crate) struct Cleanup(Arc<Shared>);
+
+/// Behind one `Arc`, because each acquire and each claim has a clone.
+#[derive(Debug)]
+struct Shared {
     context: Context,
     pending: TaskTracker,
     /// When every accepted key has expired, and a deletion of each was answered or timed out.
-    gone_by: Arc<Mutex<Instant>>,
-    inboxes: Arc<Mutex<Vec<Arc<CleanupInbox>>>>,
+    gone_by: Mutex<Instant>,
+    inboxes: Mutex<Vec<Arc<CleanupInbox>>>,
 }
 
 /// Where keys to delete on one node are handed in.
@@ -71,31 +75,27 @@ impl CleanupInbox {
 impl Cleanup {
     pub(crate) fn new(context: Context) -> Self {
         let start = |node: &Arc<dyn Node>| CleanupInbox::start(node, &context.runtime);
-        Cleanup {
-            inboxes: Arc::new(Mutex::new(context.nodes().iter().map(start).collect())),
+        Cleanup(Arc::new(Shared {
+            inboxes: Mutex::new(context.nodes().iter().map(start).collect()),
             context,
             pending: TaskTracker::new(),
-            gone_by: Arc::new(Mutex::new(Instant::now())),
-        }
+            gone_by: Mutex::new(Instant::now()),
+        }))
     }
 
     /// Returns a node's inbox. A node that has joined gets one, and those that have left lose theirs.
     fn inbox(&self, node: &Arc<dyn Node>) -> Arc<CleanupInbox> {
-        let mut inboxes = lock(&self.inboxes);
+        let mut inboxes = lock(&self.0.inboxes);
         if let Some(inbox) = inboxes.iter().find(|inbox| Arc::ptr_eq(&inbox.node, node)) {
             return inbox.clone();
         }
         let (nodes, inbox) = (
-            self.context.nodes(),
-            CleanupInbox::start(node, &self.context.runtime),
+            self.0.context.nodes(),
+            CleanupInbox::start(node, &self.0.context.runtime),
         );
         inboxes.retain(|inbox| nodes.number_of(&inbox.node).is_some());
         inboxes.push(inbox.clone());
         inbox
-    }
-
-    pub(crate) fn context(&self) -> &Context {
-        &self.context
     }
 
     /// Accepts a key to delete. Neither blocks nor needs a runtime; does nothing once the manager's runtime has ended.
@@ -105,7 +105,7 @@ impl Cleanup {
     pub(crate) fn delete(&self, nodes: &Nodes, node: usize, mut pending: PendingDelete) {
         let inbox = self.inbox(&nodes[node]);
         {
-            let mut gone_by = lock(&self.gone_by);
+            let mut gone_by = lock(&self.0.gone_by);
             let last_asked = pending.expired_at.max(pending.horizon.from).max(Instant::now());
             *gone_by = gone_by.max(last_asked + BUDGET);
         }
@@ -127,7 +127,7 @@ impl Cleanup {
             pending,
             tried: false,
             room,
-            _pending: self.pending.token(),
+            _pending: self.0.pending.token(),
         });
     }
 
@@ -143,7 +143,8 @@ impl Cleanup {
             return false;
         };
         // The reply is not needed: the next answer about the key shows the outcome.
-        self.context
+        self.0
+            .context
             .in_background(BUDGET, self.ask(nodes, node, &request));
         true
     }
@@ -157,21 +158,21 @@ impl Cleanup {
     }
 
     fn ask(&self, nodes: &Nodes, node: usize, request: &Request) -> BoxFuture<'static, Answer> {
-        round::ask(nodes, node, request.clone(), BUDGET, &self.context).call
+        round::ask(nodes, node, request.clone(), BUDGET, &self.0.context).call
     }
 
     /// Waits until every accepted key is gone: its node has confirmed the deletion, or it has expired. Ends in time also if the
     /// manager's runtime does not run.
     pub(crate) async fn finished(&self) {
-        self.pending.close();
+        self.0.pending.close();
         loop {
-            let gone_by = *lock(&self.gone_by);
+            let gone_by = *lock(&self.0.gone_by);
             tokio::select! {
                 biased;
-                () = self.pending.wait() => return,
-                () = sleep_until(&self.context.runtime, gone_by) => {}
+                () = self.0.pending.wait() => return,
+                () = sleep_until(&self.0.context.runtime, gone_by) => {}
             }
-            if *lock(&self.gone_by) == gone_by {
+            if *lock(&self.0.gone_by) == gone_by {
                 return;
             }
         }

@@ -160,7 +160,7 @@ impl<R> LockRequest<R> {
     pub(super) fn settings(&self) -> Result<LockSettings, ConfigError> {
         let mut options = self.options.clone();
         if options.uses_history {
-            options.learned_ttl = self.redlock.cleanup.context().history().ttl(options.label);
+            options.learned_ttl = self.redlock.context.history().ttl(options.label);
         }
         // The window may have changed since the request was made: a campaign keeps its request for good.
         self.redlock.under_window(options).settings()
@@ -178,6 +178,7 @@ impl<R> LockRequest<R> {
     ) -> Result<Acquire, ConfigError> {
         let inner = &self.redlock;
         Ok(Acquire {
+            context: inner.context.clone(),
             cleanup: inner.cleanup.clone(),
             queues: inner.queues.clone(),
             clients: inner.clients.clone(),

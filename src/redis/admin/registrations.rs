@@ -14,6 +14,7 @@ use crate::node::Fault;
 use crate::options::{CLIENT_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::view::{Difference, View};
 use crate::redis::config::node_config::NodeConfig;
+use crate::redis::link::route::Route;
 use crate::redis::pubsub::fred_client::{self, command};
 use crate::redis::scripts::LISTS;
 use crate::redis::scripts::client_info::{readable, window};
@@ -136,10 +137,8 @@ fn differ(one: &[View], other: &[View]) -> bool {
 
 async fn ask(config: NodeConfig, prefix: &str, answer_timeout: Duration) -> Result<Known, Fault> {
     let open = async {
-        let addresses = Addresses::new(config.config());
-        let peer = addresses.choose(addresses.find().await?).await?;
-        let (config, _) = config.current().await?;
-        let client = fred_client::client(&config, peer, answer_timeout);
+        let route = Route::find(&config, &Addresses::new(config.config())).await?;
+        let client = fred_client::client(route.for_fred(), answer_timeout);
         Ok((fred_client::start(&client).await?, client))
     };
     let (mut task, client) = in_time(answer_timeout, open).await?;

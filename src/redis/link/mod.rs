@@ -1,10 +1,11 @@
 //! Opens a connection for locks: a [`Link`]. It is used until it breaks; `master/reconnect.rs` opens the next one.
 //!
-//! `identify.rs` finds out whether the server still has its data. `endpoint.rs` is what the links to one node share, and `time.rs` the
-//! node's clock.
+//! `route.rs` chooses an address and dials it. `identify.rs` finds out whether the server still has its data. `endpoint.rs` is what
+//! the links to one node share, and `time.rs` the node's clock.
 
 pub(crate) mod endpoint;
 pub(crate) mod identify;
+pub(crate) mod route;
 pub(crate) mod time;
 
 use std::net::SocketAddr;
@@ -12,7 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use fred::types::config::Config;
 use tokio::time::timeout;
 use tokio_util::bytes::BytesMut;
 use tokio_util::sync::CancellationToken;
@@ -32,6 +32,7 @@ use crate::protocol::set::restart_guard::Guard;
 use crate::sys::mutex::lock;
 use endpoint::Endpoint;
 use identify::Identity;
+use route::Route;
 use time::ServerTime;
 
 pub(super) struct Link {
@@ -66,8 +67,8 @@ impl Link {
     /// where connections live for milliseconds.
     pub(super) async fn open(endpoint: &Endpoint, closed: Option<Arc<Link>>) -> Result<Opened, Fault> {
         let opening = async {
-            let (peer, config, valid_for) = resolve(endpoint, endpoint.addresses.find().await?).await?;
-            let opened = Link::connect(endpoint, peer, &config, valid_for, closed.as_deref());
+            let route = Route::find(&endpoint.node, &endpoint.addresses).await?;
+            let opened = Link::connect(endpoint, &route, closed.as_deref());
             endpoint.patience.wait_for(opened).await
         };
         in_time(endpoint, opening).await
@@ -76,20 +77,15 @@ impl Link {
     /// Connects to one of these addresses and probes.
     pub(super) async fn open_at(endpoint: &Endpoint, found: Vec<SocketAddr>) -> Result<Opened, Fault> {
         let opening = async {
-            let (peer, config, valid_for) = resolve(endpoint, found).await?;
-            Link::connect(endpoint, peer, &config, valid_for, None).await
+            let route = Route::to(&endpoint.node, endpoint.addresses.choose(found).await?).await?;
+            Link::connect(endpoint, &route, None).await
         };
         in_time(endpoint, opening).await
     }
 
-    async fn connect(
-        endpoint: &Endpoint,
-        peer: Option<SocketAddr>,
-        config: &Config,
-        valid_for: Option<Duration>,
-        closed: Option<&Link>,
-    ) -> Result<Opened, Fault> {
-        let mut setup = Setup::open(config, peer, &endpoint.client_name).await?;
+    async fn connect(endpoint: &Endpoint, route: &Route, closed: Option<&Link>) -> Result<Opened, Fault> {
+        let (peer, valid_for) = (route.peer, route.valid_for);
+        let mut setup = route.dial(&endpoint.client_name).await?;
         let info = setup.ask(resp::command(&["INFO"])).await?;
         let info = Info::read(info.as_str().unwrap_or_default());
         let link = match closed.and_then(|closed| closed.again(peer, &info)) {
@@ -179,7 +175,7 @@ impl Link {
         };
         // A call without requests changes nothing. It shows whether the server runs the script for this user (R1).
         let mut call = BytesMut::new();
-        link.encode(std::iter::empty(), false, &mut call);
+        lock::encode(link.digest(), &link.target, std::iter::empty(), &mut call);
         setup.ask(call).await.map_err(fault::of_first_script)?;
         for warning in logged {
             endpoint.warn_once(warning.clone(), &warning);
@@ -232,15 +228,9 @@ impl Link {
             .too_early(guard, guard.locks_from(self.incarnation(), own), now)
     }
 
-    /// Appends a call of the script: by its digest, or by its text if `by_text` is set or the digest is unknown.
-    pub(super) fn encode<'a>(
-        &self,
-        items: impl ExactSizeIterator<Item = lock::Item<'a>> + Clone,
-        by_text: bool,
-        to: &mut BytesMut,
-    ) {
-        let digest = self.digest.as_deref().filter(|_| !by_text);
-        lock::encode(digest, &self.target, items, to);
+    /// Returns the script's digest on this server. `None` if calls must carry its text.
+    pub(super) fn digest(&self) -> Option<&str> {
+        self.digest.as_deref()
     }
 
     /// Decodes the script's answer to the call that was sent at `sent`. Learns the node's clock from it.
@@ -327,16 +317,6 @@ impl Link {
 
 fn may_have_changed() -> Fault {
     fault::disconnected("the server may have changed, so it is probed again".into())
-}
-
-/// Chooses one of these addresses, and gets the credentials.
-async fn resolve(
-    endpoint: &Endpoint,
-    found: Vec<SocketAddr>,
-) -> Result<(Option<SocketAddr>, Config, Option<Duration>), Fault> {
-    let peer = endpoint.addresses.choose(found).await?;
-    let (config, valid_for) = endpoint.node.current().await?;
-    Ok((peer, config, valid_for))
 }
 
 /// Limits all of an opening: also name servers and providers of credentials may be slow.

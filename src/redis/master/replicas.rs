@@ -12,6 +12,7 @@ use crate::redis::admin::write_probe::ProbeKey;
 use crate::redis::config::node_config::Acknowledgement;
 use crate::redis::link::Link;
 use crate::redis::link::endpoint::Endpoint;
+use crate::redis::link::route::Route;
 use crate::redis::probe::info::Info;
 use crate::redis::scripts::lock;
 use crate::redis::wire::fault;
@@ -156,8 +157,8 @@ impl Worker {
 
 /// Opens another connection to the server process of `link`.
 async fn open(endpoint: &Endpoint, link: &Link) -> Result<Setup, Fault> {
-    let (config, _) = endpoint.node.current().await?;
-    let mut connection = Setup::open(&config, link.peer(), &endpoint.client_name).await?;
+    let route = Route::to(&endpoint.node, link.peer()).await?;
+    let mut connection = route.dial(&endpoint.client_name).await?;
     let info = connection.ask(resp::command(&["INFO", "server"])).await?;
     match Info::read(info.as_str().unwrap_or_default()).text("run_id") == Some(link.run_id()) {
         true => Ok(connection),

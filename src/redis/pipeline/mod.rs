@@ -23,6 +23,7 @@ use tokio_util::bytes::BytesMut;
 
 use super::link::Link;
 use super::link::time::ServerTime;
+use super::scripts::lock;
 use super::wire::resp::Value;
 use super::wire::socket::{Reader, Writer};
 use crate::node::{Action, Fault, NodeState, Reply, Request};
@@ -251,7 +252,8 @@ impl Pipeline {
             let fault = state.down.clone();
             return answer_all(call.requests, &Err(fault));
         };
-        link.encode(call.items(), by_text, writer.unsent());
+        let digest = link.digest().filter(|_| !by_text);
+        lock::encode(digest, link.target(), call.items(), writer.unsent());
         state.watch(InFlight::call(call, now));
     }
 

@@ -24,9 +24,10 @@ use crate::node::{Fault, Listener, Listening};
 use crate::protocol::backoff::Backoff;
 use crate::redis::config::credentials::renewed_after;
 use crate::redis::link::endpoint::Endpoint;
+use crate::redis::link::route::Route;
 use crate::redis::pipeline::Pipeline;
 use crate::redis::scripts::lock;
-use crate::redis::wire::address::{Addresses, pinned};
+use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault;
 
 /// How long the connection stays open without listeners.
@@ -314,19 +315,17 @@ impl Connection {
     }
 
     async fn open_without_limit(endpoint: &Endpoint) -> Result<Connection, Fault> {
-        let addresses = &endpoint.addresses;
-        let peer = match addresses.current() {
-            None => addresses.choose(addresses.find().await?).await?,
-            current => current,
+        let route = match endpoint.addresses.current() {
+            None => Route::find(&endpoint.node, &endpoint.addresses).await?,
+            current => Route::to(&endpoint.node, current).await?,
         };
-        let (config, valid_for) = endpoint.node.current().await?;
+        let (config, peer, valid_for) = (route.for_fred(), route.peer, route.valid_for);
         let config = Config {
-            fail_fast: true,
             // Lets announcements come between answers.
             version: RespVersion::RESP3,
             username: config.username.as_deref().map(inline),
             password: config.password.as_deref().map(inline),
-            ..pinned(&config, peer)
+            ..config
         };
         let performance = PerformanceConfig {
             default_command_timeout: endpoint.timeout,

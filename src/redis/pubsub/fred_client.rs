@@ -1,6 +1,5 @@
 //! Connections of the client library, for all but requests for locks. They connect once, and never reconnect by themselves.
 
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,6 @@ use fred::types::config::{Config, ConnectionConfig, TcpConfig};
 use fred::types::{ConnectHandle, CustomCommand, Value};
 
 use crate::node::Fault;
-use crate::redis::wire::address::pinned;
 use crate::redis::wire::fault;
 use crate::redis::wire::socket::KEEPALIVE;
 
@@ -48,11 +46,7 @@ pub(crate) async fn start(client: &Client) -> Result<Task, Fault> {
     Ok(task)
 }
 
-pub(crate) fn client(config: &Config, peer: Option<SocketAddr>, timeout: Duration) -> Client {
-    let config = Config {
-        fail_fast: true,
-        ..pinned(config, peer)
-    };
+pub(crate) fn client(config: Config, timeout: Duration) -> Client {
     Client::new(config, None, Some(settings(timeout)), None)
 }
 

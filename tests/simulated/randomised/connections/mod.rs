@@ -261,7 +261,7 @@ impl Connections {
     }
 
     /// Records a look. Returns `false` if the node has another memory than the client uses there.
-    pub(crate) fn last_beat(
+    pub(crate) fn finish_beat(
         &self,
         server: usize,
         connection: u32,

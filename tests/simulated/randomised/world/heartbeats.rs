@@ -64,13 +64,13 @@ impl World {
         }
         let found = it.record().map(|record| record.id);
         let latency = self.plan.latencies[client][server].draw(&mut self.rng);
-        let last_beat = Event::BeatEnded {
+        let ended = Event::BeatEnded {
             client,
             server,
             connection,
             found,
             sent_local,
         };
-        self.push(self.now + latency, last_beat);
+        self.push(self.now + latency, ended);
     }
 }

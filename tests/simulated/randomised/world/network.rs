@@ -152,7 +152,7 @@ impl World {
                 sent_local,
                 ..
             } if !self.clients[client]
-                .inside(|connections| connections.last_beat(server, connection, found, sent_local)) =>
+                .inside(|connections| connections.finish_beat(server, connection, found, sent_local)) =>
             {
                 self.tally("another memory found");
                 self.give_up(client, server, connection);
