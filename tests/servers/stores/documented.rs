@@ -1,4 +1,4 @@
-//! The page about stores shows the tested files word for word.
+//! The page about stores shows each tested file word for word, or links to it.
 
 use std::fs;
 
@@ -11,15 +11,19 @@ fn the_page_shows_what_is_tested() {
         let path = entry.unwrap().path();
         let kind = path.extension().unwrap().to_str().unwrap();
         if matches!(kind, "sql" | "lua" | "sh") {
+            let name = path.file_name().unwrap().to_str().unwrap();
             let text = fs::read_to_string(&path).unwrap();
-            let block = format!("```{kind}\n{text}```");
+            let is_shown = page.contains(&format!("```{kind}\n{text}```"));
+            let is_linked = page.contains(&format!("](../examples/stores/{name})"));
             assert!(
-                page.contains(&block),
-                "docs/stores.md does not show {} as it is",
-                path.display()
+                is_shown || is_linked,
+                "docs/stores.md neither shows {name} as it is nor links to it"
             );
-            shown += 1;
+            shown += usize::from(is_shown);
         }
     }
-    assert!(shown >= 8);
+    // A link must not excuse a block that differs from its file.
+    let blocks = ["```sql\n", "```lua\n", "```sh\n"].map(|start| page.matches(start).count());
+    assert_eq!(shown, blocks.iter().sum::<usize>());
+    assert!(shown > 0);
 }
