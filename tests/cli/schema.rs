@@ -211,7 +211,7 @@ async fn a_member_that_is_missing_renamed_or_added_is_noticed() {
 
 #[test]
 fn the_schemas_are_schemas_and_the_document_names_all_of_them() {
-    let document = include_str!("../../docs/tool.md");
+    let document = include_str!("../../docs/tool/json.md");
     for name in SCHEMAS.keys() {
         let words = match name.strip_prefix(&event_part("")) {
             Some(event) => format!("| `{event}`"),
@@ -219,7 +219,7 @@ fn the_schemas_are_schemas_and_the_document_names_all_of_them() {
         };
         assert!(
             document.contains(&words),
-            "docs/tool.md does not contain {words:?}"
+            "docs/tool/json.md does not contain {words:?}"
         );
     }
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/schema");
