@@ -1,4 +1,4 @@
-//! The commands of "Changing the nodes" in `docs/operating.md`. The nodes a to f are six servers; the set begins as a, b and c.
+//! The commands of `docs/operating/changing.md`. The nodes a to f are six servers; the set begins as a, b and c.
 
 use quorlock::testbed::{Data, Testbed};
 
@@ -6,10 +6,10 @@ use super::{SETTINGS, addresses, hand_over, hold, succeed};
 use crate::recipes::sh;
 use crate::support::{Running, finish, text};
 
-/// Returns the block of commands behind these bold words. Nobody is asked.
+/// Returns the block of commands under the heading that begins with `title`. Nobody is asked.
 fn recipe(title: &str, urls: &[String]) -> String {
-    let (_, rest) = include_str!("../../../docs/operating.md")
-        .split_once(&format!("**{title}"))
+    let (_, rest) = include_str!("../../../docs/operating/changing.md")
+        .split_once(&format!("## {title}"))
         .unwrap();
     let block = rest.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
     let script = format!(
@@ -74,21 +74,21 @@ async fn a_pinned_set_is_upgraded_by_a_rolling_restart() {
     let (testbed, folder) = (crate::testbed().await, tempfile::tempdir().unwrap());
     let urls = testbed.urls();
     let (_redlock, lease) = hold(&urls).await;
-    // In place of ssh, the script names the host and waits until this test has restarted it.
-    let ssh = "ssh() { echo \"restart $1\"; until [ -e $1 ]; do sleep 0.1; done; }";
-    let script = [
-        ssh.to_owned(),
-        recipe("Pin", &urls),
-        recipe("Upgrade Redis", &urls),
-    ]
-    .join("\n");
+    // The script names the node, and waits until this test has restarted it.
+    let restart =
+        "n=0; restart() { echo \"restart $1\"; until [ -e $n ]; do sleep 0.1; done; n=$((n + 1)); }";
+    let (_, rest) = include_str!("../../../docs/recipes.md")
+        .split_once("# rolling-restart\n")
+        .unwrap();
+    let (rolling_restart, _) = rest.split_once("```").unwrap();
+    let script = [restart, &recipe("Pin", &urls), rolling_restart].join("\n");
     let mut command = sh(&urls, &folder, &script);
     command.envs(SETTINGS);
     let mut running = Running::start(command);
-    for (host, node) in ["a", "b", "c"].into_iter().zip(testbed.nodes()) {
-        while running.line().await != format!("restart {host}") {}
+    for (n, node) in testbed.nodes().iter().enumerate() {
+        while running.line().await != format!("restart {}", node.url()) {}
         node.restart(Data::Keep).await.unwrap();
-        std::fs::write(folder.path().join(host), "").unwrap();
+        std::fs::write(folder.path().join(n.to_string()), "").unwrap();
     }
     running.rest().await;
     assert_eq!(running.end().await.0, Some(0));
