@@ -265,7 +265,7 @@ fn the_tool_imports_in_no_circle() {
 #[test]
 fn the_layout_in_the_design_is_the_list_of_files() {
     let root = crate::root();
-    let design = fs::read_to_string(root.join("docs/design.md")).unwrap();
+    let design = fs::read_to_string(root.join("docs/design/README.md")).unwrap();
     let tree = design
         .split("```text\nsrc/\n")
         .nth(1)

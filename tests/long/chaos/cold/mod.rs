@@ -2,7 +2,7 @@
 //! bare quorum, and strikes nodes of that quorum. No leases overlap, tokens rise, and locks return without an operator.
 //!
 //! The nodes outside the quorum keep their data and answer after a strike. So the window and the agreed view are never lost, which
-//! the limits in `docs/design.md` assume. With an even seed, only the nodes know the guard window.
+//! the limits in `docs/design/data-loss.md` assume. With an even seed, only the nodes know the guard window.
 
 pub(crate) mod client;
 mod clients;
