@@ -309,7 +309,7 @@ fn the_tool_imports_downwards_and_no_command_imports_another() {
 #[test]
 fn the_layout_in_the_design_is_the_list_of_files() {
     let root = crate::root();
-    let design = fs::read_to_string(root.join("docs/design.md")).unwrap();
+    let design = fs::read_to_string(root.join("docs/design/README.md")).unwrap();
     let tree = design
         .split("```text\nsrc/\n")
         .nth(1)
