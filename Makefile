@@ -15,7 +15,7 @@ SIMULATED := scripts/test --config tests/optimised.toml --test simulated
 TRIAL := scripts/test --profile longest --no-capture
 
 .PHONY: help demo demo-fencing quick test test-all test-long test-computing compat install-test stress matrix model simulate \
-	fairness ordering chaos cold-chaos elections transfers changes connections resources mutants lint docs bench bench-quick compose-test \
+	fairness ordering chaos cold-chaos elections transfers changes connections resources mutants lint options docs bench bench-quick compose-test \
 	setup setup-nextest setup-tests setup-long setup-bench
 
 help:
@@ -27,7 +27,7 @@ help:
 	@echo "make compat        the tool of the last release beside today's, on the same nodes"
 	@echo "make lint          rustfmt, clippy, the scripts' linters, licences"
 	@echo "make docs          the documentation, without warnings"
-	@echo "make bench         speed beside a raw floor and peers, written into docs/benchmarks.md and docs/benchmarks/"
+	@echo "make bench         speed beside a raw floor and peers, written into docs/benchmarks/"
 	@echo "docs/testing.md has the other targets, and how long each takes."
 
 setup:
@@ -163,6 +163,10 @@ lint:
 	ruff check --no-cache --target-version py311 scripts
 	mypy --strict --cache-dir /dev/null scripts/*.py
 	$(CARGO) deny check licenses bans sources
+
+# Rewrites docs/tool/options.md from the definitions.
+options: setup-nextest
+	QUORLOCK_WRITE_OPTIONS=1 scripts/test --bins the_page_of_options
 
 docs:
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --no-deps --all-features

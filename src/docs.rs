@@ -18,42 +18,104 @@ macro_rules! chart {
     };
 }
 
-// The first definition of a link counts. The page's own definitions lead to files, which rustdoc does not copy.
-#[doc = "[charts]: #charts"]
-#[doc = "[uncontended.json]: #raw-figures-and-how-to-run-it-again"]
-#[doc = "[threads.json]: #raw-figures-and-how-to-run-it-again"]
-#[doc = "[contended.json]: #raw-figures-and-how-to-run-it-again"]
-#[doc = "[script.md]: #raw-figures-and-how-to-run-it-again"]
-#[doc = concat!("[growth]: ", elsewhere!())]
-#[doc = concat!("[contended-gap]: ", elsewhere!())]
-#[doc = concat!("[contended-wait]: ", elsewhere!())]
-#[doc = concat!("[contended-grants]: ", elsewhere!(), "\n\n")]
 #[doc = include_str!("../docs/benchmarks.md")]
-#[doc = "\n## Charts\n"]
-#[doc = chart!("growth")]
-#[doc = chart!("contended-gap")]
-#[doc = chart!("contended-wait")]
-#[doc = chart!("contended-grants")]
-pub mod benchmarks {}
-#[doc = include_str!("../docs/design.md")]
-pub mod design {}
+pub mod benchmarks {
+    // The first definition of a link counts. The pages' own definitions lead to files, which rustdoc does not copy.
+    #[doc = "[composite.json]: #method"]
+    #[doc = concat!("[composite]: ", elsewhere!())]
+    #[doc = "[charts]: #charts\n\n"]
+    #[doc = include_str!("../docs/benchmarks/composite.md")]
+    #[doc = "\n## Charts\n"]
+    #[doc = chart!("composite")]
+    pub mod composite {}
+    #[doc = "[contended.json]: #method"]
+    #[doc = concat!("[contended-gap]: ", elsewhere!())]
+    #[doc = concat!("[contended-wait]: ", elsewhere!())]
+    #[doc = concat!("[contended-grants]: ", elsewhere!())]
+    #[doc = "[charts]: #charts\n\n"]
+    #[doc = include_str!("../docs/benchmarks/contended.md")]
+    #[doc = "\n## Charts\n"]
+    #[doc = chart!("contended-gap")]
+    #[doc = chart!("contended-wait")]
+    #[doc = chart!("contended-grants")]
+    pub mod contended {}
+    #[doc = "[uncontended.json]: #method"]
+    #[doc = "[threads.json]: #method"]
+    #[doc = concat!("[growth]: ", elsewhere!())]
+    #[doc = "[charts]: #charts\n\n"]
+    #[doc = include_str!("../docs/benchmarks/uncontended.md")]
+    #[doc = "\n## Charts\n"]
+    #[doc = chart!("growth")]
+    pub mod uncontended {}
+}
+#[doc = include_str!("../docs/design/README.md")]
+pub mod design {
+    #[doc = include_str!("../docs/design/acquiring.md")]
+    pub mod acquiring {}
+    #[doc = include_str!("../docs/design/changes.md")]
+    pub mod changes {}
+    #[doc = include_str!("../docs/design/composite.md")]
+    pub mod composite {}
+    #[doc = include_str!("../docs/design/connections.md")]
+    pub mod connections {}
+    #[doc = include_str!("../docs/design/data-loss.md")]
+    pub mod data_loss {}
+    #[doc = include_str!("../docs/design/fencing.md")]
+    pub mod fencing {}
+    #[doc = include_str!("../docs/design/glossary.md")]
+    pub mod glossary {}
+    #[doc = include_str!("../docs/design/holders.md")]
+    pub mod holders {}
+    #[doc = include_str!("../docs/design/leases.md")]
+    pub mod leases {}
+    #[doc = include_str!("../docs/design/waiting.md")]
+    pub mod waiting {}
+    #[doc = include_str!("../docs/design/walk.md")]
+    pub mod walk {}
+}
+#[doc = include_str!("../docs/failures.md")]
+pub mod failures {}
 #[doc = include_str!("../docs/formats.md")]
 pub mod formats {}
 #[doc = include_str!("../docs/guarantees.md")]
 pub mod guarantees {}
+#[doc = include_str!("../docs/library.md")]
+pub mod library {}
 #[doc = include_str!("../docs/logging.md")]
 pub mod logging {}
 #[doc = include_str!("../docs/metrics.md")]
 pub mod metrics {}
-#[doc = include_str!("../docs/operating.md")]
-pub mod operating {}
+#[doc = include_str!("../docs/operating/README.md")]
+pub mod operating {
+    #[doc = include_str!("../docs/operating/changing.md")]
+    pub mod changing {}
+    #[doc = include_str!("../docs/operating/messages.md")]
+    pub mod messages {}
+    #[doc = include_str!("../docs/operating/restarts.md")]
+    pub mod restarts {}
+}
 #[doc = include_str!("../docs/recipes.md")]
 pub mod recipes {}
 #[doc = include_str!("../docs/stores.md")]
 pub mod stores {}
-#[doc = include_str!("../docs/tool.md")]
-pub mod tool {}
 #[doc = include_str!("../docs/testing.md")]
 pub mod testing {}
+#[doc = include_str!("../docs/tool/README.md")]
+pub mod tool {
+    #[doc = include_str!("../docs/tool/bench.md")]
+    pub mod bench {}
+    #[doc = include_str!("../docs/tool/doctor.md")]
+    pub mod doctor {}
+    #[doc = include_str!("../docs/tool/inspecting.md")]
+    pub mod inspecting {}
+    #[doc = include_str!("../docs/tool/json.md")]
+    pub mod json {}
+    #[doc = include_str!("../docs/tool/options.md")]
+    pub mod options {}
+    #[doc = include_str!("../docs/tool/running.md")]
+    pub mod running {}
+    #[doc = include_str!("../docs/tool/scheduled.md")]
+    pub mod scheduled {}
+}
 #[doc = include_str!("../docs/upgrading.md")]
 pub mod upgrading {}

@@ -1,5 +1,22 @@
 // The first definition of a link counts. The README's own definitions lead to files instead of pages.
-#![doc = "[guarantees]: docs/guarantees/index.html\n[design]: docs/design/index.html\n[stores]: docs/stores/index.html\n[recipes]: docs/recipes/index.html\n[operating]: docs/operating/index.html\n[tool]: docs/tool/index.html\n[benchmarks]: docs/benchmarks/index.html\n[testing]: docs/testing/index.html\n[logging]: docs/logging/index.html\n[metrics]: docs/metrics/index.html\n[upgrading]: docs/upgrading/index.html\n[formats]: docs/formats/index.html\n"]
+#![doc = concat!(
+    "[benchmarks]: docs/benchmarks/index.html\n",
+    "[design]: docs/design/index.html\n",
+    "[failures]: docs/failures/index.html\n",
+    "[formats]: docs/formats/index.html\n",
+    "[guarantees]: docs/guarantees/index.html\n",
+    "[library]: docs/library/index.html\n",
+    "[logging]: docs/logging/index.html\n",
+    "[metrics]: docs/metrics/index.html\n",
+    "[operating]: docs/operating/index.html\n",
+    "[options]: docs/tool/options/index.html\n",
+    "[recipes]: docs/recipes/index.html\n",
+    "[restarts]: docs/operating/restarts/index.html\n",
+    "[stores]: docs/stores/index.html\n",
+    "[testing]: docs/testing/index.html\n",
+    "[tool]: docs/tool/index.html\n",
+    "[upgrading]: docs/upgrading/index.html\n",
+)]
 #![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -139,7 +139,9 @@ pub async fn connect(testbed: &Testbed) -> Redlock {
 
 /// Returns the rights that the README recommends, as words of `ACL SETUSER`.
 pub fn recommended_rights() -> Vec<&'static str> {
-    let mut lines = include_str!("../../README.md").lines().map(str::trim);
+    let mut lines = include_str!("../../docs/operating/README.md")
+        .lines()
+        .map(str::trim);
     let rights = lines.find(|line| line.starts_with("resetchannels ")).unwrap();
     rights.split(' ').collect()
 }

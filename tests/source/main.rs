@@ -1,5 +1,6 @@
 //! Tests that read the source, and run none of it.
 
+mod documents;
 mod mutants;
 mod purity;
 

@@ -131,9 +131,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_right_that_the_readme_names_is_tried() {
-        let readme = include_str!("../../../README.md");
-        let line = readme
+    fn every_right_that_the_manual_names_is_tried() {
+        let page = include_str!("../../../docs/operating/README.md");
+        let line = page
             .lines()
             .find(|line| line.trim().starts_with("resetchannels "))
             .unwrap();

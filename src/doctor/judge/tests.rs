@@ -291,10 +291,10 @@ fn every_code_is_documented() {
         "restart_guard",
     ]);
     assert!(codes.len() > 35, "{codes:?}");
-    let document = include_str!("../../../docs/tool.md");
+    let document = include_str!("../../../docs/tool/doctor.md");
     let missing: Vec<_> = codes
         .into_iter()
         .filter(|code| !document.contains(&format!("`{code}`")))
         .collect();
-    assert!(missing.is_empty(), "docs/tool.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/tool/doctor.md lacks {missing:?}");
 }

@@ -232,10 +232,10 @@ CA==
     }
 
     #[test]
-    fn the_readme_prints_the_rights_that_are_needed() {
+    fn the_manual_prints_the_rights_that_are_needed() {
         let rights = NEEDS.replace("<prefix>", "quorlock:");
-        let readme = include_str!("../../../README.md");
-        assert!(readme.lines().any(|line| line.trim() == rights), "{rights}");
+        let page = include_str!("../../../docs/operating/README.md");
+        assert!(page.lines().any(|line| line.trim() == rights), "{rights}");
     }
 
     #[test]

@@ -1,0 +1,120 @@
+//! The documents lead somewhere: their links, and the paths that they and the comments name, exist.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::root;
+
+/// Returns the files with this extension in a folder and below it.
+fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let found = |path: PathBuf| match path.is_dir() {
+        true => files(&path, extension),
+        false => Vec::from_iter(
+            path.extension()
+                .is_some_and(|found| found == extension)
+                .then_some(path),
+        ),
+    };
+    entries.flat_map(found).collect()
+}
+
+fn pages() -> Vec<PathBuf> {
+    let others = ["README.md", "CHANGELOG.md", "tests/README.md"].map(|page| root().join(page));
+    [files(&root().join("docs"), "md"), others.to_vec()].concat()
+}
+
+/// Returns the targets of inline links and of links' definitions, except those on the web.
+fn links(text: &str) -> Vec<&str> {
+    let inline = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    let definitions = text.lines().filter(|line| line.starts_with('['));
+    let defined = definitions.filter_map(|line| Some(line.split_once("]: ")?.1));
+    inline
+        .chain(defined)
+        .filter(|link| !link.contains("://"))
+        .collect()
+}
+
+fn anchor(heading: &str) -> String {
+    let words = heading.trim_start_matches('#').trim().to_lowercase();
+    words
+        .replace(|c: char| !c.is_alphanumeric() && !" -_".contains(c), "")
+        .replace(' ', "-")
+}
+
+fn leads_somewhere(page: &Path, link: &str) -> bool {
+    let (file, section) = link.split_once('#').unwrap_or((link, ""));
+    let file = match file {
+        "" => page.to_owned(),
+        file => page.with_file_name(file),
+    };
+    let has_section = |text: String| {
+        text.lines()
+            .any(|line| line.starts_with('#') && anchor(line) == section)
+    };
+    file.exists() && (section.is_empty() || fs::read_to_string(file).is_ok_and(has_section))
+}
+
+/// Returns the paths in backticks that begin at the root of the repository, except patterns such as `docs/schema/NAME.json`.
+fn paths(text: &str) -> Vec<&str> {
+    let folders = [
+        "src/",
+        "tests/",
+        "docs/",
+        "benches/",
+        "examples/",
+        "scripts/",
+        "deploy/",
+    ];
+    let quoted = text.lines().flat_map(|line| line.split('`').skip(1).step_by(2));
+    let is_pattern =
+        |path: &str| path.contains(['*', '<', '{']) || path.contains("NAME") || path.contains("COMMAND");
+    let words = quoted.filter_map(|quoted| quoted.split(' ').next());
+    words
+        .filter(|path| folders.iter().any(|folder| path.starts_with(folder)) && !is_pattern(path))
+        .collect()
+}
+
+#[test]
+fn links_lead_to_a_page_and_its_section() {
+    let (mut found, mut dead) = (0, Vec::new());
+    for page in pages() {
+        for link in links(&fs::read_to_string(&page).unwrap()) {
+            found += 1;
+            if !leads_somewhere(&page, link) {
+                dead.push(format!("{}: {link}", page.display()));
+            }
+        }
+    }
+    assert!(found > 100, "only {found} links were found");
+    assert!(dead.is_empty(), "{dead:#?}");
+    assert!(!leads_somewhere(&root().join("README.md"), "#no-such-section"));
+}
+
+#[test]
+fn paths_in_pages_and_comments_exist() {
+    let (mut found, mut missing) = (0, Vec::new());
+    for file in [pages(), files(&root().join("src"), "rs")].concat() {
+        for path in paths(&fs::read_to_string(&file).unwrap()) {
+            found += 1;
+            // A `mod.rs` may name a folder of its own `scripts/`.
+            if !root().join(path).exists() && !file.with_file_name(path).exists() {
+                missing.push(format!("{}: {path}", file.display()));
+            }
+        }
+    }
+    assert!(found > 100, "only {found} paths were found");
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+#[test]
+fn the_rustdoc_has_every_page() {
+    let included = fs::read_to_string(root().join("src/docs.rs")).unwrap();
+    for page in files(&root().join("docs"), "md") {
+        let page = page.strip_prefix(root()).unwrap().to_str().unwrap();
+        assert!(
+            included.contains(&format!("\"../{page}\"")),
+            "src/docs.rs lacks {page}"
+        );
+    }
+}
