@@ -19,7 +19,7 @@ const MOST_SWAPS: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Times {
-    /// The proposer's own guard window, with the look period; and whether the user has set it.
+    /// The proposer's own guard window plus the heartbeat period, and whether the user has set that window.
     pub(crate) window: Duration,
     pub(crate) is_window_set: bool,
     pub(crate) is_guarded: bool,
@@ -102,8 +102,8 @@ impl Acceptors {
 
     /// Moves to a decided view, and installs it on its nodes and on those of the view before (N5).
     ///
-    /// Force replaces the view of another set that a node has left (N14). It also tells nodes that have left this set, which would
-    /// otherwise lead clients to the lost members.
+    /// Force also overwrites the view of another set that a node has left (N14). It installs the view on nodes that have left this
+    /// set, too: they would otherwise lead clients to the lost members.
     pub(super) async fn install(&mut self, view: Arc<AgreedView>) -> Survey {
         let listed = self.connect_with(&view.addresses());
         self.view = view;
@@ -117,7 +117,7 @@ impl Acceptors {
         self.update(addresses.clone(), install).await
     }
 
-    /// A node that this client may not connect to is not known to be lost.
+    /// Returns whether force applies. It does not if this client may not connect to some node, which may be alive.
     pub(super) fn may_force(&self) -> bool {
         self.is_forced && self.knows_all()
     }
@@ -139,7 +139,7 @@ impl Acceptors {
             .flatten()
             .filter_map(|reading| reading.node.window);
         let stored = stored.reduce(Window::and);
-        // The set's window counts, because the registration of a lease may be lost.
+        // Use the stored window, because the nodes may have lost a holder's registration.
         let of_set = stored.map(|stored| stored.longest + heartbeat_period(stored.longest));
         let own = (self.times.is_window_set || stored.is_none()).then_some(self.times.window);
         Survey {

@@ -1,4 +1,4 @@
-//! Why a change did not get further.
+//! Errors of a change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +80,7 @@ pub enum ChangeError {
     /// Fencing tokens are ahead of the new nodes' clocks, so a counter that expires there could repeat a token.
     #[error("fencing tokens are {} ahead of the new nodes' clocks: correct the clocks, or finish that much later", short(*by))]
     ClocksBehind {
-        /// How far.
+        /// How far the tokens are ahead.
         by: Duration,
     },
 }

@@ -23,7 +23,7 @@ pub struct Plan {
     pub is_pinned: bool,
     /// How long until the restart guard lets the change begin.
     pub guard_wait: Duration,
-    /// How long an added node may still have keys from its last time in the set. This wait and `guard_wait` run side by side.
+    /// How long an added node may still have keys from its last time in the set. This wait overlaps `guard_wait`.
     pub leftover_wait: Duration,
     /// How long the change then waits for earlier leases.
     pub lease_wait: Duration,
@@ -119,7 +119,7 @@ impl Plan {
         self.list(&self.target, self.is_pinned)
     }
 
-    /// Returns a list with the present memories. A node that does not answer keeps the one that the view names.
+    /// Returns a list with the present incarnations. A node that does not answer keeps the one that the view names.
     fn list(&self, addresses: &[Arc<str>], is_pinned: bool) -> List {
         let member = |address: &Arc<str>| {
             let present = self.survey.of(address).ok().map(|reading| reading.node.memory);
@@ -153,7 +153,7 @@ impl Plan {
             if is_added && let Err(Fault::OtherView(view)) = self.survey.available(&node) {
                 return Err(ChangeError::OtherSet { node, view });
             }
-            // A node with a view refuses clients that know of none.
+            // Only a node without a view can serve another list: a node with one refuses those clients.
             let mut lists = reading
                 .node
                 .own_lists

@@ -10,7 +10,7 @@ use super::survey::Survey;
 use crate::node::Fault;
 use crate::options::RECORD_SUFFIX;
 
-/// Returns the other prefixes with a record on a node that answers, and the nodes among those that could not be searched.
+/// Returns the other prefixes that have a record on an answering node, and the nodes whose search failed.
 ///
 /// Nodes that stay are searched, too: a node that leaves may be dead, and its prefixes are on the others as well.
 pub(super) async fn search(

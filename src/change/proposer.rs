@@ -54,7 +54,7 @@ impl Proposer {
         }
     }
 
-    /// Sets whether the new list is [pinned](AgreedView::is_pinned). By default it is if the old one is.
+    /// Sets whether the new list is [pinned](AgreedView::is_pinned). Default: as the old list.
     #[must_use]
     pub fn pin(mut self, on: bool) -> Self {
         self.pins = Some(on);
@@ -115,7 +115,7 @@ impl Proposer {
         self.finish_from(view).await
     }
 
-    /// Begins the change, unless it has begun. Returns the joint view; the last view if the change is finished already.
+    /// Begins the change, unless it has begun. Returns the joint view, or the final view if the change is finished.
     ///
     /// # Errors
     /// Those of [`plan`](Self::plan). [`ChangeError::OtherChange`] if another change was decided since the plan was made.
@@ -137,8 +137,8 @@ impl Proposer {
         }
     }
 
-    /// Finishes the change that is under way, if there is one. Waits for earlier leases, also if another proposer has done so in
-    /// part. Returns the latest view, which is joint if the next change has begun since.
+    /// Finishes the change that is under way, if any. Waits for earlier leases in full, even if another proposer has waited already.
+    /// Returns the latest view, which is joint if the next change has begun since.
     ///
     /// # Errors
     /// [`ChangeError::NoQuorum`], [`ChangeError::ClocksBehind`]; [`ChangeError::OtherChange`] if the change is undone meanwhile.
@@ -248,7 +248,7 @@ impl Proposer {
             self.pause(error, &mut give_up).await?;
         }
         let view = self.resume().await?;
-        // Pinned lists may differ in their memories only.
+        // Two pinned lists may differ only in their incarnations.
         let is_reached = match view.is_pinned() || list.is_pinned {
             true => view.members == *list,
             false => view.members.has_addresses(&list.addresses()),
@@ -281,7 +281,7 @@ impl Proposer {
     }
 
     async fn try_resume(&mut self) -> Result<(), ChangeError> {
-        // Force ends such a change as the user says, whatever was proposed.
+        // Force ends a stuck change as the user says, whatever was proposed.
         let is_ended_by_force = |survey: &Survey| survey.view.target.is_some() && survey.needs_force();
         let survey = self.survey().await;
         if let Some(proposed) = survey.proposed().filter(|_| !is_ended_by_force(&survey)) {
@@ -296,7 +296,7 @@ impl Proposer {
         Ok(())
     }
 
-    /// Has the successor of the current view decided, and installs it.
+    /// Decides the successor of the current view, and installs it.
     async fn decide(&mut self, proposal: Arc<AgreedView>) -> Result<(), ChangeError> {
         let survey = self.acceptors.install(self.acceptors.view.clone()).await;
         let next = if survey.needs_force() {
@@ -306,7 +306,7 @@ impl Proposer {
             proposal.next(members, target, floor, fastrand::u64(..)).into()
         } else {
             if let Some(finish) = survey.proposed_finish() {
-                // The target may have lost the marks since. The ballot is bound to this finish, even if they cannot be copied.
+                // The target may have lost the marks. Ignore a failed copy: the ballot is bound to this finish.
                 let _ = transfer::transfer(&self.acceptors, &survey, &finish.members).await;
             }
             ballot::decide(&self.acceptors, &survey, proposal).await?
@@ -316,7 +316,7 @@ impl Proposer {
         Ok(())
     }
 
-    /// Waits before a failed step is repeated. Returns the error if it is permanent, or if the step has failed for too long.
+    /// Waits before a failed step is repeated. Fails if the error is permanent, or has lasted too long.
     async fn pause(&self, error: ChangeError, give_up: &mut Option<Instant>) -> Result<(), ChangeError> {
         let now = Instant::now();
         if !error.is_transient() || now >= *give_up.get_or_insert(now + self.acceptors.times.timeout) {

@@ -45,12 +45,12 @@ impl Reading {
 pub struct Survey {
     pub(super) view: Arc<AgreedView>,
     pub(super) readings: BTreeMap<Arc<str>, Result<Reading, Fault>>,
-    /// The guard window with the look period, and whether the proposer's restart guard is on.
+    /// The guard window plus the heartbeat period, and whether the proposer's restart guard is on.
     pub(super) window: Duration,
     pub(super) is_guarded: bool,
     /// The window that the nodes store (M8).
     pub(super) stored: Option<Window>,
-    /// Whether the proposer may connect to all nodes of the view, and whether it is forced, too (N15).
+    /// Whether the proposer may connect to all nodes of the view, and whether force applies (N15).
     pub(super) knows_all: bool,
     pub(super) may_force: bool,
 }
@@ -116,7 +116,7 @@ impl Survey {
             .map_err(Fault::clone)
     }
 
-    /// Returns the answer of a node that no other set keeps from this one (N14).
+    /// Returns a node's answer, unless the node belongs to another set (N14).
     pub(super) fn available(&self, address: &str) -> Result<&Reading, Fault> {
         let reading = self.of(address)?;
         match reading.other_set(&self.view) {
@@ -158,7 +158,7 @@ impl Survey {
         }
     }
 
-    /// Returns the answer of a node that still has the memory which the view names.
+    /// Returns the answer of a node that is still the incarnation which the view names.
     pub(super) fn same_incarnation(&self, member: &Member) -> Result<&Reading, Fault> {
         let reading = self.available(&member.address)?;
         (member.incarnation == Some(reading.node.memory))
@@ -178,8 +178,8 @@ impl Survey {
         quorum_of(list, |member| self.voter(list, member)).is_ok()
     }
 
-    /// Returns the answer of a member that may decide the next view. A new memory may have forgotten a promise, so it never helps
-    /// to end a change.
+    /// Returns the answer of a member that may decide the next view. A new incarnation may have forgotten a promise, so it never
+    /// helps to end a change.
     pub(super) fn decider(&self, member: &Member) -> Result<&Reading, Fault> {
         // The view cannot be installed in place of a rival, so the node would never promise.
         let is_rival = |stored: &Arc<AgreedView>| {
@@ -226,7 +226,7 @@ impl Survey {
     }
 }
 
-/// Returns how long the restart guard leaves a node out. Any other fault stays one.
+/// Returns how long the restart guard leaves a node out. Passes any other fault on.
 pub(super) fn guard_left(part: Result<&Reading, Fault>) -> Result<Duration, Fault> {
     part.map_or_else(
         |fault| fault.gives_locks_in().ok_or(fault),
@@ -242,7 +242,7 @@ pub(super) fn quorum_of<T>(
     require_quorum(list, list.nodes.iter().map(outcome).collect())
 }
 
-/// Does the same for outcomes in the order of the list.
+/// Like `quorum_of`, for outcomes in the order of the list.
 pub(super) fn require_quorum<T>(list: &List, outcomes: Vec<Result<T, Fault>>) -> Result<Vec<T>, ChangeError> {
     if outcomes.iter().flatten().count() >= quorum(list.nodes.len()) {
         return Ok(outcomes.into_iter().flatten().collect());

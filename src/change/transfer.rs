@@ -1,4 +1,4 @@
-//! Carries to the next list of nodes what outlives leases: a floor for tokens, the marks of periods, and the guard window (N7, N11, N12).
+//! Copies what outlives leases to the next list of nodes: a floor for tokens, marks of periods, and the guard window (N7, N11, N12).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(super) async fn transfer(
     for (node, export) in exports {
         match export {
             Ok((_, found)) => marks.extend(found),
-            // No quorum stands in for this node: it may have the last copy.
+            // A forced step needs the marks of each node: this one may have the last copy.
             Err(fault) if survey.may_force => return Err(ChangeError::MarksUnread { node, fault }),
             Err(_) => {}
         }
@@ -60,8 +60,8 @@ pub(super) async fn transfer(
     let mut clocks = require_quorum(list, imports)?;
     clocks.sort_unstable_by(|one, other| other.cmp(one));
     let by = Duration::from_micros(floor.saturating_sub(clocks[quorum(list.nodes.len()) - 1]));
-    // The clocks were read first. They go on until the wait for leases, or a longer transfer, has ended. Any counter may start a
-    // second ahead of them.
+    // The clocks were read before the transfer. They catch up until the wait for leases, or a longer transfer, ends. Any counter may
+    // start a second ahead of them.
     let caught_up = survey.longest_lease().max(started.elapsed());
     match by > caught_up + Duration::from_secs(1) && !survey.may_force {
         true => Err(ChangeError::ClocksBehind { by }),
@@ -72,7 +72,7 @@ pub(super) async fn transfer(
 /// A node's largest counter, and its marks.
 type Exported = Result<(u64, Vec<StoredMark>), Fault>;
 
-/// Returns whether a node's marks are copied. Its memory plays no part: a mark that has survived a loss of data is still true.
+/// Returns whether a node's marks are copied. Its incarnation does not matter: a mark that survived a loss of data is still true.
 /// Force also reads the target, and nodes that have left this set.
 fn is_source(survey: &Survey, reading: &Reading) -> bool {
     let view = &survey.view;

@@ -1,4 +1,4 @@
-//! Gathers what makes the nodes unfit for locks, and has it judged (`src/doctor/`).
+//! Gathers the facts about the nodes, and passes them to `judge/`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::redis::probe::finding::Finding;
 use crate::redis::registrations;
 use crate::sys::runtime::Runtime;
 
-/// Most locks whose expiry is looked at: about ten seconds.
+/// Most locks whose expiry is checked. That many take about ten seconds.
 const MOST_LOCKS: usize = 10_000;
 
 /// The findings about a set of nodes. Returned by [`RedlockBuilder::check_up`].
@@ -24,7 +24,7 @@ const MOST_LOCKS: usize = 10_000;
 pub struct CheckUp {
     /// The nodes, in the order in which they were configured.
     pub nodes: Vec<CheckedNode>,
-    /// The findings about each node, in the order of the nodes, then those about the set. An empty list: nothing was found.
+    /// The findings about each node, in the order of the nodes, then those about the set.
     pub findings: Vec<Finding>,
 }
 
@@ -68,9 +68,9 @@ impl RedlockBuilder {
         let configs = book.own.clone();
         let (limit, prefix): (_, Arc<str>) = (self.connect_timeout, (*self.prefix).into());
         let ttl = self.defaults.clone().of_manager().settings()?.ttl;
-        // First, because connecting replaces the record of a copy.
+        // Examine first: connecting replaces a record that was copied from another node.
         let mut servers = examine(&configs, &prefix, limit).await;
-        // All nodes have the whole time: each one is told of.
+        // Wait for every node, not only for a quorum: each is reported.
         let (connected, mut registered) =
             tokio::join!(self.observe().open(limit), registrations(configs, &prefix, limit));
         let (redlock, _) = connected?;
@@ -79,7 +79,7 @@ impl RedlockBuilder {
         let statuses = redlock.nodes();
         let view = redlock.watch_nodes().borrow().clone();
         if view.version() > 0 {
-            // The lists of earlier views merely expire.
+            // Lists of earlier views are no finding: they expire.
             registered.lists.clear();
             let mut examined: HashMap<_, _> = book.own_list().into_iter().zip(servers).collect();
             let joined = statuses.iter().filter(|node| !examined.contains_key(&node.name));

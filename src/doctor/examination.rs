@@ -27,7 +27,7 @@ use crate::redis::wire::socket::Setup;
 const ROUND_TRIPS: usize = 3;
 /// The name of the connection, in the server's list of clients.
 const CLIENT_NAME: &str = "quorlock/doctor";
-/// Sentinels announce themselves here, and listen, on each master that they watch.
+/// The channel on which sentinels publish and listen, on each master that they watch.
 const SENTINELS: &str = "__sentinel__:hello";
 /// The host of all servers on this machine.
 const THIS_MACHINE: &str = "this machine";
@@ -120,7 +120,7 @@ async fn clock(setup: &mut Setup) -> Result<(Duration, Option<Clock>), Fault> {
     Ok(best)
 }
 
-/// Compares the server's time with the middle of the time that the exchange took.
+/// Compares the server's time with the midpoint of the exchange.
 fn read_clock(time: &Value, sent: SystemTime, took: Duration) -> Option<Clock> {
     let Value::List(parts) = time else { return None };
     let [seconds, micros] = &parts[..] else {
@@ -138,7 +138,7 @@ fn read_clock(time: &Value, sent: SystemTime, took: Duration) -> Option<Clock> {
     })
 }
 
-/// Reads the answer to `LATENCY LATEST`: for each event its name, when it was last, how long it took then, and at most.
+/// Reads the answer to `LATENCY LATEST`. Each event has a name, a time, its latest delay, and its longest delay.
 fn delays(answer: &Value) -> Option<Vec<(String, i64)>> {
     let Value::List(events) = answer else { return None };
     let event = |event: &Value| match event {
@@ -179,7 +179,7 @@ fn host(config: &Config, peer: Option<IpAddr>) -> Arc<str> {
 async fn lacks(setup: &mut Setup, prefix: &str) -> Result<Vec<Lack>, Fault> {
     let (key, missing) = (ProbeKey::new(prefix), ProbeKey::new(prefix));
     let written = setup.exchange(vec![key.write()]).await?;
-    // A command on the key could create it, and then it would never expire.
+    // If the write was refused, skip the commands on the key: they could create it without an expiry.
     let is_written = !matches!(written[..], [Value::Error(_)]);
     let rights = RIGHTS
         .iter()
@@ -194,7 +194,7 @@ async fn lacks(setup: &mut Setup, prefix: &str) -> Result<Vec<Lack>, Fault> {
         let words: Vec<&str> = form.iter().map(word).collect();
         resp::command(&words)
     };
-    // In one exchange: a server that stalls in between would find that the key has expired, and create it without an expiry.
+    // One exchange: between two, the key could expire, and be created again without an expiry.
     // The deletion comes before the subscription, after which a connection takes few commands.
     let listening = rights.iter().position(|right| right.need == Need::Listening);
     let listening = listening.unwrap_or(rights.len());
@@ -215,7 +215,7 @@ async fn lacks(setup: &mut Setup, prefix: &str) -> Result<Vec<Lack>, Fault> {
     Ok(lacks.collect())
 }
 
-/// Returns the right whose lack the reply shows. `None` if it shows none.
+/// Returns the missing right that the reply shows, if any.
 fn refused(reply: &Value, right: &str, prefix: &str) -> Option<String> {
     let Value::Error(message) = reply else { return None };
     // A renamed command is as good as forbidden.

@@ -1,7 +1,7 @@
 //! Asks a holder to stop its work before its lock is broken (H5).
 //!
-//! The request and its answer are releases that keep the key for as long as it would live anyway. So a node announces them only
-//! while the key is that owner's, and earlier versions read them as an attempt that was given up.
+//! The request and its answer are releases that leave the key and its expiry as they are. So a node announces them only while
+//! the key is that owner's. Earlier versions read them as an abandoned attempt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +45,7 @@ impl Word {
         }
     }
 
-    /// Returns the action that announces this, and changes nothing.
+    /// Returns an action that announces this word, and changes no key.
     pub(crate) fn action(self) -> Action {
         Action::Release {
             counter: None,
@@ -117,7 +117,7 @@ impl Inspector {
         let (runtime, patience) = (&self.context.runtime, patience.min(MAX_TTL));
         let needed = quorum(self.nodes.members().len());
         let (mut heard, _listening) = listen(&self.nodes, &key, owner);
-        // The holder answers once. A client that may not subscribe asks all the same.
+        // Subscribe first: the holder answers only once. A client that may not subscribe still asks.
         let subscribed = async {
             heard
                 .wait_for(|heard| heard.subscriptions >= needed)
@@ -145,7 +145,7 @@ impl Inspector {
             if timeout(runtime, ASK_AGAIN, released).await == Some(true) {
                 return true;
             }
-            // A holder must be able to stop within its lease, or an outage would find it at work.
+            // A stopping holder gets the rest of its lease: in an outage, it has to stop within that time, too.
             let to_stop = heard
                 .borrow()
                 .stopping

@@ -87,8 +87,8 @@ impl Inspection {
         }
     }
 
-    /// Returns the owner token of the key that a quorum of nodes has; if none has, the token on the most nodes, and one of them if
-    /// several are on equally many. `None` if there is no such token.
+    /// Returns the owner token that a quorum of nodes has. If the lock is not held, returns the token on the most nodes (any of them
+    /// in a tie). `None` if there is no such token.
     pub fn owner(&self) -> Option<OwnerToken> {
         let owner = |value: &KeyValue| match value {
             KeyValue::Owner(owner) => Some(*owner),
@@ -127,13 +127,13 @@ impl Inspection {
     }
 
     /// Returns [`Fault::UnknownFormat`] if a node has a counter, a mark or a term that this version cannot read. Then
-    /// [`counter`](Self::counter) and [`done_until`](Self::done_until) may lack what it says.
+    /// [`counter`](Self::counter) and [`done_until`](Self::done_until) may be incomplete.
     pub fn unknown_format(&self) -> Option<Fault> {
         let key = self.states().find_map(|state| state.unknown_format.first())?;
         Some(Fault::UnknownFormat { key: key.clone() })
     }
 
-    /// Returns what does not belong on the nodes. An empty list: nothing.
+    /// Returns what does not belong on the nodes, if anything.
     ///
     /// `retention` is whether counters are meant to expire, as they do by default.
     pub fn leaks(&self, retention: bool) -> Vec<Leak> {
@@ -161,7 +161,7 @@ impl Inspection {
         self.nodes.iter().filter_map(|node| node.key.as_ref().ok())
     }
 
-    /// Returns what the keys hold, of the nodes that have one.
+    /// Returns the key's value on each node that has the key.
     fn values(&self) -> impl Iterator<Item = &KeyValue> {
         let values = self.states().map(|state| &state.value);
         values.filter(|value| **value != KeyValue::Free)

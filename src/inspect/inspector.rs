@@ -73,7 +73,7 @@ impl Inspector {
         )
     }
 
-    /// Deletes the lock's counter where no client believes it (F5).
+    /// Deletes the lock's counter where it is too far ahead to be credible (F5).
     pub(crate) async fn break_counter(&self, key: Arc<str>) -> Votes {
         let least = self.nodes.time().get().saturating_add(TEN_YEARS);
         let reply = |is_deleted| match is_deleted {
@@ -98,7 +98,7 @@ impl Inspector {
         join_all(self.nodes.members().iter().map(write)).await
     }
 
-    /// Returns what each node has of one key, by the key's place among those that the nodes were asked for.
+    /// Returns each node's state of one key. `key` is an index into the keys that were asked for.
     pub(super) fn on_each_node(
         &self,
         answers: &[Result<Vec<KeyState>, Fault>],
@@ -132,8 +132,8 @@ impl Inspector {
         }
     }
 
-    /// Fails if the node has lost its memory since the client's last look. Only the lock script checks that, so this sends it a request
-    /// that changes nothing.
+    /// Fails if the node has another incarnation than at the last heartbeat. Only the lock script checks that, so this function sends
+    /// it a request that changes nothing.
     pub(super) async fn check_incarnation(&self, node: usize, key: Arc<str>) -> Result<(), Fault> {
         let request = Request::new(key, OwnerToken::from(0), Action::Mark { set: None });
         let asked = ask(&self.nodes, node, request, BUDGET, &self.context);

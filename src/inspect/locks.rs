@@ -17,9 +17,9 @@ use crate::node::{Fault, KeyState, KeyValue};
 use crate::options::{COUNTER_SUFFIX, is_reserved, literal};
 use crate::sys::timer::sleep_until;
 
-/// How many locks are looked at together. It takes a server well below a tenth of a millisecond.
+/// How many locks one request reads. A server needs well below 0.1 ms for them.
 const MOST_AT_ONCE: usize = 16;
-/// The longest rest, also if this process was stopped meanwhile.
+/// The longest pause between reads, even if this process was stopped during one.
 const LONGEST_REST: Duration = Duration::from_millis(100);
 
 /// The locks of all nodes under a prefix. Returned by [`Redlock::locks`](crate::Redlock::locks).
@@ -27,22 +27,22 @@ const LONGEST_REST: Duration = Duration::from_millis(100);
 /// A lock whose keys stay on the same nodes during the listing is returned. A lock may be missed if it is acquired, released or
 /// repaired meanwhile. It is returned twice if a node fails meanwhile, or resizes its table of keys.
 ///
-/// Nodes are read for half of the time, because other clients' requests matter more: in a fast network, about a thousand locks a second.
+/// The listing pauses half of the time, in favour of other clients. In a fast network, it reads about a thousand locks a second.
 ///
 /// A node that fails is no error: locks that only this node has are missing. Read [`faults`](Self::faults) after the last lock.
 pub struct Locks {
     inspector: Inspector,
-    /// Matches the keys of locks; then, to list locks that have nothing but a counter, the keys of counters.
+    /// The pattern for locks, then optionally one for counters, to find locks that have only a counter.
     patterns: Vec<String>,
     /// The node that is being listed, by which pattern, and where the next page begins.
     node: usize,
     pattern: usize,
     from: u64,
-    /// The connection over which its list began. A server that has restarted would go on with another order of its keys.
+    /// The connection on which the node's listing began. A restarted server would go on in another order of keys.
     connection: Option<u64>,
     faults: Vec<Option<Fault>>,
     ready: VecDeque<Inspection>,
-    /// The keys of the last page that were not looked at yet, and where the next page begins.
+    /// The unread keys of the last page, and where the next page begins.
     page: Option<(VecDeque<Arc<str>>, Option<u64>)>,
     rests_until: Instant,
 }
@@ -91,7 +91,7 @@ impl Locks {
         }
     }
 
-    /// Returns the nodes that could not be listed to the end, and why. Their locks are known as far as other nodes have them.
+    /// Returns the nodes that could not be listed to the end, and why. Locks that only they have may be missing.
     pub fn faults(&self) -> impl Iterator<Item = (&Arc<str>, &Fault)> {
         let names = self.inspector.nodes.iter().map(|node| node.name());
         names
@@ -99,8 +99,8 @@ impl Locks {
             .filter_map(|(name, fault)| Some((name, fault.as_ref()?)))
     }
 
-    /// Returns the nodes that have been listed to the end by now. Once a quorum has been, no lock is missed that was held all the time,
-    /// unless such a node has lost its data.
+    /// Returns the nodes that have been listed to the end. Once they are a quorum, no lock that was held all the time is missed,
+    /// unless one of them has lost its data.
     pub fn listed(&self) -> impl Iterator<Item = &Arc<str>> {
         let names = self.inspector.nodes.iter().map(|node| node.name());
         let listed = names.zip(&self.faults).take(self.node);
@@ -135,21 +135,21 @@ impl Locks {
         }
     }
 
-    /// Looks at the next keys of the page. Then rests for as long as that took: locks matter more than lists.
+    /// Reads the next keys of the page. The next read waits for as long as this one took: locks matter more than lists.
     async fn read_locks(&mut self, keys: Vec<Arc<str>>) {
         sleep_until(&self.inspector.context.runtime, self.rests_until).await;
         let (count, began) = (keys.len(), Instant::now());
         let new = self.without_listed(keys).await;
         let found = self.inspect(new).await;
         self.rests_until = Instant::now() + began.elapsed().min(LONGEST_REST);
-        // Only now: a call that was dropped is repeated from here.
+        // Advance only after the last await, so that a dropped call can be repeated.
         self.ready.extend(found);
         if let Some((keys, _)) = &mut self.page {
             keys.drain(..count);
         }
     }
 
-    /// Goes on behind the page.
+    /// Moves to the next page, pattern or node.
     fn next_page(&mut self, next: Option<u64>) {
         self.page = None;
         match next {
@@ -188,7 +188,7 @@ impl Locks {
         key.strip_prefix(&*self.inspector.prefix)
     }
 
-    /// Returns the keys of locks that were not returned yet: with a node that was listed before, or by this node's first pattern.
+    /// Drops the keys of locks that were returned already: with an earlier node, or by this node's first pattern.
     async fn without_listed(&mut self, mut keys: Vec<Arc<str>>) -> Vec<Arc<str>> {
         for earlier in 0..self.node + self.pattern {
             if keys.is_empty() {
@@ -212,7 +212,7 @@ impl Locks {
         keys
     }
 
-    /// Returns whether a node with this would list the lock.
+    /// Returns whether a node with this state lists the lock.
     fn is_listed(&self, state: &KeyState) -> bool {
         state.value != KeyValue::Free || self.counters() && state.counter.is_some()
     }
@@ -227,7 +227,7 @@ impl Locks {
         let mut answers = Vec::with_capacity(nodes.len());
         for node in nodes.clone() {
             let answer = self.read(node, keys.clone()).await;
-            // At once: the caller may stop waiting before the others have answered.
+            // Record it at once: the caller may stop waiting before the other nodes answer.
             self.record_fault(node, &answer);
             answers.push(answer);
         }
@@ -235,7 +235,7 @@ impl Locks {
             .inspections(&keys, &answers)
             .partition(|lock| lock.status == LockStatus::Partial);
         if !unsettled.is_empty() {
-            // Locks that are taken or released meanwhile look as if few nodes had them. All nodes at once tell.
+            // A lock that was taken or released between the reads seems partial. Read it again, from all nodes at once.
             let key = |lock: &Inspection| format!("{}{}", self.inspector.prefix, lock.resource).into();
             let keys: Arc<[Arc<str>]> = unsettled.iter().map(key).collect();
             let again = join_all(nodes.map(|node| self.read(node, keys.clone()))).await;
@@ -245,7 +245,7 @@ impl Locks {
             found.extend(self.inspections(&keys, &again));
         }
         let is_listed = |node: &NodeInspection| node.key.as_ref().is_ok_and(|state| self.is_listed(state));
-        // It may have gone since the page was read.
+        // A lock may have gone since the page was read.
         found.retain(|lock| lock.nodes.iter().any(is_listed));
         found
     }

@@ -1,4 +1,4 @@
-//! Looks at locks without taking them (H4), and ends a lock of another client (H5).
+//! Reads locks without taking them (H4), and breaks another client's lock (H5).
 //!
 //! Entry points: [`Inspector`] for one lock, [`Locks`] for those of all nodes, [`Observer`] for a leader. `inspection.rs` is what was
 //! read. Nothing here votes, or relies on what it has read.

@@ -114,7 +114,7 @@ impl Observer {
                 true => self.read_unless(&changes).await,
                 false => Some(self.read().await),
             };
-            // A read that has met a later view says nothing.
+            // Discard a read that has met a later view.
             let is_current = self.inspector.context.set.version() == self.inspector.nodes.version();
             let Some(state) = read.filter(|_| is_current) else {
                 sleep_until(began + PAUSE).await;
@@ -133,14 +133,14 @@ impl Observer {
         }
     }
 
-    /// Reads the state. Waits for no more nodes than it takes to tell.
+    /// Reads the state, waiting only for the nodes needed.
     pub(crate) async fn read(&self) -> ElectionState {
         self.read_unless(&Changes::default())
             .await
             .unwrap_or(ElectionState::Unknown)
     }
 
-    /// Reads the state. Returns `None` if a quorum's answers do not tell, and a change is announced: the other nodes may hang.
+    /// Reads the state. Gives up (`None`) if a change is announced after a quorum has answered in vain: the other nodes may hang.
     async fn read_unless(&self, changes: &Changes) -> Option<ElectionState> {
         let (nodes, sent) = (self.inspector.nodes.members().len(), Instant::now());
         let read = |node| self.read_node(node).map(move |answer| (node, answer));

@@ -1,4 +1,4 @@
-//! Until when a quorum of nodes keeps a lock's key, although clocks may be put forward (E1).
+//! Until when a quorum of nodes keeps a lock's key, even if clocks jump forward (E1).
 
 use std::ops::Range;
 use std::time::Duration;

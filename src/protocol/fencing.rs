@@ -24,8 +24,8 @@ enum Seen {
 pub(crate) enum Ruling {
     /// Wait for more answers.
     Wait,
-    /// Raise the nodes that are [`behind`](Certification::behind) to this token. They obey only while they hold the key. Stands
-    /// until the next one.
+    /// Raise the nodes that are [`behind`](Certification::behind) to this token. They obey only while they hold the key. The ruling
+    /// holds until the next one.
     Raise(FencingToken),
     /// Issue this token: a quorum is certified.
     Issue(FencingToken),
@@ -109,8 +109,8 @@ impl Certification {
     }
 }
 
-/// Returns whether a counter can have followed a clock. A counter that cannot is a fault of its node: passed on to
-/// all nodes, it would use up the tokens.
+/// Returns whether a counter is less than ten years ahead of the proposed time. A larger one is a fault of its node: passed on
+/// to all nodes, it would use up the tokens.
 pub(crate) fn credible(counter: FencingToken, seed: FencingToken) -> bool {
     counter.get() < seed.get().saturating_add(TEN_YEARS)
 }
@@ -125,7 +125,7 @@ pub(crate) fn seed(mut clocks: Vec<u64>, nodes: usize, own: u64) -> FencingToken
     if let ([only], 2..) = (clocks.as_mut_slice(), nodes) {
         *only = own.min(*only);
     }
-    // Of a wrong and a right clock, the later must not simply win: other clients would not believe its counters.
+    // With an even number, the later clock must not win by default: if it is wrong, other clients reject its counters.
     if clocks.len().is_multiple_of(2) {
         clocks.push(own);
     }

@@ -19,9 +19,9 @@ pub(crate) struct NodeClock {
     low: i64,
     high: i64,
     at: i64,
-    /// The same interval, if the clocks part by as much as drift allows.
+    /// A wider interval, for clocks that part as fast as drift allows.
     bounds: Interval,
-    /// The bounds of a while ago. Steps show against them.
+    /// An earlier value of `bounds`, to detect steps.
     before: Interval,
 }
 

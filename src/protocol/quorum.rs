@@ -45,8 +45,8 @@ pub(crate) const fn quorum(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// The lists of which a round needs a quorum each (N3). Nodes that are leaving have the first numbers, those that are joining the
-/// last. Unless the set is changing, both lists have all nodes.
+/// The lists in each of which a round needs a quorum (N3). Leaving nodes have the first numbers, and joining nodes the last.
+/// Unless the set is changing, both lists have all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Lists {
     nodes: u8,
@@ -84,7 +84,7 @@ impl Lists {
         self.leaving > 0 || self.joining > 0
     }
 
-    /// Returns whether the nodes that `count` are a quorum of each list.
+    /// Returns whether `counts` is true for a quorum of each list.
     pub(crate) fn have_quorum(self, counts: impl Fn(usize) -> bool) -> bool {
         let has_one =
             |list: Range<usize>| list.clone().filter(|node| counts(*node)).count() >= quorum(list.len());
@@ -139,12 +139,12 @@ impl Tallies {
         }
     }
 
-    /// Returns whether a quorum of the members has said yes, and none of the target has.
+    /// Returns whether a quorum of the members has said yes, but no quorum of the target.
     pub(crate) fn lacks_only_target(&self) -> bool {
         self.members.verdict() == Verdict::Won && self.target.verdict() != Verdict::Won
     }
 
-    /// Returns whether that is so, and nodes of the target lack the key. Asking them again would be in vain.
+    /// Returns whether only the target lacks a quorum, and some of its nodes lack the key. Asking again would not help.
     pub(crate) fn needs_copies(&self) -> bool {
         self.lacks_only_target() && self.target.no > 0
     }
@@ -184,7 +184,7 @@ impl Tally {
         }
     }
 
-    /// Returns the verdict, at the first moment possible: at the latest once every node is recorded (A4).
+    /// Returns the verdict. It falls as early as possible, at the latest with the last vote (A4).
     pub(crate) const fn verdict(&self) -> Verdict {
         let need = quorum(self.nodes);
         if self.yes >= need {
@@ -201,10 +201,10 @@ impl Tally {
         self.no > 0 && self.yes + self.no >= quorum(self.nodes)
     }
 
-    /// Returns the state of a round about a held lock. A lease that nodes deny is gone; if nodes only fail, it is not.
+    /// Returns the state of a round about a held lock. Denials end a lease; faults do not.
     pub(crate) const fn standing(&self) -> Standing {
         let need = quorum(self.nodes);
-        // Then there is no quorum, even if every silent and faulty node holds the key.
+        // So many refusals rule out a quorum, even if every silent or faulty node holds the key.
         let enough_to_refuse = self.nodes - need + 1;
         if self.yes >= need {
             Standing::Confirmed

@@ -1,8 +1,8 @@
 //! Split votes: several contenders hold some nodes each, and none holds a quorum (W3).
 //!
-//! A refusal names the token that holds the node's key, so each contender knows all votes, and which contender goes on: it
-//! keeps its votes and asks the other nodes again. The others give their votes back. If contenders see different votes, or
-//! one is gone, this costs only time: a lock is won by a quorum of grants, not by an election.
+//! A refusal names the token that holds the node's key. So each contender knows all votes, and who wins the tie-break. The winner
+//! keeps its votes and asks the other nodes again. The others give their votes back. If contenders see different votes, or one is
+//! gone, that costs only time: a lock still needs a quorum of grants.
 
 use super::quorum::quorum;
 
@@ -47,7 +47,7 @@ pub(crate) fn wins_tie_break<T: Ord + Copy>(ours: T, ballots: &[Ballot<T>]) -> b
     if tokens.len() < quorum(nodes) {
         return false;
     }
-    // A token with a quorum is not elected: it holds the lock.
+    // A token with a quorum needs no tie-break: it holds the lock.
     first(tokens).is_some_and(|(votes, token)| token == ours && votes < quorum(nodes))
 }
 

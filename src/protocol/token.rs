@@ -41,7 +41,7 @@ impl FencingToken {
         None => unreachable!(),
     };
 
-    /// Returns the token with this value, which a store has kept for instance; `None` if it is out of range.
+    /// Returns the token with this value, such as one read from a store; `None` if it is out of range.
     pub const fn new(value: u64) -> Option<FencingToken> {
         match NonZeroU64::new(value) {
             Some(value) if value.get() <= FencingToken::MAX.0.get() => Some(FencingToken(value)),

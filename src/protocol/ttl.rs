@@ -13,7 +13,7 @@ const FIRST_BOUND: Duration = Duration::from_millis(1);
 /// Enough for the longest TTL.
 const BUCKETS: usize = 36;
 
-/// Returns the TTL for work of this length without renewals: three times as long, and two seconds.
+/// Returns the TTL for work of this length without renewals: three times as long, plus two seconds.
 pub(crate) fn ttl_for_hold(hold: Duration) -> Duration {
     hold.saturating_mul(3).saturating_add(Duration::from_secs(2))
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::changes::ChangeCount;
 
-/// Interval of checks for a suspension. After a resume, timers are corrected this late; [`Clock::now`] is right at once.
+/// The interval of checks for a suspension. Timers are corrected up to this late; [`Clock::now`] is right at once.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A moment on a clock that goes on while the machine is suspended.
@@ -77,8 +77,8 @@ impl Clock {
         Moment(now + self.slept())
     }
 
-    /// Returns the moment of an instant, for callers that ask with each request: one clock reading instead of the four of
-    /// [`now`](Self::now). Too early by a suspension that `now` has not noticed yet.
+    /// Converts an instant without reading a clock, for use with each request; [`now`](Self::now) takes four readings.
+    /// The result omits any suspension that is not noticed yet.
     pub(crate) fn roughly(&self, now: Instant) -> Moment {
         Moment(now + Duration::from_millis(self.last_slept.load(Relaxed)))
     }
@@ -134,7 +134,7 @@ impl Clock {
         self.has_leases() || self.has_detached.load(Relaxed)
     }
 
-    /// Looks for suspensions while there are leases. Ends when the manager and all its leases are gone.
+    /// Checks for suspensions while there are leases. Ends when the manager and all its leases are gone.
     pub(crate) fn watch_for_suspension(&self) -> impl Future<Output = ()> + Send + use<> {
         let slept = self.slept.clone();
         let jumps = Arc::downgrade(&self.jumps);
@@ -173,7 +173,7 @@ impl Drop for LeaseCount {
     }
 }
 
-/// Returns what measures this machine's suspensions. It measures none where the system does not show them.
+/// Returns the function that measures this machine's suspensions. Its result is zero where the system hides them.
 pub(crate) fn machine() -> Slept {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     return linux::slept();

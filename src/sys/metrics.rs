@@ -1,6 +1,6 @@
 //! The library's metrics. `docs/metrics.md` describes them for users.
 //!
-//! Without the feature `metrics`, all of this does nothing.
+//! They do nothing without the feature `metrics`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,7 +67,7 @@ impl OutcomeGuard {
         })
     }
 
-    /// A release that somebody waits for. If nobody does any more, it goes on in the background.
+    /// A release that a caller waits for. If the caller stops waiting, it goes on in the background.
     pub(crate) fn release(label: Label) -> OutcomeGuard {
         OutcomeGuard::new(label, "dropped", |label, outcome, _| released(label, outcome))
     }
@@ -114,7 +114,7 @@ impl GaugeGuard {
         GaugeGuard::new("quorlock_leases_held", &[label_pair(label)])
     }
 
-    /// A key that an attempt or a lease has left on a node, and that the node has not confirmed to be gone.
+    /// A key that an attempt or a lease has left, until its node confirms that it is gone.
     pub(crate) fn leftover() -> GaugeGuard {
         GaugeGuard::new("quorlock_leftover_keys", &[])
     }
@@ -122,7 +122,7 @@ impl GaugeGuard {
 
 #[cfg(feature = "metrics")]
 impl GaugeGuard {
-    /// Keeps the gauge, so that a recorder that is installed later does not see the end of what it has not seen begin.
+    /// Keeps the gauge's handle, so that a recorder installed later sees no decrement without its increment.
     fn new(name: &'static str, labels: Labels<'_>) -> GaugeGuard {
         let gauge = metrics::gauge!(name, labels);
         gauge.increment(1.0);
@@ -144,7 +144,7 @@ impl GaugeGuard {
     }
 }
 
-/// An acquire has found the lock held, here or elsewhere: counted once for each.
+/// An acquire has found the lock held, here or elsewhere. Each acquire counts once.
 pub(crate) fn contended(label: Label) {
     count("quorlock_contended_acquires_total", &[label_pair(label)]);
 }
@@ -251,8 +251,7 @@ impl NodeMeter {
         }
     }
 
-    /// Whether the node gives locks, for how long it is left out if only time is missing, and its clock, in microseconds since
-    /// 1970.
+    /// Records whether the node gives locks, how long it is still left out if only time is missing, and its clock (µs since 1970).
     pub(crate) fn record_heartbeat(&self, gives_locks: bool, left_out: Duration, clock: Option<u64>) {
         self.handles.gives_locks.set(f64::from(u8::from(gives_locks)));
         self.handles.left_out.set(left_out);
@@ -288,8 +287,8 @@ impl NodeMeter {
     pub(crate) fn answered(&self, _: Duration) {}
 }
 
-/// Gives each name its unit and description. Starts the counters of losses, with these reasons, of acquires with these outcomes, and of
-/// stale writes at zero: an alert on an increase would miss the first one otherwise.
+/// Gives each metric its unit and description. Starts the counters of these `losses`, these `failures` and stale writes at zero:
+/// otherwise an alert on an increase would miss the first one.
 #[cfg(feature = "metrics")]
 pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
     use metrics::Unit::{Count, Seconds};
@@ -306,7 +305,7 @@ pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
         metrics::counter!("quorlock_acquires_total", &labels).increment(0);
     }
     metrics::counter!("quorlock_stale_writes_refused_total").increment(0);
-    // Most processes never need one, and a panel without a series looks broken.
+    // Most processes never need a second round, and a panel without a series looks broken.
     metrics::counter!("quorlock_token_second_rounds_total", &[label_pair(None)]).increment(0);
     metrics::gauge!("quorlock_set_version").increment(0);
     metrics::gauge!("quorlock_set_changing").increment(0);

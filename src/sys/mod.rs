@@ -1,6 +1,6 @@
-//! Every part builds on what the machine and the runtime provide here: clocks, timers, mutexes, spans of the log, metrics.
+//! Wraps what the machine and the runtime provide: clocks, timers, mutexes, spans of the log, metrics.
 //!
-//! Entry points: [`clock::Clock`], [`timer::sleep_until`], [`runtime::Runtime`]. Nothing here knows of locks or nodes.
+//! Entry points: [`clock::Clock`], [`timer::sleep_until`], [`runtime::Runtime`]. Nothing here decides about locks or nodes.
 
 pub(crate) mod changes;
 pub(crate) mod clock;

@@ -1,4 +1,4 @@
-//! The acquires under way, which a shutdown ends although their futures may not be polled (L3).
+//! Tracks the acquires under way, so that a shutdown can end them even if nobody polls them (L3).
 //!
 //! A future that is kept and not polled may have set keys. Only dropping it deletes them.
 

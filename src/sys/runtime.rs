@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 pub(crate) enum Unfit {
     /// There is none.
     Missing,
-    /// It was built without this method of its builder.
+    /// The runtime was built without calling this builder method.
     BuiltWithout(&'static str),
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Runtime {
 }
 
 impl Runtime {
-    /// Returns the runtime that this is called on, which must have timers.
+    /// Returns the current runtime, which must have timers.
     pub(crate) fn current() -> Result<Runtime, Unfit> {
         let handle = Handle::try_current().map_err(|_| Unfit::Missing)?;
         if !has_timers() {
@@ -39,7 +39,7 @@ impl Runtime {
         })
     }
 
-    /// Returns the current runtime, which must have timers, and input and output.
+    /// Returns the current runtime, which must have timers and I/O.
     pub(crate) fn current_with_io() -> Result<Runtime, Unfit> {
         let runtime = Runtime::current()?;
         match has_io() {

@@ -1,7 +1,7 @@
 //! The testbed's own thread and runtime.
 //!
-//! All waiting happens there. So a caller's blocked thread, paused clock or dropped runtime changes nothing, and an operation
-//! ends even if its caller is dropped.
+//! All waiting happens there, so a caller's blocked thread, paused clock or dropped runtime changes nothing. An operation
+//! completes even if its future is dropped.
 
 use std::{future::Future, io, sync::mpsc, thread, time::Duration};
 

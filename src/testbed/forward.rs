@@ -67,7 +67,7 @@ pub(crate) fn carry(
     server: SocketAddr,
     path: watch::Receiver<Path>,
 ) -> impl Future<Output = ()> + Send {
-    // Here, so that a future dropped before its first poll resets the connection, too.
+    // Wrapped here, so that a future dropped before its first poll resets the connection, too.
     let client = Resets {
         stream: client,
         orderly: false,
@@ -182,7 +182,7 @@ async fn wait_until_open(path: &mut watch::Receiver<Path>, open: fn(&Path) -> bo
     path.wait_for(open).await.map(drop).map_err(|_| aborted())
 }
 
-/// Returns the error that the proxy has ended.
+/// Returns the error for a proxy that has ended.
 fn aborted() -> io::Error {
     io::ErrorKind::ConnectionAborted.into()
 }

@@ -83,7 +83,7 @@ impl Testbed {
         Testbed::builder().nodes(nodes).start().await
     }
 
-    /// Returns a builder, for other settings than the default ones.
+    /// Returns a builder, for other settings.
     pub fn builder() -> TestbedBuilder {
         TestbedBuilder::default()
     }
@@ -111,7 +111,7 @@ impl Testbed {
     /// Ends the testbed as a drop does, without blocking the runtime.
     ///
     /// # Cancel safety
-    /// If the future is dropped, also before its first poll, the end goes on in the background.
+    /// If the future is dropped, even before its first poll, the shutdown goes on in the background.
     pub fn shutdown(self) -> impl Future<Output = ()> + Send {
         let (done, ended) = oneshot::channel::<()>();
         let end = move || {
@@ -272,7 +272,7 @@ impl TestbedBuilder {
         ))?;
         let background = Background::start()?;
         let handle = background.handle().clone();
-        // From here on, dropping this cleans up after any error.
+        // From here on, dropping `testbed` cleans up after any error.
         let mut testbed = Testbed {
             nodes: Vec::new(),
             background: Some(background),

@@ -83,7 +83,7 @@ impl Proxy {
         self.addr
     }
 
-    /// Sets the latency of each direction; a round trip takes twice as much longer. Default: zero.
+    /// Sets the latency of each direction, so a round trip gains twice this time. Default: zero.
     ///
     /// This does not limit the bandwidth, up to some megabytes in flight per connection and direction. tokio's timer adds up to
     /// about 2 ms each way. Without a delay, the proxy adds some tenths of a millisecond. Connecting is not delayed. Data in
@@ -146,7 +146,7 @@ impl Proxy {
 
     fn order(&self, order: Order) {
         let (done, wait) = sync_mpsc::channel();
-        // Both fail only after the testbed's end, when there is no proxy any more.
+        // Sending and receiving fail only after the testbed has ended.
         if self.orders.send((order, done)).is_ok() {
             let _ = wait.recv();
         }
@@ -226,14 +226,14 @@ impl Acceptor {
         }
     }
 
-    /// Resets all connections, also those that only the kernel has accepted yet.
+    /// Resets all connections, also those still in the kernel's backlog.
     async fn drop_connections(&mut self) {
         self.connect_waiting().await;
         self.connections.shutdown().await;
         self.stranded.clear();
     }
 
-    /// Connects the clients that only the kernel has accepted yet.
+    /// Connects the clients that are still in the kernel's backlog.
     async fn connect_waiting(&mut self) {
         tokio::task::yield_now().await; // lets the runtime see them
         while let Some(Ok(client)) = accept(self.listener.as_ref()).now_or_never() {

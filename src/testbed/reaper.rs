@@ -7,7 +7,7 @@
 //! * Reaper and server share a process group of their own. Ctrl-C on the terminal does not reach them, and processes that the
 //!   server forked end with the group.
 //! * A reaper ignores signals that would end it before it has cleaned up. SIGHUP is one: the kernel sends it to the group if this
-//!   process dies while a member of the group is stopped.
+//!   process dies while a process of the group is stopped.
 //! * A reaper signals only its child, the server. A zombie keeps its pid until it is reaped. dash reaps only on `wait`, bash at
 //!   once. So `mine` reads the pid's parent from `/proc`, if there is one, before each signal.
 //! * The server does not inherit the reaper's pipes, so a stopped server keeps none of them open.
@@ -126,7 +126,7 @@ impl Reaper {
         }
     }
 
-    /// Begins the end, without waiting for it.
+    /// Tells the reaper to clean up, without waiting for it.
     pub(crate) fn release(&mut self) {
         self.lifeline = None;
     }

@@ -1,4 +1,4 @@
-//! One server process: its start, until it is ready and known to be ours.
+//! Starts one server process, and waits until it is ready and known to be ours.
 
 use std::{
     io::{self, Read, Seek, SeekFrom},

@@ -8,7 +8,7 @@ use crate::node::Fault;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::probe::info::Info;
 
-/// The part of a TTL that a node may take to answer (A3).
+/// A node may take the TTL divided by this to answer (A3).
 const BUDGET_IN_TTL: u32 = 10;
 
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(crate) struct Lists {
 #[derive(Debug, Default)]
 pub(crate) struct Endless {
     pub(crate) locks: Vec<Arc<str>>,
-    /// Whether there were too many locks to look at all of them.
+    /// Whether there were too many locks to check them all.
     pub(crate) is_partial: bool,
     /// Nodes whose locks could not be listed, and why.
     pub(crate) faults: Vec<(Arc<str>, Fault)>,
@@ -59,13 +59,13 @@ pub(crate) struct ServerFacts {
     pub(crate) host: Option<Arc<str>>,
     /// Addresses of the node's name that lead to another server.
     pub(crate) elsewhere: Vec<String>,
-    /// `None` if the server does not show it to this user.
+    /// The server's `INFO`. `None` if this user may not read it.
     pub(crate) info: Option<Info>,
     /// The settings with `appendfsync` in their name. Empty if the server does not show them.
     pub(crate) fsync: Vec<(String, String)>,
-    /// The memory in the node's record. `None` without a record.
+    /// The incarnation in the node's record. `None` without a record.
     pub(crate) incarnation: Option<IncarnationId>,
-    /// The shortest of several.
+    /// The shortest of several round trips.
     pub(crate) round_trip: Duration,
     pub(crate) clock: Option<Clock>,
     pub(crate) lacks: Vec<Lack>,
@@ -80,7 +80,7 @@ pub(crate) struct ServerFacts {
 pub(crate) struct Clock {
     /// How far it is ahead, in microseconds; negative for behind.
     pub(crate) ahead: i64,
-    /// How far that may be wrong, in microseconds.
+    /// The largest error of `ahead`, in microseconds.
     pub(crate) within: i64,
 }
 

@@ -14,8 +14,8 @@ pub(crate) use rights::{CHANNEL, KEY, Lack, MISSING, Need, RIGHTS, SELECT};
 
 use crate::redis::probe::finding::Finding;
 
-/// Judges a set of nodes. Returns the findings about each node, in the order of the nodes, then those about the set. What matters
-/// most is first.
+/// Judges a set of nodes. Returns the findings about each node, in the order of the nodes, then those about the set. Each group is
+/// sorted by severity.
 pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     let mut findings = set::judge(facts);
     for node in &facts.nodes {

@@ -13,22 +13,22 @@ use crate::redis::probe::settings;
 
 /// A limit that is used up to this percentage is nearly reached.
 const NEARLY_FULL: u64 = 90;
-/// A node should answer in this part of its budget: load makes answers slower by far.
+/// A round trip should fit this many times into the budget: load makes answers far slower.
 const ROOM: u32 = 10;
-/// A write may take this part of the budget: it waits for the disk.
+/// A write should fit this many times into the budget: it waits for the disk.
 const ROOM_FOR_WRITES: u32 = 3;
 const FASTER_DISK: &str = "use a faster disk, which no other program uses";
 
 /// Returns the findings about one node. `budget` is how long it may take to answer.
 pub(crate) fn judge(node: &NodeFacts, budget: Duration, prefix: &str) -> Vec<Finding> {
-    // A server that may not vote needs no other correction first.
+    // An unfit server gets one finding: its other settings do not matter yet.
     if let Some(fault @ Fault::Unfit(_)) = &node.down {
         return vec![faults::of(fault)];
     }
     let mut findings = refusals(node);
     match &node.server {
         Ok(server) => {
-            // A server that refuses everything is told so once.
+            // A server that refuses everything gets no finding for each refused question.
             let refuses_all = node.down.is_some() && !findings.is_empty();
             let found = of_server(server, node, budget, prefix).into_iter();
             findings.extend(found.filter(|finding| !refuses_all || finding.severity != Severity::Unknown));
@@ -52,7 +52,7 @@ fn refusals(node: &NodeFacts) -> Vec<Finding> {
         Some(fault) => vec![fault],
         None => node.left_out.iter().chain(refused).collect(),
     };
-    // Missing rights are named one by one, and other lists are told once for the whole set.
+    // `rights.rs` reports each missing right, and `set.rs` reports other lists.
     faults.retain(|fault| match fault {
         Fault::NoPermission { .. } => !lacks_rights,
         Fault::OtherNodes(_) => false,
@@ -63,7 +63,7 @@ fn refusals(node: &NodeFacts) -> Vec<Finding> {
 
 fn of_server(server: &ServerFacts, node: &NodeFacts, budget: Duration, prefix: &str) -> Vec<Finding> {
     let mut findings = rights::judge(&server.lacks, prefix);
-    // Without it, nothing else was asked.
+    // Without `SELECT`, nothing else was asked.
     if server.lacks.iter().any(|lack| lack.name == SELECT) {
         return findings;
     }
@@ -99,7 +99,7 @@ fn of_server(server: &ServerFacts, node: &NodeFacts, budget: Duration, prefix: &
     findings
 }
 
-/// Returns the findings about writes to disk that failed. A refused write has told the consequence already.
+/// Returns the findings about failed writes to disk, unless a refused write is reported already.
 fn persistence(info: &Info, node: &NodeFacts) -> Vec<Finding> {
     if matches!(node.write, Err(Fault::CannotPersist)) {
         return Vec::new();

@@ -8,7 +8,7 @@ use crate::node::Fault;
 use crate::protocol::quorum::quorum;
 use crate::redis::probe::finding::Finding;
 
-/// A node whose clock is further from the others' starts counters from its own clock, in microseconds (F5).
+/// In microseconds. A node whose clock is further than this from the others' starts counters from its own clock (F5).
 const CLOCKS_AGREE: i64 = 1_000_000;
 /// How many names a finding lists.
 const MOST_NAMES: usize = 3;
@@ -60,7 +60,7 @@ fn number(nodes: usize) -> Option<Finding> {
 fn hosts(facts: &SetFacts) -> Vec<Finding> {
     let mut hosts: BTreeMap<&Arc<str>, Vec<&str>> = BTreeMap::new();
     for node in &facts.nodes {
-        // A server that is there twice was told.
+        // A server that is named twice has its own finding.
         let is_told = matches!(node.down, Some(Fault::Unfit(_)));
         let host = node.server.as_ref().ok().and_then(|server| server.host.as_ref());
         if let Some(host) = host.filter(|_| !is_told) {
@@ -181,7 +181,7 @@ fn endless(facts: &SetFacts) -> Vec<Finding> {
     findings
 }
 
-/// Tells what could not be read of nodes, unless the reason was told: the node is down, or refuses writes.
+/// Reports what could not be read from nodes. Skips a node that is down, or whose write failed for the same reason.
 fn unread(facts: &SetFacts, faults: &[(Arc<str>, Fault)], what: &str, right: &str) -> Vec<Finding> {
     let is_new =
         |node: &NodeFacts, fault: &Fault| node.down.is_none() && node.write.as_ref().err() != Some(fault);

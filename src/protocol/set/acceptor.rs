@@ -30,7 +30,7 @@ impl Acceptor {
         self.view.as_ref().map(|stored| stored.id).unwrap_or_default() == view.id
     }
 
-    /// Returns the state with a decided view. `None` if the view is no news to the node.
+    /// Returns the state with a decided view installed. `None` unless it supersedes the stored one.
     pub(crate) fn install(&self, view: &Arc<AgreedView>) -> Option<Acceptor> {
         let is_news = self
             .view

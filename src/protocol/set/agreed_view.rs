@@ -42,14 +42,14 @@ pub struct AgreedView {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct List {
     pub(crate) nodes: Vec<Member>,
-    /// Whether only the named memories vote (N10).
+    /// Whether only the named incarnations vote (N10).
     pub(crate) is_pinned: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) address: Arc<str>,
-    /// The memory that a proposer saw there last. `None` if no proposer has reached the node.
+    /// The incarnation that a proposer last saw there. `None` if no proposer has reached the node.
     pub(crate) incarnation: Option<IncarnationId>,
 }
 
@@ -111,8 +111,8 @@ impl AgreedView {
         addresses
     }
 
-    /// Returns the voters in the order of [`Lists`]. A voter names a memory only if no other may vote in its place. So an address
-    /// that a change admits again is two voters.
+    /// Returns the voters in the order of [`Lists`]. Only the voters of a pinned view name an incarnation. There, an address that a
+    /// change admits again is two voters.
     pub(crate) fn voters(&self) -> (Vec<Member>, Lists) {
         let voter = |member: &Member| Member {
             address: member.address.clone(),
@@ -128,7 +128,7 @@ impl AgreedView {
         (voters, lists)
     }
 
-    /// Returns whether a proposer has found this memory at this address.
+    /// Returns whether a proposer has found this incarnation at this address.
     pub(crate) fn names(&self, address: &str, incarnation: IncarnationId) -> bool {
         let mut members = [&self.members, self.destination()]
             .into_iter()
@@ -141,7 +141,7 @@ impl AgreedView {
     }
 
     /// Returns whether this view takes the place of `other` (N5). A client's own list is also replaced by a view that
-    /// shares an address with it. Any other view may stand on a node that has left another set.
+    /// shares an address with it. Any other view is ignored: its node may have left another set.
     pub(crate) fn supersedes(&self, other: &AgreedView) -> bool {
         let shares_node = || {
             self.addresses()

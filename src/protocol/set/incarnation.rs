@@ -1,7 +1,7 @@
-//! Which memory a node is, and whether a server still is the memory that its record names (M1, M2).
+//! Decides whether a server is still the incarnation that its record names (M1, M2).
 //!
-//! A node is known by its memory, not by its address: what one keyspace was told since it began. The record has the memory's
-//! random id and names its process. If the data is emptied, replaced or rolled back, the record is gone or names another one.
+//! A node is known by its incarnation, the life of one keyspace, and not by its address. The record has the incarnation's random
+//! id, and names its process. If the data is emptied, replaced or rolled back, the record is gone or names another process.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,11 +14,11 @@ const TIME_DIGITS: usize = 16;
 const COUNTER_LEAD: i64 = 1_000_001;
 /// How far two readings of a node's clock may be out of order, in microseconds.
 const CLOCK_TOLERANCE: i64 = 1_000_000;
-/// In a record: no former master, or a memory that is not durable.
+/// In a record: no former master, or not durable.
 const NONE: &str = "-";
 const DURABLE: &str = "+";
 
-/// The random id of a memory: 128 bits, 32 hexadecimal digits.
+/// The random id of an incarnation: 128 bits, 32 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 pub struct IncarnationId(u128);
@@ -74,14 +74,14 @@ pub(crate) enum Durability {
     Unknown,
 }
 
-/// The record of a node's memory.
+/// The record of a node's incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) id: IncarnationId,
     /// When the record was made, or given to its present process, in microseconds of the node's clock. Version 0.2.0 counts its guard
     /// from this time, and does not move it.
     since: i64,
-    /// Zero, unless the record was given to another process. Then the other one of the two times.
+    /// Zero until a durable restart. Then the start or the last resumption, whichever `since` is not.
     resumed: i64,
     /// Whether everything acknowledged was found to be on disk.
     durable: bool,
@@ -91,13 +91,13 @@ pub(crate) struct Record {
 /// The result of comparing a server with its record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Continuity {
-    /// The recorded memory. Nothing is to be written.
+    /// The same incarnation. The record stays.
     Same,
-    /// The recorded memory. This record replaces the old one.
+    /// The same incarnation. This record replaces the old one.
     Renamed(Record),
-    /// The recorded memory in another process. This record replaces the old one, dated now.
+    /// The same incarnation in another process. This record replaces the old one, dated now.
     Resumed(Record),
-    /// A memory that begins now. It gets a record with a new id.
+    /// A new incarnation. It gets a record with a new id.
     New,
 }
 
@@ -124,8 +124,7 @@ impl Record {
         if !stays {
             return Continuity::New;
         }
-        // A server that was once seen not to be durable counts as such after its next restart. A server that has become durable
-        // counts as durable only with its next new record.
+        // A record can lose its durability, but not gain it. Only a new record shows that a server has become durable.
         let durable = self.durable && durability != Durability::Partial;
         let renamed = Record {
             durable,
@@ -158,7 +157,7 @@ impl Record {
         )
     }
 
-    /// Returns the record with a beginning so long ago that no guard counts from it. A later list still has its guard.
+    /// Returns the record dated so far back that it causes no guard. A list that is joined later still has its guard.
     pub(crate) fn dated_back(&self) -> Record {
         Record {
             since: 2,
@@ -180,7 +179,7 @@ impl Record {
         self.since.max(self.resumed)
     }
 
-    /// Returns whether the memory dates from time zero: whoever made it knew that no lock can have been missed.
+    /// Returns whether the incarnation dates from time zero: the record's writer knew that the node has missed no lock.
     pub(crate) fn is_from_the_beginning(&self) -> bool {
         self.began() <= 1
     }
@@ -191,7 +190,7 @@ impl Record {
         self.began_or_resumed() > now.saturating_add(CLOCK_TOLERANCE)
     }
 
-    /// Returns the end of the memory's first second. No counter is smaller: lost ones may have been that far ahead of the clock (F5).
+    /// Returns the moment a second after `since`. No counter is smaller: lost ones may have been that far ahead of the clock (F5).
     pub(crate) fn oldest_counter(&self) -> i64 {
         self.since.saturating_add(COUNTER_LEAD)
     }

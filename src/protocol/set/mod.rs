@@ -1,7 +1,7 @@
 //! Decides which nodes make up the set, and from when their votes count. Rules: M1, M2, M4, M8, N1, N3 to N5.
 //!
 //! `incarnation.rs` decides whether a server still has its data, and `restart_guard.rs` when a new or restarted node may vote.
-//! `record.rs` is what a node remembers of its set. `view.rs` compares lists of nodes. `agreed_view.rs` and `acceptor.rs` change the set.
+//! `record/` is what a node stores about its set. `view.rs` compares lists of nodes. `agreed_view.rs` and `acceptor.rs` change the set.
 
 pub(crate) mod acceptor;
 pub(crate) mod agreed_view;

@@ -7,7 +7,7 @@ use super::incarnation::Record;
 const LONGEST_PERIOD: Duration = Duration::from_secs(5);
 const SHORTEST_PERIOD: Duration = Duration::from_millis(500);
 
-/// Returns the longest time between two looks of a client at its nodes (P). It is well within the guard window.
+/// Returns the heartbeat period (P): the longest time between two heartbeats. It is well within the guard window.
 pub(crate) fn heartbeat_period(window: Duration) -> Duration {
     (window / 6).clamp(SHORTEST_PERIOD, LONGEST_PERIOD)
 }
@@ -23,7 +23,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// Returns the window that is safe beside both.
+    /// Returns the shorter TTL limit and the longer guard of the two.
     pub(crate) fn and(self, other: Window) -> Window {
         Window {
             shortest: self.shortest.min(other.shortest),
@@ -41,12 +41,12 @@ impl From<Duration> for Window {
     }
 }
 
-/// What a look has found about one node. With the node's record, it gives the guard.
+/// What a heartbeat has found about one node. The guard follows from this and the node's record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Guard {
     pub(crate) heartbeat_period: Duration,
     pub(crate) window: Option<Window>,
-    /// When the memory joined the client's list, and whether clients have used that list (M8).
+    /// When the incarnation joined the client's list, and whether clients have used that list (M8).
     pub(crate) joined: i64,
     pub(crate) is_used: bool,
     /// When the node was last found to have evicted keys.
@@ -79,7 +79,7 @@ impl Guard {
     }
 
     /// Returns the first moment at which the node takes a heal. Until then, an attempt may count a vote that the node has lost under the
-    /// same id. Not zero if the heal must compare the evictions.
+    /// same id. At least 1 if the heal must compare the evictions: the script skips that for 0.
     pub(crate) fn heals_from(&self, record: &Record) -> i64 {
         let resumed = Some(record.began_or_resumed()).filter(|resumed| *resumed > record.began());
         match resumed.unwrap_or(0).max(self.evicted) {

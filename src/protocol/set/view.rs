@@ -13,10 +13,10 @@ use super::incarnation::IncarnationId;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'@');
 /// Stands for the id of a node that was never reached.
 const UNKNOWN: &str = "?";
-/// Stands in front of the list of a client that follows an agreed view.
+/// The prefix of a list that comes from an agreed view.
 const AGREED: &str = "agreed ";
 
-/// The nodes of one client: the address of each, and its memory if known.
+/// The nodes of one client: the address of each, and its incarnation if known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct View {
     members: Vec<Member>,
@@ -37,7 +37,7 @@ struct Member {
 pub(crate) enum Difference {
     /// The same nodes, as far as both clients know.
     SameNodes {
-        /// Our addresses of the nodes at which the other client uses another memory.
+        /// Our addresses of the nodes at which the other client uses another incarnation.
         replaced: Vec<Arc<str>>,
     },
     /// Different nodes.
@@ -61,7 +61,7 @@ impl View {
         addresses
     }
 
-    /// Returns whether the view has this memory at this address.
+    /// Returns whether the view has this incarnation at this address.
     pub(crate) fn has(&self, id: IncarnationId, address: &str) -> bool {
         let is_it = |member: &Member| member.id == Some(id) && *member.address == *address;
         self.members.iter().any(is_it)
@@ -74,8 +74,8 @@ impl View {
 
     /// Compares this client's view with another client's.
     ///
-    /// Nodes with the same memory are the same, whatever their addresses. Another memory at the same address is the same node
-    /// after a loss. A node that one client never reached can be any node of the other: it has never voted for that client.
+    /// Nodes with the same id are the same, whatever their addresses. Another id at the same address is the same node after a loss
+    /// of data. A node that one client never reached can be any node of the other: it has never voted for that client.
     ///
     /// An agreed view has no conflicts: its nodes refuse clients of other lists (N2).
     pub(crate) fn compare(&self, other: &View) -> Difference {
@@ -103,7 +103,7 @@ impl View {
         }
     }
 
-    /// Returns the members whose memory is not in the other view.
+    /// Returns the members whose incarnation is not in the other view.
     fn without(&self, other: &View) -> Vec<&Member> {
         let ids: HashSet<IncarnationId> = other.members.iter().filter_map(|member| member.id).collect();
         let has = |member: &&Member| member.id.is_some_and(|id| ids.contains(&id));
@@ -159,7 +159,7 @@ impl FromStr for View {
 mod tests {
     use super::*;
 
-    /// Reads `1@a` (memory 1 at address a) and `?@a` (a node that was never reached).
+    /// Reads `1@a` (incarnation 1 at address a) and `?@a` (a node that was never reached).
     fn view(text: &str) -> View {
         View::new(text.split(' ').map(|member| {
             let (id, address) = member.split_once('@').unwrap();
@@ -186,7 +186,7 @@ mod tests {
             // Other addresses, also swapped ones.
             ("1@a 2@b 3@c", "1@x 2@y 3@z", same(&[])),
             ("1@a 2@b 3@c", "2@a 1@b 3@c", same(&[])),
-            // A node that lost its memory.
+            // A node that lost its data.
             ("1@a 2@b 3@c", "1@a 9@b 3@c", same(&["b"])),
             ("1@a 2@b 3@c", "7@a 8@b 9@c", same(&["a", "b", "c"])),
             // Never reached, by one client or by both.

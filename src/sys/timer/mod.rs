@@ -11,7 +11,7 @@ use tokio::time::{Instant, Sleep};
 
 use crate::sys::runtime::Runtime;
 
-/// Waits until `at`, by the manager's runtime if it is polled there, and by a thread otherwise.
+/// Waits until `at`. Uses the timers of the manager's runtime if polled there, and a thread otherwise.
 ///
 /// Elsewhere, timers may not run: the runtime lacks them, there is none, or the manager's has ended or is not driven.
 pub(crate) fn sleep_until(runtime: &Runtime, at: Instant) -> impl Future<Output = ()> + Send + use<> {
@@ -39,7 +39,7 @@ pub(crate) fn sleep_until(runtime: &Runtime, at: Instant) -> impl Future<Output 
     }
 }
 
-/// Returns the output of `work`. `None` if it takes longer than `limit`; it is dropped then.
+/// Returns the output of `work`, or drops it after `limit` and returns `None`.
 pub(crate) async fn timeout<W: Future>(runtime: &Runtime, limit: Duration, work: W) -> Option<W::Output> {
     let over = sleep_until(runtime, Instant::now() + limit);
     tokio::select! {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::sys::mutex::lock;
 
-/// How long the thread stays without timers.
+/// How long the thread outlives its last timer.
 const KEPT: Duration = Duration::from_secs(5);
 
 static TIMERS: Timers = Timers {
@@ -42,7 +42,7 @@ impl Alarm {
         Alarm { at, number: None }
     }
 
-    /// Returns `Ready` at its time. Before that, has the waker woken then.
+    /// Returns `Ready` once the alarm is due. Until then, registers the waker.
     pub(super) fn poll(&mut self, waker: &Waker) -> Poll<()> {
         if Instant::now() >= self.at {
             return Poll::Ready(());

@@ -1,7 +1,7 @@
-//! What a node knows of its set for good: the lists that its memory has joined, its evictions, and the guard window (M8).
+//! A node's set record: the lists that its incarnation has joined, its evictions, and the guard window (M8).
 //!
-//! The node only stores it. A client reads it with each look, and writes what has changed. Moments are in microseconds of the
-//! node's clock.
+//! The node only stores the record, which never expires. Each heartbeat reads it, and writes what has changed. Moments are in
+//! microseconds of the node's clock.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,14 +13,14 @@ use super::view::{Difference, View};
 
 const FORMAT: &str = "1";
 const MOST_LISTS: usize = 16;
-/// No version writes a longer one, and sums with it must not overflow.
+/// No version writes a longer window, and sums with it must not overflow.
 const LONGEST_WINDOW: Duration = Duration::from_secs(u32::MAX as u64);
-/// Clients that start together reach the nodes of a new set in any order. For this long, none takes the set for an older one.
+/// For this long after its first use, a set counts as new: clients that start together reach its nodes in any order.
 const FOUNDING: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SetRecord {
-    /// The memory that all but the window is about.
+    /// The incarnation that all fields but `window` describe.
     incarnation: IncarnationId,
     pub(crate) window: Option<Window>,
     /// The server's count of evicted keys, and when it was last found to have changed.
@@ -32,13 +32,13 @@ pub(crate) struct SetRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Joined {
     view: View,
-    /// Zero if the memory has missed no lock of this list.
+    /// Zero if the incarnation has missed no lock of this list.
     at: i64,
     /// When a client first [used](Visitor::takes_locks) this list.
     used: Option<i64>,
 }
 
-/// One node, as a look finds it.
+/// One node, as a heartbeat finds it.
 #[derive(Clone, Debug)]
 pub(crate) struct Sighting {
     pub(crate) record: Record,
@@ -49,14 +49,14 @@ pub(crate) struct Sighting {
     pub(crate) evictions: Option<u64>,
 }
 
-/// The client that looks at a node.
+/// The client that sends the heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Visitor<'a> {
     pub(crate) view: &'a View,
     pub(crate) address: &'a str,
-    /// Whether it takes locks, and has met no other list: on all nodes, or for long enough.
+    /// Whether the client takes locks, and has met no other list: on all nodes, or for long enough.
     pub(crate) takes_locks: bool,
-    /// Whether the client's agreed view names this memory: a change has given it all locks (N6).
+    /// Whether the client's agreed view names this incarnation: a change has given it all locks (N6).
     pub(crate) is_named: bool,
     /// Whether any node [is in use](Sighting::is_in_use).
     pub(crate) set_is_in_use: bool,
@@ -85,8 +85,8 @@ impl Sighting {
         self.lists().iter().any(is_other)
     }
 
-    /// Returns the set record as it must be now, and the node's part of the guard. The guard holds also if the record is not written:
-    /// it then begins again with the next look.
+    /// Returns the set record as it must be now, and the node's part of the guard. If the record is not written, the guard still
+    /// holds, and begins again with the next heartbeat.
     pub(crate) fn judge(&self, visitor: Visitor<'_>) -> (SetRecord, Guard) {
         let mut new = self.counted();
         let (joined, is_used) = self.join(&mut new.lists, visitor);
@@ -101,8 +101,8 @@ impl Sighting {
         (new, guard)
     }
 
-    /// Returns the set record of this memory, with the evictions up to now. No time in it is from the future: a guard that counts
-    /// from there could last for ever.
+    /// Returns this incarnation's set record, with the evictions up to now. Times in the future become `now`: a guard that counts
+    /// from them could last for ever.
     pub(crate) fn counted(&self) -> SetRecord {
         let stored = self.set_record.as_ref();
         let known = stored.filter(|stored| stored.incarnation == self.record.id);
@@ -131,7 +131,7 @@ impl Sighting {
         }
     }
 
-    /// Adds the visitor's list if it is new. Returns when the memory joined it, and whether clients have used it.
+    /// Adds the visitor's list if it is new. Returns when the incarnation joined it, and whether clients have used it.
     fn join(&self, lists: &mut Vec<Joined>, visitor: Visitor<'_>) -> (i64, bool) {
         let (view, used) = (visitor.view, visitor.takes_locks.then_some(self.now));
         let addresses = view.addresses();
@@ -141,7 +141,7 @@ impl Sighting {
             true => {
                 (visitor.is_named || list.view.is_agreed) && list.view.has(self.record.id, visitor.address)
             }
-            // Servers that were only checked may have got these addresses since.
+            // Used lists only: servers that were only checked may have got these addresses since.
             false => {
                 list.used.is_some()
                     && view.compare(&list.view) == Difference::SameNodes { replaced: Vec::new() }
@@ -154,13 +154,13 @@ impl Sighting {
         let at = known.unwrap_or(if has_missed_nothing { 0 } else { self.now });
         if let Some(list) = lists.iter_mut().find(|list| list.view.addresses() == addresses) {
             (list.at, list.used) = (at, list.used.or(used));
-            // Other spellings are compared by these memories.
+            // Update the ids: lists with other addresses are matched by them.
             if used.is_some() && view.known() == addresses.len() || view.is_agreed && !list.view.is_agreed {
                 list.view = view.clone();
             }
             return (at, is_used);
         }
-        // An observer may have been given a part of the list. It must not make the clients' list the second one.
+        // An observer may know only a part of the list. Storing that part first would cost the clients' list a guard.
         let is_old_founder = is_founder && after(self.record.began(), visitor.guard) < self.now;
         if used.is_none() && (is_old_founder || known.is_some()) {
             return (at, is_used);
@@ -180,7 +180,7 @@ impl Sighting {
 }
 
 impl SetRecord {
-    /// Makes this list the memory's only one, of which it has missed nothing.
+    /// Makes this list the incarnation's only one, with no missed locks.
     pub(crate) fn found(&mut self, view: View) {
         let used = None;
         (self.lists, self.evicted) = (vec![Joined { view, at: 0, used }], 0);

@@ -2,7 +2,7 @@ use super::*;
 
 const HOUR: i64 = 3_600_000_000;
 
-/// Memory 1, whose record was made at hour 1. It is hour 2.
+/// Incarnation 1, whose record was made at hour 1. It is hour 2.
 fn node() -> Sighting {
     Sighting {
         record: format!("1 {:032} {HOUR:016} {:016} + run -", 1, 0)
@@ -15,7 +15,7 @@ fn node() -> Sighting {
     }
 }
 
-/// Looks at the node an hour later, with one letter for each address; the node is the first. Returns the hour at which it joined.
+/// Sends a heartbeat an hour later. `list` has a letter for each address; the node is the first. Returns the hour at which it joined.
 fn visit(node: &mut Sighting, list: &str, change: impl FnOnce(&mut Visitor<'_>)) -> i64 {
     let (addresses, is_agreed) = list.strip_suffix('!').map_or((list, false), |list| (list, true));
     let member = |(id, address): (u128, char)| (Some(id.into()), address.to_string().into());
