@@ -33,7 +33,7 @@ const HEAL_WAIT: Duration = Duration::from_millis(500);
 /// How far ahead of the nodes' clocks a counter may start, in microseconds (F5).
 const STARTS_AHEAD: u64 = 1_000_000;
 
-/// A detached lease, and what it takes to go on with it.
+/// A detached lease, and what is needed to attach it.
 pub(crate) struct Attach<'a> {
     pub(crate) context: &'a Context,
     pub(crate) cleanup: &'a Cleanup,
@@ -82,7 +82,7 @@ impl Attach<'_> {
             timeout(&context.runtime, limit, heals).await;
             round.void_stale_votes();
             if needs_copies {
-                // The members have confirmed the lease, so it was copied to the new nodes (N9).
+                // The heals have copied the key to the new nodes, which can now confirm (N9).
                 (claim, round) = self.extension().await;
             }
         }
@@ -127,7 +127,7 @@ impl Attach<'_> {
         (claim, round)
     }
 
-    /// Fails unless a node that has confirmed can have counted up to the handle's token. A larger token would raise counters by a heal,
+    /// Fails if the handle's token exceeds the counter of every confirming node. Such a token would raise counters by a heal,
     /// and make stores refuse later holders.
     ///
     /// Each quorum has a node that was certified for the token (F3), or healed with it (E4). Where the counter is gone, the token is
@@ -179,7 +179,7 @@ impl Attach<'_> {
     }
 
     /// Returns the faults of the nodes that this client may not connect to (N13), if no quorum is left without them. A release then
-    /// deletes nothing, so a client that knows them still finds the lease held.
+    /// deletes nothing, so a client with all URLs still finds the lease held.
     fn unknown_nodes(&self) -> Option<Votes> {
         let nodes = self.context.nodes();
         let vote = |node: &Arc<dyn Node>| NodeVote {

@@ -21,7 +21,7 @@ use crate::sys::spans;
 use crate::waiting::{HolderSlot, LocalLease};
 
 impl Acquire {
-    /// Makes an attempt, and a second one if the first has removed its own obstacle.
+    /// Makes an attempt, and a second one if the cause of the failure has passed.
     pub(super) async fn attempt(&self) -> Result<Lease, AttemptFailure> {
         let context = &self.context;
         match self.attempt_as(context.owner()).await {
@@ -32,7 +32,7 @@ impl Acquire {
 
     pub(super) async fn is_worth_another(&self, failure: &AttemptFailure) -> bool {
         match failure.kind {
-            // Earlier steps of clocks are known now, and own leftovers are deleted ahead of the next attempt.
+            // The clock jumps are known now. This client's leftover keys are deleted before the next attempt.
             FailureKind::ClocksMoved | FailureKind::BlockedByOwnKeys => true,
             FailureKind::NoQuorum => {
                 may_retry(&failure.votes, self.settings.node_budget, &self.context).await
@@ -53,7 +53,7 @@ impl Acquire {
                 &self.settings,
             )
         };
-        // Boxed: a waiter has no room for an attempt while it makes none.
+        // Boxed, so that a waiter's future is small between attempts.
         let judging = self.judge(span.in_scope(claim)).boxed();
         let outcome = judging.instrument(span.clone()).await;
         let took = began.elapsed();
@@ -101,16 +101,16 @@ impl Acquire {
             };
             return Err(AttemptFailure::new(kind, votes, &mut claim));
         }
-        // Some of the nodes may not be what they were when they voted.
+        // A node may have been emptied or replaced since it voted.
         if claim.attempt().void_stale_votes() {
             let votes = claim.attempt().votes();
             return Err(AttemptFailure::new(FailureKind::NoQuorum, votes, &mut claim));
         }
-        // Where nodes' clocks were put forward meanwhile, it may be later than that for them.
+        // Keys expire before the deadline on nodes whose clocks jumped forward.
         let expiries = claim.expiries(&votes, settings);
         if clock.now() >= claim.kept_until(&expiries) {
             let failure = AttemptFailure::new(FailureKind::ClocksMoved, votes, &mut claim);
-            // Ahead of the next attempt in every pipeline, or that would run into it.
+            // Release now, or the next attempt would meet these keys.
             let _ = claim.release().await;
             return Err(failure);
         }
@@ -157,7 +157,7 @@ fn report_attempt(outcome: &Result<Lease, AttemptFailure>, label: Label, took: D
     tracing::trace!(target: "quorlock::acquire", outcome, yes, no, faults, %votes, "attempt ended");
 }
 
-/// Starts the lease, and tells the waiters of this process of it.
+/// Starts the lease, and enters it in this process's queue.
 pub(super) fn start(state: LeaseState, slot: HolderSlot<Arc<SharedFailure>>) -> Lease {
     let lease = Lease::start(state);
     let held: Weak<LeaseState> = Arc::downgrade(lease.state());
@@ -167,7 +167,7 @@ pub(super) fn start(state: LeaseState, slot: HolderSlot<Arc<SharedFailure>>) -> 
 
 impl LocalLease for LeaseState {
     fn until(&self) -> Instant {
-        // None of the time is left once it has ended.
+        // Not the deadline: an ended lease has no time left.
         self.instant(self.now() + self.remaining())
     }
 

@@ -12,11 +12,11 @@ use crate::round::ask;
 use crate::sys::metrics;
 use crate::votes::Votes;
 
-/// Has a quorum certify a fencing token for the grants that the acquire got. Returns the token, and what each node has said last;
-/// `None` if no quorum can be certified.
+/// Gets a fencing token certified by a quorum of the granting nodes. Returns the token (`None` without such a quorum), and
+/// each node's last answer.
 ///
-/// Normally all counters agree, and this sends nothing. Otherwise it raises the counters of nodes that are behind: they have a node
-/// budget for it, and another one if the token has to grow. It ends at the lease's deadline at the latest.
+/// Normally all counters agree, and this sends nothing. Otherwise it raises the counters that are behind. The nodes get one
+/// budget for that, and a new one whenever the token grows. The lease's deadline ends the wait.
 ///
 /// Cancel safe: a raise that was sent may be executed. It changes counters only, only upwards, and only under our key.
 pub(super) async fn certify(claim: &mut Claim, settings: &LockSettings) -> (Option<FencingToken>, Votes) {

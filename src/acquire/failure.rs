@@ -8,7 +8,7 @@ use crate::error::ExtendError;
 use crate::keys::claim::Claim;
 use crate::votes::Votes;
 
-/// The last failure of the first waiter of a queue.
+/// The last failure that a queue's waiters share.
 pub(crate) struct SharedFailure {
     pub(super) at: Instant,
     pub(super) failure: AttemptFailure,
@@ -16,7 +16,7 @@ pub(crate) struct SharedFailure {
 }
 
 impl SharedFailure {
-    /// As it would be told now.
+    /// Returns the failure, with the keys' remaining times as of now.
     pub(super) fn failure_now(&self) -> AttemptFailure {
         AttemptFailure {
             votes: self.failure.votes.aged(self.at.elapsed()),
@@ -30,7 +30,7 @@ impl SharedFailure {
 pub(super) struct AttemptFailure {
     pub(super) kind: FailureKind,
     pub(super) votes: Votes,
-    /// How long the nodes took that answered.
+    /// How long the latest answer took.
     pub(super) round_trip: Duration,
 }
 
@@ -41,7 +41,7 @@ pub(super) enum FailureKind {
     /// A quorum is possible once the nodes have deleted this process's earlier keys (A6).
     BlockedByOwnKeys,
     TooLate,
-    /// The same, by the clocks of the nodes, which were put forward meanwhile or since they were last heard of.
+    /// The lease expired during the attempt, because node clocks jumped forward, during it or unnoticed before.
     ClocksMoved,
 }
 

@@ -1,9 +1,8 @@
-//! From asking for a lock to having it: attempts (A1 to A6), and the waits between them (W1, W2).
+//! Acquires locks: makes attempts (A1 to A6), and waits between them (W1, W2).
 //!
 //! Entry point: [`Acquire::run`]. `attempt.rs` is one attempt, `split_vote.rs` its verdict, `certify.rs` its fencing token, and
-//! `failure.rs` why it was lost. `several.rs` acquires a set of resources, `reentry.rs` does so through a scope, and
-//! `attach.rs` goes on with a lease of another process.
-//! This folder knows both sides: keys and leases, and waiting.
+//! `failure.rs` why it was lost. `several.rs` acquires a set of resources, `reentry.rs` acquires through a scope, and
+//! `attach.rs` takes over a detached lease. This folder joins `keys/` and `lease/` with `waiting/`.
 
 pub(crate) mod attach;
 mod attempt;
@@ -130,8 +129,8 @@ impl Acquire {
         }
     }
 
-    /// Asks once more when time is up, for every waiter of this queue that has no time left. Returns the failure of another waiter
-    /// if it is newer than this acquire.
+    /// Makes one last attempt for all waiters of this queue whose time is up. Reuses another waiter's failure instead if that is
+    /// newer than this acquire, or the lock is still held here.
     async fn final_attempt(&mut self, ticket: &Ticket<Arc<SharedFailure>>) -> Result<Lease, AcquireError> {
         let answer = |acquire: &Self| {
             let still_held = || {
@@ -188,7 +187,7 @@ impl Acquire {
         again.ok_or_else(|| self.failed(failure))
     }
 
-    /// Counts that this acquire has met a holder or another waiter, once.
+    /// Counts this acquire as contended, at most once.
     fn contended(&mut self) {
         if self.retry.mark_contended() {
             metrics::contended(self.settings.label);
@@ -242,7 +241,7 @@ impl Acquire {
     }
 }
 
-/// Tells the queue that an outage which another waiter met is over.
+/// Clears the queue's shared failure if it reports an outage.
 fn forget_outage(ticket: &Ticket<Arc<SharedFailure>>) {
     ticket.share(
         ticket
@@ -261,7 +260,7 @@ fn reported<F, T: 'static>(
 where
     F: Future<Output = Result<T, AcquireError>> + Send + 'static,
 {
-    // Boxed first: a block that awaits what it has captured is twice as large.
+    // Boxed first: an async block stores a captured future twice if it awaits it.
     let acquiring = acquiring.boxed();
     let counted = async move {
         let pending = OutcomeGuard::acquire(label);

@@ -19,17 +19,17 @@ use crate::sys::timer::sleep_until;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ScopeLeases(watch::Sender<HashMap<Arc<str>, Weak<LeaseState>>>);
 
-/// How one pass over the members has ended.
+/// How one pass over the parts has ended.
 enum Pass {
     Done(Vec<Lease>),
     /// Another task has changed what the scope holds.
     ScopeChanged,
-    /// With the number of the member.
+    /// With the number of the part.
     Failed(usize, AttemptFailure),
 }
 
 impl ScopeLeases {
-    /// Returns a lease for each member, in the order of their names. The members are as for [`AcquireAll::new`].
+    /// Returns a lease for each part, in the order of their names. The parts are as for [`AcquireAll::new`].
     pub(crate) async fn acquire(self, mut parts: Vec<Acquire>) -> Result<Vec<Lease>, AcquireError> {
         loop {
             match self.pass(&parts).await? {
@@ -108,7 +108,7 @@ impl ScopeLeases {
         });
     }
 
-    /// Returns the lock that a member can nest in; `None` if no lease of the scope owns it.
+    /// Returns the lock that a part can nest in; `None` if no lease of the scope owns it.
     fn held(&self, part: &Acquire) -> Result<Option<Arc<LeaseState>>, AcquireError> {
         let Some(state) = self.0.borrow().get(&part.resource).and_then(Weak::upgrade) else {
             return Ok(None);

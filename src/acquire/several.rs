@@ -27,7 +27,7 @@ pub(crate) struct AcquireAll {
     context: Context,
     /// In the order of their keys.
     parts: Vec<Acquire>,
-    /// The leases so far, by the members' numbers.
+    /// The leases so far, by the parts' numbers.
     held: BTreeMap<usize, Lease>,
     /// The settings of the leases once the set is complete.
     settings: LockSettings,
@@ -35,7 +35,7 @@ pub(crate) struct AcquireAll {
     lost_rounds: u32,
 }
 
-/// The number of the member that has failed, and why.
+/// The number of the part that has failed, and why.
 type PartFailure = (usize, AttemptFailure);
 
 impl AcquireAll {
@@ -103,7 +103,7 @@ impl AcquireAll {
         self.lost_rounds >= OPTIMISTIC_ROUNDS || self.parts.len() == 1
     }
 
-    /// Asks for all missing resources. If one is not to be had, gives back the others, and waits for that one (C2).
+    /// Asks for all missing resources. If one is unavailable, gives back the others, and waits for that one (C2).
     async fn optimistic_round(&mut self) -> Result<(), AcquireError> {
         let blocked = match self.busy_part() {
             Some(part) => part,
@@ -123,14 +123,14 @@ impl AcquireAll {
         self.wait_for(blocked).await
     }
 
-    /// Returns a missing member for which other waiters go first (C3). `None` if there is none, or no time to wait.
+    /// Returns a missing part for which other waiters go first (C3). `None` if there is none, or no time to wait.
     fn busy_part(&self) -> Option<usize> {
         let is_busy = |part: &Acquire| part.queues.is_busy(&part.queue_id());
         let busy = self.missing().find(|part| is_busy(&self.parts[*part]));
         busy.filter(|_| !self.retry.is_over())
     }
 
-    /// Makes a joint attempt, and a second one if the first has removed its own obstacle.
+    /// Makes a joint attempt, and a second one if the cause of the failure has passed.
     async fn attempt(&mut self) -> Result<(), PartFailure> {
         for part in &mut self.parts {
             part.retry = self.retry.clone();
@@ -185,7 +185,7 @@ impl AcquireAll {
         self.retry = part.retry.clone();
         match acquired {
             Some(lease) => {
-                // An outage is over.
+                // The grant ends any outage.
                 self.retry.learn(None);
                 self.held.insert(number, lease);
             }
@@ -210,7 +210,7 @@ impl AcquireAll {
         too_late(&leases, &self.settings).map_or(Ok(()), Err)
     }
 
-    /// Releases the leases of this member and of all later ones.
+    /// Releases the leases of this part and of all later ones.
     fn give_back_from(&mut self, part: usize) {
         in_one_call(&self.context.nodes(), || drop(self.held.split_off(&part)));
     }
@@ -237,7 +237,7 @@ fn latest(leases: &[impl Borrow<Lease>]) -> Option<&Lease> {
         .max_by_key(|lease| lease.state().started)
 }
 
-/// Returns the failure of the first provisional lease that these settings leave no time. `None` if all are valid.
+/// Returns the failure of the first provisional lease with no time left under `settings`. `None` if all are valid.
 pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -> Option<PartFailure> {
     let last = latest(leases)?.state();
     let is_over = last.now() >= last.started + settings.first_validity();

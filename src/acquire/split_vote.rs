@@ -8,15 +8,15 @@ use crate::protocol::quorum::Verdict;
 use crate::protocol::tie_break::{Ballot, wins_tie_break};
 use crate::round::Round;
 
-/// If votes are split and only silent nodes could decide, these are waited for this fraction of the budget.
+/// If only silent nodes could decide a split vote, an attempt waits for them for the budget divided by this.
 const STALEMATE: u32 = 10;
-/// If they stay silent, they are not waited for again for so many times as long.
+/// Nodes that stay silent are not waited for during this multiple of that wait.
 const UNTIL_NEXT_STALEMATE: u32 = 10;
-/// Most times that the elected contender asks the other nodes again.
+/// Most times that a tie-break's winner asks the other nodes again.
 const MOST_TIE_BREAKS: u32 = 3;
 
-/// Waits for the verdict on an attempt (A4). If no contender has a quorum and this one is elected, it keeps its votes and asks the
-/// other nodes again within the same budget. By then, the other contenders give their votes back.
+/// Waits for the verdict on an attempt (A4). After a split vote, the winner of the tie-break keeps its votes, and the others
+/// give theirs back. The winner then asks those nodes again, within the same budget.
 ///
 /// Cancel safe: keys that were set are deleted with the claim.
 pub(super) async fn verdict(claim: &mut Claim) -> Verdict {
@@ -28,7 +28,7 @@ pub(super) async fn verdict(claim: &mut Claim) -> Verdict {
         let request = claim.acquire_request();
         let attempt = claim.attempt();
         // The other contenders hear their answers after a round trip like ours, and their deletions arrive half a round trip
-        // later. A later acquire would find a newcomer there.
+        // later. Asking any later would let a newcomer in.
         let round_trip = attempt.round_trip();
         let next = Instant::now() + round_trip / 2;
         if next + round_trip >= attempt.started + attempt.budget {
@@ -70,7 +70,7 @@ async fn verdict_or_stalemate(attempt: &mut Round) -> Verdict {
     }
 }
 
-/// Returns whether this contender is the one to go on.
+/// Returns whether this contender wins the tie-break.
 fn goes_on(claim: &Claim) -> bool {
     let ballot = |(node, answer): (usize, Option<&Answer>)| match answer {
         Some(Ok(Reply::Granted { .. })) => Ballot::Ours,
@@ -90,7 +90,7 @@ fn goes_on(claim: &Claim) -> bool {
     wins_tie_break(claim.owner(), &ballots)
 }
 
-/// Returns whether an answer is anything but a refusal by a key that is no lock of this library.
+/// Returns `false` only for a refusal by a key that is no lock of this library.
 fn is_of_ours(answer: Option<&Answer>) -> bool {
     !matches!(answer, Some(Ok(Reply::Held { holder: None, .. })))
 }

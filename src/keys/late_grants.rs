@@ -14,7 +14,7 @@ use crate::sys::mutex::lock;
 pub(crate) struct LateGrants(Arc<Mutex<Vec<usize>>>);
 
 impl LateGrants {
-    /// Collects them until the returned task is dropped.
+    /// Collects late grants until the returned task is dropped.
     pub(crate) fn collect(
         &self,
         mut outstanding: Vec<Outstanding>,

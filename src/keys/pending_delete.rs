@@ -1,4 +1,4 @@
-//! A key that must be deleted on one node, and from when on its absence is final.
+//! A key that must be deleted on one node, and when its absence is final.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -26,12 +26,12 @@ pub(crate) struct PendingDelete {
     pub(crate) horizon: DeleteHorizon,
 }
 
-/// From when on the answer "there is no such key" is final. Before, the acquire may still arrive and set the key (A9).
+/// When the answer "no such key" becomes final. Until then, the acquire may still arrive and set the key (A9).
 #[derive(Clone, Copy)]
 pub(crate) struct DeleteHorizon {
-    /// A deletion that was sent at this moment, or later, is behind the acquire in any case.
+    /// A deletion that was sent at this moment, or later, always comes after the acquire.
     pub(crate) from: Instant,
-    /// The connection that the acquire was sent over: a deletion over the same one is behind it at once. `None` if it is unknown.
+    /// The acquire's connection, if known. A deletion over that connection comes after the acquire, whenever it is sent.
     pub(crate) connection: Option<u64>,
     /// Whether a second request may set the key: a copy over another connection (A8), or a heal. If not, a deleted key stays away.
     pub(crate) is_sent_twice: bool,
@@ -70,7 +70,7 @@ impl DeleteHorizon {
 pub(crate) type OnNotified = Box<dyn FnOnce() + Send>;
 
 impl PendingDelete {
-    /// Lets the waiters for this deletion go on: the node fails.
+    /// Unblocks the waiters for this deletion, when the node fails.
     pub(super) fn stop_waiting(&mut self) {
         self.unsent = None;
         self.on_notified = None;

@@ -14,8 +14,8 @@ use crate::protocol::quorum::quorum;
 use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
 
-/// From when on a lease listens for deletions: locks that are held for a moment cost no connections. A watchdog that renews as often
-/// as this does not listen at all.
+/// Listening starts this long after the acquire, so that short holds cost no connections. A watchdog that renews at least this
+/// often never listens for deletions.
 pub(super) const LISTENS_AFTER: Duration = Duration::from_secs(1);
 
 impl LeaseHandle {
@@ -23,7 +23,7 @@ impl LeaseHandle {
     /// will. Then stop the work and release the lease, which is held and renewed meanwhile. The operator waits for that, about as long
     /// as the lease had left.
     ///
-    /// It listens from a second after the acquire on, and needs the right to subscribe. Never returns once the lease has ended.
+    /// This call listens from a second after the acquire, and needs the right to subscribe. Never returns once the lease has ended.
     ///
     /// # Cancel safety
     /// Cancel safe, but each call subscribes anew: keep the future across the rounds of a loop.
@@ -53,7 +53,7 @@ impl LeaseHandle {
 
 /// Listens to all nodes for deletions of one lease's keys, until it is dropped.
 pub(super) struct DeletionWatch {
-    /// The version of the view whose members it listens to.
+    /// The version of the view whose members are watched.
     pub(super) version: u64,
     sink: Arc<DeletionSink>,
     _listening: Vec<Listening>,
@@ -92,7 +92,7 @@ impl DeletionWatch {
 }
 
 impl ReleaseSink for DeletionSink {
-    /// No quorum of nodes can lose the key from now on without an announcement that is heard. It may have done so before.
+    /// Notifies when the subscriptions reach a quorum: a break is heard from then on, but an earlier one may have been missed.
     fn set_subscribed(&self, node: usize, is_subscribed: bool) {
         let mut subscribed = lock(&self.subscribed);
         if !is_subscribed {

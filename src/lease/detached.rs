@@ -31,7 +31,7 @@ const WITH_LIMITS: &str = "v2:";
 ///
 /// # Limits
 /// The handle of a lease with a [`min_hold`](crate::LockRequest::min_hold) that is not over, or with a
-/// [`max_hold`](crate::LockRequest::max_hold), begins with `v2:`. Version 0.2 cannot read it. It has both limits as moments of the
+/// [`max_hold`](crate::LockRequest::max_hold), begins with `v2:`. Version 0.2 cannot read it. Both limits are moments of the
 /// nodes' clocks, so the clocks of the clients play no part. A limit may be off by as much as the nodes' clocks differ, or are set
 /// meanwhile.
 ///
@@ -44,7 +44,7 @@ pub struct DetachedLease {
     pub(crate) ttl: Duration,
     /// When the minimum hold is over, in milliseconds since 1970 by the nodes' clocks.
     pub(crate) min_until: Option<u64>,
-    /// The same for the maximum hold.
+    /// When the maximum hold is over, in the same unit.
     pub(crate) max_until: Option<u64>,
 }
 
@@ -89,7 +89,7 @@ impl DetachedLease {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub struct NotAHandle {
-    /// The number of its format, if it begins as a later version's handle does.
+    /// The format number, if the text begins like a later version's handle.
     later: Option<u32>,
 }
 

@@ -20,7 +20,7 @@ use crate::protocol::token::FencingToken;
 pub struct Leadership {
     handle: LeaseHandle,
     term: FencingToken,
-    /// `None` in a view, whose drop changes nothing.
+    /// `None` in a copy from `view`, which never resigns.
     _lease: Option<Lease>,
 }
 

@@ -1,6 +1,6 @@
 //! A held lock: deadline, loss signal, extension, release.
 //!
-//! Entry point: [`Lease`]. This folder knows nothing of waiting: the lock has been acquired. Rules: E, L, H5, C5, C6, S1, S2, V2.
+//! Entry point: [`Lease`]. This folder knows nothing of waiting. Rules: E, L, H5, C5, C6, S1, S2, V2.
 //!
 //! | file | job |
 //! |---|---|
@@ -10,8 +10,8 @@
 //! | `release.rs` | a release while the set of nodes is changing |
 //! | `scoped.rs` | runs work under leases |
 //! | `once/` | marks work as done |
-//! | `multi.rs`, `provisional.rs` | the leases of several resources; one of them while the others are missing |
-//! | `detached.rs`, `nested.rs`, `leadership.rs` | a lease that no process has; one with several owners; that of a leader |
+//! | `multi.rs`, `provisional.rs` | the leases of several resources; a lease whose set is incomplete |
+//! | `detached.rs`, `nested.rs`, `leadership.rs` | a lease without a process; with several owners; of a leader |
 
 mod deletion;
 mod detached;
@@ -48,17 +48,17 @@ use state::LeaseState;
 /// A lock that is held, until it is released, dropped or lost.
 ///
 /// It is a *lease*: it ends by itself at its [`deadline`](LeaseHandle::deadline), whether this process notices or not. By
-/// default a watchdog renews it every third of its TTL. [`lost`](LeaseHandle::lost) tells when that has failed; stop
-/// what the lock protects then. Where it matters, let the protected store check as well.
+/// default a watchdog renews it every third of its TTL. When [`lost`](LeaseHandle::lost) returns, stop
+/// the protected work. Where it matters, let the protected store check the fencing token as well.
 ///
-/// Dropping a lease releases it in the background; [`release`](Self::release) does so in the foreground and tells how
-/// that went. Either way, a later acquire through the same `Redlock` is ordered after the deletion on each node that answers.
+/// Dropping a lease releases it in the background; [`release`](Self::release) waits, and returns the
+/// outcome. Either way, a later acquire through the same `Redlock` is ordered after the deletion on each node that answers.
 /// Of the nested leases of a [`Scope`](crate::Scope), only the last one releases the lock.
 /// Everything that needs no ownership is on [`LeaseHandle`], to which a lease dereferences.
 #[must_use = "dropping a lease releases the lock"]
 pub struct Lease {
     handle: LeaseHandle,
-    /// Whether it still counts among the owners of its state.
+    /// Whether this lease still counts in `LeaseState::owners`.
     is_owner: bool,
 }
 
@@ -84,7 +84,7 @@ impl Lease {
     }
 
     /// Releases the lock: stops the watchdog, then deletes the key on all nodes if it is still ours. Returns when a
-    /// quorum has answered. Of the nested leases of a [`Scope`](crate::Scope), only the last one does that.
+    /// quorum has answered. Of the nested leases of a [`Scope`](crate::Scope), only the last one releases.
     ///
     /// Whatever the outcome, this lease has ended. The outcome is a value and not an error, because no caller can do anything about
     /// it. But after [`AlreadyGone`](ReleaseOutcome::AlreadyGone), the protected work may have overlapped with another holder's.
@@ -105,7 +105,7 @@ impl Lease {
     /// out not to be due: call this when it starts. Never shortens a minimum, and does nothing once the lease has ended.
     ///
     /// # Errors
-    /// [`ConfigError::MinHold`] if it is longer than the TTL.
+    /// [`ConfigError::MinHold`] if `least` is longer than the TTL.
     pub fn min_hold(&self, least: Duration) -> Result<(), ConfigError> {
         let state = &self.handle.state;
         let ttl = state.ttl();
@@ -123,7 +123,7 @@ impl Lease {
     /// For locks that outlive a process, such as the steps of a script. If no process goes on with it, the lock blocks the
     /// resource for the rest of the TTL. The minimum and the maximum hold [stay in force](DetachedLease#limits).
     pub fn detach(mut self) -> Option<DetachedLease> {
-        // Its work goes on elsewhere.
+        // The hold goes on elsewhere, so its length is unknown.
         self.mark_unused();
         if !self.leave() {
             return None;
@@ -169,7 +169,7 @@ fn report_release(state: &LeaseState, outcome: &ReleaseOutcome) {
     match outcome {
         ReleaseOutcome::Released => tracing::debug!(held_ms = state.held_ms(), "released"),
         ReleaseOutcome::StillHeld => {}
-        // A loss that nobody knew of.
+        // The lease was lost unnoticed.
         ReleaseOutcome::AlreadyGone => {
             let (resource, held_ms) = (&*state.resource, state.held_ms());
             tracing::warn!(resource, held_ms, "gone before it was released");
@@ -224,7 +224,7 @@ impl LeaseHandle {
     /// Returns the moment at which the lock counts as lost. An extension moves it, to `t0 + TTL - drift` at most, where `t0` is from
     /// before the last successful request was sent.
     ///
-    /// It may also come nearer: if the machine was suspended, or if nodes' clocks were put forward.
+    /// The deadline may also move earlier, if the machine was suspended, or if nodes' clocks were put forward.
     /// So call this again instead of keeping the value, or wait for [`lost`](Self::lost) or [`expiring`](Self::expiring).
     pub fn deadline(&self) -> Instant {
         self.state.instant(self.state.deadline()).into_std()
@@ -273,9 +273,10 @@ impl LeaseHandle {
     }
 
     /// Waits until the lease is lost: at the deadline at the latest, also if no node answers. Earlier if a quorum of nodes denies
-    /// the lease, which the watchdog learns with its next renewal, every third of the TTL. It notices a
-    /// [break](crate::Redlock::break_lock) at once, but no earlier than a second after the acquire. Never returns if the
-    /// lease is released or dropped first.
+    /// a renewal or an extension. Never returns if the lease is released or dropped first.
+    ///
+    /// A lease with a watchdog and a TTL above three seconds listens for a [break](crate::Redlock::break_lock), from a second
+    /// after the acquire. Any other lease notices a break only when it is next renewed or extended.
     ///
     /// ```no_run
     /// # async fn work() {}
@@ -328,7 +329,7 @@ impl LeaseHandle {
     /// Not needed with a watchdog. Never shortens a lease.
     ///
     /// # Errors
-    /// [`ExtendError::NoQuorum`] changes nothing: the old deadline stands, and it may be tried again.
+    /// [`ExtendError::NoQuorum`] changes nothing: the old deadline stands, and the call may be repeated.
     /// [`ExtendError::Lost`] if the lease has been lost, also if a quorum of nodes says so now.
     ///
     /// # Cancel safety
@@ -341,7 +342,7 @@ impl LeaseHandle {
     /// Releases the lock, whichever leases own it.
     pub(crate) async fn release(&self) -> ReleaseOutcome {
         let state = &self.state;
-        // Without a claim, the lease was lost, and its keys are being deleted since.
+        // No claim: the lease was lost, which started the deletion of its keys.
         let pending = OutcomeGuard::release(state.settings().label);
         let Some(claim) = state.end() else {
             pending.ended(ReleaseOutcome::AlreadyGone.kind());

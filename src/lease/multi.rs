@@ -24,7 +24,7 @@ pub struct MultiLease {
 }
 
 impl MultiLease {
-    /// Takes one lease at least.
+    /// `leases` must not be empty.
     pub(crate) fn new(leases: Vec<Lease>) -> MultiLease {
         let handle = MultiLeaseHandle(leases.iter().map(Lease::handle).collect());
         MultiLease { leases, handle }

@@ -16,7 +16,7 @@ impl LeaseState {
         self.owners.load(SeqCst)
     }
 
-    /// Lets the keys live as long as a nested request needs. Sends nothing unless it has a longer TTL, or a minimum hold.
+    /// Extends the keys for a nested request. Sends nothing unless the request has a longer TTL, or a minimum hold.
     pub(crate) async fn lengthen(self: &Arc<Self>, wanted: &LockSettings) -> Result<(), ExtendError> {
         if wanted.ttl <= self.ttl() && wanted.min_hold.is_zero() {
             return Ok(());

@@ -29,7 +29,7 @@ pub(crate) async fn renew(lease: &Arc<LeaseState>) -> Result<Moment, ExtendError
         .await
 }
 
-/// Logs the outcome, in the span of the renewal. A failure is a warning if the renewal before was none, and so is the next success.
+/// Logs the outcome, in the span of the renewal. Warns at the first failure in a row, and at the next success.
 fn log(lease: &LeaseState, outcome: &Result<Moment, ExtendError>) {
     let resource = &*lease.resource;
     let name = match outcome {
@@ -49,7 +49,7 @@ fn log(lease: &LeaseState, outcome: &Result<Moment, ExtendError>) {
             let remaining_ms = millis(lease.remaining());
             tracing::warn!(resource, yes, no, faults, remaining_ms, cause = %votes, "renewal failed");
         }
-        // Told already, or told as the end of the lease.
+        // Logged already, or logged as the lease's end.
         Err(_) => {}
     }
 }
@@ -64,7 +64,7 @@ async fn renew_now(lease: &Arc<LeaseState>) -> Result<Moment, ExtendError> {
             break;
         }
         let votes = round.votes();
-        // A retry may have counted on a connection whose end was not noticed yet. That can happen once for each node.
+        // A retry may have used a connection that was closed unnoticed. That can happen once for each node.
         if retry > 0 && !votes.any_fault(Fault::is_of_closed_connection) {
             break;
         }
@@ -84,7 +84,7 @@ async fn renew_now(lease: &Arc<LeaseState>) -> Result<Moment, ExtendError> {
         Standing::Confirmed => {
             lease.renewed(&round, &settings)?;
             let sent = round.t0;
-            // Only now, when a quorum has just confirmed. A lease that may be lost is never brought back (E4).
+            // Heal only right after a quorum has confirmed, so that no lost lease is revived (E4).
             if !round.answers().all(|answer| answer == Some(&Ok(Reply::Extended))) {
                 round
                     .context()
@@ -108,7 +108,7 @@ async fn extension(lease: &Arc<LeaseState>, settings: &LockSettings) -> Result<R
     Ok(round)
 }
 
-/// Follows a renewal up, until the lease has ended at the latest.
+/// Collects late answers and heals nodes. Stops if the lease ends.
 async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration) {
     let mut changes = lease.subscribe();
     let heal = |round: &Round, node| lease.heal(round.nodes(), node);
@@ -120,7 +120,7 @@ async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration)
     }
 }
 
-/// Hears the nodes that a confirmed extension did not wait for, and sends `heal` to those that lack the key (E4). Ends when all have
+/// Awaits the remaining answers to a confirmed extension, and sends `heal` to nodes that lack the key (E4). Ends when all have
 /// answered, or their budget is over.
 pub(crate) async fn heal_missing(
     resource: &str,
@@ -138,7 +138,7 @@ pub(crate) async fn heal_missing(
         for node in known.drain(..) {
             match round.reply(node) {
                 Some(Reply::Extended) if !round.is_stale(node) => confirmed(round, node),
-                // A node that has failed may have the key.
+                // No heal after a fault: that node may have the key.
                 Some(Reply::Missing) => {
                     heals.extend(heal(round, node).map(|asked| timeout(&context.runtime, budget, asked)));
                 }

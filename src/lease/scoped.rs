@@ -7,7 +7,7 @@ use futures_util::future::select_all;
 use super::LeaseHandle;
 use crate::error::Lost;
 
-/// Runs work until it is done, or until shortly before one of the leases ends. There must be a lease.
+/// Runs work until it is done, or until shortly before one of the leases ends. `leases` must not be empty.
 pub(crate) async fn run_under<W: Future>(
     leases: &[LeaseHandle],
     work: impl FnOnce() -> W,
@@ -16,7 +16,7 @@ pub(crate) async fn run_under<W: Future>(
     let lead = |lease: &LeaseHandle| (lease.ttl() / 100).max(Duration::from_millis(2));
     let expiring = select_all(leases.iter().map(|lease| Box::pin(lease.expiring(lead(lease)))));
     let (lost, which) = match leases.iter().position(|lease| lease.remaining() <= lead(lease)) {
-        // The work may begin without awaiting anything.
+        // Do not start the work: it may act before its first await.
         Some(which) => (leases[which].state.loss(), which),
         None => tokio::select! {
             biased;
@@ -24,7 +24,7 @@ pub(crate) async fn run_under<W: Future>(
             output = work() => return Ok(output),
         },
     };
-    // The work has ended for this reason, and so does the lease: as lost, not as released. Other owners keep their time.
+    // End the lease as lost, not as released, with the reason that stopped the work. Other owners keep their time.
     let state = &leases[which].state;
     if state.owners() == 1 {
         state.end_as(lost.reason.clone());

@@ -10,7 +10,7 @@ use super::deletion::{DeletionWatch, LISTENS_AFTER};
 use super::renew::renew;
 use super::state::{LeaseState, Phase};
 
-/// Longest time after a renewal until an announced deletion causes the next one.
+/// An announced deletion causes a renewal TTL/30 after the last one, or after this time if it is shorter.
 const LONGEST_CHECK_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) fn start(lease: &Arc<LeaseState>) {
@@ -26,11 +26,11 @@ async fn watch(lease: Arc<LeaseState>) {
     let listens_from = lease.started + LISTENS_AFTER;
     let mut deletion: Option<DeletionWatch> = None;
     let mut renewed = lease.started;
-    // A deletion was announced: also a lease whose deadline cannot move asks the nodes.
+    // Set by an announced deletion. Then even a lease capped by `max_hold` renews.
     let mut is_notified = false;
     let mut latest = lease.started + lease.settings().first_validity();
     loop {
-        // A nested lease may have lengthened it.
+        // A nested lease may have lengthened the TTL.
         let ttl = lease.ttl();
         let is_slow = ttl / 3 > LISTENS_AFTER;
         // First, so that no change after this is missed.
@@ -39,8 +39,8 @@ async fn watch(lease: Arc<LeaseState>) {
         if !matches!(changes.borrow_and_update().phase, Phase::Held) {
             return;
         }
-        // If nodes' clocks were put forward, the deadline came nearer. The next renewal comes earlier by the same time, so that it
-        // is in time while a quorum has the key.
+        // If nodes' clocks were put forward, the deadline moved earlier. Move the next renewal by as much, so that it
+        // arrives while a quorum has the key.
         next = next.checked_sub(latest.since(deadline)).unwrap_or(lease.started);
         latest = deadline;
         deletion.take_if(|deletion| deletion.version != lease.nodes().version());
@@ -49,8 +49,8 @@ async fn watch(lease: Arc<LeaseState>) {
             _ = changes.changed() => continue,
             // The timers have stood still, or the deadline has moved (R4).
             _ = lease.jumps().after(jumps) => continue,
-            // Another client says that it has deleted a key, or may have done so before this one listened: the nodes tell. Forged
-            // announcements cause a renewal a second at most.
+            // A key may have been deleted: renew, and let the nodes decide. The gap of min(TTL/30, 1 s) after the last renewal
+            // bounds the cost of forged announcements.
             () = announced(deletion.as_ref()) => {
                 next = next.min(lease.now().max(renewed + (ttl / 30).min(LONGEST_CHECK_DELAY)));
                 is_notified = true;
@@ -78,12 +78,12 @@ async fn watch(lease: Arc<LeaseState>) {
     }
 }
 
-/// Returns the time from a failed renewal to the next: short, and not in step with the other leases of an outage (E2).
+/// Returns the delay after a failed renewal. It is random, so that leases do not retry in step during an outage (E2).
 pub(super) fn retry_delay(ttl: Duration) -> Duration {
     (ttl / 30).mul_f64(0.5 + fastrand::f64())
 }
 
-/// Waits until a deletion is announced. For ever without a watch.
+/// Waits until a deletion is announced. Never returns without a watch.
 async fn announced(deletion: Option<&DeletionWatch>) {
     match deletion {
         Some(deletion) => deletion.announced().await,

@@ -1,4 +1,4 @@
-//! One request to all nodes, until the verdict (A2 to A4).
+//! Sends one request to all nodes, and counts the votes (A2 to A4).
 //!
 //! Entry points: [`Round::start`] sends, [`Round::verdict`] and [`Round::settle`] wait. `outstanding.rs` is one request to one
 //! node, `overdue.rs` the wait for nodes whose votes count again in a moment. This folder knows nothing of locks, leases or
@@ -75,7 +75,7 @@ impl NodeBaseline {
 }
 
 impl Round {
-    /// Sends a request to all nodes (A2). When this returns, it has its place in every node's pipeline.
+    /// Sends a request to all nodes (A2). On return, the request has its place in every node's pipeline.
     pub(crate) fn start(nodes: &Nodes, request: &Request, budget: Duration, context: &Context) -> Round {
         let mut round = Round::new(nodes, budget, context);
         round.send(request);
@@ -209,7 +209,7 @@ impl Round {
         self.tally.verdict()
     }
 
-    /// Voids the votes of nodes that have lost their memory or were replaced since they were asked: they may grant the same
+    /// Voids the votes of nodes that were emptied or replaced since they were asked: they may grant the same
     /// lock to another client. Returns whether there were any.
     pub(crate) fn void_stale_votes(&mut self) -> bool {
         let stale: Vec<usize> = (0..self.answers.len())
@@ -222,7 +222,7 @@ impl Round {
         !stale.is_empty()
     }
 
-    /// Returns whether a node has said yes, and has lost its memory or been replaced since.
+    /// Returns whether a node has said yes, and was emptied or replaced since.
     pub(crate) fn is_stale(&self, node: usize) -> bool {
         let is_yes = |answer: &Answer| vote(answer) == Vote::Yes;
         self.answers[node].as_ref().is_some_and(is_yes) && self.nodes[node].epoch() != self.before[node].epoch

@@ -1,4 +1,4 @@
-//! Nodes whose votes count in a moment: this process did not run for a while, its connections were closed, or the set of nodes has just changed.
+//! Waits for nodes whose votes will soon count again: after a pause of this process, a closed connection, or a change of the set.
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use crate::node::{Fault, NodeState};
 use crate::sys::timer::sleep_until;
 use crate::votes::Votes;
 
-/// Returns whether another request may have more success. A process that was stopped for longer than other clients rely on looks at
-/// its nodes again as soon as it runs, and until then their votes do not count. Neither do those of nodes that have just joined, or
-/// whose connection was closed. If `votes` are of such a moment, or of an earlier view, this waits until a quorum counts, but not
-/// longer than `limit`.
+/// Returns whether a retry may succeed.
+///
+/// After a long pause of this process, votes do not count until the next heartbeat, which starts at once. Nor do the votes of nodes
+/// that have just joined, or whose connection was closed. If `votes` show such a state, or an earlier view, this waits up to
+/// `limit` for a quorum that counts.
 pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context) -> bool {
     let nodes = context.nodes();
     let is_outdated =

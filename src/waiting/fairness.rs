@@ -1,4 +1,4 @@
-//! Which process is next: a process whose turn ends names its successor (`docs/design.md`, "Turns").
+//! Which process is next: a process whose turn ends names its successor (`docs/design/waiting.md`, "Turns").
 //!
 //! A state machine without a clock: its callers say what happened, and when. A wrong guess costs only a slot.
 
@@ -13,14 +13,14 @@ use crate::node::{LONGEST_SLOT, ReleaseKind, ReleaseNotice, Sender, Successor, T
 const MOST_IN_A_ROW: usize = 16;
 /// A turn ends with the first release after this time.
 const LONGEST_TURN: Duration = Duration::from_millis(500);
-/// The slot of a process that is as near to the nodes as can be.
+/// The slot of a process with a round trip of zero.
 const SHORTEST_SLOT: Duration = Duration::from_millis(5);
 /// How much later than all others a process asks after its turn.
 const BEHIND_ALL: Duration = Duration::from_millis(2);
-/// A process ignores roll calls for this time after it said that it waits: a process that cannot listen calls at each release.
+/// Roll calls are ignored for this time after announcing a wait. A process that cannot listen calls the roll at each release.
 const ROLL_CALL_PAUSE: Duration = Duration::from_millis(50);
-/// A waiting process says so again after this time, which doubles each time up to the longest: another process may not have
-/// listened yet, and calls no roll if it knows of others.
+/// A waiting process repeats its announcement after this time, doubled up to `LONGEST_REPEAT`. A holder may have missed it,
+/// and calls no roll while it knows other waiters.
 const BASE_REPEAT: Duration = Duration::from_millis(100);
 const LONGEST_REPEAT: Duration = Duration::from_millis(500);
 /// Replaces `BASE_REPEAT` in a new queue. Processes often begin to wait together, and then miss each other's announcements while
@@ -36,16 +36,16 @@ pub(crate) struct Fairness {
     sent: u32,
     /// The processes that have said that they wait, in the order in which this one heard it.
     list: VecDeque<Successor>,
-    /// The last announcements of each process, to tell late copies: each node sends one.
+    /// The last announcements of each process, to detect late copies from other nodes.
     heard: VecDeque<LastNumbers>,
     /// The process that is next, and the end of its slot.
     named: Option<(Successor, Instant)>,
-    /// From when on this process may ask. `None`: at any time.
+    /// The earliest time this process may ask. `None`: any time.
     gate: Option<Instant>,
     /// Whether this process has said that it waits and may be in the lists of others; and when it last said so.
     has_announced: bool,
     announced_at: Option<Instant>,
-    /// The time until it says so again.
+    /// The time until the next repeat.
     repeat_after: Duration,
     /// This process's turn; `None` if it has none.
     turn: Option<OwnTurn>,
@@ -107,6 +107,9 @@ impl Fairness {
     }
 
     /// Returns the announcement of a release: whether the lock stays in this process, and which process is next.
+    ///
+    /// A hand-over within this process is announced, too. Otherwise waiters in other processes would starve: a process that keeps
+    /// the lock starts to listen for them only when its announcement reaches a subscriber.
     pub(crate) fn given_up(&mut self, anybody_waits: bool, now: Instant) -> ReleaseNotice {
         let is_over = |turn: &OwnTurn| turn.left == 0 || now - turn.began >= LONGEST_TURN;
         let is_over = self.turn.as_ref().is_none_or(is_over);
@@ -150,7 +153,7 @@ impl Fairness {
         }
     }
 
-    /// Takes in a release. Returns `false` if this process announced it, or if its sender has announced a later one.
+    /// Records a release. Returns `false` if this process announced it, or if its sender has announced a later one.
     pub(crate) fn heard_release(&mut self, notice: ReleaseNotice, now: Instant) -> bool {
         let ReleaseNotice { kind, turn } = notice;
         let Some(Turn { from, next }) = turn else {
@@ -185,7 +188,7 @@ impl Fairness {
         true
     }
 
-    /// Returns from when on this process may ask; `None` if no other one goes first. `random` spreads processes that wait alike.
+    /// Returns when this process may ask; `None` if no other goes first. `random` keeps processes from asking together.
     pub(crate) fn gate(&self, random: u32) -> Option<Instant> {
         let spread = Duration::from_millis(1) + (self.round_trip / 4).min(LONGEST_SLOT);
         let share = f64::from(random) / f64::from(u32::MAX);
@@ -216,7 +219,7 @@ impl Fairness {
         })
     }
 
-    /// Records which process is next. If it is another one, this process may ask `later` after that one's slot.
+    /// Records which process is next. This process may ask `later` after another process's slot ends.
     fn name(&mut self, next: Option<Successor>, later: Duration, now: Instant) {
         if let Some(next) = next {
             self.unlist(next.id);
@@ -236,12 +239,12 @@ impl Fairness {
             return;
         };
         if now < until {
-            // Its request was in flight when the successor was named, so that one stays first.
+            // The winner's request was already in flight, so the overtaken successor stays first.
             if next.id != self.id && self.list.len() < MOST_LISTED {
                 self.list.push_front(next);
             }
         } else if next.slot > SHORTEST_SLOT {
-            // The slot passed unused. Other far processes may be dead, too, until they say again that they wait.
+            // The slot passed unused. Other distant processes may be dead, too: shorten their slots until they announce again.
             self.list
                 .iter_mut()
                 .for_each(|listed| listed.slot = SHORTEST_SLOT);
@@ -276,7 +279,7 @@ impl Fairness {
         &mut self.heard[at]
     }
 
-    /// Takes a new id if another process uses this one with larger numbers: this process's announcements would be ignored as old.
+    /// Takes a new id if another sender uses ours with larger counts: our announcements would be ignored as old.
     fn change_id_if_forged(&mut self, from: Sender) {
         if from.count > self.sent {
             (self.id, self.sent, self.has_announced) = (WaiterId(fastrand::u64(..)), 0, false);
@@ -468,7 +471,7 @@ mod tests {
         named(&mut fairness);
         fairness.got(0, start + slot);
         assert_eq!(listed(&fairness), [3]);
-        // It may be dead, and so may others that are as far away.
+        // The successor may be dead, and so may other distant ones.
         assert_eq!(fairness.list[0].slot, SHORTEST_SLOT);
         assert!(fairness.next_wait_notice(start + slot).is_some());
 

@@ -1,7 +1,7 @@
 //! The first waiter of a queue: when it asks the nodes (W1, W2).
 //!
-//! If it asks too early, the nodes refuse. So it waits for a reason: this process releases the lock, a quorum of nodes
-//! announces the release, or the keys of a quorum have expired. If it cannot rely on announcements, it polls, less and less
+//! The nodes refuse an early attempt. So the waiter waits for a reason: this process releases the lock, a quorum of nodes
+//! announces the release, or the keys of a quorum have expired. Without reliable announcements, it polls, less and less
 //! often.
 
 use std::sync::Arc;
@@ -37,23 +37,23 @@ pub(crate) struct FrontWaiter<'a, T: Clone + Send + 'static> {
     context: &'a Context,
     /// How long the nodes took to answer last.
     round_trip: Duration,
-    /// The nodes that it listened to when it last asked.
+    /// The subscriptions at the start of the last attempt.
     subscriptions: Subscriptions,
-    /// Their last answers.
+    /// Each member's last answer.
     seen: Vec<Seen>,
-    /// Whether it has not checked since a refusal that other processes know that it waits.
-    was_refused: bool,
+    /// Set by a refusal, cleared before announcing that this process waits.
+    must_announce: bool,
 }
 
 /// When the waiter asks next.
 struct WakePlan {
-    /// When to ask without a reason, and after what delay once announcements cannot be relied on any more.
+    /// When to ask without a reason. `delay` is the back-off, for when announcements become unreliable.
     poll: Instant,
     delay: Duration,
-    /// When to ask even if announcements can be relied on, and whether it has relied on them.
+    /// When to ask even if announcements are reliable. `relied`: the waiter has relied on them.
     latest_attempt: Instant,
     relied: bool,
-    /// From when on there is a reason to ask.
+    /// When a reason to ask takes effect.
     reason: Option<Instant>,
     /// The reason is a hand-over within another process: the lock is free only if no task there takes it.
     is_handed_over: bool,
@@ -97,11 +97,11 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
             subscriptions: Subscriptions::none(nodes.members().len()),
             seen: vec![Seen::Unknown; nodes.members().len()],
             nodes,
-            was_refused: false,
+            must_announce: false,
         }
     }
 
-    /// Called when it asks the nodes.
+    /// Called before each attempt.
     pub(crate) fn attempt_starts(&mut self) {
         if self.context.set.version() != self.nodes.version() {
             *self = FrontWaiter::new(self.ticket, self.context);
@@ -122,10 +122,10 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
             .filter(|releases| releases.version == self.nodes.version())
     }
 
-    /// Takes in a failed attempt.
+    /// Records a failed attempt.
     pub(crate) fn refused(&mut self, votes: &Votes, round_trip: Duration) {
         let now = Instant::now();
-        (self.round_trip, self.was_refused) = (round_trip, true);
+        (self.round_trip, self.must_announce) = (round_trip, true);
         for (seen, vote) in self.seen.iter_mut().zip(votes.iter()) {
             *seen = match vote.answer {
                 Some(Ok(Reply::Granted { .. })) => Seen::Free,
@@ -143,8 +143,8 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
         }
     }
 
-    /// Returns the wait before the first attempt, while another process goes first; `None` if there is no need. If a failure of
-    /// this queue is known (`is_known`), also while a task of this process holds the lock.
+    /// Returns the wait before the first attempt, if one is needed: another process goes first, or a task of this process holds
+    /// the lock and the queue has a shared failure (`is_known`).
     pub(crate) fn wait_to_begin(
         &mut self,
         is_known: bool,
@@ -234,15 +234,15 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
         self.expiry().map_or(attempt_at, |expiry| expiry.min(attempt_at))
     }
 
-    /// Announces that this process waits, unless the others know, or it is about to ask. Only while it listens to a quorum of
-    /// nodes: otherwise it may not hear that it is named, and its slot would pass unused.
+    /// Announces that this process waits, unless the others know, or it is about to ask. Needs subscriptions to a quorum:
+    /// otherwise the process might not hear that it is named, and its slot would pass unused.
     fn announce_waiting(&mut self, plan: &mut WakePlan, now: Instant) {
         let goes_later = plan.reason.is_some() && self.ticket.gate(0).is_some_and(|gate| gate > now);
         if goes_later && plan.releases.is_none() {
             self.ticket.listen();
             plan.releases = self.releases();
         }
-        let has_cause = goes_later || plan.is_handed_over || self.was_refused;
+        let has_cause = goes_later || plan.is_handed_over || self.must_announce;
         let would_hear = |releases: &Arc<ReleaseWatch>| releases.subscriptions().include_quorum();
         if !has_cause
             || self.ticket.is_next()
@@ -251,7 +251,7 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
         {
             return;
         }
-        self.was_refused = false;
+        self.must_announce = false;
         let Some(notice) = self.ticket.next_wait_notice() else {
             return;
         };
@@ -270,7 +270,7 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
     fn without_reason(&self, plan: &mut WakePlan, now: Instant) -> Instant {
         let would_be_notified = |releases: &Arc<ReleaseWatch>| self.would_be_notified(releases);
         match plan.releases.as_ref().map_or(Some(false), would_be_notified) {
-            // Releases from before it listened are not announced again, so it asks once.
+            // A release from before the subscriptions would be missed, so ask once.
             None => now,
             Some(true) => {
                 plan.relied = true;
@@ -309,10 +309,10 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
         matches!(self.seen[node], Seen::Held { by: Some(by), .. } if by == owner)
     }
 
-    /// Returns whether a quorum of nodes would announce the release: they held the holder's key at the last attempt, and were
-    /// listened to then and since. `None` if so many are listened to only by now.
+    /// Returns whether a quorum of nodes would announce the release: they had the holder's key at the last attempt, and were
+    /// subscribed to ever since. `None` if the subscriptions reached a quorum only later.
     ///
-    /// `false` once a node has announced it: the others may have lost the key, or be out of the holder's reach.
+    /// `false` once a node has announced the release: the others may have lost the key, or be out of the holder's reach.
     fn would_be_notified(&self, releases: &ReleaseWatch) -> Option<bool> {
         let holder = self.holder().filter(|holder| !releases.is_released(*holder));
         let Some(holder) = holder else {
@@ -334,7 +334,7 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
 
     /// Returns when enough keys have expired that a quorum of nodes is free; `None` if no known expiry decides that.
     ///
-    /// A node that has not answered may be free. But a holder of the lock most likely has it, too.
+    /// A node that was not awaited counts as free, unless there is a holder, whose key it most likely has.
     fn expiry(&self) -> Option<Instant> {
         let mut untils: Vec<Instant> = Vec::new();
         let mut free = 0;

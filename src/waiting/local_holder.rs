@@ -19,7 +19,7 @@ pub(crate) struct LocalHolder<T: Send + 'static> {
     id: u64,
 }
 
-/// The place in the queue for its lease.
+/// The place in the queue for a holder's lease.
 pub(crate) struct HolderSlot<T> {
     queue: Weak<Queue<T>>,
     id: u64,
@@ -30,7 +30,7 @@ impl<T: Send + 'static> Queues<T> {
     pub(crate) fn got(&self, id: QueueId, round_trip: Duration) -> (LocalHolder<T>, HolderSlot<T>) {
         let queue_ref = self.queue(id);
         let queue = &queue_ref.queue;
-        // Less the one that has acquired the lock.
+        // Not counting the new holder.
         let waiting = queue.waiting.load(SeqCst).saturating_sub(1);
         {
             let mut fairness = lock(&queue.fairness);

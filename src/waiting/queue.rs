@@ -16,11 +16,11 @@ use crate::sys::mutex::lock;
 use super::fairness::Fairness;
 use super::releases::ReleaseWatch;
 
-/// A lease of this process, which is held until a known time.
+/// A lease of this process, as its waiters see it.
 pub(crate) trait LocalLease: Send + Sync {
     fn until(&self) -> Instant;
 
-    /// Returns the place in the source where it was requested. `None` once it has ended.
+    /// Returns the source location that requested the lease. `None` once it has ended.
     fn location(&self) -> Option<&'static Location<'static>>;
 }
 

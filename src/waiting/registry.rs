@@ -61,7 +61,7 @@ impl Hash for QueueId {
 
 struct Entry<T> {
     queue: Arc<Queue<T>>,
-    /// The number of [`QueueRef`]s. The count of `queue` itself still includes those that are being dropped.
+    /// The number of [`QueueRef`]s. The `Arc`'s own count would include those that are being dropped.
     refs: usize,
 }
 
@@ -75,12 +75,12 @@ impl<T: Send + 'static> Queues<T> {
         }
     }
 
-    /// Keeps no queue for later waiters any more.
+    /// Stops keeping queues for later waiters.
     pub(crate) fn close(&self) {
         self.closed.cancel();
     }
 
-    /// Returns a guard that does the same as [`close`](Self::close) when it is dropped.
+    /// Returns a guard whose drop acts as [`close`](Self::close).
     pub(crate) fn until_closed(&self) -> DropGuard {
         self.closed.clone().drop_guard()
     }

@@ -19,7 +19,7 @@ const REMEMBERED: usize = 8;
 
 /// Listens to all nodes for releases of one lock, until it is dropped.
 pub(crate) struct ReleaseWatch {
-    /// The version of the view whose members it listens to.
+    /// The version of the view whose members are watched.
     pub(super) version: u64,
     received: Arc<Received>,
     _listening: Vec<Listening>,
@@ -108,14 +108,14 @@ impl ReleaseWatch {
         self.received.state().forget();
     }
 
-    /// Returns whether any node has announced this release since then.
+    /// Returns whether any node has announced this release since the last `forget`.
     pub(crate) fn is_released(&self, owner: OwnerToken) -> bool {
         let is_it = |node: &NodeState| node.released.is_some_and(|(released, _)| released == owner);
         self.received.state().nodes.iter().any(is_it)
     }
 
-    /// Returns how the lock was released, if a quorum of nodes is free: at least one because it has announced the release,
-    /// others perhaps because `is_free` says so. Each release counts once, and once more from a node that `holds` its token.
+    /// Returns how the lock was released, if a quorum of nodes is free. One node must have announced a release; for the others,
+    /// `is_free` is enough. A release counts once, and again from a node that still `holds` its token.
     pub(crate) fn release(
         &self,
         is_free: impl Fn(usize) -> bool,

@@ -7,10 +7,10 @@ use tokio::time::Instant;
 use crate::options::Wait;
 use crate::protocol::backoff::Backoff;
 
-/// [`Wait::Forever`] outlasts every outage that is shorter.
+/// [`Wait::Forever`] outlasts every outage shorter than this.
 const SHORTEST_OUTAGE_LIMIT: Duration = Duration::from_secs(10);
 
-/// A waiter that is notified of releases also polls, this many times more rarely: a notification may be lost.
+/// A waiter that is notified of releases still polls, slower by this factor: a notification may be lost.
 const NOTIFIED_FACTOR: u32 = 16;
 
 /// The attempts of one acquire.
@@ -90,7 +90,7 @@ impl Retry {
         longest.saturating_add(delay).saturating_mul(NOTIFIED_FACTOR)
     }
 
-    /// Records a failed attempt; `quorum` tells whether a quorum of nodes answered. Returns when to make the next one; `None`
+    /// Records a failed attempt; `quorum` tells whether a quorum of nodes answered. Returns when to try again; `None`
     /// if waiting ends.
     ///
     /// The last attempt is made at the very end of the time, so no sleep is in vain.
@@ -111,7 +111,7 @@ impl Retry {
                 Some(last) => Some(next.min(last)),
                 None => Some(next),
             },
-            // `Forever` waits for a holder. An outage is reported.
+            // `Forever` outwaits any holder, but not a long outage.
             Wait::Forever => {
                 let out = self
                     .out_of_reach_since

@@ -59,7 +59,7 @@ impl<T: Clone + Send + 'static> Ticket<T> {
         true
     }
 
-    /// Waits until no other waiter makes a last attempt. While the guard lives, no other one begins. `None` after `limit`.
+    /// Waits until no other waiter makes a last attempt. The returned guard blocks the others. `None` after `limit`.
     pub(crate) async fn final_attempt(
         &self,
         limit: Duration,
@@ -77,7 +77,7 @@ impl<T: Clone + Send + 'static> Ticket<T> {
         *lock(&self.queue_ref.queue.shared_failure) = failure;
     }
 
-    /// Returns the failure that was shared last; `None` if there is none, or if the lock was granted since.
+    /// Returns the failure that was shared last; `None` if there is none, or it was cleared.
     pub(crate) fn shared_failure(&self) -> Option<T> {
         lock(&self.queue_ref.queue.shared_failure).clone()
     }
@@ -95,7 +95,7 @@ impl<T: Clone + Send + 'static> Ticket<T> {
             .iter()
             .filter_map(|(_, lease)| lease.upgrade())
             .collect();
-        // Not under the lock: dropping the last reference to a lease needs it.
+        // Outside the mutex: dropping a lease's last reference locks it.
         let untils = leases.iter().map(|lease| lease.until());
         untils.filter(|until| *until > now).max()
     }
@@ -115,7 +115,7 @@ impl<T: Clone + Send + 'static> Ticket<T> {
         }
     }
 
-    /// Returns from when on this process may ask; `None` if no other process goes first.
+    /// Returns when this process may ask; `None` if no other process goes first.
     pub(super) fn gate(&self, random: u32) -> Option<Instant> {
         lock(&self.queue_ref.queue.fairness).gate(random)
     }

@@ -104,13 +104,13 @@ impl Drop for Claim {
     fn drop(&mut self) {
         self.give_up();
         let left = self.won_on.take().unwrap_or_else(|| self.possible_keys());
-        // First, so that no acquire is sent once more behind the deletion.
+        // First, so that no acquire is resent after the deletion.
         self.acquire.abandon();
         self.collecting = None;
         let mut release = self.release.take();
         // A release has woken the next waiter already.
         let observer = self.observer.clone().filter(|_| release.is_none());
-        // A quorum of deletions, and the one that this function holds until it ends.
+        // Wake the next waiter once a quorum of deletions is queued. The +1 prevents that during the loop below.
         let awaited = AtomicUsize::new(left.len().min(quorum(self.nodes.members().len())) + 1);
         let freed = observer.map(|observer| Unsent(Arc::new(Freed { observer, awaited })));
         let sent = release.as_ref().map(|release| release.started);
@@ -139,7 +139,7 @@ impl Drop for Claim {
                     .observer
                     .clone()
                     .map(|observer| -> OnNotified { Box::new(move || observer.notified()) }),
-                // The acquire may act later than its budget, by as much as the node's clock may be off.
+                // The acquire may act after its budget, by the uncertainty of the node's clock.
                 expired_at: self.expired_at.max(horizon.from + self.ttl),
                 horizon,
             };
@@ -148,8 +148,8 @@ impl Drop for Claim {
     }
 }
 
-/// A deletion that the next acquire of this process must be ordered after. Dropped once it has its place in the pipeline. When enough
-/// of them are dropped, the next waiter is woken.
+/// A deletion that the next acquire of this process must be ordered after. Dropped once it has its place in the pipeline. The last
+/// awaited drop wakes the next waiter.
 struct Unsent(Arc<Freed>);
 
 struct Freed {

@@ -21,8 +21,8 @@ impl Claim {
         round
     }
 
-    /// Sets the key again on a node that has lost it (E4). Only for a lease whose extension a quorum has just confirmed. The
-    /// request is ordered before the deletion, as everything that is sent under this owner token.
+    /// Sets the key again on a node that has lost it (E4). Only for a lease whose extension a quorum has just confirmed. Like
+    /// every request under this owner token, the heal is ordered before the deletion.
     pub(crate) fn heal(&mut self, node: usize, settings: &LockSettings) -> Outstanding {
         let action = Action::Heal {
             ttl: settings.ttl,
@@ -54,7 +54,7 @@ impl Claim {
         }
         self.collecting = None;
         let (nodes, before) = (self.context().nodes(), self.won_on.take().unwrap_or_default());
-        // Also a node that has joined may have the key, from an earlier time as a member.
+        // Even a new node may have the key, if it was a member before.
         let place = |node: usize| {
             let same = before
                 .iter()
@@ -69,7 +69,7 @@ impl Claim {
         self.nodes = nodes;
     }
 
-    /// Sets the key of a detached lease on a node that is joining. As all its keys, this one stays if the claim is dropped.
+    /// Sets the key of a detached lease on a node that lacks it. Like the lease's other keys, it stays if the claim is dropped.
     pub(crate) fn heal_detached(&mut self, node: usize, settings: &LockSettings) -> Outstanding {
         let heal = self.heal(node, settings);
         self.won_on = Some(Vec::new());

@@ -1,4 +1,4 @@
-//! The keys that may stand on the nodes under one owner token, and their deletion whatever happens (A6, L1, L2).
+//! Tracks the keys that may exist under one owner token, and deletes them whatever happens (A6, L1, L2).
 
 mod deletion;
 mod extension;
@@ -26,10 +26,10 @@ use crate::votes::Votes;
 /// Shortest time for a node to confirm a release (the TTL, if that is shorter). A late confirmation is better than an
 /// uncertain outcome.
 const RELEASE_BUDGET: Duration = Duration::from_secs(1);
-/// Shortest time that a late request is reckoned with, although the node should refuse it by then (A9): the clocks may part meanwhile.
+/// A request is assumed to act up to this long after its budget, or longer. The node should refuse it (A9), but clocks drift.
 const LATE_BY: Duration = Duration::from_millis(100);
 
-/// An owner token that may stand in the lock's key on some nodes. Dropping it deletes these keys.
+/// An owner token that may be in the lock's key on some nodes. Dropping it deletes these keys.
 pub(crate) struct Claim {
     /// The nodes of the acquire; later those of the last extension.
     nodes: Nodes,
@@ -99,7 +99,7 @@ impl Claim {
         };
         let request = Request::new(key.clone(), owner, action);
         let mut claim = Claim::unsent(nodes, context, cleanup, key, owner, action, settings);
-        // After the claim was made, which cleans up: a user's implementation of `Node` may panic half way.
+        // Send only once the claim exists: it cleans up if a user's implementation of `Node` panics.
         claim.acquire.send_to_members_first(request);
         claim
     }
@@ -160,7 +160,7 @@ impl Claim {
         claim
     }
 
-    /// The keys are this claim's from now on, on whichever nodes they are.
+    /// Makes this claim responsible for the keys, on all nodes.
     pub(crate) fn take_over(&mut self, observer: Option<Arc<dyn ReleaseObserver>>) {
         self.observer = observer;
         let horizon = DeleteHorizon::now();
@@ -180,7 +180,7 @@ impl Claim {
         self.collecting.take().map(AbortOnDropHandle::detach);
     }
 
-    /// The lease begins: what happens to the keys belongs to its span.
+    /// Sets the lease's span, for later events about the keys.
     pub(crate) fn hold(&mut self, span: Span) {
         self.span = span;
     }
@@ -255,12 +255,12 @@ impl Claim {
         self.cleanup.is_deleting(&self.nodes[node], &self.key, owner)
     }
 
-    /// A quorum has certified this fencing token.
+    /// Records the token that a quorum has certified.
     pub(crate) fn certified(&mut self, token: FencingToken) {
         self.token = Some(token);
     }
 
-    /// The lock was won. Acquires that are still queued for slow nodes are sent all the same: a lease on a bare quorum would not
+    /// Records the win. Acquires that are queued for slow nodes are still sent: a lease on a bare quorum would not
     /// outlive the loss of a single node.
     pub(crate) fn won(&mut self, observer: Arc<dyn ReleaseObserver>) {
         self.observer = Some(observer);
@@ -285,14 +285,14 @@ impl Claim {
     }
 }
 
-/// A node where the key may stand.
+/// A node that may have the key.
 struct PossibleKey {
     node: usize,
     /// Until then, the acquire may still arrive.
     horizon: DeleteHorizon,
 }
 
-/// Returns how long after its budget a request may still act, if the node's clock is known so well.
+/// Returns how long after its budget a request may still act. `known` is the node's own bound.
 fn late_by(known: Option<Duration>) -> Duration {
     known.unwrap_or_default().max(LATE_BY)
 }

@@ -29,7 +29,7 @@ use worker::{BUDGET, CleanupWorker, Item, MOST_IN_FLIGHT};
 #[derive(Clone, Debug)]
 pub(crate) struct Cleanup(Arc<Shared>);
 
-/// Behind one `Arc`, because each acquire and each claim has a clone.
+/// Shared in one `Arc`, because each acquire and each claim has a clone.
 #[derive(Debug)]
 struct Shared {
     context: Context,
@@ -39,7 +39,7 @@ struct Shared {
     inboxes: Mutex<Vec<Arc<CleanupInbox>>>,
 }
 
-/// Where keys to delete on one node are handed in.
+/// Accepts the keys to delete on one node.
 #[derive(Debug)]
 struct CleanupInbox {
     node: Arc<dyn Node>,
@@ -117,7 +117,7 @@ impl Cleanup {
         }
         if room.is_some() {
             let ask = || self.ask(nodes, node, &pending.request);
-            // A user's implementation of `Node` may panic, and this may run because one did.
+            // A user's implementation of `Node` may panic, and this may run while unwinding.
             let sent = Instant::now();
             pending.in_flight = catch_unwind(AssertUnwindSafe(ask)).ok().map(|call| (sent, call));
             pending.unsent = None;
@@ -136,8 +136,8 @@ impl Cleanup {
         self.deletion(node, key, owner).is_some()
     }
 
-    /// If the node has not confirmed the deletion of this owner token yet, sends it again at once: later requests of this manager are
-    /// ordered after it. Returns whether it did.
+    /// Resends the deletion of this owner token at once, unless the node has confirmed it. Later requests of this manager are
+    /// ordered after it. Returns whether it was resent.
     pub(crate) fn delete_again(&self, nodes: &Nodes, node: usize, key: &Arc<str>, owner: OwnerToken) -> bool {
         let Some(request) = self.deletion(&nodes[node], key, owner) else {
             return false;

@@ -43,7 +43,7 @@ pub(super) struct CleanupWorker {
     waiting: VecDeque<Item>,
     /// `None` while the node answers. Otherwise the number of failures, and when the next deletion is sent.
     failing: Option<(u32, Instant)>,
-    /// Whether the node fails, for those who hand in keys.
+    /// Whether the node fails. `Cleanup::delete` reads it.
     pub(super) fails: Arc<AtomicBool>,
 }
 
@@ -61,7 +61,7 @@ impl CleanupWorker {
     /// Runs until the inbox is closed and every key is gone.
     pub(super) async fn work(mut self, mut inbox: mpsc::UnboundedReceiver<Item>) {
         let mut in_flight = FuturesUnordered::new();
-        // Answered "there is no such key" before that was final; in the order in which it can be.
+        // Deletions whose answer was not final yet, sorted by horizon. Each is sent again then.
         let mut early: VecDeque<Item> = VecDeque::new();
         let mut open = true;
         while open || !(in_flight.is_empty() && early.is_empty() && self.waiting.is_empty()) {
@@ -77,7 +77,7 @@ impl CleanupWorker {
                     in_flight.push(ask(self.node.clone(), item));
                 }
             }
-            // Without a key to try the node with, it counts as one that answers.
+            // With no key left to probe it, the node counts as answering.
             if in_flight.is_empty() && self.waiting.is_empty() && self.failing.take().is_some() {
                 self.fails.store(false, Relaxed);
             }
@@ -101,7 +101,7 @@ impl CleanupWorker {
                         if let (Reply::Released { notified: true }, Some(on_notified)) = (reply, on_notified) {
                             on_notified();
                         }
-                        // Whatever the key holds now, the acquire may still arrive once it is free.
+                        // Even if another token holds the key now, a late acquire may set it later.
                         if !item.pending.horizon.is_final(&reply, &*self.node, sent) {
                             let from = item.pending.horizon.from;
                             let at = early.partition_point(|other| other.pending.horizon.from <= from);
@@ -145,7 +145,7 @@ impl CleanupWorker {
                     tracing::debug!(node = &**self.node.name(), %fault, "clean-up has to wait");
                 }
                 self.waiting.retain(|item| item.pending.expired_at > now);
-                // At the latest when the next key expires: a shutdown may wait for that.
+                // Retry by the time the next key expires: a shutdown may wait for that.
                 let untils = self
                     .waiting
                     .iter()
@@ -171,7 +171,7 @@ impl CleanupWorker {
             item.pending.stop_waiting();
         }
         self.waiting.push_back(item);
-        // A node that answers gets through any number of keys.
+        // Only a failing node has a limit on waiting keys.
         if self.failing.is_some() {
             let excess = self.waiting.len().saturating_sub(MOST_KEPT);
             self.waiting.drain(..excess);
@@ -193,7 +193,7 @@ async fn ask(node: Arc<dyn Node>, mut item: Item) -> (Item, Instant, Answer) {
     (item, sent, deletion_answer(answer))
 }
 
-/// Returns a node's answer to a deletion, with "other data under this name" taken for "there is no such key".
+/// Returns a node's answer to a deletion, where a key of the wrong type counts as missing.
 pub(crate) fn deletion_answer(answer: Answer) -> Answer {
     match answer {
         Err(Fault::WrongType) => Ok(Reply::Missing),

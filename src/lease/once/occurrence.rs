@@ -10,8 +10,8 @@ use crate::schedule::occurrence::{Doubt, Occurrence, Progress, Standing};
 use crate::schedule::period;
 
 impl LeaseHandle {
-    /// Asks the nodes whether the work of `occurrence` is to be done, as [`is_done`](Self::is_done) does for a period. If it is, and
-    /// its attempts are limited, counts this one on a quorum.
+    /// Asks the nodes whether the work of `occurrence` is to be done, as [`is_done`](Self::is_done) does for a period. If so, and
+    /// attempts are limited, counts this attempt on a quorum.
     ///
     /// # Errors
     /// [`PeriodError`] if it is not known whether the work is done, or if the attempt was not counted. Do not begin the work then.
@@ -72,7 +72,7 @@ impl LeaseHandle {
 
     /// Returns [`Doubt::Clock`] if, by the nodes' clocks, a start at `started` was in another period than `occurrence`. Asks no node.
     pub fn clock_doubt(&self, occurrence: &Occurrence, started: SystemTime) -> Option<Doubt> {
-        // Not `Nodes::time`: that may be this host's clock, which is the one in question.
+        // Not `Nodes::time`: that may be this host's clock, which is being checked.
         let mut clocks: Vec<u64> = self
             .state
             .nodes()

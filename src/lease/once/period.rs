@@ -19,11 +19,12 @@ const BUDGET: Duration = Duration::from_secs(1);
 
 impl LeaseHandle {
     /// Asks the nodes whether this resource's work is [marked as done](Self::mark_done) in `period`, or in a later one of the same
-    /// length. Waits for all nodes, for a second (the TTL, if that is shorter); then for a quorum, for a node budget. If some nodes
-    /// lack the mark, sets it there, which takes as long again.
+    /// length. Waits up to a second for all nodes (less with a shorter TTL), then for a quorum until the node budget is over.
+    /// Sets the mark on nodes that lack it, which may take as long again.
     ///
     /// Ask under the lock: as long as the lease is held, no other holder marks a period. The mark is lost if every node that has
-    /// it loses its data. It expires one period after its end. A mark of another length replaces it: use one length per resource.
+    /// it loses its data. It expires one period after the marked one ends. Use one period length per resource: a mark of another
+    /// length replaces this one.
     ///
     /// # Errors
     /// [`PeriodError`] if no node has the mark, and either no quorum answers that it has the lock, or a node has a mark of an
@@ -52,8 +53,8 @@ impl LeaseHandle {
     /// of a later period stays.
     ///
     /// # Errors
-    /// [`PeriodError`] if no quorum of nodes confirms. A later holder may then do the work once more in this period. It may be
-    /// tried again as long as the lease is held.
+    /// [`PeriodError`] if no quorum of nodes confirms. A later holder may then do the work once more in this period. The call may be
+    /// repeated while the lease is held.
     ///
     /// # Cancel safety
     /// If the future is dropped, some nodes may have the mark. A later holder that meets one of them takes the work for done.
@@ -72,10 +73,10 @@ async fn mark_all(lease: &Arc<LeaseState>, period: Period, mark: DoneMark) -> Re
     set_mark(lease, None, set).await
 }
 
-/// The key of an occurrence's mark. `None`: that of the periods of fixed length.
+/// The key of an occurrence's mark. `None` for a period of fixed length.
 type Key<'a> = Option<&'a Arc<MarkKey>>;
 
-/// Returns the marks of the nodes that answer, and whether they would show a mark that a quorum has.
+/// Returns the marks of the nodes that answer, and an error if a quorum's mark could have been missed.
 pub(crate) async fn read_marks(
     lease: &Arc<LeaseState>,
     key: Key<'_>,
@@ -117,7 +118,7 @@ async fn ask_once(lease: &LeaseState, key: Key<'_>, set: Option<SetMark>) -> Rou
     let settings = &lease.settings();
     let budget = settings.node_budget.max(settings.ttl.min(BUDGET));
     let mut round = lease.ask_mark(key.cloned(), set, budget);
-    // All nodes are heard, but a quorum does not wait for long for one that hangs.
+    // Wait for all nodes, but only briefly. After that, a quorum is enough.
     let all = round.settle(|_| false);
     if timeout(lease.runtime(), BUDGET.min(budget), all).await.is_none() {
         round.settle(|tally| tally.verdict() != Verdict::Pending).await;

@@ -106,7 +106,7 @@ impl LeaseState {
         if let Some(label) = label {
             self.context.history().record_hold(label, held);
         }
-        // Also by the deadline: the owner may have extended the lease by hand.
+        // Check the deadline, too: the owner may have extended the lease by hand.
         let was_tight =
             || is_tight(held, ttl) && is_tight(ttl.saturating_sub(self.deadline().since(now)), ttl);
         if !watchdog && was_tight() && self.context.history().mark_warned(label) {
@@ -138,7 +138,7 @@ impl LeaseState {
         has_ended
     }
 
-    /// Takes the claim out, so that it is dropped, which sends requests, without the lock.
+    /// Takes the claim out. Its drop sends requests, so it must run outside the mutex.
     fn take_claim(&self) -> Option<Claim> {
         self.claim().take()
     }
@@ -178,7 +178,7 @@ impl LeaseState {
                 () = sleep_until(&self.context.runtime, self.instant(due)) => {
                     self.expire_if_due();
                     let now = self.state.borrow();
-                    // It may have been renewed, or ended, at the last moment.
+                    // The lease may have been renewed, or ended, at the last moment.
                     if matches!(now.phase, Phase::Held) && now.deadline == deadline {
                         return Lost { resource: self.resource.clone(), reason: self.expiry(&now) };
                     }

@@ -48,7 +48,7 @@ pub(crate) struct LeaseState {
     granted_for: Duration,
     /// Grants that came late, and each node's state before it was asked.
     late_grants: (LateGrants, Vec<NodeBaseline>),
-    /// The version of the acquire's view, by which those are numbered.
+    /// The version of the view that numbers the nodes in `late_grants`.
     first_version: u64,
     /// The keys on the nodes. Taken out when the lease ends: from then on, no extension can be sent (E2).
     claim: Mutex<Option<Claim>>,
@@ -315,7 +315,7 @@ impl LeaseState {
         may_retry(votes, limit, &self.context).await
     }
 
-    /// A quorum has confirmed an extension.
+    /// Records an extension that a quorum has confirmed.
     pub(crate) fn renewed(&self, round: &Round, sent_with: &LockSettings) -> Result<(), ExtendError> {
         let LockSettings { ttl, validity, .. } = *sent_with;
         // A confirmation after the deadline does not bring back a lease that was announced as lost.
@@ -349,7 +349,7 @@ impl LeaseState {
         Err(self.how_it_ended())
     }
 
-    /// No quorum has confirmed an extension. The deadline stays (E1).
+    /// Records an extension without a quorum. The deadline stays (E1).
     pub(crate) fn not_renewed(&self, votes: Votes) -> ExtendError {
         self.state.send_if_modified(|state| {
             state.last_failure = Some(votes.clone());
@@ -362,12 +362,12 @@ impl LeaseState {
         self.state.borrow().renewals
     }
 
-    /// So many nodes deny the lease that no quorum can be left (E3).
+    /// Ends the lease: so many nodes deny it that no quorum is left (E3).
     pub(crate) fn gone(&self, votes: Votes) -> ExtendError {
         self.end_as(LossReason::Gone(votes))
     }
 
-    /// One more node has confirmed an extension after the verdict.
+    /// Records a node's confirmation that came after the verdict.
     pub(crate) fn renewed_late(&self, node: usize, round: &Round, validity: Duration) {
         self.state.send_if_modified(|state| {
             self.confirm(state, node, round, validity);
