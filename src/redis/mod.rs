@@ -1,4 +1,4 @@
-//! Redis and Valkey masters as nodes (`src/node/`). The only folder that names the client library, fred.
+//! Redis and Valkey masters as nodes (`src/node/`). Only this folder and `doctor/examination.rs` name the client library, fred.
 //!
 //! Entry point: [`RedisConnector`]. This folder knows nothing of attempts, leases or waiting. Rules: T, M, R1 to R3.
 //! Each folder imports only those below it.

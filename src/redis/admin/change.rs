@@ -20,7 +20,7 @@ use crate::schedule::period;
 /// What `PTTL` says of a key that never expires.
 const NO_EXPIRY: i64 = -1;
 
-/// The script on one node.
+/// Runs `change.lua` on one node.
 pub(crate) struct ChangeScript {
     pub(crate) pipeline: Arc<Pipeline>,
     pub(crate) prefix: Arc<str>,

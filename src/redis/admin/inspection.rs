@@ -1,4 +1,4 @@
-//! Reads what a node has of locks, and lists its keys (H4). Deletes counters that no client believes (F5).
+//! Reads the state of locks on a node, and lists its keys (H4). Deletes implausibly high counters (F5).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -39,7 +39,7 @@ pub(crate) async fn inspect(pipeline: &Pipeline, keys: &[Arc<str>]) -> Result<Ve
         .collect()
 }
 
-/// Deletes a lock's counter if it is `least` or more. Returns whether it was.
+/// Deletes a lock's counter if it is `least` or more. Returns whether it was deleted.
 pub(crate) async fn delete_counter(pipeline: &Pipeline, key: &str, least: u64) -> Result<bool, Fault> {
     let command = resp::eval(
         DELETE_COUNTER,
@@ -50,7 +50,7 @@ pub(crate) async fn delete_counter(pipeline: &Pipeline, key: &str, least: u64) -
     Ok(deleted > 0)
 }
 
-/// Lists keys that match a pattern: those of one page.
+/// Lists one page of the keys that match a pattern.
 pub(crate) async fn scan(pipeline: &Pipeline, pattern: &str, from: u64) -> Result<KeyPage, Fault> {
     pipeline.check_readable()?;
     let from = from.to_string();
@@ -108,7 +108,7 @@ fn state(key: &str, entries: &[Value]) -> Option<KeyState> {
     })
 }
 
-/// Reads the mark of a period. `None` if it is none.
+/// Reads the mark of a period. `None` for other text.
 pub(crate) fn mark(text: &str) -> Option<DoneMark> {
     let (end, length) = text.split_once(':')?;
     Some(DoneMark {

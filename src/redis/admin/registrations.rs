@@ -22,7 +22,7 @@ use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault;
 
 const SCAN_COUNT: i64 = 1_000;
-/// How many times as long as one answer the listing of clients may take. `SCAN` walks over all keys, also those of other programs.
+/// Listing the clients may take this many answer timeouts. `SCAN` walks over all keys, also those of other programs.
 const LISTING: u32 = 12;
 
 /// The lists of nodes that clients use, as far as the queried nodes know.
@@ -49,10 +49,10 @@ pub struct NodeList {
     pub remaining: Duration,
     /// The queried nodes that know of it.
     pub registered_on: Vec<Arc<str>>,
-    /// The clients that use it: executable, host, process id. Without those of [`unlisted`](Registrations::unlisted) nodes.
+    /// The clients that use it: executable, host, process id. [`unlisted`](Registrations::unlisted) nodes contribute none.
     pub clients: Vec<Arc<str>>,
-    /// The guard window of each of these clients, in the same order. `None` if it does not tell: it is anonymous, or of version 0.2.0,
-    /// which ignores a window that the nodes store.
+    /// The guard window of each of these clients, in the same order. `None` for a client that is anonymous or of version 0.2.0. That
+    /// version ignores a window that the nodes store.
     pub windows: Vec<Option<Duration>>,
 }
 
@@ -69,7 +69,7 @@ struct Merged {
     remaining: Duration,
     registered_on: BTreeSet<Arc<str>>,
     clients: BTreeMap<Arc<str>, Option<Duration>>,
-    /// As the nodes know the list: in some, a client may have known fewer memories.
+    /// The list's views, as the nodes store them. Some may name fewer incarnations than others.
     views: Vec<View>,
 }
 
@@ -125,8 +125,8 @@ pub(crate) async fn registrations(
     found
 }
 
-/// Returns whether two lists have different nodes, by the views that know the most of them. A list that no node knows, but only
-/// clients, does not count.
+/// Returns whether two lists have different nodes, judged by the fullest view of each. A list that appears only in clients'
+/// descriptions does not count.
 fn differ(one: &[View], other: &[View]) -> bool {
     let fullest = |views: &[View]| views.iter().max_by_key(|view| view.known()).cloned();
     match (fullest(one), fullest(other)) {

@@ -26,7 +26,7 @@ impl ProbeKey {
         &self.0
     }
 
-    /// Encodes the write. A server that refuses locks refuses it for the same reason: no memory, no replicas, a full disk.
+    /// Encodes the write. A server that refuses locks refuses it for the same reason: out of memory, no replicas, a full disk.
     pub(crate) fn write(&self) -> BytesMut {
         resp::command(&["SET", &self.0, "x", "PX", LIFE])
     }

@@ -13,7 +13,7 @@ use crate::redis::wire::blocking::{on_a_thread, read_file};
 
 /// The longest password file, in megabytes.
 const LONGEST_FILE: u64 = 1;
-/// Credentials are not renewed more often, however short their validity.
+/// The shortest time between two renewals, however short the validity.
 pub(crate) const SHORTEST_PERIOD: Duration = Duration::from_secs(1);
 
 /// Returns after how long credentials with this validity are renewed.
@@ -94,7 +94,7 @@ type Answer = Result<Credentials, String>;
 #[derive(Clone)]
 pub struct CredentialsProvider {
     provide: Arc<dyn Fn() -> BoxFuture<'static, Answer> + Send + Sync>,
-    /// Lets all nodes and connections warn of an odd password once.
+    /// Limits the warning about an odd password to one, across nodes and connections.
     warning: Arc<Once>,
 }
 
@@ -118,10 +118,10 @@ impl CredentialsProvider {
         }
     }
 
-    /// Reads the password from a file for each connection. Line ends at its end are left out. A file that is empty, or longer than
+    /// Reads the password from a file for each connection. Trailing line breaks are removed. A file that is empty, or longer than
     /// 1 MB, is an error.
     ///
-    /// All else is a part of the password. A byte-order mark, quotes, blanks around it and further lines cause a warning in the log.
+    /// The rest is part of the password. A byte-order mark, quotes, blanks around it and further lines cause a warning in the log.
     pub fn file(path: impl Into<PathBuf>) -> Self {
         let path = path.into();
         CredentialsProvider::from_fn(move || {
@@ -169,7 +169,7 @@ impl CredentialsProvider {
     }
 }
 
-/// Says what an editor may have added to a password. It is not removed, because it may be meant.
+/// Says what an editor may have added to a password. The addition stays, because it may be intended.
 fn oddity(password: &str) -> Option<&'static str> {
     let is_within = |quote| password.starts_with(quote) && password.ends_with(quote);
     Some(match password {

@@ -96,13 +96,13 @@ impl NodeConfig {
         self
     }
 
-    /// Lets this node's grants and renewals count only once so many of its replicas have them
+    /// Lets this node's grants and renewals count only once `replicas` replicas have them
     /// ([`WAIT`](https://redis.io/docs/latest/commands/wait/)). For a single master with a fail-over. Off by default.
     ///
     /// A vote that is not acknowledged `within` this time (1 ms to an hour) is [`Fault::NotReplicated`]. Keep it below the node
     /// budget, which limits the whole answer and reports only a timeout.
     ///
-    /// It costs one more connection, a second round trip, and one to the replicas. The user needs the right `+wait`.
+    /// This costs a connection, a second round trip to the master, and one to its replicas. The user needs the right `+wait`.
     /// [The guarantees](crate::docs::guarantees#one-master-with-replicas) say what it buys.
     ///
     /// ```no_run
@@ -137,8 +137,8 @@ impl NodeConfig {
         }
     }
 
-    /// Gives this thread's connections for locks a stream from `dial`, which is told the host, instead of a TCP socket. Its nodes
-    /// offer no announcements. For simulations on runtimes with one thread; not covered by semantic versioning.
+    /// Replaces the TCP sockets of this thread's connections for locks by streams from `dial(host)`. These nodes offer no
+    /// announcements. For simulations on runtimes with one thread; not covered by semantic versioning.
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn simulate_on_this_thread<S>(dial: impl Fn(&str) -> S + 'static)
@@ -248,7 +248,7 @@ impl NodeConfig {
         Ok((config, valid_for))
     }
 
-    /// Does the same, but keeps the certificates.
+    /// As `current`, but does not reload the certificates.
     pub(crate) async fn with_current_credentials(&self) -> Result<(Config, Option<Duration>), Fault> {
         let mut config = self.config.clone();
         let mut valid_for = None;
@@ -278,7 +278,7 @@ impl fmt::Debug for NodeConfig {
 pub(crate) struct AddressBook {
     pub(crate) own: Vec<NodeConfig>,
     pub(crate) spare: Vec<NodeConfig>,
-    /// Whether any other address is reached like the first of the own nodes.
+    /// Whether an unknown address gets the credentials and settings of the first node in `own`.
     pub(crate) follows: bool,
 }
 

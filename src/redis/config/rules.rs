@@ -1,10 +1,10 @@
-//! A client's own settings for the rules M, and what follows from them on nodes that may store a guard window.
+//! A client's settings for the rules M, and how they combine with a guard window that the nodes store.
 
 use std::time::Duration;
 
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 
-/// A client with a longer window of its own takes its registration back at its end. The others share one for each list.
+/// With a longer window, a client registers alone and withdraws when it ends. Other clients share one registration per list.
 const LONGEST_SHARED: Duration = Duration::from_secs(300);
 
 /// The part that a client takes among the clients of the same nodes.
@@ -29,7 +29,7 @@ pub(crate) struct Rules {
     /// The guard window, and whether the user has set it.
     pub(crate) window: Duration,
     pub(crate) is_window_set: bool,
-    /// That window, or the manager's TTL if that is longer.
+    /// The longer of `window` and the manager's TTL.
     pub(crate) longest_ttl: Duration,
     pub(crate) is_guarded: bool,
     pub(crate) accepts_eviction: bool,
@@ -37,7 +37,7 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    /// Returns the longest time between two looks (P), on nodes that may store a window.
+    /// Returns the heartbeat period (P). A window that the nodes store takes precedence.
     pub(crate) fn heartbeat_period(&self, stored: Option<Window>) -> Duration {
         heartbeat_period(stored.map_or(self.window, |stored| stored.longest))
     }
@@ -47,7 +47,7 @@ impl Rules {
         stored.map_or(self.longest_ttl, |stored| stored.shortest)
     }
 
-    /// Returns the window by which the client leaves nodes out.
+    /// Returns the window that this client's restart guard uses.
     pub(crate) fn window(&self, stored: Option<Window>) -> Duration {
         match stored {
             Some(stored) if self.is_window_set => stored.longest.max(self.window),
@@ -56,7 +56,7 @@ impl Rules {
         }
     }
 
-    /// Returns the same, or `None` if the guard is off.
+    /// Returns `window`, or `None` if the guard is off.
     pub(crate) fn guard(&self, stored: Option<Window>) -> Option<Duration> {
         self.is_guarded.then(|| self.window(stored))
     }

@@ -12,7 +12,7 @@ pub(crate) struct Settings {
     pub(crate) prefix: Arc<str>,
     /// How long connecting and probing may take.
     pub(crate) timeout: Duration,
-    /// How long the first quorum may take, if that is longer.
+    /// How long the first quorum may take, if longer than `timeout`.
     pub(crate) connect_within: Duration,
     pub(crate) rules: Rules,
     pub(crate) client: LocalClient,

@@ -21,8 +21,8 @@ use crate::redis::link::Link;
 use crate::sys::mutex::lock;
 
 impl Heartbeat {
-    /// Registers the present list on all connected nodes, and decides whether their votes count. Returns whether other clients' lists
-    /// kept coming in between on a node, so that nothing was decided for it.
+    /// Registers the current list on all connected nodes, and decides whether their votes count. Returns whether a node was left
+    /// undecided, because other clients kept registering lists there.
     pub(super) async fn beat(&self, set: &Weak<NodeSet>) -> bool {
         let (started, roster) = (self.clock.now(), self.roster());
         let addresses = roster.nodes.iter().map(|node| node.address().clone());
@@ -60,12 +60,12 @@ impl Heartbeat {
             if let Some(set) = set.upgrade() {
                 set.learn_from(&Vec::from_iter(stored));
             }
-            // The next look begins at once, with the new nodes.
+            // The nodes have changed. The next heartbeat begins at once.
             if !Arc::ptr_eq(&roster, &self.roster()) {
                 lock(&self.membership).abandon(was_stopped);
                 return false;
             }
-            // A node that has not answered is left for the next look.
+            // A node that has not answered waits for the next heartbeat.
             asked.retain(|(number, _)| {
                 answers
                     .iter()
@@ -78,13 +78,13 @@ impl Heartbeat {
             let all_added = !is_window_new && answers.iter().all(|answer| added_or_full(&answer.registered));
             let waits = || !self.may_hold() && lock(&self.membership).is_newcomer(&view, &answers);
             act = match in_conflict {
-                // Clients that look at this node later must know that a lease may be held.
+                // Clients that come later must know that a lease may be held.
                 true if self.may_hold() && act != Act::Keep => Act::Keep,
                 false if !all_added && registers && !waits() => Act::Add,
                 _ => break,
             };
         }
-        // First, because a client may end as soon as it knows that the guard has begun.
+        // Write the set records first: a client may exit as soon as it learns that the guard has begun.
         self.keep_set_records(&roster, &links, &view, &mut answers).await;
         let decisions = lock(&self.membership).decide(started, self.clock.now(), &view, &connected, &answers);
         let was_overtaken = decisions.len() < answers.len();
@@ -131,7 +131,7 @@ impl Heartbeat {
         is_new
     }
 
-    /// Writes the set records that have changed. After a failure, the next look tries again.
+    /// Writes the set records that have changed. After a failure, the next heartbeat tries again.
     async fn keep_set_records(
         &self,
         roster: &Roster,
@@ -179,7 +179,7 @@ impl Heartbeat {
         }
     }
 
-    /// Installs the view on a node that has missed it, or has lost it (N5). After a failure, the next look tries again.
+    /// Installs the view on a node that has missed it, or has lost it (N5). After a failure, the next heartbeat tries again.
     async fn install(&self, view: &Arc<AgreedView>, node: &Participant, answer: &HeartbeatAnswer) {
         let expected = answer.registered.acceptor.clone();
         let Some(new) = Acceptor::decode(&expected).and_then(|acceptor| acceptor.install(view)) else {
@@ -253,7 +253,7 @@ impl Heartbeat {
             return None;
         }
         let incarnation = link.incarnation().id;
-        // An operator may shorten a registration of the client's own, and a stored window any.
+        // An operator may shorten an unshared registration. A stored window may shorten any registration.
         let stored = registered
             .node
             .set_record

@@ -35,7 +35,7 @@ use register::{Act, Registrar, Registration, date_back};
 /// How long the first registration waits for other nodes after the first one has connected.
 const GATHER: Duration = Duration::from_millis(100);
 const SHORTEST_ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
-/// Most times that lists are judged in one look. Another client may register one meanwhile.
+/// Most times that lists are judged in one heartbeat. Another client may register one meanwhile.
 const MOST_TRIES: u32 = 4;
 
 /// The nodes of one set, and the registration of this client on them.
@@ -49,7 +49,7 @@ pub(super) struct Heartbeat {
     /// Cancelled once the manager takes no new locks.
     closed: CancellationToken,
     changed: Notify,
-    /// Held during a look, so that none registers behind the client's leave.
+    /// Held during a heartbeat, so that none registers the client again after `leave`.
     beating: tokio::sync::Mutex<()>,
     membership: Mutex<Membership>,
 }
@@ -108,7 +108,7 @@ impl Heartbeat {
         lock(&self.roster).clone()
     }
 
-    /// Starts a look at once: a node was connected, or an attempt to connect failed.
+    /// Starts a heartbeat at once: a node was connected, or an attempt to connect failed.
     pub(super) fn changed(&self) {
         self.changed.notify_one();
     }
@@ -130,7 +130,7 @@ impl Heartbeat {
         self.rules.registers_alone(self.stored()) && !self.clock.may_have_leases()
     }
 
-    /// Takes that registration back. Where that fails, it ends by itself.
+    /// Withdraws the client's own registration. Where that fails, it expires.
     pub(super) async fn leave(self: Arc<Self>) {
         let (_beating, roster) = (self.beating.lock().await, self.roster());
         let left = |node: &'_ Participant| {
@@ -150,7 +150,7 @@ impl Heartbeat {
             .await
     }
 
-    /// Dates a node's records back, so that it has been in this client's list for ever.
+    /// Backdates a node's records, as if it had always been in this client's list.
     pub(super) async fn declare_new(self: Arc<Self>, node: Participant) -> Result<(), Fault> {
         let known = |node: &Participant| (node.pipeline.incarnation(), node.address().clone());
         let view = View::new(self.roster().nodes.iter().map(known));
@@ -184,7 +184,7 @@ impl Heartbeat {
         })
     }
 
-    /// Looks again and again, until dropped.
+    /// Runs heartbeats until dropped.
     pub(super) async fn keep(self: Arc<Self>, set: Weak<NodeSet>) {
         self.gather().await;
         let mut jumps = self.clock.jumps().count();
@@ -197,12 +197,12 @@ impl Heartbeat {
             drop(beating);
             let measure = |node: &Participant| node.pipeline.measure(self.rules.guard(self.stored()));
             self.roster().nodes.iter().for_each(measure);
-            // Two to four times in a period, so that one look may fail or take long.
+            // Two to four times in a period, so that one heartbeat may fail or take long.
             let mut pause = self.period().mul_f64(0.25 + fastrand::f64() / 4.0);
             if was_overtaken {
                 pause = pause.min(started.elapsed() + Duration::from_millis(fastrand::u64(50..250)));
             }
-            // A new list gives locks only after another look.
+            // A new list gives locks only after another heartbeat.
             let settling = lock(&self.membership).settles_in(self.clock.now());
             let settling = settling.filter(|left| !left.is_zero());
             let pause = settling.map_or(pause, |left| {
@@ -210,7 +210,7 @@ impl Heartbeat {
             });
             tokio::select! {
                 () = self.changed.notified() => {}
-                // The machine was suspended, so the last look is older than the timers show.
+                // The machine was suspended, so the last heartbeat is older than the timers show.
                 count = self.clock.jumps().after(jumps) => jumps = count,
                 () = sleep_until(started + pause) => {}
             }
@@ -263,7 +263,7 @@ impl Heartbeat {
         }
     }
 
-    /// Returns how long a node may take to answer. After that, it is left for the next look.
+    /// Returns how long a node may take to answer. A slower node waits for the next heartbeat.
     fn answer_timeout(&self) -> Duration {
         SHORTEST_ANSWER_TIMEOUT.max(self.period() / 4)
     }

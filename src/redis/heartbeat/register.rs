@@ -1,4 +1,4 @@
-//! One look at one node: registers this client's list of nodes, reads the other lists, and keeps the set record (M4, M8).
+//! A heartbeat on one node: registers this client's list of nodes, reads the other lists, and keeps the set record (M4, M8).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(crate) struct Registration {
     pub(crate) act: Act,
     /// How long the list counts as in use.
     pub(crate) lifetime: Duration,
-    /// How long this client may take locks without another look.
+    /// How long this client may take locks without another heartbeat.
     pub(crate) fresh: Duration,
     /// This client's list, in its written form.
     pub(crate) view: String,
@@ -32,7 +32,7 @@ pub(crate) struct Registration {
     pub(crate) compatible: Vec<String>,
     /// Whether the client may take the registration back.
     pub(crate) is_own: bool,
-    /// The guard window by which the client goes.
+    /// The guard window that the client uses.
     pub(crate) window: Duration,
     /// How many locks this client holds.
     pub(crate) locks: usize,
@@ -65,7 +65,7 @@ pub(crate) struct Other {
     pub(crate) text: String,
     pub(crate) view: View,
     pub(crate) remaining: Duration,
-    /// How long clients may take locks under the list without another look.
+    /// How long clients may take locks under the list without another heartbeat.
     pub(crate) fresh: Duration,
     pub(crate) user: String,
 }
@@ -75,7 +75,7 @@ pub(crate) struct Registrar {
     id: ClientId,
     views_key: String,
     set_key: String,
-    /// The key of this client's description, and the description. `None` if it does not tell who it is.
+    /// The key of this client's description, and the description. `None` if the client is anonymous.
     client_key: String,
     client: Option<ClientInfo>,
 }
@@ -92,7 +92,7 @@ impl Registrar {
         }
     }
 
-    /// Sends the request to the link's node. Fails if the node has another memory than the link.
+    /// Sends the request to the link's node. Fails if the node has another incarnation than the link.
     pub(crate) async fn register(
         &self,
         pipeline: &Pipeline,
@@ -138,7 +138,7 @@ impl Registrar {
         let registered = self.read(answer, link.incarnation(), &info)?;
         match Acceptor::decode(&registered.acceptor) {
             Some(_) => Ok(registered),
-            // It may tell of a change of the set.
+            // The unreadable state may describe a change of the set.
             None => Err(unknown_format(&link.target().record_key)),
         }
     }
@@ -148,7 +148,7 @@ impl Registrar {
         shorten(pipeline, &self.prefix, Duration::ZERO, Some(self.id)).await
     }
 
-    /// Replaces the set record that a look over this link has read. Returns `false` if another client was faster.
+    /// Replaces the set record that a heartbeat over this link has read. Returns `false` if another client was faster.
     pub(crate) async fn swap(
         &self,
         pipeline: &Pipeline,
@@ -235,7 +235,7 @@ pub(crate) async fn shorten(
         .map(drop)
 }
 
-/// Gives the record of the present connection a beginning so long ago that no guard counts from it, and has the node probed again.
+/// Backdates the connected node's record, so that no guard applies to it. The node is then probed again.
 pub(crate) async fn date_back(pipeline: &Pipeline, prefix: &str) -> Result<(), Fault> {
     let link = pipeline.connected()?;
     let args = [
@@ -253,7 +253,7 @@ pub(crate) async fn date_back(pipeline: &Pipeline, prefix: &str) -> Result<(), F
 
 /// Reads a client's description. `None` if there is none.
 pub(crate) async fn client_info(pipeline: &Pipeline, key: &str) -> Result<Option<ClientInfo>, Fault> {
-    // When it was registered, the description, its list of nodes.
+    // The value has the time of registration, the description, and the list of nodes.
     let registered = pipeline.ask_one(resp::command(&["GET", key])).await?;
     let word = registered.as_str().and_then(|text| text.split(' ').nth(1));
     Ok(word.and_then(client_info::decode))

@@ -32,9 +32,9 @@ pub(crate) struct Endpoint {
     pub(crate) rules: Rules,
     /// The guard window that the nodes store.
     pub(crate) window: watch::Receiver<Option<Window>>,
-    /// The memory in this node's record, if its data or its clock was put back. The node then gets a new memory.
+    /// The incarnation whose data or clock was put back, if any. The next probe replaces it.
     pub(crate) rejected_incarnation: Arc<Mutex<Option<IncarnationId>>>,
-    /// The memory that this client used last at the address, and its last look at it, in microseconds of our clock.
+    /// The incarnation last used at this address, and when it was last seen, in microseconds of our clock.
     pub(crate) last_used: Mutex<Option<(IncarnationId, i64)>>,
     /// The name of the connections, in the server's list of clients.
     pub(crate) client_name: Arc<str>,
@@ -43,19 +43,19 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Returns the longest time between two looks of a client at addresses and records (P in the design).
+    /// Returns the heartbeat period (P).
     pub(crate) fn heartbeat_period(&self) -> Duration {
         self.rules.heartbeat_period(*self.window.borrow())
     }
 
-    /// Records that this client has just looked at the memory.
+    /// Records that this client has just seen the incarnation.
     pub(crate) fn record_use(&self, incarnation: IncarnationId) {
         *lock(&self.last_used) = Some((incarnation, self.time.now()));
     }
 
-    /// Returns whether the record of `memory` is older, by more than a look period, than the last look at the memory used before
-    /// it. Then the address has led back to an earlier server. The guard of its memory began too early: the other server has
-    /// granted locks since. `age` and `now` are in microseconds.
+    /// Returns whether the address has led back to an earlier server: `incarnation` began over a heartbeat period before this client
+    /// last saw another one here. Its guard began too early, because the other server has granted locks since. `age` and `now` are in
+    /// microseconds.
     pub(crate) fn is_outdated(&self, incarnation: IncarnationId, age: i64, now: i64) -> bool {
         let period = i64::try_from(self.heartbeat_period().as_micros()).unwrap_or(i64::MAX);
         let last = *lock(&self.last_used);
@@ -69,7 +69,7 @@ impl Endpoint {
         self.run_ids.remove(self.number);
     }
 
-    /// Returns whether this is asked for the first time.
+    /// Returns `true` the first time that it gets this `what`.
     pub(crate) fn is_news(&self, what: String) -> bool {
         lock(&self.warned).insert(what)
     }

@@ -1,4 +1,4 @@
-//! Finds out which memory a server is, and gives it a record if its memory begins now (M1).
+//! Identifies a server's incarnation, and writes a record for a new one (M1).
 
 use super::endpoint::Endpoint;
 use crate::node::{Fault, Unfit};

@@ -63,8 +63,8 @@ pub(super) struct Opened {
 impl Link {
     /// Connects and probes (R1). Dropping the future closes what it had opened.
     ///
-    /// If the server is still that of a link which was `closed` a moment ago, the rest of the probe is left out. So a client gets through
-    /// where connections live for milliseconds.
+    /// `closed` is a link that ended a moment ago. If the server is unchanged, the probe ends after `INFO`. So a client gets through
+    /// even where connections live for milliseconds.
     pub(super) async fn open(endpoint: &Endpoint, closed: Option<Arc<Link>>) -> Result<Opened, Fault> {
         let opening = async {
             let route = Route::find(&endpoint.node, &endpoint.addresses).await?;
@@ -102,7 +102,7 @@ impl Link {
         })
     }
 
-    /// Returns this link for a new connection. `None` if the server may have changed. Each request checks the record (M1).
+    /// Copies this link for a new connection. `None` if the server may have changed. Each request checks the record (M1).
     fn again(&self, peer: Option<SocketAddr>, info: &Info) -> Option<Link> {
         let is_same = !self.changed.is_cancelled() && probe::is_still(info, &self.process);
         is_same.then(|| Link {
@@ -119,7 +119,7 @@ impl Link {
         })
     }
 
-    /// Probes a server that has just been connected to: whether it may vote, and which memory it is (R1, R2).
+    /// Probes a server that has just been connected to: whether it may vote, and which incarnation it has (R1, R2).
     async fn probe(
         setup: &mut Setup,
         info: &Info,
@@ -146,7 +146,7 @@ impl Link {
         let may_publish = matches!(published, Some(Ok(_)));
         let cannot_publish = (!may_publish).then(|| settings::cannot_publish(&endpoint.prefix));
         let eviction = settings::eviction(info);
-        // The guard makes up for the other findings, so a job that runs every minute need not be told of them.
+        // The restart guard covers the other findings. They are not logged, because a job may run every minute.
         let marks_at_risk = eviction.as_ref().filter(|_| settings::may_evict_marks(info));
         let logged = Vec::from_iter(
             marks_at_risk
@@ -183,7 +183,7 @@ impl Link {
         Ok(link)
     }
 
-    /// Makes this server the node's, in place of that of `before`. Fails if another node of the set has the same server.
+    /// Assigns this server to the node, replacing the server of `before`. Fails if another node of the set has the same server.
     pub(super) fn adopt(&self, endpoint: &Endpoint, before: Option<&Link>) -> Result<(), Fault> {
         let entered = endpoint.run_ids.enter(
             endpoint.number,
@@ -216,7 +216,7 @@ impl Link {
         &self.warnings
     }
 
-    /// Returns the record of the memory that the connection leads to.
+    /// Returns the record of the incarnation that the connection leads to.
     pub(super) fn incarnation(&self) -> &Record {
         &self.target.record
     }
@@ -267,7 +267,7 @@ impl Link {
         reply
     }
 
-    /// Has the server probed again if the fault shows that its role, its rights or its memory have changed (R1, M1).
+    /// Has the server probed again if the fault shows that its role, its rights or its incarnation have changed (R1, M1).
     pub(super) fn reprobe_if_changed(&self, fault: Option<&Fault>) {
         if matches!(
             fault,
@@ -297,7 +297,7 @@ impl Link {
         &self.target
     }
 
-    /// Rejects the memory in the server's record: its data or its clock was put back. The next probe gives it a new memory.
+    /// Rejects the server's incarnation, because its data or its clock was put back. The next probe starts a new one.
     pub(super) fn reject_incarnation(&self) {
         *lock(&self.rejected_incarnation) = Some(self.incarnation().id);
         self.changed.cancel();
@@ -319,7 +319,7 @@ fn may_have_changed() -> Fault {
     fault::disconnected("the server may have changed, so it is probed again".into())
 }
 
-/// Limits all of an opening: also name servers and providers of credentials may be slow.
+/// Limits the whole opening, because name servers and credentials providers may be slow, too.
 async fn in_time<T>(
     endpoint: &Endpoint,
     opening: impl Future<Output = Result<T, Fault>>,

@@ -40,13 +40,13 @@ impl ServerTime {
         self.micros(self.clock.now())
     }
 
-    /// Returns our time at a moment that has just passed, see [`Clock::roughly`]. If it is too early, an interval is too wide, or
-    /// a request is refused as late.
+    /// Converts a recent instant to our time, see [`Clock::roughly`]. The result may be too early, which widens an interval or gets a
+    /// request refused as late.
     pub(crate) fn at(&self, now: Instant) -> i64 {
         self.micros(self.moment(now))
     }
 
-    /// Returns a moment that has just passed, as exact as [`at`](Self::at).
+    /// Converts a recent instant to a moment, as exactly as [`at`](Self::at).
     pub(crate) fn moment(&self, now: Instant) -> Moment {
         self.clock.roughly(now)
     }

@@ -34,7 +34,7 @@ pub(crate) struct RedisConnector {
     connected: Mutex<Vec<Arc<RedisNode>>>,
     /// How many nodes were made so far.
     made: AtomicUsize,
-    /// Ends the looks. The guard cancels it.
+    /// Ends the heartbeats when the connector is dropped.
     stop: (CancellationToken, DropGuard),
 }
 
@@ -60,7 +60,7 @@ impl RedisConnector {
         }
     }
 
-    /// Starts to look at the connected nodes (M3). Views that they have installed go to `set`.
+    /// Starts the heartbeats (M3). Views that the nodes have installed go to `set`.
     pub(crate) fn start_heartbeats(&self, set: Weak<NodeSet>) {
         let heartbeats = self.heartbeat.clone().keep(set);
         self.runtime
@@ -97,7 +97,7 @@ impl RedisConnector {
 impl Connector for RedisConnector {
     fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Node>> {
         let mut connected = lock(&self.connected);
-        // First, because the view may have the same server under another address.
+        // Retire first: the view may have the same server under another address.
         let leaving = connected.iter().filter(|node| !addresses.contains(node.name()));
         leaving.for_each(|node| node.retire());
         let node_at = |address: &Arc<str>| {

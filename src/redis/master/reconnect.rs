@@ -21,7 +21,7 @@ use crate::redis::wire::socket::authentication;
 const FASTEST: Duration = Duration::from_millis(5);
 /// Longest pause between attempts to connect to a node that cannot be connected to.
 const SLOWEST: Duration = Duration::from_millis(500);
-/// Longest pause for a node that passes the probe and then closes the connection: it could have given locks meanwhile.
+/// Longest pause for a node that passes the probe and then closes the connection. Short, because it can still give locks.
 const SLOWEST_DROPPED: Duration = Duration::from_millis(20);
 /// A node that closes connections may close one during its probe. After this many attempts, it is not expected back in a moment.
 const RETURNS_WITHIN: u32 = 3;
@@ -29,8 +29,8 @@ const RETURNS_WITHIN: u32 = 3;
 const HUNG_FASTEST: Duration = Duration::from_millis(250);
 /// Longest pause for such a node.
 const HUNG_SLOWEST: Duration = Duration::from_secs(2);
-/// How long a doubted connection may stay silent while another one is opened beside it (T4). After that, the node is out of reach
-/// until the other one is open.
+/// How long a suspect connection may stay silent while a second one is opened (T4). After that, the node is out of reach until the
+/// second is open.
 const GRACE: Duration = Duration::from_millis(500);
 
 type Opening<'a> = Pin<Box<dyn Future<Output = Result<Opened, Fault>> + Send + 'a>>;
@@ -61,7 +61,7 @@ pub(crate) async fn keep_connected(
         closed = pipeline.link().or(closed).filter(|_| is_returning);
         pipeline.set_returning(is_returning);
         pipeline.down(&fault);
-        // The loss is announced once: each announcement makes the client look at all nodes.
+        // Report the loss only once: each report starts a heartbeat on all nodes.
         if !is_returning && !std::mem::replace(&mut is_announced, true) {
             heartbeat.changed();
         }
@@ -151,8 +151,8 @@ async fn serve<'a>(
     }
 }
 
-/// Opens another connection whenever the one in use is silent for too long (T4). Returns the other one, if it is open before the
-/// one in use has answered. If neither happens within the grace, returns the connection that is still being opened.
+/// Opens a second connection whenever the one in use is suspect (T4). Returns the second if it opens before the first answers. If
+/// neither happens within `GRACE`, fails with the opening, if one is under way.
 async fn replacement<'a>(
     endpoint: &'a Endpoint,
     pipeline: &Pipeline,
@@ -278,7 +278,7 @@ enum End {
 struct Breaker {
     /// Attempts in a row that did not pass the probe.
     failures: u32,
-    /// Connections that were of no use, since the last one that was.
+    /// `Dropped` connections since the last `Served` one.
     drops: u32,
     hangs: u32,
     was_up: bool,

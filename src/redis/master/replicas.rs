@@ -63,7 +63,7 @@ impl Replicas {
             return Ok(reply);
         }
         let (outcome, acknowledged) = oneshot::channel();
-        // Without a connection or a task, the sender is dropped.
+        // Without a link or a worker, `outcome` is dropped, and the vote fails.
         drop(link.map(|link| self.0.send(PendingVote { link, outcome })));
         let acknowledged = acknowledged
             .await

@@ -9,24 +9,24 @@ use crate::sys::clock::Moment;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Admission {
-    /// Whether the nodes know that this client uses this memory.
+    /// Whether the nodes know that this client uses this incarnation.
     pub(crate) registered: bool,
-    /// Until when the last look is fresh. Other clients rely on this: no vote counts after it.
+    /// Until when the last heartbeat is fresh. Other clients rely on this: no vote counts after it.
     pub(crate) fresh_until: Option<Moment>,
     pub(crate) conflict: Option<Arc<ListConflict>>,
-    /// Set if the last look has met data of an unknown format. It may tell of another list.
+    /// Set if the last heartbeat found data of an unknown format, which may describe another list.
     pub(crate) unreadable: Option<Fault>,
     pub(crate) guard: Guard,
     /// Until when the list waits for its first use, because not all nodes have answered (M8).
     pub(crate) settles_at: Option<Moment>,
-    /// Until when a lease may live that another client holds on the memory that was here before.
+    /// Until when another client's lease on the previous incarnation may live.
     pub(crate) replaced_until: Option<Moment>,
-    /// Until when another client may take locks on the memory that was here before.
+    /// Until when another client may take locks on the previous incarnation.
     pub(crate) in_use_until: Option<Moment>,
 }
 
 impl Admission {
-    /// Returns the admission of a memory on which this client is not registered.
+    /// Returns the admission of an incarnation on which this client is not registered.
     pub(crate) fn pending() -> Admission {
         Admission {
             registered: false,
@@ -78,7 +78,7 @@ impl Admission {
         self.unreadable.clone().unwrap_or(Fault::Unregistered)
     }
 
-    /// Returns whether votes do not count only because the last look was too long ago.
+    /// Returns whether a stale heartbeat is the only reason why votes do not count.
     pub(crate) fn is_overdue(&self, now: Moment) -> bool {
         self.registered && self.unreadable.is_none() && self.is_stale(now)
     }
@@ -87,7 +87,7 @@ impl Admission {
         left(self.fresh_until, now).is_none()
     }
 
-    /// Returns the time limit of a request: `budget`, and if it needs a vote, no longer than the last look is fresh.
+    /// Returns a request's time limit: `budget`, but a vote must come while the last heartbeat is fresh.
     pub(crate) fn limit(&self, action: &Action, budget: Duration, now: Moment) -> Duration {
         let needs_vote = matches!(
             action,
@@ -99,7 +99,7 @@ impl Admission {
         }
     }
 
-    /// Returns whether votes that were given before do not count any more.
+    /// Returns whether this admission voids the votes given under `before`.
     pub(crate) fn is_worse_than(&self, before: &Admission, now: Moment) -> bool {
         let objects = |admission: &Admission| {
             (

@@ -17,7 +17,7 @@ impl Drop for Batch<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state();
         state.open_batches -= 1;
-        // Also while another thread has a batch open: batches that overlap must not hold the pipeline up for ever.
+        // Send even if another thread has a batch open: overlapping batches must not stall the pipeline for ever.
         while state.has_room() && !state.queue.is_empty() {
             self.0.send_next(&mut state);
         }

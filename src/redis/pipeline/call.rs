@@ -11,10 +11,10 @@ use crate::redis::link::Link;
 use crate::redis::scripts::lock::Item;
 use crate::redis::wire::resp::Value;
 
-/// A connection is doubted after half a budget of silence: another one can still answer in time (T4). This is the shortest such
-/// time, however short the budget.
+/// The shortest silence that makes a connection suspect. Normally that takes half a budget, so that another connection can still
+/// answer in time (T4).
 const SHORTEST_SILENCE: Duration = Duration::from_millis(50);
-/// The longest such time, however long the budget: a second connection costs little, and a lease cannot wait.
+/// The longest silence before that: a second connection costs little, and a lease cannot wait.
 const LONGEST_SILENCE: Duration = Duration::from_millis(500);
 
 /// A request, and where its reply goes.
@@ -37,7 +37,7 @@ impl PendingRequest {
 
     pub(crate) fn answer(self, reply: Result<Reply, Fault>) {
         let reply = match (reply, self.objection) {
-            // It had no time, because votes do not count now. The objection tells whether it is worth asking again.
+            // A stale heartbeat cuts the budget to zero. Report the objection, which tells whether a retry can help.
             (Ok(Reply::Extended) | Err(Fault::TooLate), Some(fault)) => Err(fault),
             (reply, _) => reply,
         };
@@ -54,7 +54,7 @@ impl PendingRequest {
 
 pub(crate) struct InFlight {
     pub(crate) sent: Instant,
-    /// The connection is doubted after this long a silence (T4).
+    /// A silence of this length makes the connection suspect (T4).
     pub(crate) suspect_after: Duration,
     pub(crate) sent_as: Sent,
 }
@@ -123,7 +123,7 @@ impl Call {
     /// Answers the requests. Returns those to be sent again over the same connection: they were not executed, or may be executed
     /// twice. Each batch comes with whether it carries the script's text.
     ///
-    /// Fails if the reply does not fit the call. It may answer another one, and then every later reply does, too.
+    /// Fails if the reply does not fit the call. It may belong to another call, and then all later replies are mismatched, too.
     pub(crate) fn finish(self, link: &Link, reply: Value) -> Result<Vec<(bool, Vec<PendingRequest>)>, Fault> {
         let replies = link
             .examine(reply)
@@ -134,7 +134,7 @@ impl Call {
         match replies {
             // The server does not know the script, so it executed nothing: send again with the text (A8).
             Err(Fault::NoScript) if !by_text => return Ok(vec![(true, requests)]),
-            // The server refuses the whole call if the user may not touch one key. Each request may be executed twice (A7).
+            // The server refuses the whole call if the user may not touch one key. Resend one by one: running twice is safe (A7).
             Err(Fault::NoPermission { .. } | Fault::Server { .. }) if requests.len() > 1 => {
                 return Ok(requests
                     .into_iter()

@@ -1,7 +1,7 @@
 //! The pipeline: one queue and one connection per node (T1). Requests that wait together go out in one call (T2).
 //!
-//! `state.rs` has the queue, `call.rs` one call in flight, `batch.rs` the requests of one caller. `admission.rs` holds a request
-//! back if the node's vote would not count.
+//! `state.rs` has the queue, `call.rs` one call in flight, `batch.rs` the requests of one caller. `admission.rs` decides whether the
+//! node's vote counts.
 
 pub(crate) mod admission;
 mod batch;
@@ -134,7 +134,7 @@ impl Pipeline {
         Ok(replies)
     }
 
-    /// Sends one such command over the connection in use, and waits for its reply.
+    /// As `ask`, for one command over the connection in use.
     pub(super) async fn ask_one(&self, command: BytesMut) -> Result<Value, Fault> {
         let mut replies = self.ask(&self.connected()?, &[command]).await?;
         replies.pop().ok_or_else(ended)
@@ -261,13 +261,13 @@ impl Pipeline {
     /// follow (A6).
     fn send_again(&self, link: &Arc<Link>, again: Vec<(bool, Vec<PendingRequest>)>) {
         for (by_text, mut requests) in again {
-            // Lock before looking: a release that is sent from now on is behind this request.
+            // Lock before the check, so that any later release goes out behind this request.
             let mut state = self.state();
             requests.retain(|request| !request.is_abandoned());
             if requests.is_empty() {
                 continue;
             }
-            // Another connection may lead to another memory, which is not admitted.
+            // Another connection may lead to another incarnation, which is not admitted.
             if !state.is_current(link) {
                 let fault = state.down.clone();
                 drop(state);
@@ -308,8 +308,8 @@ impl Pipeline {
         let _ = changes.wait_for(|now| *now == suspect).await;
     }
 
-    /// Takes a new connection, perhaps in place of another one. Requests in flight on the other one fail. The node counts as up
-    /// once its memory is admitted; at once, if it was admitted before. Returns whether its votes count without a look.
+    /// Takes a new connection. Requests in flight on the old one fail. The node is up once its incarnation is admitted, which it may
+    /// be already. Returns whether its votes count without another heartbeat.
     pub(super) fn up(&self, link: Arc<Link>, writer: Writer) -> bool {
         let id = link.incarnation().id;
         let warnings = link.warnings().to_vec();
@@ -345,7 +345,7 @@ impl Pipeline {
         is_known && !self.is_overdue()
     }
 
-    /// Sets which votes of the node count, if the connection still leads to the memory `id`.
+    /// Sets which votes of the node count, if the connection still leads to the incarnation `id`.
     pub(super) fn admit(&self, id: IncarnationId, admission: Admission) {
         let warnings = {
             let mut state = self.state();
@@ -362,7 +362,7 @@ impl Pipeline {
         self.set_status(NodeState::Up { warnings });
     }
 
-    /// Records that this client could not register on the node, which is then down unless its memory was admitted before.
+    /// Records that this client could not register on the node. The node is then down, unless its incarnation is already admitted.
     pub(super) fn not_admitted(&self, fault: &Fault) {
         if matches!(fault, Fault::UnknownFormat { .. }) {
             self.state().admission.unreadable = Some(fault.clone());
@@ -378,7 +378,7 @@ impl Pipeline {
         self.state().is_returning = is_returning;
     }
 
-    /// Fails if the last look has met data of an unknown format. It may say that locks are held on other nodes.
+    /// Fails if the last heartbeat found data of an unknown format. That data may say that locks are held on other nodes.
     pub(super) fn check_readable(&self) -> Result<(), Fault> {
         self.state().admission.unreadable.clone().map_or(Ok(()), Err)
     }
@@ -398,7 +398,7 @@ impl Pipeline {
         state.link().cloned().ok_or_else(|| state.down.clone())
     }
 
-    /// Returns the memory that the last connection led to.
+    /// Returns the incarnation that the last connection led to.
     pub(super) fn incarnation(&self) -> Option<IncarnationId> {
         self.state().incarnation
     }
@@ -446,7 +446,7 @@ impl Pipeline {
         state.or_too_early(refused, guard)
     }
 
-    /// Returns whether the node's votes do not count until this client has connected and looked, again or for the first time.
+    /// Returns whether the node's votes await a connection or a fresh heartbeat.
     pub(super) fn is_overdue(&self) -> bool {
         if *self.status.borrow() == NodeState::Connecting {
             return true;
@@ -468,7 +468,7 @@ impl Pipeline {
         self.status.send_replace(state);
     }
 
-    /// Measures what was found out about the node.
+    /// Records the node's state in the metrics.
     pub(super) fn measure(&self, guard: Option<Duration>) {
         let left_out = self.left_out(guard);
         let gives_locks = left_out.is_none() && matches!(*self.status.borrow(), NodeState::Up { .. });

@@ -27,7 +27,7 @@ pub(super) struct State {
     pub(super) admission: Admission,
     /// Whether a good connection was closed, and the next one has neither failed nor been admitted.
     pub(super) is_returning: bool,
-    /// The memory that the last connection led to.
+    /// The incarnation that the last connection led to.
     pub(super) incarnation: Option<IncarnationId>,
     pub(super) queue: VecDeque<PendingRequest>,
     pub(super) prune_at: usize,
@@ -72,7 +72,8 @@ impl State {
         self.up.as_ref().map(|(link, _)| link)
     }
 
-    /// Returns the objection to a lock, or else the guard's. A client need not be registered during the guard, so that says more.
+    /// Returns the objection to a lock, or the restart guard's. The guard's replaces `Unregistered` and `Unsettled`: a client need not
+    /// be registered during the guard.
     pub(super) fn or_too_early(&self, objection: Option<Fault>, own: Option<Duration>) -> Option<Fault> {
         let too_early = || self.link()?.too_early(&self.admission.guard, own);
         match objection {
@@ -122,7 +123,7 @@ impl State {
         self.in_flight.push_back(pending);
     }
 
-    /// Returns when the connection is doubted if no reply comes before (T4). `None` if nothing is in flight.
+    /// Returns when the connection becomes suspect unless a reply comes (T4). `None` if nothing is in flight.
     pub(super) fn suspect_from(&self) -> Option<Instant> {
         let due = |pending: &InFlight| self.heard.max(pending.sent) + pending.suspect_after;
         self.in_flight.iter().map(due).min()

@@ -1,6 +1,6 @@
-//! Checks from a server's `INFO` whether it may vote (R1). Pure: the link asks, and this folder judges.
+//! Checks from a server's `INFO` whether it may vote (R1). No I/O: `link/` sends the commands.
 //!
-//! `info.rs` reads the answer. `settings.rs` finds settings with which a server may vote but should not run, as a `finding.rs`.
+//! `info.rs` parses the answer. `settings.rs` finds settings that are allowed but risky. `finding.rs` describes such a problem.
 
 pub(crate) mod finding;
 pub(crate) mod info;
@@ -43,7 +43,7 @@ pub(super) fn process(info: &Info) -> Result<Process, Unfit> {
     }
     let run_id = need("run_id")?;
     let former_master = former_master(info);
-    // They become parts of the record, which is split at spaces.
+    // Both ids go into the record, which is split at spaces.
     if !is_id(run_id) || !former_master.as_deref().is_none_or(is_id) {
         return Err(Unfit::Unreadable {
             detail: "its run_id or master_replid2 is not an id".into(),
@@ -60,14 +60,14 @@ fn is_id(text: &str) -> bool {
     (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
-/// Returns the history that a promoted server has from its former master. `None` if there is none, which is written as zeros.
+/// Returns the replication id of a promoted server's former master. `None` if there is none, which `INFO` shows as zeros.
 fn former_master(info: &Info) -> Option<Arc<str>> {
     let history = info.text("master_replid2")?;
     history.bytes().any(|digit| digit != b'0').then(|| history.into())
 }
 
-/// Returns whether `INFO` shows this process, as a master that has taken over no other server's data since. A proxy may keep a
-/// connection while the server behind it changes.
+/// Returns whether `INFO` shows the same process, still a master, and with no data from another server since the probe. A proxy may
+/// keep a connection while the server behind it changes.
 pub(super) fn is_still(info: &Info, process: &Process) -> bool {
     let former = former_master(info);
     let has_same_data = former.is_none() || former == process.former_master;
@@ -92,7 +92,7 @@ struct Entry {
 }
 
 impl RunIds {
-    /// Refuses a server that another node than number `node` leads to already.
+    /// Refuses a server that already belongs to a node other than `node`.
     pub(super) fn check(&self, node: usize, run_id: &Arc<str>) -> Result<(), Unfit> {
         refuse_twice(&lock(&self.0), node, run_id)
     }
@@ -123,8 +123,8 @@ impl RunIds {
         lock(&self.0).remove(&node);
     }
 
-    /// Returns whether another server, that of another node, has this memory. Then this node has a copy, or the other one has changed
-    /// since its probe. The same server under two names is no copy: it is refused, and keeps its memory.
+    /// Returns whether another node's server has this incarnation. Then this node is a copy, or the other has changed since its probe.
+    /// One server under two names is no copy: it is refused, and keeps its incarnation.
     pub(super) fn is_taken(&self, node: usize, run_id: &Arc<str>, incarnation: IncarnationId) -> bool {
         let entries = lock(&self.0);
         let mut others = entries.iter().filter(|(number, _)| **number != node);

@@ -1,4 +1,4 @@
-//! Settings with which a server may vote, but should not run. Each connection finds them (R1).
+//! Server settings that are allowed but risky. Each probe checks them (R1).
 
 use super::finding::Finding;
 use super::info::Info;
@@ -8,7 +8,7 @@ use crate::protocol::set::incarnation::Durability;
 ///
 /// `fsync` has the settings with `appendfsync` in their name. It is empty if the server does not show them.
 pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability, Option<Finding>) {
-    // A server that starts with `appendonly yes` and has no such file ignores its snapshot.
+    // A server that starts with `appendonly yes` but has no AOF ignores its snapshot.
     const SWITCH_ON: &str = "run CONFIG SET appendonly yes, CONFIG SET appendfsync always and CONFIG REWRITE; \
                              if only its file is changed, the server restarts empty";
     let partial = |code, seen: String, advice: &str| {

@@ -35,12 +35,12 @@ const KEPT: Duration = Duration::from_secs(10);
 /// Shortest pause between attempts to connect.
 const FASTEST: Duration = Duration::from_millis(50);
 const SLOWEST: Duration = Duration::from_secs(10);
-/// After so many failures in a row, beside a connection for locks that works, the failure counts as lasting.
+/// After this many failures in a row while the connection for locks works, a warning is logged.
 const LASTING: u32 = 6;
 /// Interval of pings while there are listeners, and how long an answer may take. The connection may have died silently.
 const PING: Duration = Duration::from_secs(1);
-/// Most announcements that may wait to be read: as many as one script call makes. If more come, all listeners are told that some
-/// are missing. The client library reserves memory for as many in each of its nine channels.
+/// Most unread announcements: as many as one script call makes. Beyond that, all listeners are told that some are missing. The client
+/// library reserves this many slots in each of its nine channels.
 const MOST_WAITING: usize = 128;
 
 /// A handle that adds listeners to one node's announcements.
@@ -147,7 +147,7 @@ async fn run_subscriptions(
             failures = 0;
         }
         failures += 1;
-        // A node that is down is reported as such.
+        // Do not count failures while the node is down: that has its own report.
         failures_while_up = match was_subscribed || pipeline.link().is_none() {
             true => 0,
             false => failures_while_up + 1,
@@ -419,8 +419,8 @@ impl Connection {
         }
     }
 
-    /// Subscribes, and pings behind that: the answer confirms the subscription. The client library takes an error reply to the
-    /// subscription for the answer to the ping. From then on answers cannot be matched, so the connection is given up.
+    /// Subscribes, then pings: the ping's answer confirms the subscription. If the subscription fails, the client library mistakes the
+    /// error for that answer. Later answers cannot be matched, so the connection is given up.
     async fn subscribe(&self, channels: Vec<Name>) -> Confirmation {
         let names: Vec<String> = channels.iter().map(|(name, _)| (**name).to_owned()).collect();
         let subscribed = self.client.subscribe(names).await;

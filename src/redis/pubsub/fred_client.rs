@@ -1,4 +1,4 @@
-//! Connections of the client library, for all but requests for locks. They connect once, and never reconnect by themselves.
+//! Connections of fred, for announcements and for listing registrations. They never reconnect by themselves.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ pub(crate) fn settings(timeout: Duration) -> ConnectionConfig {
         // The library must not resend a command (A8).
         max_command_attempts: 1,
         max_redirections: 0,
-        // It would take one more command, and one more right.
+        // A name would cost one more command, and one more right.
         auto_client_setname: false,
         tcp: TcpConfig {
             nodelay: Some(true),

@@ -3,14 +3,14 @@
 --   KEYS   the node's record; the lists of nodes in use
 --   ARGV   the 34 characters that the record begins with; the operation; its arguments
 --
---   state    Takes nothing, or the state that was read and a new one. The state is all behind the record's first line. Returns the
+--   state    Takes nothing, or the state that was read and a new one. The state is the record after its first line. Returns the
 --            state as it is now, the time in microseconds, and the ms until all registrations have ended.
 --   export   Takes a cursor and a pattern. Returns the next cursor, the counters, the marks as key, value, ms to live (-1: no
 --            expiry), and the time in seconds.
---   import   Takes marks in that form. A stored mark that ends as late stays. On a node that may evict, marks get no expiry: the
---            volatile policies would take them.
+--   import   Takes marks in that form. A stored mark that ends no earlier stays. On a node that may evict, marks get no expiry:
+--            volatile policies would evict them.
 --
--- Returns -4 if the node has another memory. Fails with "FORMAT" and the key if a counter or a mark cannot be read.
+-- Returns -4 if the node has another incarnation. Fails with "FORMAT" and the key if a counter or a mark cannot be read.
 
 local record, operation = redis.call('GET', KEYS[1]), ARGV[2]
 if not record or record:sub(1, 34) ~= ARGV[1] then return -4 end

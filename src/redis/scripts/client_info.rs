@@ -1,4 +1,4 @@
-//! Clients' descriptions of themselves, as they stand in registrations: one word.
+//! Encodes a client's description as one word, for its registration.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::node::{ClientInfo, LocalClient};
 
 /// Registrations are split at blanks, descriptions at `&` and `=`.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'&').add(b'=');
-/// The word of a client that does not tell who it is.
+/// The description of an anonymous client.
 const ANONYMOUS: &str = "-";
 
 /// Returns the description of this process. `name` replaces the executable's.
@@ -69,23 +69,23 @@ pub(crate) fn encode(info: Option<&ClientInfo>, locks: usize) -> String {
     word
 }
 
-/// Returns the field with which a description tells the client's guard window.
+/// Returns the description's field for the client's guard window.
 pub(crate) fn window_field(window: Duration) -> String {
     format!("&window={}", window.as_millis())
 }
 
-/// Returns the guard window in a description. `None` if the client does not tell it.
+/// Returns the guard window in a description. `None` if it has none.
 pub(crate) fn window(word: &str) -> Option<Duration> {
     let millis = word.split('&').find_map(|field| field.strip_prefix("window="))?;
     millis.parse().ok().map(Duration::from_millis)
 }
 
-/// Decodes a description. `None` if the client does not tell who it is, or tells it in another way.
+/// Decodes a description. `None` if the client is anonymous, or the format is unknown.
 pub(crate) fn decode(word: &str) -> Option<ClientInfo> {
     let mut info = ClientInfo::default();
     for field in word.split('&') {
         let (name, value) = field.split_once('=')?;
-        // Another client wrote it: a terminal would act on control characters.
+        // Another client wrote this text, and a terminal would act on control characters.
         let shown = |c: char| {
             if c.is_control() {
                 char::REPLACEMENT_CHARACTER
@@ -106,7 +106,7 @@ pub(crate) fn decode(word: &str) -> Option<ClientInfo> {
             "pid" => info.pid = value.parse().ok()?,
             "version" => info.version = text(),
             "locks" => info.locks = value.parse().ok()?,
-            // A later version tells more.
+            // Later versions may add fields.
             _ => {}
         }
     }

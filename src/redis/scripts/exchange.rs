@@ -1,6 +1,6 @@
-//! The lock script's requests and replies, for tests that run `lock.lua` themselves (feature `testbed`).
+//! The lock script's requests and replies, for tests that run `lock.lua` themselves (feature `simulation`).
 //!
-//! No part of the public interface.
+//! Not part of the public interface.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +23,14 @@ const PREFIX: &str = "quorlock:";
 /// The script's text.
 pub const TEXT: &str = super::LOCK;
 
-/// The memory that a call names.
+/// The incarnation that a call expects.
 #[derive(Clone, Debug)]
 pub struct Incarnation(Target, Guard);
 
 impl Incarnation {
-    /// Returns the memory that this record names. `None` if the text is no record.
+    /// Returns the incarnation that this record names. `None` if the text is no record.
     ///
-    /// For `heartbeat_period` after the record was made, the memory counts for no guarded request.
+    /// For `heartbeat_period` after the record was made, no guarded request counts on this incarnation.
     pub fn of(record: &str, heartbeat_period: Duration) -> Option<Incarnation> {
         let record: Record = record.parse().ok()?;
         let guard = Guard {
@@ -46,7 +46,7 @@ impl Incarnation {
     }
 }
 
-/// Returns the record of a memory that begins at `since`, in microseconds of the node's clock.
+/// Returns the record of an incarnation that begins at `since`, in microseconds of the node's clock.
 pub fn record(id: u128, since: i64) -> String {
     let process = Process {
         run_id: "simulated".into(),
@@ -84,7 +84,7 @@ impl Exchange {
     }
 }
 
-/// Makes a request. Outside of this crate, there is no other way.
+/// Makes a request. Other crates have no other way to do so.
 pub fn request(key: &str, owner: OwnerToken, action: Action) -> Request {
     Request::new(key.into(), owner, action)
 }

@@ -1,4 +1,4 @@
--- Returns what a node has of locks, without changing anything.
+-- Reads the state of locks on a node, without changing anything.
 --
 --   KEYS   the keys of locks
 --

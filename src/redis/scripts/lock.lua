@@ -1,6 +1,7 @@
 -- Executes the requests of one call in order: KEYS[i] is a lock, ARGV[i] the request for it. A request is one string, because each
 -- argument costs the server time. The string holds the operation's letter, the owner token, a zero-terminated text, and numbers as
--- little-endian doubles. The first number is the least value that the counter is to have, or zero.
+-- little-endian doubles, because parsing digits costs the server more than struct.unpack. The first number is the least value that
+-- the counter is to have, or zero.
 --
 --   operation                                                                   text           further numbers
 --   a  acquire   set the key if it is free, and count                           TTL (ms)       window, counting
@@ -20,33 +21,38 @@
 --
 -- "window" is two moments, in microseconds of the node's clock: latest, earliest. After the latest, a request is refused. Before the
 -- earliest, no key is set, and an extension is executed but not confirmed. "counting" is the proposed time, the end of the
--- memory's first second, and the counter's retention (ms; zero: for ever).
+-- incarnation's first second, and the counter's retention (ms; zero: for ever).
 --
--- The last entry of KEYS is the node's record. The entry of ARGV beside it is the record's beginning as the client knows it (34
--- characters), and the suffix of this database's channels. If the record begins otherwise, the node has another memory: it
--- executes releases only. The record may end with another view than the call's, of the same or a later version, or of another set
--- (N2). Then, too, the node executes releases only, and replies "VIEW" and the stored view. The call's view, if it has one, is one
--- more entry of ARGV: a version and a nonce, 8 digits each, and the set's origin. On a node that may evict, the next entry is the
--- count of evicted keys that "earliest" allows for (M2).
+-- The last entry of KEYS is the node's record. ARGV continues after the requests:
+--   1. The record's first 34 characters as the client knows them, and the suffix of this database's channels. If the record begins
+--      otherwise, the node has another incarnation, and executes releases only.
+--   2. The call's view, if any: a version and a nonce, 8 digits each, and the set's origin. If the record ends with another view
+--      that is not an earlier version of the same set, the node executes releases only, and replies "VIEW" and that view (N2).
+--   3. On a node that may evict, the count of evicted keys that "earliest" allows for (M2).
 --
--- Announcements (script.rs) go to the lock's channel. Its name is the lock's name, CHANNEL, and the database's suffix.
+-- Announcements (lock.rs) go to the lock's channel. Its name is the lock's name, CHANNEL, and the database's suffix.
 --
--- A counter has the lock's name with COUNTER behind it, a mark (L5) DONE_MARK, a term (V2) TERM. They are not in KEYS, as a
--- cluster would require: nodes are in no cluster, and each argument takes the client time.
+-- The keys of a counter, a mark (L5) and a term (V2) are the lock's name plus COUNTER, DONE_MARK or TERM. They are not in KEYS, as a
+-- cluster would require: nodes are in no cluster, and each argument costs the client time.
 --
 -- The answer has one entry for each request: the counter that was counted or raised; {end, length} of the mark, or DONE without
 -- one; NOTIFIED if a listener received the announcement; another of the numbers below; {remaining ms, token} if another token
 -- holds the key; or an error's text. If the node's time was read, it follows in microseconds. Errors are caught one by one, so
 -- that no request spoils the others. A counter, mark or term that cannot be read stays as it is: the error is "FORMAT" and its key.
 --
--- Numbers stay below 2^53: exact in Lua, but not in the way Lua prints them by itself.
+-- Numbers stay below 2^53, so they are exact in Lua. Lua's default format rounds them.
+--
+-- One script serves all operations: under load, acquires and releases go out together, and two scripts would mean smaller batches.
+-- Commands are most of an acquire's cost, and each keeps a promise: TIME (A9), the record's GET (M1), INCR (F1), the counter's PTTL
+-- (F5). A call reads the time and the record once for all its requests. Without fencing, "s" still needs the script, because the
+-- record must be compared in the same step (M1).
 --
 -- All of this text runs with each call, mostly for a single "a" or "r". Each function, and each local that a function captures, is
 -- allocated anew. So there are two functions, and they capture nothing.
 
 -- Moves a counter to the proposed time and to "least", and renews its life (F1, E4, F5). Returns it, or an error's text.
 local function count(counter, is_grant, now, least, proposed, first_second, retention)
-  -- A memory's first second counts as over. A node whose clock is wrong adds only the rest of that second.
+  -- An incarnation's first second counts as over. A node whose clock is wrong adds only the rest of that second.
   local lead = math.min(first_second - now, 1000001)
   local time = math.max(proposed, (math.abs(proposed - now) > 1000000 and proposed or now) + lead)
   local left = redis.pcall('PTTL', counter)
@@ -124,7 +130,7 @@ for i = 1, last - 1 do
       has_evicted = redis.call('INFO', 'stats'):match('\nevicted_keys:(%d+)') ~= ARGV[last + 2]
     end
     if now < earliest then
-      -- A lock from before this memory may still be held (R2).
+      -- A lock from before this incarnation may still be held (R2).
       reply = TOO_EARLY
     elseif has_evicted and earliest > 0 then
       reply = EVICTED
@@ -134,9 +140,9 @@ for i = 1, last - 1 do
       if set and set.err then
         reply = set.err
       elseif set or holder == token then
-        -- The own token counts as granted (A7).
+        -- A key that has our token counts as granted (A7).
         reply = uses_counter and count(key .. COUNTER, operation == 'a', now, raise_to, proposed, first_second, retention) or DONE
-        -- A grant that is not counted does not stand.
+        -- Undo the grant if the counter failed.
         if set and type(reply) == 'string' then try('DEL', key) end
       elseif not holder then
         reply = MISSING
@@ -169,7 +175,7 @@ for i = 1, last - 1 do
       -- Never shortens the life (E1). Writes also if nothing changes, so that a replica refuses.
       local left = try('PTTL', key)
       reply = type(left) == 'table' and left or try('PEXPIRE', key, left > tonumber(text) and left or text)
-      -- A memory that has just begun keeps the key, but its confirmation does not count (M2).
+      -- A new incarnation keeps the key, but its confirmation does not count (M2).
       if type(reply) ~= 'table' then reply = now < earliest and TOO_EARLY or DONE end
     elseif operation == 'f' then
       -- Without the counter, the node certifies nothing (F3).
@@ -216,7 +222,7 @@ for i = 1, last - 1 do
   end
 
   if announcement then
-    -- Without the right to publish, the request is done all the same (W2).
+    -- Without the right to publish, the request still succeeds (W2).
     channel = channel or CHANNEL .. ARGV[last]:sub(35)
     local listeners = try('PUBLISH', key .. channel, announcement)
     reply = type(listeners) == 'number' and listeners > 0 and NOTIFIED or DONE

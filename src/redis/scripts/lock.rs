@@ -33,7 +33,7 @@ const EVICTED: i64 = -6;
 /// The largest number that is exact in Lua. As a moment, it is in the year 2255.
 const LATEST: i64 = (1 << 53) - 1;
 
-/// The memory that a connection leads to, as each call names it.
+/// The incarnation that a connection leads to. Each call names it.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) record_key: Arc<str>,
@@ -80,7 +80,7 @@ impl Item<'_> {
         )
     }
 
-    /// Returns the first moment at which the request counts on this memory.
+    /// Returns the first moment at which the request counts on this incarnation.
     fn earliest(&self, target: &Target) -> i64 {
         match self.request.action {
             Action::Acquire { guard, .. } => self.guard.locks_from(&target.record, guard),
@@ -114,7 +114,7 @@ pub(crate) fn encode<'a>(
         .map(|item| (item.request.view, item.request.origin))
         .min()
         .filter(|(view, _)| view.version() > 0);
-    // The earliest count: it fits the guard of each request.
+    // The oldest count of evictions, which is safe for every request.
     let evictions = items
         .clone()
         .find_map(|item| item.guarded().and(item.guard.evictions));
@@ -266,7 +266,7 @@ fn numbers(numbers: impl IntoIterator<Item = u64>, to: &mut BytesMut) {
         .for_each(|number| to.put_f64_le(number as f64));
 }
 
-/// Appends how a counter moves: the proposed time, the end of the memory's first second, the retention (F5).
+/// Appends how a counter moves: the proposed time, the end of the incarnation's first second, the retention (F5).
 fn counting(fencing: Fencing, target: &Target, to: &mut BytesMut) {
     let first_second = target.record.oldest_counter().clamp(0, LATEST) as u64;
     let retention = fencing.retention.map_or(0, millis).min(LATEST) as u64;
@@ -281,7 +281,7 @@ fn letter(kind: ReleaseKind) -> u8 {
     }
 }
 
-/// Appends a process: its number in 16 hexadecimal digits, its count of announcements in 8. A slot has 3 decimal digits (ms).
+/// Appends a sender: its id in 16 hexadecimal digits, and its count of announcements in 8. A slot has 3 decimal digits (ms).
 fn sender(Sender { id, count }: Sender, to: &mut BytesMut) {
     hexadecimal::<16>(id.0, to);
     hexadecimal::<8>(count.into(), to);
@@ -491,7 +491,7 @@ fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
     }
 }
 
-/// Reads a counter. Fails if it is no valid token, so that none is issued from it (F6).
+/// Reads a counter. Fails if it is out of range, so that no token is issued from it (F6).
 fn counter_of(number: i64) -> Result<FencingToken, Fault> {
     FencingToken::try_from(number).map_err(|error| nonsense(format!("fencing counter {number}: {error}")))
 }

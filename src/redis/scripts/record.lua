@@ -11,7 +11,7 @@ if type(stored) == 'table' then return stored.err:find('^WRONGTYPE') and { err =
 
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
--- Further lines are about changes of the set (change.lua). They stay: a view that was decided is true for a new memory, too.
+-- Keep the further lines (change.lua): a decided view also holds for a new incarnation.
 local found, rest = (stored or ''):match('^(.?[^\n]*)(.*)$')
 if ARGV[2] and found == ARGV[1] then
   found = ARGV[2]

@@ -2,7 +2,7 @@
 --
 --   KEYS   the lists in use; the node's record; this client's description; the set record
 --   ARGV   the 34 characters that the record begins with; the act; the lifetime (ms); this client's list; who the client is; for how
---          long (ms) it may take locks without another look; then the other lists that it knows
+--          long (ms) it may take locks without a heartbeat; then the other lists that it knows
 --
 -- The act is "look" to read only, "add" to register unless there is an unknown list, "keep" to register in any case.
 --
@@ -13,7 +13,7 @@
 --
 -- Fails with "FORMAT" and the key if a line cannot be read, and writes nothing then.
 --
--- Returns -4 if the node has another memory. Otherwise returns 1 if this client's list is there now, or 0; when this client last
+-- Returns -4 if the node has another incarnation. Otherwise returns 1 if this client's list was registered, or 0; when this client last
 -- registered, or 0; the time in microseconds; a table of the other lists; the record without its first line (change.lua); and the set
 -- record, or ''. Each other list has four entries: the list, for how many ms more it is in use, for how many ms more locks may be taken
 -- under it, who confirmed it last.
@@ -47,7 +47,7 @@ for line in stored:gmatch('[^\n]+') do
   if not view then return { err = 'FORMAT ' .. KEYS[1] } end
   since, confirmed, locks, ends = tonumber(since), tonumber(confirmed), tonumber(locks), tonumber(ends)
   if confirmed > now then
-    -- The clock was put back since. The line counts from now, or it would last until the clock has caught up.
+    -- The clock was put back. Count the line from now. Otherwise it would last until the clock catches up.
     since, confirmed, ends = math.min(since, now), now, now + ends - confirmed
     line = ('%.0f %.0f %.0f %.0f %s %s'):format(since, confirmed, locks, ends, user, view)
   end

@@ -1,7 +1,7 @@
 //! The addresses of a node's name: which of them to connect to, and when the name moves elsewhere (M3).
 //!
-//! The client library tries one address after the other, and waits for each of them. So it gets a single address, chosen here. An
-//! IP address and a Unix socket are connected to as they are.
+//! The client library would try a name's addresses in turn, and wait for each. So this file chooses one address for it. An IP address
+//! and a Unix socket are used as they are.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -104,8 +104,8 @@ impl Addresses {
         }
     }
 
-    /// Resolves the name every `period`, less up to half of that at random. Returns its addresses once `peer` is not among them.
-    /// Never completes without a name.
+    /// Resolves the name at random intervals of 0.5 to 1 `period`. Returns its addresses once `peer` is not among them. Never
+    /// completes without a name.
     pub(crate) async fn moved(&self, peer: Option<SocketAddr>, period: Duration) -> Vec<SocketAddr> {
         let (Some(peer), Some((host, _))) = (peer, &self.name) else {
             return std::future::pending().await;

@@ -1,5 +1,5 @@
-//! Runs blocking work on a thread of its own. A runtime that ends would wait for its blocking tasks, and a name server or a file
-//! system may hang.
+//! Runs blocking work on its own thread. A name server or a file system may hang, and a runtime waits for its blocking tasks at
+//! shutdown.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -22,7 +22,7 @@ pub(crate) fn on_a_thread<T: Send + 'static>(
     }
 }
 
-/// Reads a file of so many megabytes at most. A path may name a device without an end.
+/// Reads a file of at most `megabytes`. The path may name an endless device.
 pub(crate) fn read_file(path: &Path, megabytes: u64) -> io::Result<Vec<u8>> {
     let (mut bytes, most) = (Vec::new(), megabytes * 1_000_000);
     File::open(path)?.take(most + 1).read_to_end(&mut bytes)?;

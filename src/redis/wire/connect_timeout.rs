@@ -9,21 +9,20 @@ use super::fault;
 use crate::node::Fault;
 use crate::sys::mutex::lock;
 
-/// A server that has answered at once may still need this long the next time. Longer than the grace in `reconnect.rs`, which would
-/// otherwise end in the same moment.
+/// The shortest limit, even for a fast server. It exceeds `GRACE` in `master/reconnect.rs`, so that the two do not end together.
 const SHORTEST: Duration = Duration::from_millis(600);
-/// The limit is so many times what the last opening took. After an opening that took too long, so many times the last limit.
+/// The next limit is this factor times the last opening's duration, or times the last limit after a timeout.
 const SLOWER: u32 = 4;
 
-/// A connection can die while it is being opened. So one that takes much longer than the last one did is given up, and another one
-/// is opened in its place (T4).
+/// A time limit for opening a connection, which can die meanwhile. An opening that takes much longer than the last one is abandoned
+/// for a new one (T4).
 pub(crate) struct Patience {
     limit: Mutex<Duration>,
     longest: Duration,
 }
 
 impl Patience {
-    /// Waits for `longest` until the node has been connected to once.
+    /// The limit is `longest` until the first connection has opened.
     pub(crate) fn new(longest: Duration) -> Patience {
         Patience {
             limit: Mutex::new(longest),
@@ -31,7 +30,7 @@ impl Patience {
         }
     }
 
-    /// Waits for a connection to open, for a limited time. Each time that is too short, the next one is four times as long.
+    /// Waits for a connection to open, up to the limit. A timeout makes the next limit four times as long.
     pub(crate) async fn wait_for<T>(
         &self,
         opening: impl Future<Output = Result<T, Fault>>,
@@ -59,7 +58,7 @@ impl Patience {
     }
 }
 
-/// The fault of a server that has not let a connection open in time.
+/// The fault of a connection that did not open in time.
 pub(crate) fn too_late(limit: Duration) -> Fault {
     let limit = humantime::format_duration(limit);
     fault::disconnected(format!("no answer to the first commands within {limit}").into())
@@ -122,7 +121,7 @@ mod tests {
         assert_eq!(given_up_after(&patience).await, SHORTEST);
     }
 
-    /// A time that no option sets would mislead, and change with each attempt: the same fault is logged once.
+    /// No option sets the adaptive limit, so naming it would mislead. It also varies, and only equal faults are logged once.
     #[tokio::test(start_paused = true)]
     async fn only_the_connect_timeout_is_named() {
         let patience = Patience::new(LONGEST);

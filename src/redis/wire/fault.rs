@@ -11,7 +11,7 @@ const LONGEST_MESSAGE: usize = 200;
 /// The rights that a restricted user needs, as the README prints them.
 const NEEDS: &str = "resetchannels ~<prefix>* &<prefix>* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr +incrby +pexpire +pttl +publish +subscribe +unsubscribe +ping +client|id +client|setname";
 
-/// Names the right that listing keys needs, in place of those of a lock.
+/// Makes a `NoPermission` fault name `+scan` instead of the rights for locks.
 pub(crate) fn of_scan(fault: Fault) -> Fault {
     match fault {
         Fault::NoPermission { .. } => Fault::NoPermission { needs: "+scan" },
@@ -103,7 +103,7 @@ pub(crate) fn of_first_script(fault: Fault) -> Fault {
     }
 }
 
-/// The texts for NOPERM of a command in a script: of Redis 6.2 (without the ERR) and 7.0, then of all others.
+/// How NOPERM reads inside a script: first on Redis 6.2 (without the ERR) and 7.0, then on all other servers.
 const FORBIDDEN_IN_SCRIPT: [&str; 2] = ["The user executing the script can't ", "ACL failure in script: "];
 
 /// Returns the fault that an error reply stands for.

@@ -1,7 +1,7 @@
 //! From a node's URL to bytes on a socket. Nothing here knows of locks.
 //!
-//! `node_url.rs` parses the URL, and `address.rs` resolves its name. `socket.rs` connects, with `tls.rs` and within
-//! `connect_timeout.rs`, and speaks `resp.rs`. `fault.rs` names the errors. `blocking.rs` runs name look-ups and file reads.
+//! `node_url.rs` parses the URL, and `address.rs` resolves its name. `socket.rs` connects, using `tls.rs` and `resp.rs`.
+//! `connect_timeout.rs` limits the wait. `fault.rs` names the errors. `blocking.rs` runs name look-ups and file reads.
 
 pub(crate) mod address;
 pub(crate) mod blocking;

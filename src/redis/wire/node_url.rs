@@ -247,7 +247,7 @@ fn redacted(text: &str) -> Arc<str> {
     }
 }
 
-/// Shows what stands behind the first colon only if it is a port: if the host is missing, it is a password.
+/// Hides the text after the first colon unless it is a port. In a URL without a host, that text is a password.
 fn without_password(authority: &str) -> String {
     match authority.split_once(':') {
         Some((name, behind)) if !name.starts_with('[') && !behind.chars().all(|c| c.is_ascii_digit()) => {

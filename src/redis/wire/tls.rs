@@ -98,7 +98,7 @@ impl TlsOptions {
     }
 
     pub(crate) fn trusting(&self, roots: RootCertStore) -> Result<TlsConnector, TlsError> {
-        // Named here, because the process has no default provider once another crate has added a second one.
+        // Name the provider: rustls has no default once another crate enables a second one.
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?

@@ -1,7 +1,6 @@
-//! One client's knowledge of its set, kept from look to look: the memory of each node, and the memories that other clients use in
-//! its place (M3 to M6, M8).
+//! What a client knows of its set between heartbeats: each node's incarnation, and whether other clients dispute it (M3 to M6, M8).
 //!
-//! This file sends nothing: `members.rs` asks the nodes, and carries out the decisions.
+//! This file sends nothing: `beat.rs` asks the nodes, and carries out the decisions.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -22,55 +21,55 @@ use crate::sys::clock::Moment;
 
 /// How long the first client of a list waits for nodes that do not answer. Within it, a client that can reach a node is connected (R3).
 const SETTLING: Duration = Duration::from_millis(2_500);
-/// A look is fresh for this part of a period. The rest allows for clocks that tick at different rates.
+/// A heartbeat is fresh for this part of a period. The rest allows for clocks that tick at different rates.
 const FRESH_PERCENT: u32 = 98;
 
 pub(crate) struct Membership {
     rules: Rules,
-    /// The window that the nodes stored when they last had one (M8).
+    /// The last guard window seen on the nodes (M8).
     window: Option<Window>,
     nodes: Vec<Node>,
     /// `None` if the nodes are the client's own list.
     agreed: Option<Arc<AgreedView>>,
     /// Registered lists that are no conflict with this client's, in their written form.
     compatible: HashSet<String>,
-    /// A conflicting list, and when its registration ends. It counts until then, also if later looks do not meet it.
+    /// A conflicting list, and when its registration ends. It counts until then, even if later heartbeats do not see it.
     conflict: Option<(Arc<ListConflict>, Moment)>,
     /// From when this client may be the first to use its list. `None` before a node has answered, and during a conflict.
     settles_at: Option<Moment>,
     is_settled: bool,
-    /// When the last look began.
+    /// When the last heartbeat began.
     started: Option<Moment>,
-    /// Whether an abandoned look found that this process was stopped.
+    /// Whether an abandoned heartbeat found that this process was stopped.
     was_stopped: bool,
 }
 
 #[derive(Default)]
 struct Node {
     address: Arc<str>,
-    /// The memory seen last, while its votes may count.
+    /// The incarnation seen last, while its votes may count.
     id: Option<IncarnationId>,
-    /// The memory whose votes count.
+    /// The incarnation whose votes count.
     admitted: Option<IncarnationId>,
-    /// When the node last answered a look.
+    /// When the node last answered a heartbeat.
     heard: Option<Moment>,
-    /// The doubt that other clients' lists cast on the memory (M4).
+    /// Set if other clients' lists dispute the incarnation (M4).
     dispute: Option<Dispute>,
     /// This client's last registration, which the node should know.
     last_registration: Option<LastRegistration>,
 }
 
-/// Other clients use, or have used, another memory in place of this one. Times are of this client's clock.
+/// Other clients use, or have used, another incarnation in place of this one. Times are of this client's clock.
 #[derive(Clone, Copy)]
 struct Dispute {
     incarnation: IncarnationId,
-    /// Until when a lease on the other memory may live.
+    /// Until when a lease on the other incarnation may live.
     replaced_until: Moment,
-    /// Until when locks may be taken on the other memory.
+    /// Until when locks may be taken on the other incarnation.
     in_use_until: Moment,
 }
 
-/// When this client registered on a memory, and when the registration expires, by the node's clock.
+/// When this client registered on an incarnation, and when the registration expires, by the node's clock.
 #[derive(Clone, Copy)]
 struct LastRegistration {
     incarnation: IncarnationId,
@@ -88,7 +87,7 @@ pub(crate) struct Beginning {
     pub(crate) view: View,
     /// Whether the other lists must be read first: this client was never admitted, or is in conflict.
     pub(crate) is_new: bool,
-    /// Whether the last look began more than a look period ago: this process was stopped.
+    /// Whether this process was stopped: the last heartbeat began over a period ago.
     pub(crate) was_stopped: bool,
 }
 
@@ -115,7 +114,7 @@ impl Membership {
         self.rules.heartbeat_period(self.window)
     }
 
-    /// Sets the nodes of the next look. Those that stay keep their state.
+    /// Sets the nodes of the next heartbeat. Those that stay keep their state.
     pub(crate) fn set_nodes(
         &mut self,
         addresses: impl Iterator<Item = Arc<str>>,
@@ -134,14 +133,14 @@ impl Membership {
         self.agreed = agreed;
     }
 
-    /// Begins a look at the connected nodes, each with the memory that its connection leads to.
+    /// Begins a heartbeat. `connected` has each connected node's number and incarnation.
     pub(crate) fn begin(
         &mut self,
         now: Moment,
         connected: impl Iterator<Item = (usize, IncarnationId)>,
     ) -> Beginning {
         let period = self.period();
-        // Other clients would doubt the memory that has taken its place, for as long as this client cannot reach it.
+        // Forget a silent node's incarnation. Otherwise its successor stays disputed until this client reaches the node.
         for node in self.nodes.iter_mut().filter(|node| node.is_silent(now, period)) {
             node.id = None;
         }
@@ -162,7 +161,7 @@ impl Membership {
         }
     }
 
-    /// Ends a look without decisions. If this process had been stopped before it, the next look must still know.
+    /// Ends a heartbeat without decisions. Passes `was_stopped` on to the next one.
     pub(crate) fn abandon(&mut self, was_stopped: bool) {
         self.was_stopped = was_stopped;
     }
@@ -216,8 +215,8 @@ impl Membership {
         answers.iter().map(of).collect()
     }
 
-    /// Returns whether the list gets no lock before the next look, because nodes of another list have just joined it. Its registration
-    /// would only stop the clients of that one.
+    /// Returns whether this list gets no lock before the next heartbeat, because its nodes have just come from another list.
+    /// Registering would only block that list's clients.
     pub(crate) fn is_newcomer(&self, view: &View, answers: &[HeartbeatAnswer]) -> bool {
         let Some(window) = self.rules.guard(self.window) else {
             return false;
@@ -253,7 +252,7 @@ impl Membership {
                 met = Some((Arc::new(conflict), until));
             }
         }
-        // A registration counts until its end, also if this look has not met it.
+        // A registration counts until its end, even if this heartbeat has not seen it.
         let known = self.conflict.take().filter(|(_, until)| now < *until);
         let had_any = known.is_some();
         self.conflict = match (met, known) {
@@ -289,7 +288,7 @@ impl Membership {
             .map(|at| at.since(now))
     }
 
-    /// Decides about each node that has answered a look. The look began at `started`, and asked the nodes in `connected`.
+    /// Decides about each node that has answered. The heartbeat began at `started`, and asked the nodes in `connected`.
     pub(crate) fn decide(
         &mut self,
         started: Moment,
@@ -314,7 +313,7 @@ impl Membership {
             self.is_newcomer(view, answers),
         );
         let (period, guards) = (self.period(), self.guards(view, answers));
-        // Beyond the next look, which decides again.
+        // Add a period, so that the wait lasts until the next heartbeat decides again.
         let settles_at = self
             .settles_in(now)
             .filter(|_| registers)
@@ -323,7 +322,7 @@ impl Membership {
         for (answer, (_, guard)) in answers.iter().zip(guards) {
             let (registered, id) = (&answer.registered, answer.incarnation);
             let node = &mut self.nodes[answer.number];
-            // Other lists changed during the look, so nothing was added: the admission stays until the next look.
+            // Other lists changed meanwhile, so nothing was added. The admission stays until the next heartbeat.
             if !registered.added && !registered.is_full && conflict.is_none() && registers && !is_newcomer {
                 continue;
             }
@@ -331,7 +330,7 @@ impl Membership {
                 decisions.push((answer.number, None));
                 continue;
             }
-            // A new memory counts once this client's list with it is on all connected nodes whose votes count (M6).
+            // A new incarnation counts once a list that names it is on all connected nodes whose votes count (M6).
             if conflict.is_none() && complete && (registered.added || !registers) {
                 node.admitted = Some(id);
             }
@@ -358,7 +357,7 @@ impl Membership {
         decisions
     }
 
-    /// Returns whether all connected nodes with valid votes have answered this look. Votes are valid for a period after an
+    /// Returns whether all connected nodes with valid votes have answered this heartbeat. Votes are valid for a period after an
     /// answer.
     fn is_complete(&self, now: Moment, connected: &[(usize, IncarnationId)]) -> bool {
         connected.iter().all(|(number, id)| {
@@ -367,7 +366,7 @@ impl Membership {
         })
     }
 
-    /// Returns whether the node still knows this client's last registration, or it has expired. Records the new one, for `lease`.
+    /// Returns `false` if the node has lost this client's last registration before its expiry. Records the new one, for `lifetime`.
     pub(crate) fn remembers(
         &mut self,
         number: usize,
@@ -403,7 +402,7 @@ impl Node {
         self.heard.is_none_or(|heard| now.since(heard) > period)
     }
 
-    /// Records that other clients use another memory in place of this one.
+    /// Records that other clients use another incarnation in place of this one.
     fn record_dispute(&mut self, incarnation: IncarnationId, replaced_until: Moment, in_use_until: Moment) {
         let known = self.dispute.filter(|dispute| dispute.incarnation == incarnation);
         self.dispute = Some(Dispute {

@@ -6,7 +6,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const PERIOD: Duration = Duration::from_secs(5);
 const ADDRESSES: [&str; 3] = ["a", "b", "c"];
 
-/// A client of the nodes a, b and c, which have the memories 0, 1 and 2.
+/// A client of the nodes a, b and c, which have the incarnations 0, 1 and 2.
 struct Client {
     membership: Membership,
     now: Moment,
@@ -44,7 +44,7 @@ impl Client {
         client
     }
 
-    /// Looks while all nodes are connected and these nodes answer. Returns their admissions.
+    /// Runs a heartbeat in which all nodes are connected and these answer. Returns their admissions.
     fn beat(&mut self, answers: impl IntoIterator<Item = HeartbeatAnswer>) -> Vec<(usize, Admission)> {
         let mut answers = Vec::from_iter(answers);
         let mut connected: Vec<(usize, IncarnationId)> =
@@ -162,7 +162,7 @@ fn a_dispute_ends_with_the_incarnation_that_it_is_about() {
     let other = [(7, "a"), (1, "b"), (2, "c")];
     client.now = client.now + SECOND;
     client.beat([answer(0), beside(answer(1), &other)]);
-    // The node has the other memory now, and the other list is gone.
+    // The node has the other incarnation now, and the other list is gone.
     let replaced = |number| HeartbeatAnswer {
         incarnation: if number == 0 {
             incarnation(7)
@@ -251,6 +251,6 @@ fn a_node_has_forgotten_if_it_knows_less_than_it_was_told() {
     assert!(!remembers(0, 1_000, 3_000));
     // The registration of 3 s has expired by then.
     assert!(remembers(0, 0, 13_000));
-    // Nothing was registered on another memory.
+    // Nothing was registered on another incarnation.
     assert!(remembers(7, 0, 14_000));
 }
