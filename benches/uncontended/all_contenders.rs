@@ -211,7 +211,7 @@ impl AllContenders {
                 floor[now]
                     .rounds
                     .push(one_by_one(&self.floor, pairs, plan.stop_window / 4).await);
-                // rslock gets the rest of the time until the second look.
+                // rslock gets the rest of the time until the second measurement.
                 let rest = match down {
                     0 => plan.stop_window,
                     _ => plan.stopped_for.saturating_sub(since.elapsed()),

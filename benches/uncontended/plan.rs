@@ -18,7 +18,7 @@ pub(crate) struct Plan {
     pub(crate) most_held: usize,
     pub(crate) stop_rounds: usize,
     pub(crate) stop_window: Duration,
-    /// From the stop of a node to the second look. By then, quorlock has given up the connection.
+    /// From the stop of a node to the second measurement. By then, quorlock has given up the connection.
     pub(crate) stopped_for: Duration,
 }
 

@@ -51,7 +51,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What one holder does: a look at the row that it is to change, a write of one statement, then several that depend on what it
+/// What one holder does: a read of the row that it is to change, a write of one statement, then several that depend on what it
 /// reads.
 async fn settle(client: &mut Client, token: FencingToken) -> Result<(), WriteError> {
     if status_to_change(client, token, INVOICE).await? == "paid" {

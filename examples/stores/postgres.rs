@@ -13,9 +13,9 @@ pub(crate) const SCHEMA: &str = include_str!("schema.sql");
 pub(crate) const UPDATE: &str = include_str!("update.sql");
 /// One row, before it is read to be written back changed.
 pub(crate) const READ: &str = include_str!("read.sql");
-/// The guard of a resource, first in a transaction.
+/// The fence of a resource, first in a transaction.
 pub(crate) const FENCE: &str = include_str!("fence.sql");
-/// An insert behind the guard, in one statement.
+/// An insert behind the fence, in one statement.
 pub(crate) const APPEND: &str = include_str!("append.sql");
 
 /// A write that did not happen.
@@ -94,7 +94,7 @@ pub(crate) async fn begin_all<'a>(
             .await?
             .is_none()
         {
-            transaction.rollback().await?; // the guard's row is locked by a refusal, too
+            transaction.rollback().await?; // the fence row is locked by a refusal, too
             return Err(WriteError::Stale(token));
         }
     }

@@ -63,7 +63,7 @@ async fn bash_offers_commands_and_options() {
     for command in commands().await {
         assert!(offers.contains(&command), "{command}: {offers:?}");
     }
-    // The guard is for `run` alone.
+    // The reaper is for `run` alone.
     assert!(!offers.contains(&"guard".to_owned()), "{offers:?}");
     let options = offered(&completions, "quorlock run").await;
     assert!(options.iter().any(|offer| offer == "--key-prefix"), "{options:?}");

@@ -11,7 +11,7 @@ async fn a_run_on_a_testbed_leaves_nothing() {
     let mut command = with(&[], &["run", "--testbed", "r", "--", "sh", "-c", "exit 7"]);
     command.env(name, value);
     assert_eq!(finish(command).await.status.code(), Some(7));
-    // Guards may end a moment later.
+    // Reapers may end a moment later.
     eventually("no process is left", || async { marked(&mark).is_empty() }).await;
 }
 

@@ -137,7 +137,7 @@ pub async fn connect(testbed: &Testbed) -> Redlock {
     unguarded(testbed.urls()).connect().await.unwrap()
 }
 
-/// Returns the rights that the README recommends, as words of `ACL SETUSER`.
+/// Returns the rights that `docs/operating/README.md` recommends, as words of `ACL SETUSER`.
 pub fn recommended_rights() -> Vec<&'static str> {
     let mut lines = include_str!("../../README.md").lines().map(str::trim);
     let rights = lines.find(|line| line.starts_with("resetchannels ")).unwrap();

@@ -113,7 +113,7 @@ fn start() -> Server {
         .args(["-c", GUARD, "quorlock-postgres"])
         .args([binaries, env::temp_dir()])
         .current_dir("/")
-        .process_group(0) // Ctrl-C must not end the guard
+        .process_group(0) // Ctrl-C must not end the reaper
         .stdin(Stdio::piped())
         .stdout(Stdio::piped());
     if rustix::process::geteuid().is_root() {

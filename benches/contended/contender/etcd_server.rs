@@ -62,7 +62,7 @@ impl EtcdServers {
             .arg(folder)
             .args(ports.iter().map(u16::to_string))
             .current_dir("/")
-            .process_group(0) // so that Ctrl-C does not end the guard
+            .process_group(0) // so that Ctrl-C does not end the reaper
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;

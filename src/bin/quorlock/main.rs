@@ -75,13 +75,13 @@ fn work(arguments: Arguments, report: &Report) -> Result<End, Failure> {
     if !log_would_disturb {
         log::start(report, &arguments.output, arguments.command.shows_settings())?;
     }
-    // One thread: a signal that stops this process takes effect where it is raised. It also starts quickly.
+    // One thread starts quickly, and a signal that stops this process takes effect where it is raised.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| Failure::system("start the runtime", &error))?;
     let end = runtime.block_on(commands::execute(arguments.command, report));
-    // A look-up of a name in flight must not delay the exit.
+    // A DNS lookup in flight must not delay the exit.
     runtime.shutdown_background();
     end
 }

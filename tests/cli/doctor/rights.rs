@@ -66,7 +66,7 @@ async fn missing_rights_are_named() {
     }
 }
 
-/// The README's rights are enough for locks. What they are not enough for is said not to have been checked.
+/// The rights of `docs/operating/README.md` are enough for locks. What they are not enough for is said not to have been checked.
 #[tokio::test]
 async fn with_the_recommended_rights_nothing_is_wrong() {
     let testbed = recommended().await;

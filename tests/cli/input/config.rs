@@ -22,7 +22,7 @@ async fn the_file_names_the_nodes_and_how_locks_are_taken_on_them() {
              no-fencing = true\nwait = \"forever\"\nguard-window = \"1m\"\nttl = \"50s\"\nconnect-timeout = \"10s\"\n"
         ),
     );
-    // Under another prefix, the nodes' memories have just begun.
+    // Under another prefix, the nodes' incarnations have just begun.
     let acquire = ["acquire", "--config", &file, "--no-restart-guard", "r"];
     ends(with(&[], &acquire), 0).await;
     let shown = finish(with(&[], &["--config", &file, "show", "r"])).await;

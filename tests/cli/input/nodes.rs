@@ -25,7 +25,7 @@ async fn nodes_that_have_just_started_are_said_to_be_waited_for() {
     let at_once = ["run", "-vv", "--no-wait", "--no-restart-guard", "r", "--", "cat"];
     let mut running = Running::start(with(&urls, &at_once));
     let mut said = String::new();
-    // A second connection finds the memory as new as the first one did.
+    // A second connection finds the incarnation as new as the first one did.
     while !said.contains("acquired") {
         said += &running.said().await;
     }

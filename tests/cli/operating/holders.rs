@@ -62,7 +62,7 @@ async fn a_process_that_hangs_is_found_and_its_lock_given_to_the_next() {
     let urls = testbed.urls();
     let mut hangs = holds(&urls, "billing", "nightly").await;
     let pid = u64::from(hangs.child.id().unwrap());
-    // Both quorlock and its guard are stopped with it, as on a machine that hangs.
+    // Both quorlock and its reaper are stopped with it, as on a machine that hangs.
     hangs.signal(Signal::STOP);
 
     let mut waits = run(&urls, "next", "nightly");

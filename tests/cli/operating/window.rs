@@ -133,7 +133,7 @@ async fn no_lock_is_shown_as_free_within_the_window_that_the_clients_use() {
 async fn a_change_waits_for_the_stored_window() {
     let testbed = testbed().await;
     let (urls, seconds) = (testbed.urls(), Duration::from_secs);
-    // No client is registered, so only the window tells how long a lease may live. A look period is added.
+    // No client is registered, so only the window tells how long a lease may live. A heartbeat period is added.
     for (window, wait) in [("6s", seconds(7)), ("5m", MINUTES + seconds(5))] {
         json(&urls, &["window", "--json", window]).await;
         let builder = Redlock::builder().urls(&urls).connect_timeout(PATIENCE);

@@ -1,4 +1,4 @@
-//! What the tool prints with `--json`, compared with `docs/schema`. `support.rs` checks the output of every test.
+//! What the tool prints with `--json`, compared with `docs/schema`. `mod.rs` checks the output of every test.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -136,7 +136,7 @@ fn assert_same(name: &str, document: &Value) {
     }
 }
 
-/// Returns copies with one fault each, at any depth: a member that is missing, has another name, or has come in addition.
+/// Returns copies with one fault each, at any depth: a field that is missing, has another name, or has come in addition.
 fn faulty(document: &Value) -> Vec<Value> {
     let mut all = Vec::new();
     match document {

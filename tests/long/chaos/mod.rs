@@ -49,7 +49,7 @@ const NODES: usize = 5;
 const SPARE: usize = NODES;
 const FOREIGN: usize = NODES + 1;
 
-/// When a trial ends: as the environment says, or after a look in passing.
+/// When a trial ends: as the environment says, or else after a short run.
 #[derive(Clone, Copy, Debug)]
 enum Goal {
     Seconds(i64),

@@ -19,7 +19,7 @@ use common::{PATIENCE, eventually};
 
 /// Longer than any pause of a busy machine, because nothing refuses a stale write.
 pub(crate) const TTL: Duration = Duration::from_secs(10);
-/// The TTL is the guard window, too, and a look period is added (M2).
+/// The TTL is the guard window, too, and a heartbeat period is added (M2).
 const GUARD: Duration = TTL.saturating_add(TTL.checked_div(6).unwrap());
 const ACCOUNTS: i32 = 64;
 /// How long a node is away, and how long all are there afterwards.

@@ -17,9 +17,9 @@ use crate::chaos::{elections, transfers};
 use common::{MOMENT, PATIENCE};
 
 pub(crate) const TTL: Duration = Duration::from_secs(1);
-/// The guard window. It must not be shorter than the TTL. With a shorter window, clients look at their nodes more often.
+/// The guard window. It must not be shorter than the TTL. With a shorter window, heartbeats are more frequent.
 pub(crate) const WINDOW: Duration = Duration::from_secs(3);
-/// The longest time between two looks of a client.
+/// The longest time between two heartbeats of a client.
 pub(crate) const LOOK_PERIOD: Duration = WINDOW.checked_div(6).unwrap();
 /// How long a new or restarted node gives no new locks.
 pub(crate) const GUARD: Duration = WINDOW.saturating_add(LOOK_PERIOD);

@@ -1,6 +1,6 @@
-//! A look: a client connects, registers its view, judges the other views, and finds the guards (M3 to M6, M8).
+//! A heartbeat: a client connects, registers its view, judges the other views, and finds the guards (M3 to M6, M8).
 //!
-//! This follows `src/redis/heartbeat/mod.rs` and `membership.rs`. Nothing makes a client look, so each may be stopped at any time.
+//! This follows `src/redis/heartbeat/mod.rs` and `decide/`. Nothing forces a heartbeat, so a client may be stopped at any time.
 
 use crate::identity::library::{Verdict, ViewNumber, Visit};
 use crate::identity::rules::Omitted;
@@ -114,7 +114,7 @@ impl Search<'_> {
             && !self.world.omits(Omitted::HoldersRegister)
     }
 
-    /// Runs `views.lua` at these addresses. The look ends with the last one.
+    /// Runs `views.lua` at these addresses. The heartbeat ends with the last one.
     fn visit(&mut self, state: &mut State, client: usize, addresses: Set) {
         let view = self.view(state, client);
         for address in addresses.iter() {
@@ -137,7 +137,7 @@ impl Search<'_> {
         }
     }
 
-    /// Returns the server behind a connection, if it has the memory that the client expects (M1).
+    /// Returns the server behind a connection, if it has the incarnation that the client expects (M1).
     pub(crate) fn answering(&mut self, state: &State, client: usize, address: usize) -> Option<usize> {
         let node = &state.clients[client].nodes[address];
         let server = node.link?.server;

@@ -36,7 +36,7 @@ pub(crate) type Members = [Option<(char, Option<u8>)>; ADDRESSES];
 pub(crate) type DataNumber = u16;
 pub(crate) type ViewNumber = u16;
 
-/// A look at one node.
+/// A heartbeat on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Visit {
     pub(crate) data: DataNumber,

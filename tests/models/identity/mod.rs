@@ -1,4 +1,4 @@
-//! Checks the rules of memories (M) exhaustively in small worlds, and that weaker rules fail.
+//! Checks the rules of incarnations (M) exhaustively in small worlds, and that weaker rules fail.
 //!
 //! `rules.rs` has the rules that can be left out, `worlds.rs` the worlds; `lock.rs`, `heartbeat.rs` and `events.rs` have the
 //! steps. `library.rs` asks the library's own decisions. `search.rs` tries all interleavings.

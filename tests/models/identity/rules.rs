@@ -3,15 +3,15 @@
 /// A rule that is left out. For each, there is a world in which two clients then hold the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Omitted {
-    /// Any memory behind a connection grants (M1).
+    /// Any incarnation behind a connection grants (M1).
     IdInGrants,
-    /// Any memory behind a connection is healed, and confirms renewals (M1).
+    /// Any incarnation behind a connection is healed, and confirms renewals (M1).
     IdInRenewals,
-    /// A new memory grants at once (M2).
+    /// A new incarnation grants at once (M2).
     Guard,
     /// The guard lasts only W, as if every client had left the old server when the new one was met (M2).
     GuardForOldUsers,
-    /// A memory counts for renewals in its first P (M2).
+    /// An incarnation counts for renewals in its first P (M2).
     FirstPart,
     /// A node is healed right after a durable restart or an eviction (M2).
     HealsWait,
@@ -19,17 +19,17 @@ pub(crate) enum Omitted {
     Restart,
     /// Joining a list begins no guard (M2).
     Joining,
-    /// An eviction that a look finds begins no guard (M2).
+    /// An eviction that a heartbeat finds begins no guard (M2).
     EvictionGuard,
     /// A grant does not compare the count of evicted keys (M2).
     EvictionCount,
-    /// A look stays fresh for ever (M3).
+    /// A heartbeat stays fresh for ever (M3).
     BeatsEnd,
-    /// A round of votes outlasts the look under which it began (M3, A9).
+    /// A round of votes outlasts the heartbeat under which it began (M3, A9).
     RoundsEnd,
     /// Conflicts are ignored (M4).
     Conflict,
-    /// A memory votes although a live registration names another one for its address (M4).
+    /// An incarnation votes although a live registration names another one for its address (M4).
     Dispute,
     /// As `Dispute`, for renewals only.
     DisputeInRenewals,
@@ -41,8 +41,8 @@ pub(crate) enum Omitted {
     Admission,
     /// A client with a new id replaces its old view, under which its lease was confirmed (M6).
     OldViewStays,
-    /// A vote still counts after its client has learnt that the node has another memory (M7).
+    /// A vote still counts after its client has learnt that the node has another incarnation (M7).
     StaleVotes,
-    /// A memory without a list is a founder, although another node has served clients (M8).
+    /// An incarnation without a list is a founder, although another node has served clients (M8).
     InUse,
 }

@@ -68,16 +68,16 @@ pub(crate) struct KnownNode {
     /// The id in the client's view, and whether its votes count (M6).
     pub(crate) id: Option<u8>,
     pub(crate) is_admitted: bool,
-    /// The doubt: for how long the node counts for no new locks, and for no renewals (M4).
+    /// The dispute: for how long the node counts for no new locks, and for no renewals (M4).
     pub(crate) replaced: Ticks,
     pub(crate) in_use: Ticks,
-    /// For how long the last look at the node is fresh (M3).
+    /// For how long the last heartbeat on the node is fresh (M3).
     pub(crate) fresh: Ticks,
-    /// `None` also once that look is stale.
+    /// `None` also once that heartbeat is stale.
     pub(crate) link: Option<Link>,
 }
 
-/// A connection, with the guard that the last look has found.
+/// A connection, with the guard that the last heartbeat has found.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Link {
     pub(crate) server: usize,
@@ -93,9 +93,9 @@ pub(crate) struct Client {
     pub(crate) nodes: Vec<KnownNode>,
     /// For how long a conflicting registration lives.
     pub(crate) conflict: Ticks,
-    /// Whether it lived at the end of the last look. Only another look ends this: the registration may have been renewed.
+    /// Whether it lived at the end of the last heartbeat. Only another heartbeat ends this: the registration may have been renewed.
     pub(crate) is_in_conflict: bool,
-    /// The addresses at which the look under way has still to register.
+    /// The addresses at which the heartbeat under way has still to register.
     pub(crate) to_visit: Set,
     /// The attempt or renewal under way.
     pub(crate) round: Votes,
@@ -122,7 +122,7 @@ pub(crate) struct Votes {
 /// The number of faults that may still happen, by kind.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Faults {
-    /// `FLUSHALL`: the server loses its memory, and keeps its connections.
+    /// `FLUSHALL`: the server loses its data, and keeps its connections.
     pub(crate) lost: u8,
     /// An address leads to another server; the old one lives.
     pub(crate) moved: u8,

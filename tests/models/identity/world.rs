@@ -25,7 +25,7 @@ pub(crate) struct World {
     pub(crate) frail: Set,
     pub(crate) spare: Spare,
     pub(crate) durability: Durability,
-    /// A look registers on one node in each step, instead of on all.
+    /// A heartbeat registers on one node in each step, instead of on all.
     pub(crate) has_slow_beats: bool,
     /// A round gets one vote in each step, instead of a quorum.
     pub(crate) has_slow_votes: bool,

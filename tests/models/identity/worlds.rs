@@ -117,7 +117,7 @@ impl World {
         self.with(|world| world.has_slow_votes = true)
     }
 
-    /// With two ticks in P, a look may be fresh when a guard or a registration ends.
+    /// With two ticks in P, a heartbeat may be fresh when a guard or a registration ends.
     fn finer(self) -> World {
         self.with(|world| (world.period, world.window) = (2, 2))
     }
@@ -310,7 +310,7 @@ pub(crate) fn uncovered() -> Vec<World> {
         mixed("{0,1,2} beside a new {2,3,4}, node 2 emptied")
             .frail(&[2])
             .lost(),
-        // The first look at the new server reaches no node that is in use.
+        // The first heartbeat on the new server reaches no node that is in use.
         apart("moved to a founder, among founders, apart")
             .moved(Spare::Founder)
             .served(0),

@@ -3,7 +3,7 @@
 //! `rules.rs` has the protocol, `world.rs` the properties. Quorums, promises, adoption and installation are the library's own
 //! (`library.rs`). The model omits mechanisms that only forbid steps, because these cannot break safety:
 //!
-//! * A lost message, a crash and a lost memory are steps that are never taken. A new memory is another node.
+//! * A lost message, a crash and lost data are steps that are never taken. A new incarnation is another node.
 //! * Each client makes one round, under any view that was ever decided. A lease rests on its last round alone, so this round also
 //!   stands for a renewal. Keys of earlier or lost rounds could only keep the other client out. Some worlds start with the
 //!   unequal counters that lost rounds leave.

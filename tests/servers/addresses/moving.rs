@@ -92,7 +92,7 @@ async fn waiters_move_with_their_node() {
     let [at_a, at_b] = one_port(["127.0.0.2", "127.0.0.3"]).await;
     let ((at_a, _door_a), (at_b, _door_b)) = (open(at_a, a), open(at_b, b));
     let builder = || builder(format!("redis://waits.test:{}", at_a.port()));
-    // This client looks too rarely to follow the name.
+    // This client's heartbeats are too rare to follow the name.
     lead("waits.test", &[at_b]);
     let on_b = builder().guard_window(HOUR).connect().await.unwrap();
     let held = on_b.lock("job").acquire().await.unwrap();

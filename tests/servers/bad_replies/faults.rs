@@ -22,7 +22,7 @@ const TTL: Duration = Duration::from_secs(16);
 async fn lying_proxy(testbed: &Testbed, said: &[u8], then: Afterwards) -> (LyingProxy, Arc<AtomicBool>) {
     let lying = Arc::new(AtomicBool::new(false));
     let (lies, said) = (lying.clone(), said.to_vec());
-    // A look that hears of a cluster closes the connection, and a lock behind it would get no reply at all.
+    // A heartbeat that hears of a cluster closes the connection, and a lock behind it would get no reply at all.
     let spares_looks = said.starts_with(b"-MOVED") || said.starts_with(b"-ASK");
     let is_lock = |truth: &Value| matches!(truth, Value::List(_, parts) if parts.len() == 2);
     let forge_reply = move |truth: &Value| match lies.load(SeqCst) && (!spares_looks || is_lock(truth)) {
@@ -224,8 +224,8 @@ async fn a_clock_a_century_ahead_does_not_take_a_resource_away_from_the_others()
     let _ = honest.lock("r").acquire().await.unwrap().release().await;
 }
 
-/// A node adds no list while it has one that the client's look has not seen. In a burst of clients, that can happen again and again.
-/// Its regular looks, seconds apart, would outlast the time to connect.
+/// A node adds no list while it has one that the client's heartbeat has not seen. In a burst of clients, that can recur.
+/// Its regular heartbeats, seconds apart, would outlast the time to connect.
 #[tokio::test]
 async fn a_client_that_other_lists_keep_overtaking_looks_again_soon() {
     let testbed = Testbed::start(1).await.unwrap();

@@ -331,7 +331,7 @@ async fn killed_nodes_forget_nothing_that_was_acknowledged() {
     })
     .await;
     all_up(&redlock).await;
-    // A node that is up votes only after the client's next look.
+    // A node that is up votes only after the client's next heartbeat.
     eventually("the nodes confirm the lease", async || {
         match lease.extend().await {
             Ok(_) => true,

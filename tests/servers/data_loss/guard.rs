@@ -24,7 +24,7 @@ fn is_left_out(fault: Option<&Fault>) -> bool {
     let limits = LONG - WINDOW..=LONG + WINDOW;
     match fault {
         Some(Fault::Restarted { ago, remaining }) => limits.contains(&(*ago + *remaining)),
-        // The node's earlier memory may have held a lock.
+        // The node's earlier incarnation may have held a lock.
         Some(Fault::Replaced { remaining }) => *remaining <= LONG + WINDOW,
         _ => false,
     }
@@ -93,7 +93,7 @@ async fn a_node_that_keeps_everything_confirms_leases_and_gives_no_locks() {
     for _ in 0..3 {
         restart(&testbed, 0, Data::Keep).await;
         all_up(&redlock, &testbed).await;
-        // A busy client's look may be too old for the vote to count.
+        // A busy client's heartbeat may be too old for the vote to count.
         eventually("the lease is renewed", async || lease.extend().await.is_ok()).await;
         assert!(is_left_out(faults(&redlock).await[0].as_ref()));
     }
@@ -161,7 +161,7 @@ async fn nodes_that_may_lose_the_last_second_are_left_out_when_they_have_restart
     }
 }
 
-/// The guard lasts for the longer of TTL and window, plus a look period, from the beginning of the memory (M2).
+/// The guard lasts for the longer of TTL and window, plus a heartbeat period, from the beginning of the incarnation (M2).
 #[tokio::test]
 async fn a_node_that_forgot_votes_again_when_nothing_can_be_held_any_more() {
     let testbed = durable(1).await;

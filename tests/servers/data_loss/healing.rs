@@ -1,4 +1,4 @@
-//! A lease outlives the memory of all its nodes, if they do not lose it at the same time (E4).
+//! A lease outlives the data of all its nodes, if they do not lose it at the same time (E4).
 
 use std::time::Duration;
 

@@ -54,7 +54,7 @@ async fn any_minority_flushed_under_a_lease() {
         join_all(chosen(&testbed, losers).map(flush)).await;
         let error = other.lock("job").try_acquire().await.unwrap_err();
         assert!(matches!(error, AcquireError::Held { .. }), "{error}");
-        // A busy client's look may be too old for votes to count.
+        // A busy client's heartbeat may be too old for votes to count.
         eventually("the lease is extended", async || held.extend().await.is_ok()).await;
         assert_eq!(held.fencing_token(), Some(before));
         assert_eq!(held.release().await, ReleaseOutcome::Released);

@@ -1,4 +1,4 @@
-//! Tokens rise although nodes lose their memory, or have wrong clocks (F1, F5).
+//! Tokens rise although nodes lose their data, or have wrong clocks (F1, F5).
 
 mod clocks;
 mod guard;
@@ -17,7 +17,7 @@ use quorlock::{FencingToken, Lease, LockRequest, Redlock, RedlockBuilder, Releas
 
 /// Longer than any test.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
-/// A guard window with which clients look at least twice a second.
+/// A guard window with which clients have at least two heartbeats a second.
 pub(crate) const WINDOW: Duration = Duration::from_secs(3);
 
 /// Builds a client with the guard, whose locks outlast the test.
@@ -26,7 +26,7 @@ pub(crate) fn on(testbed: &Testbed) -> RedlockBuilder {
     builder.ttl(LONG).watchdog(false)
 }
 
-/// Connects without the restart guard, and looks at the nodes as often.
+/// Connects without the restart guard, and with heartbeats as frequent.
 pub(crate) async fn unguarded(testbed: &Testbed) -> Redlock {
     let builder = common::unguarded(testbed.urls()).guard_window(WINDOW);
     builder.connect().await.unwrap()
@@ -47,7 +47,7 @@ pub(crate) async fn all_up(redlock: &Redlock, testbed: &Testbed) {
     .await;
 }
 
-/// Waits until all nodes are up, and their memories so old that no counter starts ahead of the clock (F5).
+/// Waits until all nodes are up, and their incarnations so old that no counter starts ahead of the clock (F5).
 pub(crate) async fn settled(redlock: &Redlock, testbed: &Testbed) {
     all_up(redlock, testbed).await;
     tokio::time::sleep(Duration::from_millis(1_100)).await;

@@ -1,4 +1,4 @@
-//! The record of a node's memory, and changes to it (M1).
+//! The record of a node's incarnation, and changes to it (M1).
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -34,7 +34,7 @@ async fn parts(node: &TestNode, key: &str) -> Vec<String> {
     parts
 }
 
-/// Returns the id of the node's memory; empty without a record.
+/// Returns the id of the node's incarnation; empty without a record.
 pub(crate) async fn id(node: &TestNode) -> String {
     match node.command(&["GET", KEY]).await.unwrap().as_str() {
         Some(record) => record.split(' ').nth(1).unwrap().to_owned(),
@@ -116,13 +116,13 @@ async fn other_data_under_the_key_of_the_record_is_left_alone() {
     }
 }
 
-/// Each of these ends the memory. A client learns that from its next request, which sets no key.
+/// Each of these ends the incarnation. A client learns that from its next request, which sets no key.
 #[tokio::test]
 async fn the_end_of_an_incarnation_shows_in_the_next_request() {
     let testbed = durable(1).await;
     let node = &testbed.nodes()[0];
     for losses in 0..4 {
-        // Looks only every few seconds.
+        // A heartbeat only every few seconds.
         let asks = on(&testbed).guard_window(LONG).restart_guard(false);
         let asks = asks.connect().await.unwrap();
         let before = id(node).await;
@@ -189,7 +189,7 @@ async fn a_client_that_may_not_ask_for_settings_leaves_what_others_know() {
     grant(&redlock.lock("job")).await;
     assert_eq!(parts(node, KEY).await, known);
     assert_eq!(known[4], "+");
-    // A memory that such a client begins is not trusted to be durable.
+    // An incarnation that such a client begins is not trusted to be durable.
     flush(node).await;
     let redlock = as_user().connect().await.unwrap();
     all_up(&redlock, &testbed).await;

@@ -1,4 +1,4 @@
-//! Several statements under one lease, and inserts, guarded by a row for the resource.
+//! Several statements under one lease, and inserts, behind a fence row for the resource.
 
 use futures_util::future::join_all;
 use quorlock::FencingToken;

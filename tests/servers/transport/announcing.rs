@@ -32,7 +32,7 @@ async fn all_listen(testbed: &Testbed, listeners_each: i64) {
     }
 }
 
-/// Returns how often the nodes have run the lock script. Clients look at their nodes by `EVAL`, which is not counted.
+/// Returns how often the nodes have run the lock script. Heartbeats use `EVAL`, which is not counted.
 async fn asked(testbed: &Testbed) -> u64 {
     let mut asked = 0;
     for node in testbed.nodes() {

@@ -80,7 +80,7 @@ async fn a_node_that_was_killed_is_a_fault_at_once_and_nothing_waits_for_its_ret
     assert_eq!(keys(node).await, 0);
 }
 
-/// Without a recent look, requests are refused unsent (M3), so the look itself must notice the dead connection.
+/// Without a recent heartbeat, requests are refused unsent (M3), so the heartbeat itself must notice the dead connection.
 #[tokio::test]
 async fn an_idle_connection_that_leads_nowhere_is_given_up() {
     let testbed = testbed(1, true).await;

@@ -39,7 +39,7 @@ async fn each_node_is_measured() {
             .get(&name)
             .unwrap_or_else(|| panic!("no {name}: {counts:?}"))
     };
-    // Measured after each look at the nodes.
+    // Measured after each heartbeat.
     let is_measured = || {
         let counts = counted(&prometheus);
         [0, 1, 2].map(|node| of(&counts, "gives_locks", node)) == [1.0, 0.0, 0.0]

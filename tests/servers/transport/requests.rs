@@ -340,7 +340,7 @@ async fn a_second_round_survives_scripts_being_flushed() {
     }
 }
 
-/// The client has not looked at the nodes since, so only a request can show that their memories are gone.
+/// The client has had no heartbeat since, so only a request can show that the nodes' incarnations are gone.
 #[tokio::test]
 async fn nodes_that_were_just_flushed_do_not_show_an_election_as_vacant() {
     let testbed = testbed(3, false).await;

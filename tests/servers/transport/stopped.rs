@@ -1,4 +1,4 @@
-//! After a process was stopped, votes count only once it has looked at its nodes again (M3).
+//! After a process was stopped, votes count only after its next heartbeat (M3).
 
 use std::io::{Read, Write};
 use std::thread;
@@ -9,7 +9,7 @@ use quorlock::{Redlock, ReleaseOutcome};
 use super::testbed;
 
 const TTL: Duration = Duration::from_secs(9);
-/// Longer than the look period, a sixth of the guard window.
+/// Longer than the heartbeat period, a sixth of the guard window.
 const STOPPED: Duration = Duration::from_millis(1_700);
 
 async fn connect(urls: Vec<String>, restart_guard: bool) -> Redlock {

@@ -46,7 +46,7 @@ async fn a_durable_node_restarts_from_an_image_with_a_live_registration() {
     let redlock = wide(&urls).connect().await.unwrap();
     let lease = redlock.attach(&before).await.expect("renewals count at once");
     drop(lease.release().await);
-    // Longer than any client's pause between two looks.
+    // Longer than any client's pause between two heartbeats.
     sleep(Duration::from_millis(5_500)).await;
     assert_refused(attempt(wide(&urls)).await, 0, is_guard);
 }

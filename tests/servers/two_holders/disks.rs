@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use crate::two_holders::{Client, Holders, WINDOW, acquire_on_two, short, wide};
 
-/// The longest time between two looks with the settings of `wide`.
+/// The longest time between two heartbeats with the settings of `wide`.
 const LOOK_PERIOD: Duration = Duration::from_secs(5);
 
 fn data(node: &TestNode) -> PathBuf {

@@ -47,7 +47,7 @@ async fn an_evicted_lock_gets_no_second_holder_and_its_mark_stays() {
     let first = redlock.lock("job").try_acquire().await.unwrap();
     first.mark_done(period).await.unwrap();
     fill(node).await;
-    // Before its next look, and after a client has stored the count.
+    // Before its next heartbeat, and after a client has stored the count.
     assert_left_out(&redlock).await;
     for _ in 0..2 {
         assert_left_out(&wide(&urls).connect().await.unwrap()).await;

@@ -28,7 +28,7 @@ pub(crate) const WINDOW: Duration = Duration::from_secs(3);
 pub(crate) const WIDE: Duration = Duration::from_secs(30);
 /// After this, a client counts as refused.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
-/// Longer than the guard and two look periods.
+/// Longer than the guard and two heartbeat periods.
 const LONG_ENOUGH: Duration = Duration::from_secs(6);
 const STEP: Duration = Duration::from_millis(20);
 

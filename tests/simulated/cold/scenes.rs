@@ -56,7 +56,7 @@ impl World {
             self.go_on();
             self.pause();
         }
-        // A waiter that is connected already meets the fault before its next look.
+        // A waiter that is connected already meets the fault before its next heartbeat.
         if self.plan.has(Fault::Evict) || self.one_in(2) {
             self.start_once(&members, window);
             self.pause();

@@ -15,7 +15,7 @@ thread_local! {
     static LOCK: Runner = Runner::new(lock_script::TEXT);
 }
 
-/// Runs the lock script for `exchanges`, as one call over a connection to `memory`.
+/// Runs the lock script for `exchanges`, as one call over a connection to `incarnation`.
 pub(crate) fn run(
     keyspace: &mut Keyspace,
     incarnation: &Incarnation,

@@ -226,7 +226,7 @@ impl Plan {
         plan
     }
 
-    /// Returns the look period (P).
+    /// Returns the heartbeat period (P).
     pub(crate) fn heartbeat_period(&self) -> Duration {
         let window = self.guard.unwrap_or(Duration::from_secs(30));
         (window / 6).clamp(Duration::from_millis(500), Duration::from_secs(5))

@@ -85,7 +85,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Returns a server whose memory began an hour ago.
+    /// Returns a server whose incarnation began an hour ago.
     pub(crate) fn new(clock: ServerClock, durable: bool, id: IncarnationId) -> Self {
         let since = clock.micros(0) - 3_600 * ONE_SECOND;
         let mut server = Server {

@@ -18,18 +18,18 @@ use crate::exit::{self, Failure};
 /// own process group, with this terminal and standard input. QUORLOCK_RESOURCE contains the lock's name. Signals that would end
 /// quorlock (TERM, INT, HUP, QUIT, USR1, USR2, ALRM, ...) go to the whole group, or to the command alone (--signal command).
 ///
-/// If the lease is lost, or cannot be renewed in time, the whole group gets TERM, and KILL --kill-after later. This is before the
-/// lease ends, so that no process of the group runs when another client may hold the lock. The guard does the same if quorlock itself
-/// is killed or stopped. On Linux, this includes descendants that have left the group (timeout, setsid).
+/// If the lease is lost, or cannot be renewed in time, the whole group gets TERM, and KILL --kill-after later. Both come before the
+/// lease ends, so that no process of the group runs when another client may hold the lock. If quorlock itself is killed or stopped, a
+/// second process (the reaper) sends them. On Linux, they also reach descendants that have left the group (timeout, setsid).
 ///
 /// A command that was paused can still write after another client has acquired the lock. No lock can prevent this.
 /// QUORLOCK_FENCING_TOKEN contains a number that is larger for every later run. Send it with every write, and let the store
 /// refuse numbers smaller than the largest it has seen.
 ///
-/// The lock is released when the command ends by itself. Processes that it left in the background go on without the lock. After a
-/// signal that ends the command, the lock is kept until they have ended, too. If the
-/// lock is already gone (deleted by hand, for example), quorlock warns and exits with the command's code. A suspended job
-/// (Ctrl-Z) does not renew its lease. If the lease ends, the command is ended.
+/// The lock is released when the command ends by itself. Processes that it left in the background go on without the lock. If a signal
+/// ends the command, the lock is kept until those processes have ended, too. If the lock is already gone (deleted by hand, for
+/// example), quorlock warns and exits with the command's code. A suspended job (Ctrl-Z) does not renew its lease. If the lease ends,
+/// the command is ended.
 #[derive(Debug, Args)]
 #[command(after_help = exit::TABLE)]
 pub(crate) struct Run {
@@ -45,7 +45,7 @@ pub(crate) struct Run {
     /// End the command and release the lock after this time
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) max_hold: Option<Duration>,
-    /// Keep the lock for at least this time, at most the TTL, however short the command is. quorlock does not wait for it
+    /// Keep the lock for at least this time (at most the TTL), however short the command is. quorlock exits without waiting
     #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = duration)]
     pub(crate) min_hold: Duration,
     #[command(flatten)]
@@ -57,7 +57,7 @@ pub(crate) struct Run {
 /// A command, and how it is supervised.
 #[derive(Debug, Args)]
 pub(crate) struct Supervised {
-    /// Time between TERM and KILL when the lease is lost [default: 5s, at most a quarter of the TTL (run: and of --max-hold)]
+    /// Time between TERM and KILL when the lease is lost [default: 5s, at most a quarter of the TTL or of run's --max-hold]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) kill_after: Option<Duration>,
     /// Which processes get the signals that are sent to quorlock. A prefork server (gunicorn, Celery, PostgreSQL) needs
@@ -100,8 +100,8 @@ pub(crate) struct Lead {
 /// Acquires the lock, prints the event "acquired" as a line of JSON with the fencing token, and renews the lease. Releases the lock
 /// when standard input ends, also because the program has died.
 ///
-/// If the lease is lost or about to be, prints the event "lost": stop the work within its "valid_ms", and close standard input.
-/// An end of the output means the same. Signals do not release the lock, unless standard input is a terminal.
+/// If the lease is lost or about to be, prints the event "lost": stop the work within its "valid_ms", and close standard input. Treat
+/// the end of the output as a loss, too. Signals do not release the lock, unless standard input is a terminal.
 #[derive(Debug, Args)]
 #[command(after_help = exit::OF_HOLD)]
 pub(crate) struct Hold {
@@ -115,8 +115,8 @@ pub(crate) struct Hold {
 
 /// Acquire a lock, and leave it to later steps of a script
 ///
-/// Prints a handle, and ends. No process stays behind, and nothing renews the lock: it stays held until its TTL is over, or until
-/// `quorlock release`. Any machine with the handle can extend or release it. Keep it secret: it proves ownership.
+/// Prints a handle, and exits. Nothing renews the lock: it is held until its TTL is over, or until `quorlock release`. Any machine with
+/// the handle can extend or release the lock. Keep the handle secret: it proves ownership.
 #[derive(Debug, Args)]
 #[command(after_help = exit::OF_ACQUIRE)]
 pub(crate) struct Acquire {
@@ -143,7 +143,7 @@ pub(crate) struct Acquire {
 pub(crate) struct Extend {
     #[command(flatten)]
     pub(crate) handle: Handle,
-    /// Use nodes whose memory has just begun: as for acquire
+    /// Use nodes that are new, restarted or emptied, as for acquire
     #[arg(long)]
     pub(crate) no_restart_guard: bool,
 }
@@ -159,13 +159,12 @@ pub(crate) struct Release {
 /// A handle, and where its lock is.
 #[derive(Debug, Args)]
 pub(crate) struct Handle {
-    /// What `quorlock acquire` has printed. Without it, the variable QUORLOCK_HANDLE is used, which keeps it out of the process
-    /// list
+    /// The handle that `quorlock acquire` has printed. Set QUORLOCK_HANDLE instead to keep it out of the process list
     #[arg(env = HANDLE, hide_env_values = true)]
     handle: Option<String>,
     #[command(flatten)]
     pub(crate) existing: Existing,
-    /// How long a node gives no locks after its start: as for acquire [default: 30s]
+    /// How long a node gives no locks after its start, as for acquire [default: 30s]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
     pub(crate) guard_window: Option<Duration>,
 }

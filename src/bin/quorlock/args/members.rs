@@ -1,4 +1,4 @@
-//! The commands that found, show and change the set of nodes, and its guard window.
+//! The commands that initialise, show and change the set of nodes, and its guard window.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use crate::exit;
 /// Without an action, shows the lists of nodes in use, and the state of a change. Two different lists can both have a quorum, so
 /// clients of the later list get no locks. The list given here is not registered.
 ///
-/// `change` shows a plan, asks, and carries it out. It needs a quorum of the old nodes and of the new ones. If it is interrupted,
-/// locks go on: run it again, or `finish`, or `undo`. Listing clients and changing the set need the right +scan.
+/// `change` shows a plan, asks, and carries it out. It needs a quorum of the old nodes and of the new ones. Locks keep working if a
+/// change is interrupted: run it again, or `finish`, or `undo`. Listing clients and changing the set need the right +scan.
 #[derive(Debug, Args)]
 #[command(after_help = exit::OF_MEMBERS)]
 #[command(group = ArgGroup::new("changing").multiple(true).requires("action"))]
@@ -41,7 +41,7 @@ pub(crate) struct Members {
     /// change: keep a node that loses its data out of the set, until a change admits it again
     #[arg(long, group = "changing")]
     pub(crate) pin: bool,
-    /// change: let such a node return after the restart guard, as in a set that was never pinned
+    /// change: let a node that loses its data return after the restart guard, as in an unpinned set
     #[arg(long, group = "changing", conflicts_with = "pin")]
     pub(crate) no_pin: bool,
     /// change: only show the plan
@@ -82,8 +82,8 @@ pub(crate) struct Window {
     pub(crate) window: Option<Duration>,
     #[command(flatten)]
     pub(crate) existing: Existing,
-    /// Shorten the window at once, and the registrations of all clients. Only if no lock is held for longer. Also needed for
-    /// more than a day
+    /// Shorten the window and all clients' registrations at once. Use it only if no lock is held for longer. A window of more than a
+    /// day also needs it
     #[arg(long, requires = "window")]
     pub(crate) force: bool,
 }

@@ -38,8 +38,8 @@ const OTHER_NODES: [&str; 3] = ["node", "password_file", "credentials_command"];
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) output: Output,
-    /// Read options from this TOML file. Without it, ~/.config/quorlock/config.toml (or its place in $XDG_CONFIG_HOME) or
-    /// /etc/quorlock/config.toml is read, if there is one. Options come before variables, and variables before the file
+    /// Read options from this TOML file. The default is ~/.config/quorlock/config.toml (or its place in $XDG_CONFIG_HOME), then
+    /// /etc/quorlock/config.toml, if one exists. Options override variables, and variables override the file
     #[arg(long, global = true, value_name = "FILE", env = CONFIG)]
     pub(crate) config: Option<PathBuf>,
     #[command(subcommand)]
@@ -74,7 +74,7 @@ pub(crate) enum Command {
 /// How much is printed, and in which form.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Output {
-    /// Print more: -v the acquire, votes and the release; -vv also renewals and the library's log. The variable QUORLOCK_LOG sets
+    /// Print more: -v shows the acquire, votes and the release; -vv also renewals and the library's log. The variable QUORLOCK_LOG sets
     /// log filters instead, such as "quorlock=debug"
     #[arg(short, long, action = ArgAction::Count, global = true)]
     pub(crate) verbose: u8,

@@ -12,9 +12,9 @@ use super::typed;
 /// For which occurrence a command runs, and how often it is tried.
 #[derive(Debug, Args)]
 pub(crate) struct Once {
-    /// Run the command only if no run that was started in the current period has ended with code 0: day, week, month or year of the
-    /// calendar; or a length from 1s to 365days, counted from 1970 in UTC. QUORLOCK_PERIOD names the period. If it is done, exits
-    /// with 0, or the code of -E
+    /// Run the command only if no run that started in the current period has ended with code 0. PERIOD is a calendar day, week, month
+    /// or year, or a length from 1s to 365days, counted from 1970 in UTC. QUORLOCK_PERIOD names the period. If the period is done,
+    /// quorlock exits with 0, or the code of -E
     #[arg(long, value_name = "PERIOD", value_parser = Per::parse)]
     pub(crate) once_per: Option<Per>,
     /// The time zone of --once-per day, week, month or year, such as Europe/Berlin [default: this host's]

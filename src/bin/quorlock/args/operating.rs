@@ -13,7 +13,7 @@ use crate::exit;
 /// Writes a key that expires to each node, to see whether the node accepts writes, and deletes it.
 ///
 /// Exits with 0 if a quorum of nodes gives locks; with 69 if not, or not yet (restart guard); with 78 if any node may not vote,
-/// even if there is a quorum. Nodes have a quarter of a second more than the quorum to answer.
+/// even if there is a quorum. After a quorum has answered, the other nodes get a quarter of a second more.
 #[derive(Debug, Args)]
 #[command(after_help = exit::OF_STATUS)]
 pub(crate) struct Status {
@@ -31,8 +31,8 @@ pub(crate) struct Status {
 /// Checks settings, rights, real writes, memory, disks, speed, clocks, replicas, sentinels, hosts, the lists of nodes in use, and
 /// locks that never expire. Facts that the user may not see are reported as not checked.
 ///
-/// Takes no lock, and registers no list of nodes. Writes keys that expire within ten seconds, and deletes them. Creates a node's
-/// record if there is none, which starts the guard of a new set.
+/// Takes no lock, and registers no list of nodes. Writes keys that expire within ten seconds, and deletes them. Creates a node's record
+/// if there is none, which starts the restart guard of a new set.
 #[derive(Debug, Args)]
 #[command(after_help = exit::OF_DOCTOR)]
 pub(crate) struct Doctor {
@@ -59,8 +59,8 @@ pub(crate) struct Locks {
     /// Sum up by holder
     #[arg(long)]
     pub(crate) holders: bool,
-    /// List only what needs a look: keys without an expiry, keys on too few nodes, data that is no lock, counters of fencing
-    /// tokens without an expiry
+    /// List only what needs attention: keys without an expiry, keys on too few nodes, data that is no lock, counters of fencing tokens
+    /// without an expiry
     #[arg(long, conflicts_with = "holders")]
     pub(crate) leaked: bool,
     /// With --leaked: counters without an expiry are meant to be there (--counter-retention forever)
@@ -85,8 +85,8 @@ pub(crate) struct Show {
 /// Asks the holder to stop, and waits until it has ended its command and released the lock. If the holder does not answer, deletes
 /// the lock's keys where they still belong to the owner that was shown. Without --owner, shows the holder and asks on the terminal.
 ///
-/// A holder that hangs does not notice. When it wakes up, it may go on to write: only a store that checks fencing tokens refuses
-/// that.
+/// A holder that hangs does not notice. When it wakes up, it may go on to write. Only a store that checks fencing tokens refuses those
+/// writes.
 #[derive(Debug, Args)]
 #[command(after_help = exit::OF_BREAK)]
 pub(crate) struct Break {
@@ -98,11 +98,11 @@ pub(crate) struct Break {
     /// How long the holder may take to answer that it stops [default: 3s]
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with_all = ["now", "counter"])]
     pub(crate) patience: Option<Duration>,
-    /// Delete the keys at once. The next holder may then work beside this one, until this one has stopped
+    /// Delete the keys at once. The next holder may then start before the present one has stopped
     #[arg(long, conflicts_with = "counter")]
     pub(crate) now: bool,
-    /// Leave the lock's keys, and delete its counters of fencing tokens that are ten years or more ahead of the nodes' clocks. No
-    /// client takes a token from these, so they block the lock. Other counters stay
+    /// Delete the lock's counters of fencing tokens that are ten years or more ahead of the nodes' clocks. No client takes a token from
+    /// such a counter, so it blocks the lock. The lock's keys and other counters stay
     #[arg(long, conflicts_with = "owner")]
     pub(crate) counter: bool,
     #[command(flatten)]

@@ -24,8 +24,8 @@ pub(crate) struct Nodes {
         conflicts_with = "credentials_command"
     )]
     pub(crate) password_file: Option<PathBuf>,
-    /// Run this with sh for the nodes' password, anew for each connection. It prints the password in its first line. A second
-    /// line may say how long the password is valid, such as 15m; connections then authenticate again before that
+    /// Get the nodes' password from this command, which sh runs for each connection. Its first line is the password. A second line may
+    /// say how long the password is valid, such as 15m; connections then authenticate again in time
     #[arg(long, value_name = "COMMAND", env = CREDENTIALS_COMMAND)]
     pub(crate) credentials_command: Option<String>,
     /// Connect to any node that a change of the set names, with the first node's password and TLS settings
@@ -63,7 +63,7 @@ pub(crate) struct Existing {
     pub(crate) key_prefix: String,
 }
 
-/// The same, for commands that say whether a lock is free.
+/// As [`Existing`], for commands that say whether a lock is free.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Inspected {
     #[command(flatten)]
@@ -78,17 +78,17 @@ pub(crate) struct Inspected {
 pub(crate) struct Locking {
     #[command(flatten)]
     pub(crate) times: LockTimes,
-    /// How long to wait for the lock: a duration, or "forever" (an outage ends that after a TTL). If it is given, it also covers
+    /// How long to wait for the lock: a duration, or "forever". An outage ends "forever" after a TTL. If given, the wait also covers
     /// connecting and the restart guard
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_WAIT", default_value = "10s", value_parser = Wait::parse)]
     pub(crate) wait: Wait,
-    /// Whether an option, a variable or the file has set it.
+    /// Whether an option, a variable or the file has set `wait`.
     #[arg(skip)]
     pub(crate) is_wait_given: bool,
     #[arg(skip = Instant::now())]
     pub(crate) started: Instant,
     /// How long to wait for nodes that are new, restarted or emptied (the restart guard), before --wait begins: a duration, or
-    /// "forever". Without this, --wait and --no-wait, the guard is waited out
+    /// "forever". Without this option, --wait or --no-wait, the wait has no limit
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WAIT", value_parser = Wait::parse)]
     pub(crate) guard_wait: Option<Wait>,
     /// Try once, without waiting
@@ -97,7 +97,7 @@ pub(crate) struct Locking {
     /// Exit with this code, instead of 75, if the lock is held by another client; also if the period is done (--once-per)
     #[arg(short = 'E', long, value_name = "CODE")]
     pub(crate) conflict_exit_code: Option<u8>,
-    /// The name by which other clients and `quorlock locks` know this run [default: quorlock run PROGRAM]
+    /// The name by which other clients and `quorlock locks` know this run [default for run: quorlock run PROGRAM]
     #[arg(long, value_name = "NAME", env = "QUORLOCK_NAME")]
     pub(crate) name: Option<String>,
     /// The prefix of the lock's key on the nodes. An empty one shares locks with other Redlock clients

@@ -15,24 +15,25 @@ pub(crate) struct LockTimes {
     /// tenth of it to answer
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_TTL", default_value = "30s", value_parser = ttl)]
     pub(crate) ttl: Duration,
-    /// Whether an option, a variable or the file has set it. The default gives way to a shorter window that the nodes store.
+    /// Whether an option, a variable or the file has set `ttl`. The default gives way to a shorter window that the nodes store.
     #[arg(skip)]
     pub(crate) is_ttl_given: bool,
     /// How long a node that was started or emptied gives no locks: this time, or the TTL if that is longer, and up to 5s more. It must
-    /// cover the longest TTL of any client; a window that `quorlock window` has stored replaces the default [default: 30s]
+    /// cover the longest TTL of any client. A window stored by `quorlock window` replaces the default [default: 30s]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
     pub(crate) guard_window: Option<Duration>,
     /// Take locks on nodes that evict keys, although an evicted lock can have two holders
     #[arg(long, env = "QUORLOCK_ACCEPT_EVICTION")]
     pub(crate) accept_eviction: bool,
-    /// How long the nodes keep the counter of the fencing tokens after the last grant: at least ten
-    /// TTLs, or 5s if that is more; or "forever" [default: 24h, or ten TTLs if that is more]
+    /// How long the nodes keep the counter of the fencing tokens after the last grant: a duration, or "forever". The minimum is ten
+    /// TTLs, or 5s if that is more [default: 24h, or ten TTLs if that is more]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_COUNTER_RETENTION", value_parser = retention)]
     pub(crate) counter_retention: Option<Duration>,
 }
 
 impl LockTimes {
-    /// Returns whether the TTL holds whatever window the nodes store. The library's default would also give way to `guard_window`.
+    /// Returns whether the TTL applies even if the nodes store a shorter window. The library's default would give way to
+    /// `guard_window`, too.
     pub(crate) fn is_ttl_fixed(&self) -> bool {
         self.is_ttl_given || self.guard_window.is_some()
     }
@@ -80,7 +81,7 @@ pub(super) fn ttl(text: &str) -> Result<Duration, String> {
     within(text, MIN_TTL..=MAX_TTL, "10ms to 365days")
 }
 
-/// Parses a duration within bounds. `words` tells the bounds.
+/// Parses a duration within `bounds`. `words` names them in the error.
 pub(super) fn within(text: &str, bounds: RangeInclusive<Duration>, words: &str) -> Result<Duration, String> {
     match duration(text)? {
         within if bounds.contains(&within) => Ok(within),

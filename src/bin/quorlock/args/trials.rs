@@ -31,16 +31,16 @@ pub(crate) struct Bench {
     /// How long each measurement takes, from 1ms to 1day
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = measured)]
     pub(crate) duration: Duration,
-    /// How many tasks acquire locks at once, each its own: a measurement for each number, from 1 to 10000, and always for 1
+    /// How many tasks acquire locks at once, each its own lock. Each number (1 to 10000) is a measurement, and 1 is always measured
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,8,64,256", value_parser = number(1, 10_000))]
     pub(crate) tasks: Vec<usize>,
     /// How many tasks share one lock in the hand-over, from 2 to 10000
     #[arg(long, value_name = "N", default_value = "8", value_parser = number(2, 10_000))]
     pub(crate) waiters: usize,
-    /// How long each of them holds it: less than --duration. Timers add about a millisecond
+    /// How long each hand-over task holds the lock: less than --duration. Timers add about a millisecond
     #[arg(long, value_name = "DURATION", default_value = "1ms", value_parser = duration)]
     pub(crate) hold: Duration,
-    /// The TTL of your locks, from 10ms to 365days. A node may take a tenth of it to answer. (Here, locks have 10s at most)
+    /// The TTL of your locks, from 10ms to 365days. A node may take a tenth of it to answer. The benchmark's locks have 10s at most
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_TTL", default_value = "30s", value_parser = ttl)]
     pub(crate) ttl: Duration,
     /// The prefix of the locks' keys

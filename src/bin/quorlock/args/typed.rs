@@ -19,7 +19,7 @@ pub(crate) fn bare(text: &str) -> &str {
     QUOTES.into_iter().find_map(within).unwrap_or(text)
 }
 
-/// Says what [`bare`] would remove, as the rest of a sentence about the text. `None` if it would remove nothing.
+/// Describes what [`bare`] would remove, such as "ends with a blank". `None` if nothing.
 pub(crate) fn stray(text: &str) -> Option<&'static str> {
     Some(match text {
         _ if text.starts_with(BYTE_ORDER_MARK) => "begins with a byte-order mark",

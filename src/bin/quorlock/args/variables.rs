@@ -18,5 +18,5 @@ pub(crate) const CONFIG: &str = "QUORLOCK_CONFIG";
 pub(crate) const LOG: &str = "QUORLOCK_LOG";
 /// The server of a testbed.
 pub(crate) const REDIS_SERVER: &str = "QUORLOCK_REDIS_SERVER";
-/// The clients that hold locks for the commands around this process. Not for users, and so without the prefix of the settings.
+/// The clients that hold locks for the enclosing `quorlock` commands. Internal, so the name lacks the settings' prefix.
 pub(crate) const HOLDERS: &str = "_QUORLOCK_HOLDERS";

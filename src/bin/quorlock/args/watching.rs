@@ -14,12 +14,12 @@ use crate::exit;
 /// /metrics has the metrics (docs/metrics.md), /healthz answers 200 if a quorum of nodes gives locks and 503 if not, / is a page
 /// with nodes, findings and locks. They show no password and no owner token.
 ///
-/// Looks at the nodes when asked, at most once every five seconds, and for about five seconds at most. Once a minute, runs the checks of
+/// Reads the nodes on request, at most once every five seconds, and for about five seconds at most. Once a minute, runs the checks of
 /// `quorlock doctor`. Takes no lock; writes keys that expire within ten seconds. Ends with Ctrl-C or TERM; with TERM only, if a script
 /// started it with `&`.
 ///
-/// As long as it listens on this host only, it answers requests to localhost or to an IP address only. This keeps web pages of other
-/// sites from reading it (DNS rebinding).
+/// On a loopback address, it answers only requests to localhost or to an IP address. This keeps web pages of other sites from reading
+/// it (DNS rebinding).
 #[derive(Debug, Args)]
 #[command(after_help = exit::OF_EXPORTER)]
 pub(crate) struct Exporter {
@@ -34,11 +34,11 @@ pub(crate) struct Exporter {
 
 /// Show the nodes and their locks continuously
 ///
-/// Keys: q quits, s sorts, / filters, arrows select a lock, b asks and then breaks it. Bars show how long a write to each node
-/// took, ! one that failed. Shows the first 200 locks that it finds, and looks for them for five seconds at most.
+/// Keys: q quits, s sorts, / filters, arrows select a lock, b asks and then breaks it. Bars show how long a write to each node took,
+/// and ! marks a failed write. Shows the first 200 locks that it finds within five seconds.
 ///
-/// Without a terminal, or with --json, prints the nodes and locks once; JSON has owner tokens, with which anybody who can reach the nodes can
-/// release the locks. Takes no lock; writes keys that expire within ten seconds.
+/// Without a terminal, or with --json, prints the nodes and locks once. The JSON has owner tokens, with which anybody who can reach the
+/// nodes can release the locks. Takes no lock; writes keys that expire within ten seconds.
 #[derive(Debug, Args)]
 #[command(after_help = exit::OF_TOP)]
 pub(crate) struct Top {
@@ -46,7 +46,7 @@ pub(crate) struct Top {
     pub(crate) existing: Existing,
     #[command(flatten)]
     pub(crate) times: LockTimes,
-    /// How often to look
+    /// How often to refresh
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = period)]
     pub(crate) every: Duration,
 }

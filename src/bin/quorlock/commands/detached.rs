@@ -149,7 +149,7 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
 
 /// Refuses a TTL that looks mistyped, before a client registers it as its guard window.
 ///
-/// The nodes tell: a lock's keys never expire earlier than a TTL after its owner token was made.
+/// The nodes can tell: a lock's keys never expire earlier than a TTL after its owner token was made.
 async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Failure> {
     if handle.ttl() <= arguments.guard_window.unwrap_or(locking::USUAL_WINDOW) {
         return Ok(());

@@ -81,7 +81,7 @@ fn text(found: &CheckUp) -> String {
     text
 }
 
-/// Returns whether the same was found on all nodes.
+/// Returns whether every node has this finding.
 fn is_on_each_node(found: &CheckUp, finding: &Finding) -> bool {
     let has_it = |node: &CheckedNode| {
         let mut findings = found.findings.iter();

@@ -80,7 +80,7 @@ async fn connected(
             match signals.or(&mut held).await {
                 Ok(code) => break End::Code(code?),
                 Err(signal) if stdin().is_terminal() => break End::by(signal),
-                // Ctrl-C and service managers signal the program, too, and it needs the lock until it has stopped.
+                // Ctrl-C and service managers signal the program, too. The program needs the lock until it has stopped.
                 Err(_) => report.event(&Event::Log {
                     weight: Weight::Notice,
                     text: &format!("{resource} stays locked until standard input is closed"),

@@ -119,7 +119,7 @@ impl Candidate<'_> {
 
     /// Campaigns, and reports who leads meanwhile.
     async fn stand_by(&self) -> Result<Leadership, Failure> {
-        // The campaign outlasts whatever ends this wait.
+        // The campaign goes on even if this wait fails.
         let _ = restart_guard::wait_out(self.redlock, self.name, Duration::MAX, self.report).await;
         let show = |state: &ElectionState| {
             // A vacancy is about to be filled.

@@ -123,7 +123,7 @@ impl Holders {
         *count += 1;
     }
 
-    /// Returns the clients with the most locks first. `None` stands for all that do not tell.
+    /// Returns the clients, those with the most locks first. `None` stands for all unknown holders.
     fn all(&self) -> Vec<(Option<&Holder>, u64)> {
         let mut all: Vec<_> = self
             .known

@@ -1,4 +1,4 @@
-//! One file or folder for each command. No command imports another: what two of them need stands in a folder below.
+//! One file or folder for each command. No command imports another: shared code is in the other folders.
 //!
 //! `detached.rs` has `acquire`, `extend` and `release`. `manual.rs` has `completions` and `man`.
 

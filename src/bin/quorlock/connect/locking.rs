@@ -1,4 +1,4 @@
-//! The options of acquiring a lock, for `run` and `acquire`.
+//! Applies the options for acquiring a lock: times, waits and names.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const SHORTEST_OUTAGE: Duration = Duration::from_secs(10);
 pub(crate) struct Patience {
     /// For the lock. `None`: a single attempt.
     pub(crate) wait: Option<Wait>,
-    /// For the restart guard, before that. `None`: the guard counts as a part of `wait`.
+    /// For the restart guard, before `wait` begins. `None`: the guard counts as a part of `wait`.
     pub(crate) guard: Option<Wait>,
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn check(resource: &str, lock: &Locking) -> Result<(), Failure> {
     builder.check_resource(resource).map_err(Failure::usage)
 }
 
-/// Warns of a guard window that has no effect, or is too short for other clients. One that is `stored` on the nodes holds for all.
+/// Warns of a guard window that has no effect, or is too short for other clients. A `stored` window applies to all clients.
 pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guarded: bool, report: &Report) {
     if stored.is_some() {
         return;

@@ -19,7 +19,7 @@ use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 use crate::process::signals::Signals;
 
-/// How long the end waits until slow nodes have deleted keys. The keys expire by themselves, too.
+/// How long the tool waits at its end for slow nodes to delete keys. The keys expire by themselves, too.
 pub(crate) const CLEAN_UP: Duration = Duration::from_secs(2);
 
 /// Returns the nodes' URLs.
@@ -66,7 +66,7 @@ pub(crate) fn check(list: &str) -> Result<(), String> {
     urls.iter().try_for_each(check).map_err(|error| error.to_string())
 }
 
-/// Fails if a blank has split a URL, or a comma has not. The message shows no part of it, which may be a part of a password.
+/// Fails if a blank has split a URL, or an address contains a comma. The message omits the URL, which may hold a password.
 fn refuse_slips(urls: &[String]) -> Result<(), &'static str> {
     let is_second_half = |url: &String| url.contains('@') && !url.contains("://");
     if urls.iter().skip(1).any(is_second_half) {
@@ -135,7 +135,7 @@ pub(crate) fn builder_for(existing: &Existing) -> Result<RedlockBuilder, Failure
     Ok(builder.key_prefix(&existing.key_prefix))
 }
 
-/// Connects to nodes to look at locks, without taking part. Fewer nodes than a quorum are enough.
+/// Connects as an observer, to inspect locks. Fewer nodes than a quorum are enough.
 pub(crate) async fn observe_nodes(inspected: &Inspected) -> Result<Redlock, Failure> {
     let (builder, window) = (observer(&inspected.existing)?, inspected.guard_window);
     connect_to_any(window.into_iter().fold(builder, RedlockBuilder::guard_window)).await
@@ -153,13 +153,13 @@ pub(crate) async fn connect_to_any(builder: RedlockBuilder) -> Result<Redlock, F
     }
 }
 
-/// Connects to a quorum of nodes, without taking part.
+/// Connects to a quorum of nodes, as an observer.
 pub(crate) async fn connect(existing: &Existing) -> Result<Redlock, Failure> {
     let connected = observer(existing)?.connect().await;
     connected.map_err(|error| not_connected(&error))
 }
 
-/// Does the same, and gives the other nodes the whole timeout, too.
+/// As [`connect`], but also waits for the other nodes.
 pub(crate) async fn connect_to_all(existing: &Existing) -> Result<Redlock, Failure> {
     let redlock = connect(existing).await?;
     let is_connecting = || {
@@ -231,7 +231,7 @@ pub(crate) fn warnings(state: NodeState) -> Result<Vec<String>, Fault> {
     }
 }
 
-/// Returns the nodes that may have forgotten locks, and why. New locks wait until those would have expired.
+/// Returns the nodes that may have forgotten locks, and why. They give no locks until the forgotten ones have expired.
 pub(crate) fn forgetful(redlock: &Redlock) -> Vec<(Arc<str>, Fault)> {
     let fault = |node: &NodeStatus| node.left_out.clone().filter(may_have_forgotten);
     let nodes = redlock.nodes().into_iter();
@@ -270,8 +270,8 @@ pub(crate) async fn clean_up(redlock: &Redlock, limit: Duration) {
     }
 }
 
-/// Returns the variables with which a command uses a testbed, instead of the nodes of variables and files. It has no password, and
-/// must not get that of other nodes.
+/// Returns the variables that point a command at a testbed instead of the configured nodes. A testbed has no password, and must not get
+/// that of other nodes.
 pub(crate) fn testbed_variables(urls: &str) -> [(&'static str, Option<&str>); 4] {
     [
         (NODES, Some(urls)),

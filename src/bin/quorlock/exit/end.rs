@@ -9,12 +9,12 @@ use crate::exit;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     Code(u8),
-    /// With the code of a command that has caught Ctrl-C from its terminal. The shell has not got the signal: send it to this group.
+    /// With the code of a command that has caught Ctrl-C from its terminal. The shell has missed INT, so send it to this group.
     Caught(u8),
     /// By INT or QUIT. After an exit code, a shell would go on with its script or loop.
     Interrupt {
         signal: Signal,
-        /// The command had the terminal, so the shell has not got the signal. Send it to this group.
+        /// The command had the terminal, so the shell has missed the signal. Send it to this group.
         for_group: bool,
     },
 }

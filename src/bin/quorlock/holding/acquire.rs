@@ -87,7 +87,7 @@ async fn contend(
     }
 }
 
-/// Completes the error by who holds the lock.
+/// Adds the holder's details to the error.
 async fn identified(redlock: &Redlock, mut error: AcquireError) -> AcquireError {
     if let AcquireError::Held { holder, .. } = &mut error
         && let Some(known) = holder.take()

@@ -19,8 +19,8 @@ pub(crate) fn holders(lease: &LeaseHandle) -> String {
     all.join(" ")
 }
 
-/// Returns the result of `acquiring`, and says at once if the lock is held for a command around this process. An endless wait is then
-/// refused. One with a limit goes on: this process may be in the background, and queue for the end of that command.
+/// Returns the result of `acquiring`, unless an enclosing `quorlock` holds the lock. Then an endless wait is refused at once. A limited
+/// wait only warns: this process may be in the background, and queue for the end of the enclosing command.
 pub(crate) async fn refuse<T>(
     redlock: &Redlock,
     resource: &str,

@@ -20,7 +20,7 @@ pub(crate) fn remaining(redlock: &Redlock) -> Option<Duration> {
     remaining.filter(|_| redlock.nodes().into_iter().any(is_guarded))
 }
 
-/// Waits until a quorum gives locks, if the guard keeps it from that. Fails at once if that takes longer than `limit`.
+/// Waits until the restart guard lets a quorum give locks. Fails at once if that takes longer than `limit`.
 pub(crate) async fn wait_out(
     redlock: &Redlock,
     resource: &str,

@@ -21,7 +21,7 @@ use crate::process::signals::{STOP, Signals};
 
 /// The least time between KILL and the deadline.
 const MARGIN: Duration = Duration::from_millis(10);
-/// Half of it is [`MARGIN`] and the default time between TERM and KILL.
+/// Half of this TTL just fits [`MARGIN`] and the default time between TERM and KILL.
 const SHORTEST_TTL: Duration = Duration::from_millis(40);
 
 /// How long to wait for the reason why a lease is about to end.
@@ -84,7 +84,7 @@ impl Times {
         Ok(times)
     }
 
-    /// Returns the times and the reaper for a lease. Its TTL is shorter than planned if the set's guard window is.
+    /// Returns the times and a reaper for the lease's actual TTL. The set's guard window may have shortened that TTL.
     pub(crate) fn fitted(
         self,
         reaper: Reaper,
@@ -167,8 +167,8 @@ pub(crate) async fn still_held(lease: &LeaseHandle, times: Times) -> Result<(), 
     ))
 }
 
-/// Supervises `job` until it has ended, by itself or because the lease was lost. If a signal has cut the command short, that
-/// includes its other processes.
+/// Supervises `job` until it has ended, by itself or because the lease was lost. If a signal has cut the command short, also waits for
+/// its other processes.
 pub(crate) async fn supervise(
     job: &mut Job,
     lease: &LeaseHandle,
@@ -185,7 +185,7 @@ pub(crate) async fn supervise(
     schedule(job, times, known);
     loop {
         let mut is_gone = false;
-        // So often that the reaper knows of each renewal well before it would act.
+        // Check often enough that the reaper learns of each renewal well before it would act.
         let check = (Instant::now() + times.ttl / 8).min(times.term_at(known));
         let lost = tokio::select! {
             biased;
@@ -199,7 +199,7 @@ pub(crate) async fn supervise(
                     job.resume();
                     None
                 }
-                // The lease has ended first, and its timer has not run yet: after a suspension, for instance. It runs only when this
+                // The lease ended first, but its timer has not run yet: after a suspension, for instance. The timer runs only when this
                 // task waits.
                 Change::Ended(_) | Change::Gone if !lease.is_held() => Some(lease.lost().await),
                 Change::Ended(_) => None,
@@ -214,7 +214,7 @@ pub(crate) async fn supervise(
             }
             () = sleep_until(overdue.unwrap_or(check)), if overdue.is_some() => {
                 overdue = None;
-                // They have had time to act on the signal that ended the command. They may also ignore it, or not have got it.
+                // The other processes have had time to act on the command's signal. They may also ignore it, or have missed it.
                 if !job.was_terminated() {
                     job.terminate_rest();
                 }
@@ -280,7 +280,7 @@ pub(crate) async fn supervise(
     }
 }
 
-/// Tells the reaper when to act if this process is late: for TERM by half of the time until KILL, for KILL by half a margin.
+/// Tells the reaper when to act if this process is late: TERM half of `kill_after` later, KILL half a margin later.
 fn schedule(job: &Job, times: Times, deadline: Instant) {
     job.reaper().schedule(
         Some((times.term_at(deadline) + times.kill_after / 2).into_std()),
@@ -309,9 +309,9 @@ async fn end(
     loop {
         tokio::select! {
             biased;
-            // First: after a suspension, the time for KILL is long past, and all may have ended on TERM.
+            // First: after a suspension, KILL is overdue, but all processes may have ended on TERM.
             change = job.change() => match change {
-                // Its other processes have as much time.
+                // The other processes have until `kill_at`, too.
                 Change::Ended(_) => job.reap(),
                 Change::Resumed => job.resume(),
                 Change::Gone => break,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::Value;
 
-/// The version of `docs/schema`. Increases when a member is removed or renamed, or its meaning changes.
+/// The version of `docs/schema`. Increases when a field is removed or renamed, or its meaning changes.
 const SCHEMA_VERSION: u32 = 1;
 
 /// Formats an object as a line, with the version of its schema.

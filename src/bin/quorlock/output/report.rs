@@ -19,7 +19,7 @@ use crate::exit::Failure;
 
 /// How many lines may be queued.
 const BACKLOG: usize = 1_000;
-/// How long the end waits until they are written.
+/// How long a flush waits for queued lines.
 const FLUSH: Duration = Duration::from_millis(500);
 
 /// Reports events. Clones share one queue.
@@ -122,8 +122,8 @@ impl Report {
     }
 }
 
-/// Escapes control characters, which a terminal would act on, and those that change the direction of text, which would hide or reorder
-/// what follows: names of locks and messages of servers may contain them.
+/// Escapes control characters, which a terminal would act on, and direction marks, which would hide or reorder text. Names of locks and
+/// messages of servers may contain both.
 pub(crate) fn escape_control_characters(line: &str) -> String {
     let mut shown = String::with_capacity(line.len());
     for character in line.chars() {
@@ -136,7 +136,7 @@ pub(crate) fn escape_control_characters(line: &str) -> String {
     shown
 }
 
-/// Does the same for a text of several lines.
+/// Escapes each line of a text.
 pub(crate) fn escape_lines(text: &str) -> String {
     let lines: Vec<String> = text.split('\n').map(escape_control_characters).collect();
     lines.join("\n")

@@ -13,13 +13,13 @@ pub(crate) struct Family {
     group: Option<Pid>,
     /// The command's parent, which adopts its orphans.
     parent: Option<Process>,
-    /// The parent's child that is not the command's, although it is in another group than the parent.
+    /// The reaper's pid. It looks like an adopted orphan, but is not the command's.
     reaper: i32,
     /// When the command was started.
     began: u64,
-    /// The processes of the last search, with their starts. They stay members when their parents end.
+    /// The processes of the last search, with their start times. They stay in the family when their parents end.
     known: BTreeSet<(i32, u64)>,
-    /// The groups of orphans that have had TERM. What they start after that is their clean-up.
+    /// The groups of orphans that have had TERM. Processes that they start later are their clean-up.
     terminated: BTreeSet<i32>,
 }
 
@@ -29,7 +29,7 @@ struct Process {
     pid: i32,
     parent: i32,
     group: i32,
-    /// In ticks of the clock. With the pid, this names a process for good.
+    /// The start time, in clock ticks. With the pid, it identifies a process.
     began: u64,
     /// A zombie has ended, but exists until its parent reaps it.
     has_ended: bool,
@@ -41,7 +41,7 @@ impl Family {
         let command = Process::read(group.as_raw_pid());
         Family {
             group: Some(group),
-            // Not the command's present parent: if the first one has died, that is a process with other orphans, too.
+            // Not the parent in `/proc`: if `parent` has died, that is a process with other orphans, too.
             parent: Process::read(parent.as_raw_pid()),
             reaper: reaper.try_into().unwrap_or_default(),
             began: command.map_or(u64::MAX, |command| command.began),
@@ -60,7 +60,7 @@ impl Family {
         })
     }
 
-    /// Tells that the parent has died, and its orphans have gone to another process.
+    /// Notes that the parent has died, and its orphans have gone to another process.
     pub(crate) fn lose_parent(&mut self) {
         self.parent = None;
     }
@@ -99,7 +99,7 @@ impl Family {
         }
     }
 
-    /// Sends TERM to those of them that have not had it. A process may be orphaned at any time.
+    /// Sends TERM to the orphans that have not had it. A process may be orphaned at any time.
     pub(crate) fn terminate_new_orphans(&mut self) {
         let had_it = self.terminated.clone();
         for relative in self
@@ -123,7 +123,7 @@ impl Family {
         relatives
     }
 
-    /// Returns all members, zombies included.
+    /// Returns the whole family, zombies included.
     fn search(&mut self) -> Vec<Process> {
         // A group of another user exists, although it may not be signalled.
         self.group
@@ -149,7 +149,7 @@ impl Family {
             .is_some_and(|group| group.as_raw_pid() == process.group)
     }
 
-    /// The parent's own children are older than the command (a testbed), or in its own group (`--credentials-command`).
+    /// Excludes the parent's own children: those are older than the command (a testbed), or in its group (`--credentials-command`).
     fn is_adopted(&self, process: &Process) -> bool {
         let is_foreign = |parent: Process| process.parent == parent.pid && process.group != parent.group;
         self.parent.is_some_and(is_foreign) && process.began >= self.began && process.pid != self.reaper
@@ -157,7 +157,7 @@ impl Family {
 }
 
 impl Process {
-    /// Returns the processes among which a family is. None if `/proc` is missing, or shows the pids of another namespace.
+    /// Returns the processes that may belong to a family. Empty if `/proc` is missing, or shows the pids of another namespace.
     fn candidates(parent: Option<Process>) -> Vec<Process> {
         let own = getpid().as_raw_pid().to_string();
         if !fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str()) {

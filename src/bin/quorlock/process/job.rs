@@ -22,7 +22,7 @@ use crate::exit::Failure;
 use crate::exit::end::End;
 use crate::output::event::NOT_OURS;
 
-/// How long after [`suspension::suspend`] to wait for CONT. Without it, this process was not suspended.
+/// How long to wait for CONT after [`suspension::suspend`]. If none comes, this process was not suspended.
 const NOT_SUSPENDED: Duration = Duration::from_millis(100);
 /// How often to check whether the command's processes are gone. The last one is an orphan, whose end is normally signalled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -120,7 +120,7 @@ impl Job {
             self.forwarded.push(signal);
         }
         let allowed = match self.recipient {
-            // The command cannot pass it on, and nobody would resume its processes.
+            // The command is gone and cannot pass TSTP on, and nobody would resume its processes.
             _ if self.is_reaped() && signal == Signal::TSTP => true,
             _ if self.is_reaped() => {
                 self.family.signal_orphans(signal);
@@ -243,7 +243,7 @@ impl Job {
         Signal::from_named_raw(number)
     }
 
-    /// Handles a stop of the command. After one by job control, this process stops, too: the shell then takes the terminal back.
+    /// Handles a stop of the command. After a stop by job control, this process stops, too: the shell then takes the terminal back.
     fn suspend(&mut self, signal: Signal) {
         let Some(terminal) = &mut self.terminal else {
             return keeps_lock_while_stopped(signal);

@@ -5,10 +5,10 @@
 //! after the grace or before the lease ends, whichever comes first. If this process exists but does not run (stopped, swapped
 //! out), the reaper acts at the times of the last order, a little later than this process should have acted.
 //!
-//! The reaper must not signal another program's group that has got the same number. This process dismisses the reaper
-//! as soon as it has reaped the command, or finds the processes gone that it still waits for. If this process has
-//! ended, the reaper checks every few milliseconds that the group still exists. Between the command's start and the first orders,
-//! the command has no reaper: for microseconds, or on a busy machine until this process is scheduled again.
+//! The reaper must not signal another program's group that reuses the number. So this process dismisses the reaper as soon as it has
+//! reaped the command, or the last process that it waits for is gone. If this process has ended, the reaper checks every few
+//! milliseconds that the group still exists. Between the command's start and the first orders, the command has no reaper: for
+//! microseconds, or on a busy machine until this process is scheduled again.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, Write, stdin, stdout};
@@ -37,7 +37,7 @@ const KILLS: usize = 5;
 /// How late the reaper may act after a suspension of the machine.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Makes this program a reaper. No command of clap: completions and manual pages would list it.
+/// Makes this program a reaper. Not a clap subcommand: completions and manual pages would list it.
 const ARGUMENT: &str = "guard";
 
 /// Returns the grace if this process is to be a reaper.
@@ -278,7 +278,7 @@ impl Orders {
                 }
                 return;
             }
-            // If the parent is killed, the orphans that it has adopted go to another process: only those known by then are found.
+            // Note the family now. If the parent is killed, its adopted orphans go to another process, and only known ones are found.
             family.running();
         }
     }
@@ -286,7 +286,7 @@ impl Orders {
     fn next(&self, orders: &Receiver<Order>) -> Result<Order, RecvTimeoutError> {
         let now = clock();
         let due = [self.term, self.kill].into_iter().flatten().min();
-        // Waiting does not count a suspension, so the clock is read in between.
+        // A timed wait does not count a suspension, so the clock is read in between.
         let wait = due.map(|due| due.saturating_sub(now).min(CLOCK_CHECK_INTERVAL));
         if self.orphaned {
             thread::sleep(wait.unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL));

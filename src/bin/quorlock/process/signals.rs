@@ -37,7 +37,7 @@ pub(crate) fn unblock() {
     let _ = nix::sys::signal::SigSet::all().thread_unblock();
 }
 
-/// Signals that this process listens to, from the creation of this on.
+/// The signals that this process listens to, since this value was created.
 #[derive(Debug)]
 pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
@@ -50,7 +50,7 @@ pub(crate) struct Signals {
 /// Signals by which people and service managers end a command.
 pub(crate) const END: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
 
-/// The same without HUP, which services take for "reload".
+/// [`END`] without HUP, which services take for "reload".
 pub(crate) const STOP: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
 
 impl Signals {
@@ -108,7 +108,7 @@ impl Signals {
         signals.iter().any(|signal| self.received.contains(signal))
     }
 
-    /// Returns an INT or QUIT that came after the last one that was waited for. `None` if there is none.
+    /// Returns an INT or QUIT that arrived while nothing waited for signals. `None` if there is none.
     pub(crate) fn interrupt(&mut self) -> Option<Signal> {
         self.read_all();
         self.unread_interrupt
@@ -122,7 +122,7 @@ impl Signals {
         }
     }
 
-    /// Returns the output of `work`, or the signal that came first and dropped it. Ctrl-Z suspends it instead.
+    /// Returns the output of `work`, or the signal that came first and cancelled it. Ctrl-Z only suspends.
     pub(crate) async fn or<W: Future>(&mut self, work: W) -> Result<W::Output, Signal> {
         let mut work = pin!(work);
         loop {

@@ -24,7 +24,7 @@ pub(crate) fn suspend() {
     unblocked(|| {}); // the signal takes effect here
 }
 
-/// Runs `work` without the block: a child process would inherit it.
+/// Runs `work` with TSTP unblocked: a child would inherit the block.
 pub(crate) fn unblocked<T>(work: impl FnOnce() -> T) -> T {
     let _ = Suspension::signals().thread_unblock();
     let done = work();

@@ -26,9 +26,9 @@ impl Terminal {
         Some(Terminal {
             tty: File::options().read(true).write(true).open("/dev/tty").ok()?,
             own_group: getpgrp(),
-            // In a pipeline (`quorlock run … | less`), other programs need the foreground, too. A command that reads the terminal
-            // there is stopped by the kernel, and gets it then. If Ctrl-C is ignored, a script has started this process with '&',
-            // and the terminal is not for it.
+            // In a pipeline (`quorlock run … | less`), other programs need the foreground, too. There the command gets it only once the
+            // kernel stops it for reading the terminal. If Ctrl-C is ignored, a script has started this process with '&', and keeps the
+            // terminal.
             wanted: stdin().is_terminal() && stdout().is_terminal() && !signals::is_ignored(Signal::INT),
             lent: false,
             modes: None,
@@ -50,8 +50,8 @@ impl Terminal {
         self.lent
     }
 
-    /// Takes the foreground back, if it was lent. Returns whether it was. `repair` also restores the modes, for a command that
-    /// was killed before it could.
+    /// Takes the foreground back, if it was lent. Returns whether it was. `repair` also restores the modes, which a killed command
+    /// could not do.
     pub(crate) fn take_back(&mut self, repair: bool) -> bool {
         if !std::mem::take(&mut self.lent) {
             return false;

@@ -23,7 +23,7 @@ const SAW_CTRL_C: u8 = 130;
 pub(crate) fn run_if_requested(words: &[OsString]) -> Option<ExitCode> {
     matches!(words, [_, argument] if argument == ARGUMENT).then(|| {
         let mut blocked = SigSet::all();
-        // Elsewhere, the sender is not known, and the witness dies of any INT.
+        // Outside Linux, the sender is unknown, and the witness dies of any INT.
         if !cfg!(target_os = "linux") {
             blocked.remove(SIGINT);
         }
@@ -37,7 +37,7 @@ pub(crate) fn run_if_requested(words: &[OsString]) -> Option<ExitCode> {
     })
 }
 
-/// Returns whether an INT is pending that no process has sent, as `timeout -s INT` does to its own group.
+/// Returns whether a pending INT is from the kernel, not from a process such as `timeout -s INT`.
 #[cfg(target_os = "linux")]
 fn is_interrupt_from_terminal() -> bool {
     use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -82,7 +82,7 @@ impl Witness {
         if self.awaited.is_some() {
             let _ = kill_process(Pid::from_child(&self.child), Signal::CONT);
         }
-        // This closes its input first.
+        // `wait` closes the input first.
         let status = self.child.wait();
         status.is_ok_and(|status| {
             status.code() == Some(SAW_CTRL_C.into()) || status.signal() == Some(Signal::INT.as_raw())

@@ -156,7 +156,7 @@ impl File {
 fn is_there(path: &Path) -> bool {
     match fs::symlink_metadata(path).map_err(|error| error.kind()) {
         Err(ErrorKind::NotFound | ErrorKind::NotADirectory) => false,
-        // A closed folder named quorlock is a sign of a file. A closed home is none: services often inherit that of another user.
+        // An inaccessible folder named quorlock suggests a file. An inaccessible home does not: services often inherit another user's.
         Err(ErrorKind::PermissionDenied) => path
             .parent()
             .is_some_and(|folder| folder.symlink_metadata().is_ok()),

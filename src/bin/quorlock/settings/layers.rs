@@ -19,7 +19,7 @@ use crate::exit::Failure;
 use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 
-/// Variables that are no settings: those that a command gets, of the log, and of the testbed.
+/// Variables that are no settings: those set for a command, and those of the log and the testbed.
 const OTHER_VARIABLES: [&str; 5] = [
     variables::RESOURCE,
     variables::FENCING_TOKEN,
@@ -129,7 +129,7 @@ impl Given {
     }
 }
 
-/// Warns of values that are valid, but hardly meant. Also under `-q`: they can lead to two holders, or block a lock for months.
+/// Warns of values that are valid, but probably mistakes. Also under `-q`: they can lead to two holders, or block a lock for months.
 fn warn_of_slips(command: &Command, matches: &ArgMatches, report: &Report) {
     for option in command.get_arguments() {
         let values = matches.try_get_raw(option.get_id().as_str()).ok().flatten();
@@ -143,7 +143,7 @@ fn warn_of_slips(command: &Command, matches: &ArgMatches, report: &Report) {
     }
 }
 
-/// Says why a value is hardly meant. `None` if nothing suggests that.
+/// Says why a value is probably a mistake. `None` if it looks right.
 fn slip(option: &Arg, value: &str) -> Option<String> {
     let id = option.get_id().as_str();
     if id == "handle" {
@@ -291,7 +291,7 @@ impl Taken<'_> {
         is_same || self.is_on && (exclude(command, self.option, option) || self.is_elsewhere(option))
     }
 
-    /// Returns whether the option is the password for other nodes than these, which must not get it.
+    /// Returns whether `option` is a password, and `self` names other nodes, which must not get it.
     fn is_elsewhere(&self, option: &Arg) -> bool {
         self.option.get_id() == "node" && PASSWORDS.contains(&option.get_id().as_str())
     }

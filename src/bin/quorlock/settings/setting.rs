@@ -53,7 +53,7 @@ pub(crate) fn check(setting: &Setting<'_>) -> Result<(), Failure> {
             }
             continue;
         };
-        // The message leaves the value out: it may be a part of a password.
+        // The message omits a non-UTF-8 value: it may be a part of a password.
         let Some(value) = value.to_str() else {
             let in_url = match option.get_id() == "node" {
                 true => ": in a URL, write other bytes as %XX, such as %FC",

@@ -12,7 +12,7 @@ use crate::output::report::Report;
 
 /// Prints clap's message: as an event if it is an error and `--json` is given, otherwise as text.
 pub(crate) fn end(error: &clap::Error, words: &[OsString]) -> ExitCode {
-    // clap may have stopped in front of the option.
+    // clap may have failed before it reached `--json`.
     let json = words
         .iter()
         .take_while(|word| *word != "--")

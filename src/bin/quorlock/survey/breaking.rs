@@ -1,4 +1,4 @@
-//! Takes a lock away from its holder, and tells what became of it.
+//! Takes a lock away from its holder, and reports the outcome.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use quorlock::{ConfigError, Redlock, Votes};
 
 use crate::exit;
 
-/// How long a holder may take to answer. It listens from a second after its acquire on.
+/// How long a holder may take to answer. A holder starts to listen a second after its acquire.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Lets the holder stop if it answers within `patience`, and deletes what is left of its keys.

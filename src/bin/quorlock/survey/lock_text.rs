@@ -13,7 +13,7 @@ pub(crate) fn line(lock: &Inspection) -> String {
     escape_control_characters(&format!("{}: {}", lock.resource, holder::line(lock))) + "\n"
 }
 
-/// Returns that line, and a line for each node.
+/// Returns the lock's line, and a line for each node.
 pub(crate) fn text(lock: &Inspection) -> String {
     let mut text = line(lock);
     for node in &lock.nodes {

@@ -115,7 +115,7 @@ impl Verdict {
 
 /// Writes to each node, and returns its state then.
 pub(crate) async fn lines(redlock: &Redlock) -> Vec<Line> {
-    // First, so that a node that is down has no time of a write.
+    // Write first, so that a node that is down shows no write time.
     let written = redlock.check_writes().await;
     let nodes = redlock.nodes().into_iter().zip(written);
     nodes.map(|(node, written)| line(node, written)).collect()
@@ -124,7 +124,7 @@ pub(crate) async fn lines(redlock: &Redlock) -> Vec<Line> {
 fn line(node: NodeStatus, written: Result<Duration, Fault>) -> Line {
     let write = written.as_ref().ok().copied();
     let (up, fault, warnings) = match nodes::warnings(node.state) {
-        // The guard and other clients' lists are over sooner or later, a refused write is not.
+        // A refused write is reported first: the restart guard and other clients' lists end by themselves.
         Ok(warnings) => (true, written.err().or(node.left_out), warnings),
         Err(fault) => (false, Some(fault), Vec::new()),
     };

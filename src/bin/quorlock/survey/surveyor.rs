@@ -1,4 +1,4 @@
-//! Looks at the nodes, their locks, and what `doctor` finds.
+//! Gathers the nodes' states, their locks, and what `doctor` finds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -24,16 +24,16 @@ const CHECK_PERIOD: Duration = Duration::from_secs(60);
 
 /// The nodes and their locks at one time.
 pub(crate) struct Survey {
-    /// When the locks were looked at.
+    /// When the locks were read.
     pub(crate) at: Instant,
     pub(crate) nodes: Arc<Vec<Line>>,
     pub(crate) locks: Arc<Locks>,
-    /// `None` before `doctor` has looked for the first time.
+    /// `None` until `doctor` has run once.
     pub(crate) findings: Option<Arc<Findings>>,
 }
 
 impl Survey {
-    /// Returns whether each lock that is held was seen. It is on a quorum of nodes, which shares a node with the quorum that was read.
+    /// Returns whether every held lock was seen. A held lock is on a quorum of nodes, which overlaps any quorum that was read.
     pub(crate) fn knows_locks(&self) -> bool {
         self.locks.read >= nodes::quorum(self.locks.nodes())
     }
@@ -72,7 +72,7 @@ impl Survey {
     }
 }
 
-/// The findings of `doctor`, or why it could not look.
+/// The findings of `doctor`, or why it failed.
 pub(crate) struct Findings {
     pub(crate) at: SystemTime,
     pub(crate) found: Result<CheckUp, String>,
@@ -87,7 +87,7 @@ pub(crate) struct Locks {
     pub(crate) oldest: Option<Duration>,
     /// How many locks have a leak of this kind.
     pub(crate) leaks: BTreeMap<&'static str, u64>,
-    /// How many nodes' lists count. The set may have changed since the look at the nodes.
+    /// How many nodes' lists count. The set may have changed since the nodes' states were read.
     read: usize,
     /// The nodes whose lists do not count, and why.
     pub(crate) unread: BTreeMap<Arc<str>, String>,
@@ -109,11 +109,11 @@ pub(crate) struct Surveyor {
     findings: Mutex<Option<Arc<Findings>>>,
 }
 
-/// The latest look, and when it ended.
+/// The latest reading, and when it ended.
 type Cached<T> = tokio::sync::Mutex<Option<(Instant, Arc<T>)>>;
 
 impl Surveyor {
-    /// Connects. A look is used again for the time `fresh`.
+    /// Connects. A reading is reused for the time `fresh`.
     pub(crate) async fn start(
         existing: &Existing,
         times: &LockTimes,
@@ -137,7 +137,7 @@ impl Surveyor {
         &self.redlock
     }
 
-    /// Looks at the nodes and their locks, unless that was done lately.
+    /// Reads the nodes and their locks, unless that was done lately.
     pub(crate) async fn survey(self: &Arc<Self>) -> Survey {
         let this = self.clone();
         let locks = completed(async move { this.fresh(&this.locks, this.read_locks()).await });
@@ -150,7 +150,7 @@ impl Surveyor {
         }
     }
 
-    /// Looks at the nodes, unless that was done lately.
+    /// Reads the nodes' states, unless that was done lately.
     pub(crate) async fn nodes(self: &Arc<Self>) -> Arc<Vec<Line>> {
         let this = self.clone();
         completed(async move { this.fresh(&this.nodes, node_states::lines(&this.redlock)).await })
@@ -158,7 +158,7 @@ impl Surveyor {
             .1
     }
 
-    /// Returns the latest look, or looks again if that is too old. However many ask, one looks at a time.
+    /// Returns the latest reading, or reads again if that is too old. Only one caller reads at a time.
     async fn fresh<T>(&self, latest: &Cached<T>, reading: impl Future<Output = T>) -> (Instant, Arc<T>) {
         let mut latest = latest.lock().await;
         if let Some(reading) = latest.as_ref().filter(|(at, _)| at.elapsed() < self.fresh) {
@@ -251,7 +251,7 @@ impl Locks {
     fn add(&mut self, lock: Inspection) {
         if lock.status == LockStatus::Held {
             self.held += 1;
-            // A clock that is ahead of this one belongs to a young lock.
+            // A start in the future, from a clock that is ahead, counts as age 0.
             let age = lock
                 .holder
                 .as_ref()
@@ -261,7 +261,7 @@ impl Locks {
         if lock.status == LockStatus::Unknown && lock.keys() > 0 {
             self.uncertain += 1;
         }
-        // Counters that never expire may be meant to.
+        // Counters that never expire may be intended.
         for leak in lock.leaks(false) {
             *self.leaks.entry(leak_name(&leak)).or_default() += 1;
         }
@@ -273,7 +273,7 @@ impl Locks {
     }
 }
 
-/// Takes the time that has passed since the lock was looked at off the time that is left to it.
+/// Subtracts `time`, which has passed since the lock was read, from its keys' remaining time.
 fn pass(lock: &mut Inspection, time: Duration) {
     let states = lock.nodes.iter_mut().filter_map(|node| node.key.as_mut().ok());
     for remaining in states.filter_map(|state| state.remaining.as_mut()) {

@@ -204,7 +204,7 @@ impl Client {
     }
 }
 
-/// Stops this process until the test resumes it. Returns whether that took so long that its last look is outdated.
+/// Stops this process until the test resumes it. Returns whether that took so long that its last heartbeat is outdated.
 fn freeze() -> bool {
     let began = Instant::now();
     kill_process(getpid(), Signal::STOP).unwrap();

@@ -192,7 +192,7 @@ impl Fault {
             Fault::CountersLost => ttl + 200..ttl + 400,
             // What was forgotten matters as long as a lease lives.
             Fault::Emptied | Fault::VolumesSwapped => 100..300,
-            // The copy may be younger or older than the clients' last look.
+            // The copy may be younger or older than the clients' last heartbeat.
             Fault::BackupRestored => 0..6 * look,
             // Shorter or longer than the guard of the new server.
             Fault::AddressMoved => 500..5_000,

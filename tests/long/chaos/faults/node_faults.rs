@@ -20,7 +20,7 @@ const SLOW: Duration = Duration::from_millis(80);
 const TAKE: &str = "for _, key in ipairs(KEYS) do if redis.call('EXISTS', key) == 0 then redis.call('HSET', key, 'a', 1) end end";
 const GIVE_BACK: &str = "for _, key in ipairs(KEYS) do if redis.call('TYPE', key).ok == 'hash' then redis.call('DEL', key) end end";
 /// As if they had expired. No counter does so long before the time that it shows, and those that start within a second of the
-/// beginning of a memory are ahead of the clock.
+/// beginning of an incarnation are ahead of the clock.
 const LOSE_COUNTERS: &str = "
     local time = redis.call('TIME')
     local now = time[1] * 1000000 + time[2]

@@ -35,7 +35,7 @@ fn value(lease: &Lease) -> u64 {
     lease.fencing_token().unwrap().get()
 }
 
-/// Waits until every memory is two seconds old. Nodes with younger memories may start counters that do not agree (F5).
+/// Waits until every incarnation is two seconds old. Nodes with younger incarnations may start counters that do not agree (F5).
 async fn settled(world: &World) {
     drop(world.redlock().await);
     let age = b"local time = redis.call('TIME') \

@@ -46,7 +46,7 @@ async fn in_turns(event: Event) {
         all_up(first.redlock()).await;
         all_up(second.redlock()).await;
     }
-    // Later clients get the lock once registrations with lost memories have expired: under other names, those are other lists.
+    // Later clients get the lock once registrations with lost incarnations have expired: under other names, those are other lists.
     let patient = |urls: &[String]| short(urls).connect_timeout(PATIENCE);
     Client::connected("by address, later", || patient(&urls))
         .await

@@ -31,7 +31,7 @@ pub(crate) struct Call {
     pub(crate) request: Request,
     /// The last moment at which the request may act, on the server's clock (A9).
     pub(crate) latest: i64,
-    /// The memory that the client expects there (M1).
+    /// The incarnation that the client expects there (M1).
     pub(crate) incarnation: Incarnation,
     /// When it was sent, and how long its caller waits, in milliseconds.
     pub(crate) sent: u64,
@@ -78,11 +78,11 @@ struct Link {
     clock: Option<NodeClock>,
     /// How far the server's clock was put forward, in microseconds.
     advanced: u64,
-    /// The memory found at the last connect.
+    /// The incarnation found at the last connect.
     incarnation: Option<(IncarnationId, Incarnation)>,
-    /// When the last look began, in microseconds of the client's clock (M3).
+    /// When the last heartbeat began, in microseconds of the client's clock (M3).
     last_beat: i64,
-    /// How often the node turned out to be another memory (M7).
+    /// How often the node turned out to be another incarnation (M7).
     epoch: u64,
     waiting: BTreeMap<u64, oneshot::Sender<Answer>>,
 }
@@ -105,7 +105,7 @@ struct Inner {
 pub(crate) struct Connections {
     inner: Mutex<Inner>,
     pub(crate) sent: Notify,
-    /// The look period (P), in microseconds.
+    /// The heartbeat period (P), in microseconds.
     heartbeat_period: i64,
     start: Instant,
     /// How long the client has been suspended, in milliseconds.
@@ -260,7 +260,7 @@ impl Connections {
         link.last_beat = probe.sent_local;
     }
 
-    /// Records a look. Returns `false` if the node has another memory than the client uses there.
+    /// Records a heartbeat. Returns `false` if the node has another incarnation than the client uses there.
     pub(crate) fn finish_beat(
         &self,
         server: usize,
@@ -279,7 +279,7 @@ impl Connections {
         is_known
     }
 
-    /// Returns the memory and the run that the client knows. `None` while it is not connected.
+    /// Returns the incarnation and the run that the client knows. `None` while it is not connected.
     pub(crate) fn incarnation(&self, server: usize) -> Option<(IncarnationId, u32)> {
         let link = &self.inner().links[server];
         link.incarnation

@@ -75,7 +75,7 @@ impl Node for SimulatedNode {
         let (now, local) = (self.connections.now(), self.connections.local());
         let mut inner = self.connections.inner();
         let link = &inner.links[self.server];
-        // Votes count only after a recent look (M3).
+        // Votes count only after a recent heartbeat (M3).
         let needs_beat = matches!(
             request.action,
             Action::Acquire { guard: Some(_), .. } | Action::Extend { guarded: true, .. }

@@ -31,12 +31,12 @@ pub(crate) enum Event {
         run: u32,
         sent_local: i64,
     },
-    /// A client's next look is due (M3).
+    /// A client's next heartbeat is due (M3).
     Beat {
         client: usize,
         server: usize,
     },
-    /// The look reaches the server. The client expects that memory, in that run.
+    /// The heartbeat reaches the server. The client expects that incarnation, in that run.
     Beats {
         client: usize,
         server: usize,

@@ -1,4 +1,4 @@
-//! The memories that clients see: a client reads a node's record when it connects, and with each look (M1, M3).
+//! The incarnations that clients see: a client reads a node's record when it connects, and with each heartbeat (M1, M3).
 
 use super::World;
 use super::event::Event;
@@ -21,7 +21,7 @@ impl World {
         self.clients[client].inside(|connections| connections.connected(server, &probe));
     }
 
-    /// Schedules the next look: two to four in each look period.
+    /// Schedules the next heartbeat: two to four in each heartbeat period.
     pub(super) fn beat_again(&mut self, client: usize, server: usize) {
         let period = self.plan.heartbeat_period().as_millis() as u64;
         let wait = self.rng.u64(period / 4..=period / 2);
@@ -45,7 +45,7 @@ impl World {
         self.beat_again(client, server);
     }
 
-    /// Executes a look. If the server cannot be reached, the client waits for the next one.
+    /// Executes a heartbeat. If the server cannot be reached, the client waits for the next one.
     pub(super) fn beats(&mut self, client: usize, event: Event) {
         let Event::Beats {
             server,

@@ -27,7 +27,7 @@ use crate::randomised::store::Store;
 use event::Event;
 use network::Wire;
 
-/// How long after its end a client is audited: the library looks for suspensions every 100 ms.
+/// How long after its end a client is audited: the library checks for suspensions every 100 ms.
 const SETTLES_IN: u64 = 110;
 /// A run that takes longer will not end.
 const GIVE_UP: u64 = 60_000;
@@ -45,7 +45,7 @@ pub(crate) struct World {
     store: Store,
     accepted: check::Accepted,
     log: Log,
-    /// When a memory last began, or went on in another process.
+    /// When an incarnation last began, or went on in another process.
     last_record: u64,
     /// The number of clients that have finished their last phase.
     finished: usize,

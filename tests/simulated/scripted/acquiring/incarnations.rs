@@ -1,4 +1,4 @@
-//! Votes of memories that are gone do not count (M7).
+//! Votes of incarnations that are gone do not count (M7).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ fn nodes(action_that_takes_long: fn(&Action) -> bool) -> Vec<Arc<ScriptedNode>> 
     })
 }
 
-/// The node begins a new memory in the middle of the attempt: after its vote (0), before its vote (1), or without a vote (2).
+/// The node begins a new incarnation in the middle of the attempt: after its vote (0), before its vote (1), or without a vote (2).
 #[tokio::test(start_paused = true)]
 async fn a_grant_counts_only_while_the_incarnation_is_known_to_be_there() {
     for (node, is_won) in [(None, true), (Some(0), false), (Some(1), false), (Some(2), true)] {

@@ -34,7 +34,7 @@ async fn a_hung_node_does_not_delay_attempts_that_split_the_votes() {
     assert!((40..=50).contains(&won), "{won} of 50");
 }
 
-/// The votes are split repeatedly. Each time, the elected contender needs nodes that other contenders have acquired meanwhile.
+/// The votes are split repeatedly. Each time, the tie-break's winner needs nodes that other contenders have acquired meanwhile.
 #[tokio::test(start_paused = true)]
 async fn a_hung_node_does_not_keep_the_lock_from_its_contenders() {
     let (mut longest, mut together) = (Duration::ZERO, Duration::ZERO);

@@ -22,7 +22,7 @@ const STEPS: [WayOut; 5] = [
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Intact,
-    /// They restart from a snapshot: with their marks, as new memories.
+    /// They restart from a snapshot: with their marks, as new incarnations.
     Restarted(usize),
     Emptied(usize),
     Gone(usize),

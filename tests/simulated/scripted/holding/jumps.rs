@@ -296,7 +296,7 @@ async fn small_steps_cost_no_renewal_each() {
 #[tokio::test(start_paused = true)]
 async fn a_lease_that_was_seen_to_be_over_is_not_held_again() {
     let slept = Arc::new(AtomicU64::new(0));
-    // Counts the looks at the clock since the extension was sent.
+    // Counts the readings of the clock since the extension was sent.
     let looks = Arc::new(AtomicU64::new(u64::MAX / 2));
     let seen = Arc::new(AtomicBool::new(true));
     let watched = Arc::new(OnceLock::<LeaseHandle>::new());

@@ -117,7 +117,7 @@ fn a_counter_is_raised_only_where_it_may_be() {
     }
 }
 
-/// Asserts that a request moves the counter of a memory that began at `since` from `before` to `after`.
+/// Asserts that a request moves the counter of an incarnation that began at `since` from `before` to `after`.
 #[track_caller]
 fn assert_moves(since: i64, before: Option<i64>, action: Action, after: i64) {
     let mut script = Script::since(since);
@@ -169,11 +169,11 @@ fn a_heal_raises_a_counter_to_the_token_and_the_time_and_counts_nothing() {
     assert_eq!(script.state(), (Some(&*owner(1).value()), Some("5")));
 }
 
-/// A counter that was lost with the earlier memory may have been a second ahead of the clock (F5).
+/// A counter that was lost with the earlier incarnation may have been a second ahead of the clock (F5).
 #[test]
 fn the_first_second_of_an_incarnation_counts_as_over() {
     const HALF: i64 = SECOND / 2;
-    // The memory's beginning, the proposed time, the counter.
+    // The incarnation's beginning, the proposed time, the counter.
     for (since, time, after) in [
         (NOW, NOW, NOW + LEAD),
         (NOW, NOW + SECOND, NOW + LEAD),
@@ -183,7 +183,7 @@ fn the_first_second_of_an_incarnation_counts_as_over() {
         // The node's clock is wrong.
         (NOW - HALF, NOW - HOUR, NOW - HOUR + LEAD - HALF),
         (NOW - HALF, NOW + HOUR, NOW + HOUR + LEAD - HALF),
-        // It was put back after the memory began.
+        // It was put back after the incarnation began.
         (NOW + HOUR, NOW, NOW + LEAD),
     ] {
         for before in [None, Some(5), Some(after - 1)] {

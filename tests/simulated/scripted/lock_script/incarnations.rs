@@ -1,4 +1,4 @@
-//! Nodes with another memory than the client expects, or with one that has just begun (M1, M2).
+//! Nodes with another incarnation than the client expects, or with one that has just begun (M1, M2).
 
 use super::*;
 
@@ -99,7 +99,7 @@ fn a_lock_is_not_passed_on_by_another_incarnation() {
     assert_eq!(script.state().0, None);
 }
 
-/// A new memory gives locks after the guard window and the look period, and confirms extensions after the look period (M2).
+/// A new incarnation gives locks after the guard window and the heartbeat period P, and confirms extensions after P (M2).
 #[test]
 fn an_incarnation_that_has_just_begun_counts_for_nothing_yet() {
     let seed = fencing(NOW, None);
@@ -134,7 +134,7 @@ fn an_incarnation_that_has_just_begun_counts_for_nothing_yet() {
     assert_eq!(script.ask(extend(TTL)), Ok(Reply::Extended));
 }
 
-/// A restart with all data keeps the memory (M1).
+/// A restart with all data keeps the incarnation (M1).
 #[test]
 fn an_incarnation_that_goes_on_in_another_process_confirms_at_once_and_gives_locks_after_the_guard() {
     let never = format!(" {:016} ", 0);

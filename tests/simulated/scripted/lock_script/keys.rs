@@ -16,7 +16,7 @@ fn servers_that_refuse_writes_are_named_and_unchanged() {
         let mut script = Script::held("5");
         script.keyspace.trouble = trouble;
         assert_eq!(script.ask(Action::Raise { token: token(9) }), Err(fault.clone()));
-        // A server without memory can still delete and extend.
+        // A server that is out of memory can still delete and extend.
         let released = script.ask(release(Some(9)));
         match trouble {
             Trouble::ReadOnly => assert_eq!(released, Err(fault)),

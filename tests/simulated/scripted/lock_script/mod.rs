@@ -21,9 +21,9 @@ const NOW: i64 = 1_795_000_000_000_000;
 const MILLISECOND: i64 = 1_000;
 const SECOND: i64 = 1_000_000;
 const TTL: Duration = ms(10_000);
-/// A memory's counters start at least this far ahead of its beginning (F5).
+/// An incarnation's counters start at least this far ahead of its beginning (F5).
 const LEAD: i64 = SECOND + 1;
-/// The look period (P).
+/// The heartbeat period (P).
 const LOOK_PERIOD: Duration = ms(10_000);
 
 fn owner(number: u128) -> OwnerToken {
@@ -94,12 +94,12 @@ fn granted(counter: i64) -> Answer {
 
 struct Script {
     keyspace: Keyspace,
-    /// The memory that the client believes the node to be.
+    /// The incarnation that the client believes the node to be.
     incarnation: Incarnation,
 }
 
 impl Script {
-    /// Returns a node whose memory began long ago.
+    /// Returns a node whose incarnation began long ago.
     fn new() -> Script {
         Script::since(0)
     }

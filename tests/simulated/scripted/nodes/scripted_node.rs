@@ -114,7 +114,7 @@ impl ScriptedNode {
         self.connection.store(connection, SeqCst);
     }
 
-    /// Makes the node another memory.
+    /// Makes the node another incarnation.
     pub(crate) fn begin_anew(&self) {
         self.epoch.fetch_add(1, SeqCst);
     }

@@ -134,7 +134,7 @@ impl Server {
         state.keyspace.restore(state.empty.clone());
     }
 
-    /// Deletes everything. Another memory begins, which clients know at once.
+    /// Deletes everything. Another incarnation begins, which clients know at once.
     pub(crate) fn begin_anew(&self) {
         let (record, state) = (
             lock_script::record(fastrand::u128(..), micros()),
@@ -163,7 +163,7 @@ impl Server {
 }
 
 impl State {
-    /// Returns a server whose memory began long ago.
+    /// Returns a server whose incarnation began long ago.
     fn new(number: usize) -> State {
         // Before 1970, so that counters may be small.
         let record = lock_script::record(number as u128 + 1, -2_000_000);

@@ -65,7 +65,7 @@ fn draw(svg: &mut String, results: &Results) -> Result<(), DrawingAreaErrorKind<
         .map(|(name, latencies)| (name, curve(latencies)))
         .collect();
     let points = || curves.iter().flat_map(|(_, points)| points);
-    // Space for the legend below: curves rise.
+    // Curves rise, so the legend gets space below them.
     let least = points().map(|point| point.1).fold(f64::INFINITY, f64::min);
     let most = points().map(|point| point.1).fold(1e-3, f64::max);
     let nines = points().map(|point| point.0).fold(1.0, f64::max).ceil();
@@ -117,7 +117,7 @@ fn timed(results: &Results) -> impl Iterator<Item = (String, &Latencies)> {
     nodes.chain(loads)
 }
 
-/// Returns pairs of nines and milliseconds: 1 nine is 90 %, 2 are 99 %. Few samples have few nines.
+/// Returns pairs of nines and milliseconds: 1 nine is 90 %, 2 are 99 %. The sample count caps the nines.
 fn curve(latencies: &Latencies) -> Vec<(f64, f64)> {
     let known = (latencies.count() as f64).log10().min(NINES);
     latencies

@@ -66,7 +66,7 @@ fn trouble(results: &Results, node: &Node) -> Option<Finding> {
         return Some(advice("node_missing", text));
     }
     let taken = [&node.fenced, &node.plain][usize::from(plan.args.no_fencing)];
-    // Failed votes are the last, and their messages are about this node alone.
+    // Failed votes sort last, and their messages are about this node alone.
     let failed = node.failures.iter().last();
     match taken.median().or(node.first) {
         Some(usual) if usual >= plan.args.ttl / 10 => {
@@ -146,7 +146,7 @@ fn budget(results: &Results, voting: &[&Node]) -> Option<Finding> {
     })
 }
 
-/// Adds the node budget, and the TTL that suits answers that take so long.
+/// Appends the node budget to `facts`, and a TTL that suits answers as slow as `took`.
 fn budgeted(ttl: Duration, facts: &str, took: Duration) -> String {
     let enough = quorlock::ttl_for_round_trip(took);
     let (ttl, budget, enough) = (shown(ttl), shown(ttl / 10), shown(enough));

@@ -1,4 +1,4 @@
-//! The results for programs, as one document. `docs/tool.md` lists its members.
+//! The results for programs, as one document. `docs/schema/bench.json` lists its fields.
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ fn of_hand_over(load: &Load, hold_ms: f64) -> Value {
     of_load(load, own)
 }
 
-/// Adds the members that each measurement has to `own`.
+/// Adds the fields that each measurement has to `own`.
 fn of_load(load: &Load, mut own: Value) -> Value {
     let shared = json!({
         "tasks": load.tasks,

@@ -15,7 +15,7 @@ use super::plan::{Plan, Window};
 use super::tally::{Failures, Latencies, Parts, lock};
 use crate::process::reaper::time;
 
-/// The pause after a failure. A million failures at once would show no more than a hundred.
+/// The pause after a failure. Retrying at once would only repeat the same error.
 const PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug, Default)]
@@ -60,7 +60,7 @@ impl Load {
     }
 }
 
-/// Starts the counters of the locks, unless all tasks want one, and then measures.
+/// Measures one load. Uncontended locks are taken once before, to start their counters.
 pub(crate) async fn load(
     plan: &Arc<Plan>,
     redlock: &Redlock,
@@ -111,7 +111,7 @@ pub(crate) async fn load(
         all.per_second = window.per_second(all.release.count() as f64);
         all.cpu_percent = window.per_second(100.0 * cpu.as_secs_f64());
     }
-    // Requests in flight and waits count, too: otherwise the slowest would be missing.
+    // Requests and waits in flight count, too: otherwise the slowest would be missing.
     running.join_all().await;
     lock(&all).clone()
 }

@@ -48,7 +48,7 @@ pub(crate) struct Results {
     pub(crate) nodes: Vec<Node>,
     /// One task first, then more tasks, then the hand-over.
     pub(crate) loads: Vec<Load>,
-    /// The signal that ended it early.
+    /// The signal that ended the benchmark early.
     pub(crate) interrupted: Option<Signal>,
 }
 

@@ -23,7 +23,7 @@ const LONG: Duration = Duration::from_secs(1);
 pub(crate) struct Plan {
     /// The random prefix of the names of all locks of this run.
     name: String,
-    /// Here, `tasks` are ascending numbers, one first.
+    /// The options, with `tasks` sorted and starting at 1.
     pub(crate) args: Bench,
     /// The TTL of the locks that are taken.
     pub(crate) lock_ttl: Duration,
@@ -82,7 +82,7 @@ impl Plan {
             .counter_retention(self.retention)
     }
 
-    /// Returns the node budget for round trips. It is longer than for locks, so that nodes too slow for locks are measured, too.
+    /// Returns the node budget for round trips: long enough to measure nodes that are too slow for locks.
     pub(crate) fn longest_answer(&self) -> Duration {
         self.node_budget.max(LONG).min(self.lock_ttl / 2)
     }

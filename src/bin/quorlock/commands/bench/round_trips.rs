@@ -15,7 +15,7 @@ use crate::connect::nodes;
 
 /// After this many failures in a row, a node is not asked again: each request could take the whole budget.
 const MOST_FAILURES: u32 = 3;
-/// How often a node is asked in a turn, at most. One request would not do: the first takes longer on an idle node.
+/// The most requests to a node in a turn. One would not do: the first takes longer on an idle node.
 const MOST_PER_TURN: u32 = 10;
 /// A turn begins no further request after this time.
 const LONGEST_TURN: Duration = Duration::from_millis(10);

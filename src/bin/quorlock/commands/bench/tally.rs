@@ -80,7 +80,7 @@ impl Failures {
         self.add("acquire", kind, error);
     }
 
-    /// Counts any outcome but [`ReleaseOutcome::Released`]. Returns whether it was that.
+    /// Returns whether the outcome is [`ReleaseOutcome::Released`]. Counts any other as a failure.
     pub(crate) fn release(&mut self, outcome: &ReleaseOutcome) -> bool {
         let kind = match outcome {
             ReleaseOutcome::Released => return true,
@@ -119,7 +119,7 @@ pub(crate) struct Part {
     /// Votes that came before the verdict.
     pub(crate) heard: u64,
     pub(crate) not_waited_for: u64,
-    /// Why it gave no vote.
+    /// Why the node gave no vote.
     pub(crate) faults: Failures,
 }
 

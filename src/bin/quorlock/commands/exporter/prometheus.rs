@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use crate::survey::node_states::Line;
 use crate::survey::surveyor::{Findings, Survey};
 
-/// The kinds of leaks that are always told, also if there are none.
+/// The kinds of leaks that are always exported, even as 0.
 const LEAKS: [&str; 3] = ["no_expiry", "wrong_type", "partial"];
 
 pub(super) fn text(survey: &Survey) -> String {
@@ -83,7 +83,7 @@ fn of_locks(text: &mut Text, survey: &Survey) {
         "1 if the locks were not read to the end within five seconds.",
         one(flag(locks.is_cut)),
     );
-    // Zero would be a claim.
+    // Zero would claim that no lock is held.
     if !survey.knows_locks() {
         return;
     }

@@ -32,7 +32,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const PAGE: &str = "text/html; charset=utf-8";
 
-/// Runs until dropped. `is_local`: it listens on this host only.
+/// Runs until dropped. `is_local`: the address is loopback.
 pub(super) async fn serve(listener: TcpListener, is_local: bool, surveyor: Arc<Surveyor>) {
     let room = Arc::new(Semaphore::new(MOST_CONNECTIONS));
     let mut fails = false;
@@ -115,8 +115,8 @@ async fn answer(
     })
 }
 
-/// Returns whether the client asked for `localhost` or an IP address. A page of another site, whose name was made to point to this
-/// host, asks for that name: browsers would let it read the answer.
+/// Returns whether the client asked for `localhost` or an IP address. With DNS rebinding, another site's page asks for that site's
+/// name, and browsers would let it read the answer.
 fn is_asked_by_address(request: &Request<Incoming>) -> bool {
     let Some(host) = request.headers().get(HOST) else {
         return true; // no browser

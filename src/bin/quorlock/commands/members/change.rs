@@ -73,7 +73,7 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
         Err(error) => return Err(failure(error, &mut proposer).await),
     };
     let survey = proposer.survey().await;
-    // Again, because the next thing that an operator does is to hand out the new list.
+    // Repeat the warnings: the operator hands out the new list next.
     for text in &plan.as_ref().map(set::prefix_warnings).unwrap_or_default() {
         report.event(&Event::Log {
             weight: Weight::Warning,
@@ -200,7 +200,7 @@ fn addresses(configs: &[NodeConfig]) -> Vec<Arc<str>> {
     configs.iter().map(|config| config.name().clone()).collect()
 }
 
-/// Names the command that leads on from the state which the error has left.
+/// Turns the error into a failure that names the command to run next.
 async fn failure(error: ChangeError, proposer: &mut Proposer) -> Failure {
     let code = match error {
         ChangeError::Config(_) => return Failure::usage(error),
@@ -221,7 +221,7 @@ async fn failure(error: ChangeError, proposer: &mut Proposer) -> Failure {
                 view.members().contains(node) || view.target().is_some_and(|list| list.contains(node));
             (!is_named).then_some("If no client of that set lists the node, --force takes it with its data")
         }
-        // These say what to do, and no other command gets past them.
+        // These errors say what to do, and no other command would help.
         ChangeError::MarksUnread { .. } | ChangeError::Outbid => None,
         _ => proposer.survey().await.way_out().map(set::advice),
     };

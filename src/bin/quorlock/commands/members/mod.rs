@@ -27,7 +27,7 @@ pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, F
     let mut proposer = change::proposer(&arguments, Vec::new(), report)?;
     let (found, survey) = tokio::join!(nodes::builder_for(existing)?.registrations(), proposer.survey());
     let mut found = found.map_err(Failure::usage)?;
-    // What such a node says of lists is not the whole truth.
+    // A node with an unreadable or foreign record may not show all lists.
     for node in survey.nodes() {
         if let Some(fault @ (Fault::UnknownFormat { .. } | Fault::Unfit(Unfit::OtherRecord { .. }))) =
             &node.fault

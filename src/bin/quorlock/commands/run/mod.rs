@@ -196,7 +196,7 @@ impl Held<'_> {
             environment.extend(nodes::testbed_variables(&urls));
         }
         let mut job = start(&arguments.job, &environment, lease, self.times, reaper).await?;
-        // Only now: a command that was not run needs no minimum. The TTL of the lease is in whole milliseconds.
+        // Set after the start: a command that was not run needs no minimum hold. The lease's TTL is in whole milliseconds.
         let least = arguments.min_hold.min(lease.ttl());
         lease.min_hold(least).map_err(Failure::usage)?;
         self.report.event(&Event::Started { pid: job.pid() });

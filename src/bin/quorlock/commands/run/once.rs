@@ -1,4 +1,4 @@
-//! `run --once-per` and `--once-for`: runs a command unless its occurrence is done, and says what became of that.
+//! `run --once-per` and `--once-for`: runs a command unless its occurrence is done, and reports the outcome.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,13 +14,13 @@ use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 use crate::process::signals::Signals;
 
-/// How long to wait before an occurrence is marked once more.
+/// The pause before another try to mark an occurrence.
 const MARK_AGAIN: Duration = Duration::from_millis(200);
-/// For how long.
+/// How long marking is retried.
 const MARK_WITHIN: Duration = Duration::from_secs(10);
 /// The default of `--remember`.
 const REMEMBER: Duration = Duration::from_secs(7 * 24 * 3_600);
-/// What a month and a year are in a length, in seconds.
+/// The seconds of a month and a year in a duration.
 const MONTH: u64 = 2_630_016;
 const YEAR: u64 = 31_557_600;
 
@@ -124,8 +124,8 @@ impl Due {
         signal.map_or(outcome, |signal| Ok(Outcome::Ended(End::by(signal))))
     }
 
-    /// Marks the occurrence as done. Tries again while the lease is held, for some seconds, or until a signal comes that is meant to
-    /// end this process. Returns an interrupt. The first failure tells the most.
+    /// Marks the occurrence as done. Retries for some seconds, until the lease ends or a signal tells this process to end. If it gives
+    /// up, reports the first error, which tells the most, and returns any pending INT or QUIT.
     async fn mark(&self, lease: &Lease, signals: &mut Signals, report: &Report) -> Option<Signal> {
         let (begin, mut first) = (Instant::now(), None);
         loop {

@@ -87,7 +87,7 @@ async fn show(terminal: &mut DefaultTerminal, arguments: &Top, heard: &mut Signa
     let mut redraw = interval_at(Instant::now(), REDRAW);
     redraw.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut starting = pin!(start(arguments).fuse());
-    // Both once the nodes are connected to.
+    // Both are set once the nodes are connected.
     let (mut surveyor, mut surveys) = (None, None);
     let mut breaking = None;
     loop {
@@ -151,7 +151,7 @@ async fn break_lock(surveyor: Arc<Surveyor>, lock: Arc<str>, owner: OwnerToken) 
     format!("{words}: {lock}")
 }
 
-/// Makes a survey at once, and then one each time that `every` has passed since. In a task of its own: keys are answered meanwhile.
+/// Makes a survey at once, and another `every` after each. Runs in its own task, so that keys are answered meanwhile.
 fn make_surveys(surveyor: Arc<Surveyor>, every: Duration) -> Receiver<Arc<Survey>> {
     let (tell, surveys) = channel(1);
     tokio::spawn(async move {

@@ -12,7 +12,7 @@ use super::fit;
 use crate::output::report::escape_control_characters;
 use crate::survey::surveyor::Survey;
 
-/// How many surveys the latencies are shown of.
+/// How many surveys' latencies are shown.
 pub(super) const HISTORY: usize = 40;
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(super) struct State {
     pub(super) filter: String,
     pub(super) mode: Mode,
     pub(super) message: Option<String>,
-    /// How many columns the last lines have.
+    /// How many columns the footer has in all.
     pub(super) room: usize,
     /// The selected lock's name: it stays selected although the list changes.
     selected: Option<Arc<str>>,
@@ -107,7 +107,7 @@ impl State {
         locks.sort_by(|a, b| match self.sort {
             Sort::Held => since(a).cmp(&since(b)).then_with(|| a.resource.cmp(&b.resource)),
             Sort::Name => a.resource.cmp(&b.resource),
-            // Locks that never expire come first: they need a look.
+            // Locks that never expire come first: they need attention.
             Sort::Expiry => a
                 .remaining()
                 .cmp(&b.remaining())

@@ -45,7 +45,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
     let foot_lines = fit::wrap(&foot_words, columns);
     let most = foot_most_rows(area.as_size());
     let foot_rows = u16::try_from(foot_lines.len().min(most)).unwrap_or(u16::MAX);
-    // First the last lines, which ask: they are there on the smallest screen.
+    // The footer comes first: its question must fit on the smallest screen.
     let [body, foot] =
         Layout::vertical([Constraint::Min(0), Constraint::Length(foot_rows)]).areas(frame.area());
     let asks = matches!(state.mode, Mode::Confirm(..));
@@ -124,7 +124,7 @@ fn lock_words(survey: &Survey, state: &State, count: usize) -> String {
     escape_control_characters(&words)
 }
 
-/// `ago`: when the locks were looked at.
+/// `ago`: the time since the locks were read.
 fn draw_locks(frame: &mut Frame<'_>, area: Rect, state: &State, locks: &[&Inspection], ago: Duration) {
     let names: Vec<String> = locks
         .iter()
@@ -156,14 +156,13 @@ fn draw_locks(frame: &mut Frame<'_>, area: Rect, state: &State, locks: &[&Inspec
     frame.render_stateful_widget(table, area, &mut place);
 }
 
-/// Shares the room between two columns that want these widths. A column gets less than it wants only if both do not fit, and then at
-/// least half of the room.
+/// Shares the room between two columns of these widths. If both do not fit, a column is cut to no less than half of the room.
 fn share(room: u16, first: u16, second: u16) -> (u16, u16) {
     let first = first.min(room.saturating_sub(second).max(room / 2));
     (first, room - first)
 }
 
-/// Returns how many columns the last lines have together.
+/// Returns how many columns the footer has in all.
 pub(super) fn foot_room(size: Size) -> usize {
     usize::from(size.width) * foot_most_rows(size)
 }
@@ -172,7 +171,7 @@ fn foot_most_rows(size: Size) -> usize {
     usize::from(size.height / 2).max(1)
 }
 
-/// Returns what the last lines say. The most important words come first: on a small screen, the end is cut off.
+/// Returns the footer's text. The most important words come first: on a small screen, the end is cut off.
 fn foot_words(state: &State) -> String {
     let words = match (&state.message, &state.mode) {
         (Some(message), _) => message.clone(),
@@ -226,7 +225,7 @@ fn whole(time: Duration) -> String {
     humantime::format_duration(Duration::from_secs(time.as_secs())).to_string()
 }
 
-/// `ago`: when the lock was looked at.
+/// `ago`: the time since the lock was read.
 fn expiry(lock: &Inspection, ago: Duration) -> String {
     match lock.remaining() {
         Some(left) => whole(left.saturating_sub(ago)),

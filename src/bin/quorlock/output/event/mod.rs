@@ -60,7 +60,7 @@ pub(crate) enum Event<'a> {
     Broken {
         lease: &'a LeaseHandle,
     },
-    /// The guard has ended the command, because this process did not run in time.
+    /// The reaper has ended the command, because this process did not run in time.
     HeldUp {
         resource: &'a str,
     },
@@ -78,7 +78,7 @@ pub(crate) enum Event<'a> {
         resource: &'a str,
         occurrence: &'a Occurrence,
         attempts_left: Option<u8>,
-        /// Whether the exit code does not show it.
+        /// Whether the command's exit code is 0 anyway.
         is_unnoticed: bool,
     },
     /// The command has ended with 0, but no quorum of nodes has marked the period as done.
@@ -124,7 +124,7 @@ pub(crate) enum Obstacle {
     Held(Votes, Option<Holder>),
     /// Too few nodes vote. Contains the reason, for people.
     NoQuorum(String),
-    /// The restart guard leaves too many out. Contains the whole sentence.
+    /// The restart guard leaves too many nodes out. Contains the whole sentence.
     Guard(String),
 }
 
