@@ -27,14 +27,14 @@ pub(crate) struct Clients {
 
 #[derive(Clone)]
 struct Known {
-    /// `None` if no node told.
+    /// `None` if no node had a description.
     info: Option<Arc<ClientInfo>>,
     asked: Instant,
     /// The nodes have not answered yet.
     is_pending: bool,
 }
 
-/// Remembers a client's description. If the nodes told none this time, the known one stays.
+/// Remembers a client's description. If `info` is `None`, the known one stays.
 fn remember(
     known: &mut HashMap<ClientId, Known>,
     client: ClientId,
@@ -127,7 +127,7 @@ impl Clients {
         Holder { info, ..holder }
     }
 
-    /// Asks all nodes until one tells.
+    /// Asks all nodes, and keeps the first description.
     async fn ask(&self, client: ClientId) {
         let mut answers: FuturesUnordered<_> = self
             .context

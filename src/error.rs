@@ -36,7 +36,7 @@ pub enum ConnectError {
     /// A setting, a URL or the list of nodes is invalid. Nothing was sent.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A node that answers may not vote: a replica, a cluster member, or the same server as another node, for instance.
+    /// A node that answers may not vote: a replica, a cluster node, or the same server as another node, for instance.
     #[error("some nodes may not vote; correct them, or the list of nodes: {}", unfit(.0))]
     Misconfigured(Votes),
     /// No quorum of nodes came up in time. The error comes earlier if wrong passwords, rights or TLS settings rule a quorum out.
@@ -44,7 +44,7 @@ pub enum ConnectError {
     NoQuorum {
         /// How long `connect` waited.
         waited: Duration,
-        /// Why each node is not up. Nodes without an answer are up.
+        /// The fault of each node that is not up. A node whose `answer` is `None` is up.
         votes: Votes,
     },
     /// Other clients used another list of nodes on some of these nodes until the timeout.
@@ -126,9 +126,9 @@ pub enum AcquireError {
         attempts: u32,
         /// How long they took together.
         waited: Duration,
-        /// The holder. `None` if no quorum of nodes has the same owner token, or it names no client: it is of quorlock 0.1, or of
-        /// another library. The holder's description is looked up in the background. After a single attempt, it may not be known
-        /// yet: see [`Redlock::identify`](crate::Redlock::identify).
+        /// The holder. `None` if no quorum of nodes has the same owner token, or if that token comes from quorlock 0.1 or another
+        /// library. The holder's description is looked up in the background. After a single attempt, it may not be known yet: see
+        /// [`Redlock::identify`](crate::Redlock::identify).
         holder: Option<Holder>,
         /// The nodes' answers to the last attempt.
         votes: Votes,
@@ -157,9 +157,9 @@ pub enum AcquireError {
         /// Both lists.
         conflict: Arc<ListConflict>,
     },
-    /// A quorum granted the lock, but too late: its validity had ended by this machine's clock, or by nodes' clocks that were
-    /// put forward meanwhile. Or its `max_hold` had passed, or an earlier lease of its set had ended.
-    /// Use a longer TTL, or find out what delays this process.
+    /// A quorum granted the lock, but too late. The lease had expired by this machine's clock, or because node clocks jumped forward. Or
+    /// its `max_hold` had passed, or an earlier lease of the same `lock_all` had ended. Use a longer TTL, or find out what delays this
+    /// process.
     #[error(
         "{resource:?} was granted too late to be valid, and given back ({}); use a longer TTL or max_hold, or find out what delays this \
          process: {votes}",
@@ -200,7 +200,7 @@ impl From<End> for AcquireError {
 }
 
 impl AcquireError {
-    /// The names of errors that come of the nodes.
+    /// The names of the errors that the nodes cause.
     pub(crate) const OF_NODES: [&str; 3] = ["no_quorum", "other_nodes", "too_late"];
 
     /// Returns the error's name, for logs and programs: `held`, `no_quorum`, `other_nodes`, `too_late`, `config`, `scope_lost`,
@@ -329,11 +329,11 @@ pub struct Lost {
 pub enum LossReason {
     /// The deadline passed before a renewal was confirmed.
     Expired {
-        /// The nodes' answers to the last renewal, if that failed. `None` if not.
+        /// The nodes' answers to the last renewal, if it failed.
         last_failure: Option<Votes>,
     },
-    /// So many nodes answered that the key is gone, or another client's, that no quorum can be left. The key was deleted by
-    /// hand, evicted, or lost with the nodes' data.
+    /// Too many nodes lack the key, or hold another client's, for a quorum to be left. The key was deleted by hand, evicted, or lost
+    /// with the nodes' data.
     Gone(Votes),
     /// [`max_hold`](crate::LockRequest::max_hold) was reached.
     MaxHold,
@@ -342,8 +342,8 @@ pub enum LossReason {
         /// How long it was suspended since the last renewal.
         slept: Duration,
     },
-    /// The clocks of so many nodes were put forward that no quorum is sure to keep the key until the deadline: keys expire by
-    /// the node's clock. If time was left, a renewal was tried at once and failed.
+    /// Node clocks jumped forward. Keys expire by those clocks, so no quorum is sure to keep the key until the deadline. If time was
+    /// left, a renewal was tried at once and failed.
     ClockPutForward {
         /// The names of these nodes.
         nodes: Vec<Arc<str>>,
@@ -408,9 +408,9 @@ impl fmt::Display for LossReason {
 pub enum ReleaseOutcome {
     /// A quorum still held the key, and deleted it, or lets it expire after the minimum hold.
     Released,
-    /// The lease had ended before: the deadline had passed, or a quorum no longer knew it.
+    /// The lease had already ended: the deadline had passed, or a quorum lacked its key.
     AlreadyGone,
-    /// Too few nodes answered to tell, of either list if the set is [changing](crate::change). The others are asked again in the
+    /// Too few nodes answered: of the old or the new list, if the set is [changing](crate::change). The others are asked again in the
     /// background until the TTL has passed.
     Uncertain(Votes),
     /// Another lease of the same [`Scope`](crate::Scope) still has the lock. Nothing was sent.
@@ -480,7 +480,7 @@ pub enum RunError {
     /// It is not known whether the work is done in this period, so it was not started.
     #[error("the work was not started, because it is not known whether it is done already: {0}")]
     PeriodUnknown(PeriodError),
-    /// The work has ended well, but no quorum of nodes has marked the period. Another process may do the work again.
+    /// The work succeeded, but no quorum of nodes has marked the period. Another process may do the work again.
     #[error("the work is done, but another process may do it again in this period: {0}")]
     NotMarked(PeriodError),
     /// The work was not started, because all its [attempts](crate::Occurrence::attempts) have begun.

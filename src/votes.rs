@@ -11,7 +11,7 @@ use crate::sys::millis;
 
 /// Each node's answer in one round.
 ///
-/// `Display` writes one line: the counts, then each node's fault; the restart guard once for all.
+/// `Display` writes one line: the counts, then each node's fault. Nodes in the restart guard share one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Votes(Box<[NodeVote]>, Lists);
 
@@ -57,7 +57,7 @@ impl Votes {
         &self.0[self.1.members()]
     }
 
-    /// Returns the same votes after some time: less of it remains until held keys expire.
+    /// Returns these votes as they are `age` later: held keys have that much less time left.
     pub(crate) fn aged(&self, age: Duration) -> Votes {
         let mut votes = self.clone();
         for vote in &mut votes.0 {
@@ -72,7 +72,7 @@ impl Votes {
         votes
     }
 
-    /// Turns refusals by own leftovers into faults. Returns whether there may be a quorum once these keys are deleted.
+    /// Turns refusals that this client's leftover keys caused into faults. Returns whether deleting those keys may give a quorum.
     pub(crate) fn mark_own_leftovers(
         &mut self,
         mut is_own_leftover: impl FnMut(usize, OwnerToken) -> bool,
@@ -159,8 +159,8 @@ impl Votes {
         self.count(None)
     }
 
-    /// Returns how many "yes" are needed: N/2 + 1 of the N nodes. While the set is [changing](crate::change), these are the old
-    /// nodes, and a quorum of the new ones is needed, too.
+    /// Returns how many "yes" are needed: N/2 + 1 of the N nodes. While the set is [changing](crate::change), N counts the old nodes,
+    /// and a quorum of the new ones is needed, too.
     pub fn quorum(&self) -> usize {
         quorum(self.of_members().len())
     }

@@ -9,7 +9,7 @@ use crate::sys::metrics::Label;
 #[derive(Default)]
 pub(crate) struct History {
     holds: BTreeMap<&'static str, Recent>,
-    /// Also those that timed out, so that a TTL that is too short for the nodes corrects itself.
+    /// Includes attempts that timed out, so that a TTL that is too short for the nodes corrects itself.
     attempts: Recent,
     warned: BTreeSet<Label>,
 }

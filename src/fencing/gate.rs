@@ -54,7 +54,7 @@ pub struct FenceGate {
     highest: Option<FencingToken>,
 }
 
-/// A newer holder of the lock has written, so this write is refused: its lease has ended.
+/// The write is refused, because a newer holder of the lock has written. The writer's lease has ended.
 ///
 /// Do not try again with this token. If there is work left, acquire the lock again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -36,8 +36,8 @@ pub struct Election {
 impl Redlock {
     /// Returns the election with this name, which must be valid for a [`lock`](Self::lock).
     ///
-    /// A leader always has a watchdog and a fencing token, and no maximum hold, whatever the manager's defaults are. It takes no
-    /// part in a [`Scope`](crate::Scope).
+    /// A leader always has a watchdog and a fencing token, and no maximum hold, whatever the manager's defaults are. An election ignores
+    /// any [`Scope`](crate::Scope).
     #[track_caller]
     pub fn election(&self, name: impl AsRef<str>) -> Election {
         let mut request = self.lock(name).forever().watchdog(true).fencing(true);
@@ -47,7 +47,7 @@ impl Redlock {
 }
 
 impl Election {
-    /// Sets how long there is no leader after a leader has crashed, at most: see [`LockRequest::ttl`].
+    /// Sets the longest time without a leader after a crash: see [`LockRequest::ttl`].
     pub fn ttl(self, ttl: Duration) -> Self {
         Election {
             request: self.request.ttl(ttl),
@@ -64,7 +64,7 @@ impl Election {
     /// Waits until this candidate leads, however long that takes. In an outage it goes on with a back-off, and logs a warning once.
     ///
     /// # Errors
-    /// Only those that no wait can mend: [`AcquireError::Config`], [`AcquireError::ShutDown`], [`AcquireError::RuntimeEnded`].
+    /// Only permanent ones: [`AcquireError::Config`], [`AcquireError::ShutDown`], [`AcquireError::RuntimeEnded`].
     ///
     /// # Cancel safety
     /// As [`LockRequest::acquire`].
@@ -84,7 +84,7 @@ impl Election {
                 }
                 Ok(None) | Err(_) => {}
             }
-            // The next acquire may take over the outage from another waiter, and fail without a pause of its own.
+            // Pause here: the next acquire may inherit another waiter's outage, and fail at once.
             let pause = self.request.options.backoff.delay(u32::MAX, fastrand::u32(..));
             sleep_until(&self.request.redlock.context.runtime, Instant::now() + pause).await;
         }
@@ -93,7 +93,7 @@ impl Election {
     /// Campaigns, and runs `work` while this candidate leads. If the term is lost, cancels `work` (drops its future) shortly
     /// *before* the deadline, and campaigns again. When `work` completes, resigns and returns its output.
     ///
-    /// The term lasts also if `work` drops its [`Leadership`]. If `work` resigns, it is not cancelled, and should return.
+    /// The term goes on if `work` drops its [`Leadership`]. If `work` resigns, it is not cancelled, and should return.
     /// [`Redlock::shutdown`] ends a campaign, but no term: use [`lead_until`](Self::lead_until) to stop a leader.
     ///
     /// # Errors
@@ -167,8 +167,8 @@ impl Election {
     /// Returns a receiver of who leads. It needs no campaign. The value is [`Unknown`](ElectionState::Unknown) until the first
     /// read, which always notifies.
     ///
-    /// The nodes announce changes, and are read every second besides. A renewal updates the value without a notification. A term of
-    /// a few round trips may pass unseen. The channel closes when the manager is shut down, or dropped with its elections.
+    /// The nodes announce changes, and are also polled every second. A renewal updates the value without a notification. A term of a few
+    /// round trips may pass unseen. The channel closes when the manager is shut down, or dropped with its elections.
     ///
     /// Each call starts a task that ends with the last receiver: call it once, and clone the receiver.
     ///

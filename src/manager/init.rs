@@ -25,17 +25,17 @@ pub enum InitError {
     InUse {
         /// The node's name.
         node: Arc<str>,
-        /// What shows that, for people.
+        /// The sign of use, in words.
         sign: String,
     },
 }
 
 impl Redlock {
-    /// Lets new nodes give locks at once, without the [restart guard](crate::RedlockBuilder::restart_guard). Clients that are connected
-    /// already wait for it all the same.
+    /// Lets new nodes give locks at once, without the [restart guard](crate::RedlockBuilder::restart_guard). Clients that are already
+    /// connected still wait it out.
     ///
-    /// **This is an operator's act: never call it at a start-up.** Emptied nodes look like new ones, and a lock that they have forgotten
-    /// would get a second holder. The user needs the right `+scan`.
+    /// **For operators only: never call it at start-up.** Emptied nodes look like new ones, and a lock that they have forgotten would
+    /// get a second holder. The Redis user needs the right `+scan`.
     ///
     /// # Errors
     /// [`InitError`] unless all nodes answer, and none shows a sign of use.
@@ -51,7 +51,7 @@ impl Redlock {
     /// Makes the checks of [`declare_new`](Self::declare_new), and changes nothing.
     ///
     /// # Errors
-    /// The same.
+    /// As `declare_new`.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -70,7 +70,7 @@ fn unavailable((node, fault): (Arc<str>, Fault)) -> InitError {
     InitError::Unavailable { node, fault }
 }
 
-/// Returns the node's name and what shows that it has given locks. A client that was refused by the guard leaves no such sign.
+/// Returns the node's name and a sign that it has given locks. A client that the restart guard refused leaves no such sign.
 async fn sign_of_use(
     node: Arc<dyn Node>,
     pattern: String,

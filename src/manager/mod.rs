@@ -29,11 +29,11 @@ pub use request::{LockRequest, One, Several};
 
 /// A set of independent Redis or Valkey masters that hold locks.
 ///
-/// Create one per process and clone it freely. Clones share one connection per node, and a second one while a task waits for
-/// another process, or a lease that was renewed is held.
+/// Create one per process and clone it freely. Clones share one connection per node. A second one carries notifications: for instance
+/// while a task waits for another process, or a lease [listens for a break](Self::break_lock).
 ///
-/// It uses the tokio runtime that it was connected on. Locks may be taken from other runtimes, and without one. When its
-/// runtime ends, leases can no longer be extended, and calls return an error.
+/// The manager runs on the tokio runtime that it was connected on. Locks may be taken from other runtimes, and without one. Once the
+/// manager's runtime ends, leases cannot be extended, and calls return an error.
 #[derive(Clone)]
 pub struct Redlock {
     inner: Arc<Inner>,
@@ -46,11 +46,12 @@ pub struct NodeStatus {
     pub name: Arc<str>,
     /// Whether it is connected and may vote.
     pub state: NodeState,
-    /// Why it gives no new locks although it is up, with the manager's own TTL and guard window; `None` if nothing prevents it.
+    /// Why the node gives no new locks although it is up, with this manager's TTL and guard window. `None` if it gives locks.
     ///
-    /// The restart guard ([`Fault::Restarted`](crate::node::Fault::Restarted), [`Fault::Evicted`](crate::node::Fault::Evicted)), or
-    /// what other clients use ([`Fault::Replaced`](crate::node::Fault::Replaced),
-    /// [`Fault::Unregistered`](crate::node::Fault::Unregistered), [`Fault::OtherNodes`](crate::node::Fault::OtherNodes)).
+    /// The cause is the restart guard ([`Fault::Restarted`](crate::node::Fault::Restarted),
+    /// [`Fault::Evicted`](crate::node::Fault::Evicted)), or a disagreement with other clients
+    /// ([`Fault::Replaced`](crate::node::Fault::Replaced), [`Fault::Unregistered`](crate::node::Fault::Unregistered),
+    /// [`Fault::OtherNodes`](crate::node::Fault::OtherNodes)).
     pub left_out: Option<Fault>,
 }
 
@@ -109,10 +110,10 @@ impl Redlock {
     }
 
     /// Refuses new locks, ends running acquires with [`AcquireError::ShutDown`](crate::AcquireError::ShutDown), and waits until
-    /// leftovers on nodes are gone.
+    /// leftover keys are gone from the nodes.
     ///
-    /// Acquires end even if their futures are kept and not polled. Leftovers come from dropped leases, lost attempts and
-    /// cancelled calls. They are deleted, or expire: after the longest TTL in use, two node budgets and a second at most.
+    /// Acquires end even if their futures are kept and not polled. Dropped leases, lost attempts and cancelled calls leave keys, which
+    /// are deleted or expire. The wait is at most the longest TTL in use, plus two node budgets and a second.
     ///
     /// Leases that are held stay held; release them first. Call this before the runtime ends: deletions end with it.
     ///

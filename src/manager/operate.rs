@@ -41,7 +41,7 @@ impl Redlock {
     /// Reads from all nodes who has a lock, without taking it. Takes three seconds at most: a node that does not answer within two
     /// is a fault.
     ///
-    /// The answer may be out of date when it arrives: use it to look, not to decide whether to write.
+    /// The answer may be out of date when it arrives: do not use it to justify a write.
     ///
     /// # Errors
     /// [`ConfigError`] if the name is invalid.
@@ -71,7 +71,7 @@ impl Redlock {
         Locks::new(self.inner.inspector(), pattern, false)
     }
 
-    /// As [`locks`](Self::locks), with locks that are not held and of which only a counter of fencing tokens is left.
+    /// As [`locks`](Self::locks), but also lists free locks that still have a counter of fencing tokens.
     pub fn locks_and_counters(&self, pattern: &str) -> Locks {
         Locks::new(self.inner.inspector(), pattern, true)
     }
@@ -80,8 +80,8 @@ impl Redlock {
     /// [`break_lock`](Self::break_lock). Returns whether the holder has released the lock.
     ///
     /// `quorlock run`, `lead` and `hold` answer, and so does a lease that awaits [`asked_to_stop`](crate::LeaseHandle::asked_to_stop).
-    /// A holder has `patience` to answer; it listens from a second after its acquire on. If it answers, it has in addition the time
-    /// that its lock had left.
+    /// A holder listens from one second after its acquire, and has `patience` to answer. One that answers also gets the time that its
+    /// lock had left.
     ///
     /// # Errors
     /// [`ConfigError`] if the name is invalid.
@@ -106,14 +106,14 @@ impl Redlock {
     /// Takes a lock away from its holder: deletes its keys where they hold `owner`, which [`inspect`](Self::inspect) has shown.
     /// Another holder's keys stay.
     ///
-    /// A lease with a watchdog ends as [`Gone`](crate::LossReason::Gone). It learns of the break at once if it was renewed before and
-    /// its client may subscribe, otherwise with its next renewal. A holder that hangs does not notice, and may go on to write
-    /// when it wakes up: only a store that checks fencing tokens refuses that.
+    /// A lease with a watchdog ends as [`Gone`](crate::LossReason::Gone). If its TTL exceeds 3 s and its client may subscribe, it
+    /// listens for a break from one second after its acquire. Any other lease learns of the break with its next renewal. A holder that
+    /// hangs does not notice, and may write when it wakes up: only a store that checks fencing tokens refuses that.
     ///
     /// Returns each node's answer, after two seconds at most: [`Released`](crate::node::Reply::Released) if it deleted the key,
     /// [`Missing`](crate::node::Reply::Missing), or [`Foreign`](crate::node::Reply::Foreign) for another owner's key. If less than
-    /// a quorum deleted it, the lease goes on, and sets the key again. While the set is [changing](crate::change), these are the old
-    /// nodes, or the new ones if no quorum of them has answered.
+    /// a quorum deleted it, the lease goes on, and sets the key again. While the set is [changing](crate::change), the answers are those
+    /// of the old nodes. If no quorum of the new nodes has answered, they are those of the new nodes.
     ///
     /// # Errors
     /// [`ConfigError`] if the name is invalid.
@@ -156,17 +156,17 @@ impl Redlock {
         self.inner.inspector().check_writes().await
     }
 
-    /// Goes on with a lease that was [detached](Lease::detach), here or in another process: asks the nodes to keep the lock for its
-    /// TTL from now. The lease has the same fencing token, and the same [limits](DetachedLease#limits).
+    /// Resumes a lease that was [detached](Lease::detach), here or in another process: asks the nodes to keep the lock for its TTL from
+    /// now. The lease has the same fencing token, and the same [limits](DetachedLease#limits).
     ///
     /// Nodes that have lost the key have it again when this returns. A node that hangs delays that by about half a second.
     ///
-    /// Use it in one process at a time. If two go on with one lease, both hold the lock.
+    /// Attach a lease in one process at a time. If two processes attach it, both hold the lock.
     ///
     /// # Errors
     /// [`AttachError::Lost`] if the lock is no longer this lease's; [`AttachError::NoQuorum`] if too few nodes answered.
-    /// [`AttachError::NotIssued`] if the handle's token is too large; [`AttachError::Config`] if its TTL is longer than the guard
-    /// window; [`AttachError::Observer`] if this manager only observes.
+    /// [`AttachError::NotIssued`] if the handle's token is too large; [`AttachError::Config`] if its TTL is longer than this manager
+    /// [allows](crate::LockRequest::ttl); [`AttachError::Observer`] if this manager only observes.
     ///
     /// # Cancel safety
     /// Cancel safe: nodes may keep the lock for longer.
@@ -182,8 +182,8 @@ impl Redlock {
         self.detached(detached, &options)?.attach().await
     }
 
-    /// Releases a lease that was [detached](Lease::detach), here or in another process. The handle's TTL and token play no part:
-    /// nodes that fail are asked again for this manager's own TTL.
+    /// Releases a lease that was [detached](Lease::detach), here or in another process. The handle's TTL and fencing token are ignored.
+    /// Nodes that fail are retried for this manager's default TTL.
     ///
     /// If the set has [changed](crate::change) to nodes that this manager may not connect to, nothing is deleted, and the outcome is
     /// [`Uncertain`](ReleaseOutcome::Uncertain).

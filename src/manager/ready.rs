@@ -13,9 +13,9 @@ use crate::votes::short;
 
 /// How often the nodes' states are read. Reading them sends nothing.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long nodes may stay out beyond the time that they have named, or be down.
+/// How long nodes may be down, or be left out beyond the time in their faults.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The longest wait of a list for its first use. The fault names a later time, in case a look fails.
+/// The longest wait before a new list gives locks (M8). `Fault::Unsettled` names a later time, in case a heartbeat fails.
 const SETTLING: Duration = Duration::from_millis(2_500);
 
 /// Why the nodes give no locks. Returned by [`Redlock::ready`].
@@ -53,7 +53,7 @@ fn listed(faults: &[(Arc<str>, Fault)]) -> String {
 }
 
 impl Redlock {
-    /// Returns how long it takes until a quorum of nodes gives locks: zero if it does. `None` if that is no matter of time. Sends nothing.
+    /// Returns the time until a quorum of nodes gives locks: zero if one does now, `None` if waiting alone will not help. Sends nothing.
     pub fn ready_in(&self) -> Option<Duration> {
         let nodes = self.nodes();
         let wait = |node: &NodeStatus| match fault(node) {
@@ -66,12 +66,12 @@ impl Redlock {
         waits.get(quorum(nodes.len()) - 1).copied()
     }
 
-    /// Waits until a quorum of nodes gives locks. Normally that is at once. New, restarted and emptied nodes take 35 s by default
-    /// (the [restart guard](crate::RedlockBuilder::restart_guard)), which is longer than most acquires wait.
+    /// Waits until a quorum of nodes gives locks. Normally that is at once. New, restarted and emptied nodes first wait out the
+    /// [restart guard](crate::RedlockBuilder::restart_guard), which is longer than most acquires wait.
     ///
     /// # Errors
-    /// [`NotReady::NoQuorum`] if too many nodes are down for ten seconds, or stay out for that much longer than they said: they keep
-    /// evicting keys, for instance.
+    /// [`NotReady::NoQuorum`] if too many nodes are down for ten seconds, or are left out ten seconds longer than expected: because they
+    /// keep evicting keys, for instance.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -79,10 +79,10 @@ impl Redlock {
         self.ready_within(Duration::MAX).await
     }
 
-    /// Does the same, for `limit` at most.
+    /// Waits as [`ready`](Self::ready) does, for `limit` at most.
     ///
     /// # Errors
-    /// Also [`NotReady::Guard`], at once, if the guard will outlast the limit.
+    /// As `ready`. [`NotReady::Guard`] at once, if the restart guard will outlast the limit.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -104,7 +104,7 @@ impl Redlock {
                 .any(|(_, fault)| matches!(fault, Fault::Restarted { .. }));
             let is_guarded = faults.iter().any(|(_, fault)| fault.is_restart_guard());
             let end = waited.saturating_add(ready_in.unwrap_or_default());
-            // Only a restart earns more time. Other causes may come back for ever.
+            // Only a restart extends the patience. Other causes may recur for ever.
             if ready_in.is_some() && (is_restarted || patience.is_none()) {
                 patience = Some(end.saturating_add(PATIENCE));
             }

@@ -9,10 +9,10 @@ use crate::acquire::reentry::ScopeLeases;
 /// If the scope holds a resource, a request for it gets a *nested* lease at once. The lock is released when the last of its leases
 /// ends, in any order. So tasks that share a scope do not exclude each other; different scopes do, also in one process.
 ///
-/// Nested leases share their fencing token, deadline and loss. While a lost one exists, requests for its resource fail with
-/// [`ScopeLost`](crate::AcquireError::ScopeLost). The longest TTL and the watchdog of any of them hold until the release. A longer
-/// TTL or a minimum hold takes a round trip; other nested requests leave the deadline as it is. The label and `max_hold` stay those
-/// of the first lease.
+/// Nested leases share their fencing token and deadline, and are lost together. While a lost lease exists, requests for its resource
+/// fail with [`ScopeLost`](crate::AcquireError::ScopeLost). The longest TTL of any nested lease, and a watchdog of any, apply until the
+/// release. A request with a longer TTL or a minimum hold takes a round trip; other nested requests leave the deadline as it is. The
+/// label and `max_hold` stay those of the first lease.
 ///
 /// If two tasks of a scope ask for a free lock at the same moment, both get it; but one `try_acquire` may find it held.
 ///
@@ -60,7 +60,7 @@ impl Scope {
 
     /// Returns a request to lock several resources for this scope: see [`Redlock::lock_all`].
     ///
-    /// The scope keeps its earlier locks while it waits. Two scopes that each wait for a lock of the other do so until a time limit
+    /// The scope keeps its earlier locks while it waits. Two scopes that each wait for a lock of the other deadlock until a time limit
     /// ends. To avoid that, name all resources in the outermost request.
     #[track_caller]
     pub fn lock_all(&self, resources: impl IntoIterator<Item: AsRef<str>>) -> LockRequest<Several> {

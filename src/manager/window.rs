@@ -21,7 +21,7 @@ pub enum WindowError {
         /// As given.
         window: Duration,
     },
-    /// A node did not take part. Until the call is repeated, clients may go by the shorter TTL and the longer guard of both windows.
+    /// A node failed. Until the call is repeated, clients may use the shorter window for TTLs and the longer one for the guard.
     #[error("the window must stand on all nodes, but {node}: {fault}. Try again when all nodes answer")]
     #[non_exhaustive]
     Unavailable {
@@ -34,7 +34,7 @@ pub enum WindowError {
     #[error("the window must stand on all nodes, but clients use another list: [{}]", list.join(", "))]
     #[non_exhaustive]
     OtherList {
-        /// The addresses in the latest of them.
+        /// The addresses in the latest such list.
         list: Vec<Arc<str>>,
     },
     /// A client may hold locks for longer than the new window. The guard was not shortened.
@@ -44,7 +44,7 @@ pub enum WindowError {
     )]
     #[non_exhaustive]
     InUse {
-        /// Until its registration ends, unless it is renewed.
+        /// The time until that client's registration ends, unless it is renewed.
         remaining: Duration,
     },
 }
@@ -58,19 +58,19 @@ impl Redlock {
     }
 
     /// Stores the guard window on all nodes, in whole milliseconds. Within five seconds, each client leaves restarted nodes out for that
-    /// long, and refuses longer TTLs. This is an operator's act: use a manager that [observes](crate::RedlockBuilder::observe).
+    /// long, and refuses longer TTLs. For operators: use a manager that [observes](crate::RedlockBuilder::observe).
     ///
     /// # Errors
-    /// [`WindowError`] unless all nodes answer, and while a client may hold locks for longer.
+    /// [`WindowError`] if a node does not answer, or a client may hold locks for longer than `window`.
     ///
     /// # Cancel safety
-    /// Cancel safe: clients may then go by the shorter TTL and the longer guard of both windows.
+    /// Cancel safe: clients may then use the shorter window for TTLs and the longer one for the guard.
     pub async fn set_guard_window(&self, window: Duration) -> Result<(), WindowError> {
         self.store_window(window, false).await
     }
 
-    /// Does the same, and shortens the registrations of clients with a longer window. **Only if no lock is held for longer than the
-    /// new window**: such a lock could get a second holder. Nodes that answer shorten them even if the call fails.
+    /// As `set_guard_window`, but also shortens the registrations of clients with a longer window. **Only if no lock is held for longer
+    /// than the new window**: such a lock could get a second holder. Nodes that answer shorten them even if the call fails.
     ///
     /// # Errors
     /// [`WindowError`] unless all nodes answer.
@@ -95,11 +95,11 @@ impl Redlock {
         };
         let shorten = || self.on_all_nodes(|node| node.shorten_registrations(longest));
         if is_forced {
-            // Also if a node is dead: a long registration may be what keeps a change from replacing it.
+            // Shorten even if a node is dead: a long registration may block the change that replaces that node.
             shorten().await?;
         }
         let (states, registered) = check().await?;
-        // Lists are spelled in many ways, but a part of one is shorter.
+        // Compare only lengths: addresses have many spellings, but a partial list is shorter.
         let is_other = |lists: &&Vec<Vec<Arc<str>>>| lists.iter().all(|list| list.len() != states.len());
         let mut others = states.iter().map(|state| &state.used_lists).filter(is_other);
         let is_checked = !is_forced && self.inner.context.set.version() == 0;

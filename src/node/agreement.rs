@@ -10,15 +10,15 @@ use crate::schedule::period::DoneMark;
 /// A node's part in the agreement on the set of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Agreement {
-    /// The node's memory.
+    /// The node's incarnation.
     pub memory: IncarnationId,
     /// The text that was stored last. Empty if none was.
     pub state: String,
-    /// How long ago the memory began, or moved to its present process.
+    /// How long ago the incarnation began, or moved to its present process.
     pub age: Duration,
     /// The node's clock, in microseconds since 1970.
     pub clock: u64,
-    /// No counter of an earlier memory of the node is larger.
+    /// An upper bound for the counters of the node's earlier incarnations.
     pub oldest_counter: u64,
     /// How long until all present registrations have ended. No lease that the node has confirmed so far lasts longer.
     pub registered_for: Duration,
@@ -33,7 +33,7 @@ pub struct Agreement {
 /// A compare-and-set of [`Agreement::state`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Swap {
-    /// The memory that was read.
+    /// The incarnation that was read.
     pub memory: IncarnationId,
     /// The text that was read.
     pub expected: String,
@@ -59,6 +59,6 @@ pub struct StoredMark {
     pub key: Arc<str>,
     /// The mark.
     pub mark: DoneMark,
-    /// How long until it expires. For a mark without an expiry, the life that it would get now.
+    /// How long until it expires. For a mark without an expiry, the TTL that it would get now.
     pub ttl: Duration,
 }

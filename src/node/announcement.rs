@@ -24,8 +24,8 @@ pub enum ReleaseKind {
     Free,
     /// Another task of the same process takes it next. If it does not, any process may.
     HandedOver,
-    /// An attempt failed or was cancelled: the lock was hardly held, if at all. Or it stays held for its minimum, and expires
-    /// earlier than waiters know. A waiter asks once more, after its current back-off.
+    /// An attempt failed or was cancelled, so the lock was held briefly or never. Or the lock stays for its minimum hold, and expires
+    /// earlier than waiters expect. A waiter asks once more, after its current back-off.
     Abandoned,
 }
 
@@ -47,7 +47,7 @@ pub struct WaitNotice {
     pub slot: Duration,
 }
 
-/// A process that announces something, and how many announcements of this lock it had sent when it did.
+/// The process that sent an announcement, and its count of announcements for this lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sender {
     /// The process.
@@ -75,7 +75,7 @@ pub(crate) const LONGEST_SLOT: Duration = Duration::from_millis(500);
 /// One announcement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Announcement {
-    /// A lock was released, which this token held.
+    /// The lock with this owner token was released.
     Release(OwnerToken, ReleaseNotice),
     /// A process waits for the lock.
     Wait(WaitNotice),
@@ -105,7 +105,7 @@ impl Listener {
         Listener { node, sink }
     }
 
-    /// From now on, the node delivers every announcement, until [`unsubscribed`](Self::unsubscribed). To be called after each
+    /// From now on, the node delivers every announcement, until [`unsubscribed`](Self::unsubscribed). Call it again after each
     /// interruption.
     pub fn subscribed(&self) {
         self.sink.set_subscribed(self.node, true);

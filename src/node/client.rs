@@ -75,7 +75,7 @@ pub struct Holder {
     pub since: SystemTime,
     /// Whether it is the client that asks: the same [`Redlock`](crate::Redlock), or a clone.
     pub is_this_client: bool,
-    /// Its description. `None` if no node has told it yet, or the client is anonymous.
+    /// Its description. `None` if it has not been read from a node yet, or the client is anonymous.
     pub info: Option<Arc<ClientInfo>>,
     /// The place in the source where this client requested the lock. Only in the errors of debug builds; otherwise `None`.
     pub taken_at: Option<&'static Location<'static>>,

@@ -38,17 +38,17 @@ pub enum Fault {
         /// The transport's error.
         reason: Arc<str>,
     },
-    /// The node was started, emptied or added to this list of nodes a short while ago, so it may lack locks that are still held: it
-    /// gives none.
+    /// The node was recently started, emptied or added to this list of nodes. It may lack locks that are still held, so it gives none:
+    /// see [`restart_guard`](crate::RedlockBuilder::restart_guard).
     #[error(
         "was started, emptied or added to this list of nodes {} ago, so it may have forgotten locks: the node grants no locks for another {} (restart guard)",
         seconds(*ago),
         seconds(*remaining)
     )]
     Restarted {
-        /// How long ago a client first found that.
+        /// How long ago a client first noticed that.
         ago: Duration,
-        /// Until what it may have forgotten has expired.
+        /// The time until all forgotten locks have expired.
         remaining: Duration,
     },
     /// The server has evicted keys, and held locks may have been among them. See
@@ -59,7 +59,7 @@ pub enum Fault {
         seconds(*remaining)
     )]
     Evicted {
-        /// Until what it may have forgotten has expired, unless it evicts again.
+        /// The time until all forgotten locks have expired, unless the node evicts again.
         remaining: Duration,
     },
     /// The TTL is longer than the guard window that the nodes store. The vote does not count.
@@ -68,26 +68,24 @@ pub enum Fault {
         /// The window.
         window: Duration,
     },
-    /// The node has another memory than this client took it for: it was emptied, replaced or put back to an older state. It
-    /// did nothing, and is looked at anew.
+    /// The node was emptied, replaced or rolled back since this client last checked it. The node did nothing, and is checked again.
     #[error("was emptied, or is another server by now: it is checked anew")]
     OtherMemory,
-    /// Another client still uses the server that was at this address before, or may do so for a while: this one gives no locks,
-    /// and confirms none, until then.
+    /// Another client may still use the previous server at this address. Until that ends, this node gives no locks and confirms none.
     #[error("another client may rely on what was stored here before (it was restarted or emptied, or the name led to another server): the node grants no locks for another {} at least{}", seconds(*remaining), way_out(*remaining))]
     Replaced {
-        /// Until the other client's registration ends, unless it goes on.
+        /// The time until the other client's registration ends, unless it is renewed.
         remaining: Duration,
     },
-    /// No client has used this list before, and not all of its nodes have answered. They get a moment to tell of another list: the node
-    /// gives no locks until then.
+    /// No client has used this list before, and some of its nodes have not answered. They may know a conflicting list, so this node
+    /// gives no locks for a moment.
     #[error("this client is new, and a client with another list of nodes may not know of it yet: the node gives it no locks for another {}", seconds(*remaining))]
     Unsettled {
-        /// Until then.
+        /// The time until the node gives locks.
         remaining: Duration,
     },
-    /// The list of nodes that this client uses is not registered on the node yet, or was not confirmed for too long: its vote does
-    /// not count. Nothing was sent, or only what needs no vote.
+    /// This client's list of nodes is not registered on the node yet, or was not confirmed for too long. The node's vote does not count.
+    /// Nothing was sent, or only a request that needs no vote.
     #[error("this client's list of nodes is not registered there yet: its vote does not count")]
     Unregistered,
     /// Other clients use another list of nodes, so this client takes no locks.
@@ -103,7 +101,7 @@ pub enum Fault {
     /// The request reached the node after its time and was refused.
     #[error("reached the node too late, and was refused there")]
     TooLate,
-    /// The key still holds what an earlier attempt or lease of this client has left there. The node was asked once more to delete it.
+    /// The key is left over from an earlier attempt or lease of this client. The node was asked again to delete it.
     #[error(
         "still holds what an earlier attempt or lease of this client has left there: it is being deleted"
     )]
@@ -138,7 +136,7 @@ pub enum Fault {
          needs none"
     )]
     NoReplicas,
-    /// The node said yes, but too few of its replicas are known to have that: see
+    /// The node said yes, but too few of its replicas have acknowledged the write: see
     /// [`acknowledged_by`](crate::NodeConfig::acknowledged_by).
     #[error("its vote does not count, because its replicas have not acknowledged it: {reason}")]
     NotReplicated {
@@ -148,7 +146,7 @@ pub enum Fault {
     /// The server is still loading its data.
     #[error("server is loading its data (LOADING)")]
     Loading,
-    /// The server refuses writes, for it cannot persist them.
+    /// The server refuses writes, because it cannot persist them.
     #[error("server cannot persist and refuses writes (MISCONF)")]
     CannotPersist,
     /// The server is blocked by a script that runs for too long.
@@ -166,7 +164,7 @@ pub enum Fault {
         /// The permissions that the operation needs.
         needs: &'static str,
     },
-    /// A cluster member, and its cluster is down.
+    /// The server is a cluster node, and its cluster is down.
     #[error("cluster member, and the cluster is down (CLUSTERDOWN)")]
     ClusterDown,
     /// The script could not be run by its digest nor by its text.
@@ -186,7 +184,7 @@ pub enum Fault {
     },
 }
 
-/// Two clients that take different nodes for one set. Both could have a quorum, so the later one takes no locks.
+/// Two clients use different lists of nodes for one set. Both could have a quorum, so the later one takes no locks.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub struct ListConflict {
@@ -292,7 +290,7 @@ impl Fault {
         }
     }
 
-    /// Returns how long it takes until the node gives locks, if that is a matter of time only.
+    /// Returns the time until the node gives locks. `None` if waiting alone will not help.
     #[doc(hidden)]
     pub fn gives_locks_in(&self) -> Option<Duration> {
         match self {
@@ -304,7 +302,7 @@ impl Fault {
         }
     }
 
-    /// Returns whether the node waits because it is new, restarted or emptied. A client that used it shortly before makes that `Replaced`.
+    /// Returns whether the node waits because it is new, restarted or emptied. The fault is `Replaced` if a client used it just before.
     #[doc(hidden)]
     pub fn is_restart_guard(&self) -> bool {
         matches!(self, Fault::Restarted { .. } | Fault::Replaced { .. })
@@ -358,7 +356,7 @@ pub enum Unfit {
     /// A replica can be behind its master, so it cannot be a vote.
     #[error("it is a replica, not a master")]
     Replica,
-    /// Members of a cluster are not independent of each other.
+    /// Cluster nodes are not independent of each other.
     #[error("it is a member of a cluster; a Redlock node must be a master of its own")]
     ClusterMember,
     /// Sentinels hold no keys.
@@ -376,7 +374,7 @@ pub enum Unfit {
         /// As reported.
         version: Arc<str>,
     },
-    /// Other data stands where the node's record should.
+    /// The key of the node's record holds other data.
     #[error(
         "the key {key:?} holds other data than the record of a node: it is from a later version of quorlock or from another program; \
          upgrade this client, or use another key prefix"
@@ -385,7 +383,7 @@ pub enum Unfit {
         /// The record's key.
         key: Arc<str>,
     },
-    /// All requests are scripts.
+    /// The server runs no scripts, and every request is one.
     #[error(
         "it runs no scripts ({reply}), and every request is one: do not rename or disable EVAL and EVALSHA"
     )]

@@ -16,8 +16,8 @@ pub struct KeyState {
     pub remaining: Option<Duration>,
     /// The counter of fencing tokens. `None` if there is none.
     pub counter: Option<Counter>,
-    /// The end of the last [`Period`](crate::Period) in which the resource's work was done. `None` if none is marked, or the mark is
-    /// too far in the future to be right by this machine's clock: no client then relies on it.
+    /// The end of the last [`Period`](crate::Period) in which the resource's work was done. `None` if none is marked. Also `None` if the
+    /// mark is implausibly far ahead of this machine's clock: clients ignore such a mark.
     pub done_until: Option<SystemTime>,
     /// The term of the holder, if it is the leader of an [`Election`](crate::Election). Otherwise `None`.
     pub term: Option<FencingToken>,

@@ -32,7 +32,7 @@ struct Inner {
 
 #[derive(Default)]
 struct Voter {
-    /// The only memory that may vote here. `None`: any.
+    /// The only incarnation that may vote here. `None`: any.
     pinned: Option<IncarnationId>,
     /// How far the node's clock is known to have been put forward, in microseconds.
     advanced: AtomicU64,
@@ -96,7 +96,7 @@ impl Nodes {
         self.iter().position(|ours| Arc::ptr_eq(ours, node))
     }
 
-    /// Returns whether the view is pinned to another memory than the node has (N10).
+    /// Returns whether the view is pinned to another incarnation than the node's (N10).
     pub(crate) fn excludes(&self, number: usize) -> bool {
         let is_other = |pinned| {
             self[number]

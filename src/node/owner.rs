@@ -40,11 +40,11 @@ impl OwnerToken {
         Some(OwnerToken(token))
     }
 
-    /// Returns when the attempt began, by its client's clock. `None` if the token is no UUID of version 7: it is of quorlock 0.1, or of
-    /// another library. Of another library's UUID of version 7, the result means nothing.
+    /// Returns when the attempt began, by its client's clock. `None` if the token is no UUID of version 7: it comes from quorlock 0.1,
+    /// or another library. For another library's UUID of version 7, the result means nothing.
     pub fn began(&self) -> Option<SystemTime> {
         let millis = (self.0.as_u128() >> 80) as u64;
-        // Later times are not of this library.
+        // A time after the year 9999 does not come from this library.
         self.is_ours().then(|| period::moment(millis))?
     }
 
@@ -113,7 +113,7 @@ impl OwnerTokens {
 
     pub(crate) fn next(&self) -> OwnerToken {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        // From the system for each token: if a snapshot of a running machine is resumed twice, all else may be equal.
+        // Ask the system each time: if a machine's snapshot is resumed twice, all other parts may be equal.
         let random = Uuid::new_v4().as_u128() as u64;
         self.token(now.as_millis() as u64, random)
     }

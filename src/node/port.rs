@@ -1,4 +1,4 @@
-//! The port itself, which Redis and Valkey masters implement.
+//! The trait `Node`, which Redis and Valkey masters implement.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::request::{Reply, Request};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
 
-/// One independent vote: a single Redis or Valkey master, never a replica and never a member of a cluster.
+/// One independent vote: a single Redis or Valkey master, never a replica or a cluster node.
 pub trait Node: fmt::Debug + Send + Sync + 'static {
     /// Returns the node's name in messages: an address without credentials.
     fn name(&self) -> &Arc<str>;
@@ -44,8 +44,8 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Returns a number that rises whenever earlier votes of the node must not count any more: the node has turned out to be another
-    /// server, or to have lost its memory.
+    /// Returns a number that rises whenever the node's earlier votes must stop counting: it has turned out to be another server, or to
+    /// have lost its data.
     fn epoch(&self) -> u64 {
         0
     }
@@ -56,8 +56,8 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Returns how much later than its budget a request that is sent now may still act, because the node's clock is known only so
-    /// well. Deletions are repeated until then. `None` if that is not known.
+    /// Returns how long after its budget a request that is sent now may still act, because the node's clock is not known exactly.
+    /// Deletions are repeated until then. `None` if that is not known.
     fn late_by(&self) -> Option<Duration> {
         None
     }
@@ -77,8 +77,8 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Returns a future that completes once the node has been connected to and looked at again, if this process was stopped for too
-    /// long or a good connection was closed; otherwise at once. `None` if the node does neither by itself.
+    /// Returns a future that waits for a connection and a heartbeat, if this process was paused for too long or a good connection was
+    /// closed. Otherwise it completes at once. `None` if the node neither reconnects nor sends heartbeats.
     fn overdue(&self) -> Option<BoxFuture<'static, ()>> {
         None
     }
@@ -99,13 +99,13 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         std::future::ready(Ok(None)).boxed()
     }
 
-    /// Reads what the node has of these locks, by their keys, without changing anything. Returns a state for each.
+    /// Reads the state of each of these locks, by its key. Changes nothing.
     fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
         let _ = keys;
         std::future::ready(Err(cannot_inspect())).boxed()
     }
 
-    /// Deletes the counter of the lock with this key, if it is `least` or more. Returns whether it was.
+    /// Deletes the counter of the lock with this key, if it is `least` or more. Returns whether it was deleted.
     fn delete_counter(&self, key: Arc<str>, least: u64) -> BoxFuture<'static, Result<bool, Fault>> {
         let _ = (key, least);
         std::future::ready(Err(cannot_inspect())).boxed()
@@ -122,12 +122,12 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         std::future::ready(Err(cannot_inspect())).boxed()
     }
 
-    /// Returns the memory that requests go to; `None` if the node was never reached.
+    /// Returns the incarnation that requests go to; `None` if the node was never reached.
     fn memory(&self) -> Option<IncarnationId> {
         None
     }
 
-    /// Carries out the swap, if the node still has what it expects. Returns the node's state afterwards.
+    /// Carries out the swap, if the node has the expected incarnation and text. Returns the node's state afterwards.
     fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
         let _ = swap;
         std::future::ready(Err(cannot_inspect())).boxed()
@@ -150,13 +150,13 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         std::future::ready(Err(cannot_inspect())).boxed()
     }
 
-    /// Reads counters and marks: the page that begins at `from`, which is zero for the first one. Fails on another memory.
+    /// Reads counters and marks: the page that begins at `from`, which is zero for the first one. Fails on another incarnation.
     fn export(&self, incarnation: IncarnationId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
         let _ = (incarnation, from);
         std::future::ready(Err(cannot_inspect())).boxed()
     }
 
-    /// Stores each mark, unless the node has one that ends as late. Fails on another memory.
+    /// Stores each mark, unless the node has one that ends no earlier. Fails on another incarnation.
     fn import(
         &self,
         incarnation: IncarnationId,
@@ -184,7 +184,7 @@ fn cannot_inspect() -> Fault {
 pub enum NodeState {
     /// The first attempt to connect has not ended yet.
     Connecting,
-    /// Connected, probed, votes.
+    /// The node is connected, has passed the probe, and votes.
     Up {
         /// Settings with which the node may vote, but should not run: for instance an eviction policy.
         warnings: Vec<String>,

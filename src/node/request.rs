@@ -23,7 +23,7 @@ pub struct Request {
     pub owner: OwnerToken,
     /// The operation.
     pub action: Action,
-    /// The view of its round (N2), that view's set, and its floor for tokens (N7).
+    /// The view of the request's round (N2). `origin` names that view's set, and `floor` is its floor for tokens (N7).
     pub(crate) view: ViewId,
     pub(crate) origin: u64,
     pub(crate) floor: u64,
@@ -45,7 +45,7 @@ impl Request {
         }
     }
 
-    /// Returns whether a node executes the request under any view, and with any memory.
+    /// Returns whether this is a deletion, which a node executes under any view and in any incarnation.
     pub(crate) fn is_deletion(&self) -> bool {
         matches!(self.action, Action::Release { .. })
     }
@@ -60,8 +60,8 @@ pub enum Action {
         ttl: Duration,
         /// How to count the grant. The key and its counter change in one step. `None` counts nothing.
         fencing: Option<Fencing>,
-        /// A node that was started less than this (and up to 5 s more) ago may have forgotten a lock that is still held: it answers
-        /// [`Fault::Restarted`]. `None` asks whatever it may have forgotten.
+        /// A node that started within this time (plus up to 5 s) may have forgotten a held lock, so it answers [`Fault::Restarted`].
+        /// `None` turns the restart guard off.
         guard: Option<Duration>,
     },
     /// Set the key to the owner token if it is free, for a lease that a quorum of other nodes is known to hold. This is no grant, so
@@ -81,8 +81,8 @@ pub enum Action {
     Extend {
         /// Expiry to set.
         ttl: Duration,
-        /// Whether the confirmation of a node whose memory has just begun counts for nothing: it answers
-        /// [`Fault::Restarted`], although it has extended the key. Other clients may still use the server that was there before.
+        /// Whether a node that has just lost its data answers [`Fault::Restarted`], although it extends the key. Its confirmation must
+        /// not count while other clients may use the previous server.
         guarded: bool,
     },
     /// If the key holds the owner token, delete it, or let it expire at `keep_until`.
@@ -91,7 +91,7 @@ pub enum Action {
         counter: Option<FencingToken>,
         /// The announcement, if the key was deleted, or expires earlier now. `None` announces nothing: the lock was never held.
         notice: Option<ReleaseNotice>,
-        /// Until when the key must stay; never longer than it would have. `None`, or a moment that has passed: not at all.
+        /// Until when the key stays, but never beyond its expiry. `None`, or a past moment, deletes it now.
         keep_until: Option<Instant>,
     },
     /// Return the mark of the last period in which the resource's work was done. Only a node whose key holds the owner token sets a
@@ -112,7 +112,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Returns for how long from now a release keeps its key. `None`: not at all.
+    /// Returns for how long from now a release keeps its key. `None` if it keeps none.
     pub(crate) fn keeps_for(&self) -> Option<Duration> {
         match self {
             Action::Release { keep_until, .. } => keep_until.and_then(time_left),
@@ -133,8 +133,8 @@ pub struct SetMark {
     pub mark: DoneMark,
     /// How long the node keeps it.
     pub ttl: Duration,
-    /// The latest plausible end, in milliseconds since 1970. A stored mark of the same length that ends later than the new one
-    /// stays, up to this end. One that ends later than that comes from a clock that was wrong.
+    /// The latest plausible end, in milliseconds since 1970. A stored mark of the same length stays if it ends after the new one, and by
+    /// this time. A mark that ends even later comes from a wrong clock.
     pub latest_plausible_ms: u64,
 }
 

@@ -29,7 +29,7 @@ pub trait Connector: Send + Sync + 'static {
         None
     }
 
-    /// Takes back what the client has registered for longer than others should wait for it. It holds no lease, and takes no more.
+    /// Withdraws a registration that would make other clients wait too long (M4). The client holds no lease, and takes no more.
     fn leave(&self) -> BoxFuture<'static, ()> {
         ready(()).boxed()
     }
@@ -89,7 +89,7 @@ impl NodeSet {
             node.cloned().unwrap_or_else(|| unknown(address))
         });
         drop(current);
-        // Without the lock: a user may call the manager while it borrows from its receiver.
+        // Publish outside the mutex: a user may call the manager while borrowing from the receiver.
         self.published.send_if_modified(|known| {
             let is_later = view.version() > known.version();
             if is_later {

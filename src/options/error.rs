@@ -33,7 +33,7 @@ pub enum ConfigError {
         /// The reserved end.
         suffix: &'static str,
     },
-    /// A set has no resources, or too many.
+    /// `lock_all` got no resources, or too many.
     #[error("{resources} different resources are named: lock 1 to {MAX_RESOURCES} together")]
     ResourceCount {
         /// Their number, without duplicates.
@@ -65,7 +65,7 @@ pub enum ConfigError {
         /// The given value.
         ttl: Duration,
     },
-    /// The TTL is longer than the guard window.
+    /// The TTL is longer than both the manager's guard window and its default TTL.
     #[error(
         "a TTL of {ttl:?} is longer than the guard window of {window:?}: if nodes lose data, or clients use different lists of \
          nodes, another client could get the lock before it ends; give all clients of these nodes a guard_window of {ttl:?}"
@@ -73,7 +73,7 @@ pub enum ConfigError {
     TtlBeyondGuard {
         /// The given value.
         ttl: Duration,
-        /// The guard window, or the manager's own TTL if that is longer.
+        /// The guard window, widened to the manager's default TTL.
         window: Duration,
     },
     /// The TTL is longer than the guard window that the nodes store.

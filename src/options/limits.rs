@@ -22,5 +22,5 @@ pub const MAX_NAME_BYTES: usize = 200;
 pub const MAX_NODES: usize = crate::protocol::quorum::MOST_NODES;
 /// Shortest retention in TTLs: a counter must outlive the leases that it has counted by far (F5).
 pub(super) const RETENTION_IN_TTLS: u32 = 10;
-/// Shortest retention: more than the clocks that counters follow may disagree by.
+/// Shortest retention: it must exceed the skew of the nodes' clocks, which counters follow.
 pub(super) const MIN_RETENTION: Duration = Duration::from_secs(5);

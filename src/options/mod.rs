@@ -39,7 +39,7 @@ pub(crate) enum Wait {
 pub(crate) struct LockOptions {
     /// `None`: [`DEFAULT_TTL`], or the guard window if that is shorter.
     pub(crate) ttl: Option<Duration>,
-    /// The longer of the TTLs from these two replaces `ttl`, within the bounds of the other options.
+    /// `expected_hold` and `learned_ttl` each give a TTL. The longer one replaces `ttl`, within the bounds of the other options.
     pub(crate) expected_hold: Option<Duration>,
     pub(crate) learned_ttl: Option<Duration>,
     pub(crate) uses_history: bool,
@@ -56,7 +56,7 @@ pub(crate) struct LockOptions {
     pub(crate) guard_window: Option<Duration>,
     /// The longest TTL of a lock. Nodes that may have forgotten locks are left out for that long (W).
     pub(crate) longest_ttl: Duration,
-    /// Whether the nodes store that window (M8).
+    /// Whether `longest_ttl` is the window that the nodes store (M8).
     pub(crate) is_window_stored: bool,
     pub(crate) backoff: Backoff,
     /// Whether the manager holds no locks, because its list of nodes is not registered.
@@ -108,9 +108,9 @@ pub(crate) struct LockSettings {
     /// How long the lock stays held from `t0` on, also if it is released earlier (L4).
     pub(crate) min_hold: Duration,
     pub(crate) fencing: bool,
-    /// How long a counter lives from its start, in whole milliseconds; `None`: for ever (F5).
+    /// How long a counter lives after a grant, in whole milliseconds; `None`: for ever (F5).
     pub(crate) retention: Option<Duration>,
-    /// A node that may have forgotten locks of this time gives none (R2). `None`: every node does.
+    /// How long a node that may have forgotten locks gives none (R2). `None`: the restart guard is off.
     pub(crate) guard: Option<Duration>,
     /// How long after `t0` the caller's hold began. `None` if no hold is recorded: the lease is provisional, unused or detached.
     pub(crate) held_from: Option<Duration>,
@@ -120,7 +120,7 @@ pub(crate) struct LockSettings {
 }
 
 impl LockSettings {
-    /// Returns the settings of a lease whose set is not complete yet (C5).
+    /// Returns the settings of a lease whose `lock_all` is not complete yet (C5).
     pub(crate) fn provisional(self) -> LockSettings {
         LockSettings {
             held_from: None,
@@ -143,8 +143,8 @@ impl LockSettings {
 }
 
 impl LockOptions {
-    /// Returns these options as a manager's defaults. Its own TTL may be longer than the guard window. The guard of all its requests is
-    /// then that TTL: its other locks may live for that long.
+    /// Returns these options as a manager's defaults. A default TTL beyond the guard window widens the window for all requests, because
+    /// the manager's other locks may live that long.
     pub(crate) fn of_manager(self) -> LockOptions {
         LockOptions {
             longest_ttl: self.own_window().max(self.ttl()),
@@ -152,7 +152,7 @@ impl LockOptions {
         }
     }
 
-    /// Returns a manager's defaults on nodes that may store a window. No TTL changes that one.
+    /// Applies the window that the nodes store, if any. No default TTL widens a stored window.
     pub(crate) fn under(self, stored: Option<Window>) -> LockOptions {
         LockOptions {
             longest_ttl: stored.map_or(self.longest_ttl, |stored| stored.shortest),
@@ -161,7 +161,7 @@ impl LockOptions {
         }
     }
 
-    /// Returns the client's own guard window.
+    /// Returns the client's own guard window, not widened.
     pub(crate) fn own_window(&self) -> Duration {
         self.guard_window.unwrap_or(DEFAULT_GUARD_WINDOW)
     }
@@ -305,7 +305,7 @@ pub(crate) fn check_count(nodes: usize) -> Result<(), ConfigError> {
     }
 }
 
-/// Returns whether the key is no lock's: a counter's, a record's or a client's.
+/// Returns whether the key has a reserved end, and so is not a lock.
 pub(crate) fn is_reserved(key: &str) -> bool {
     RESERVED.iter().any(|suffix| key.ends_with(suffix))
 }

@@ -24,7 +24,7 @@ pub enum CalendarUnit {
 
 /// The days, weeks, months or years of a time zone.
 ///
-/// A period is known by its date: processes in different zones do the work of a date once between them.
+/// A period is identified by its date, so processes in different zones do the work of one date only once.
 ///
 /// ```no_run
 /// # async fn example(redlock: quorlock::Redlock) -> Result<(), Box<dyn std::error::Error>> {
@@ -41,7 +41,7 @@ pub struct Calendar {
 }
 
 impl Calendar {
-    /// Returns the calendar of a zone such as `Europe/Berlin` or `UTC`. The rules are the system's; without them, built-in ones.
+    /// Returns the calendar of a zone such as `Europe/Berlin` or `UTC`. Uses the system's zone database, or else a built-in one.
     ///
     /// # Errors
     /// [`OccurrenceError::Zone`] if there is no such zone.
@@ -51,7 +51,7 @@ impl Calendar {
         Ok(Calendar { unit, zone })
     }
 
-    /// Returns the calendar of this host, which its scheduler goes by: that of `TZ`, else the system's, else UTC.
+    /// Returns the calendar that this host's scheduler uses: in the zone of `TZ`, else the system's zone, else UTC.
     ///
     /// # Errors
     /// [`OccurrenceError::Zone`] if `TZ` names no zone.

@@ -1,5 +1,5 @@
-//! What work is done once for: a fixed length of time (`period.rs`), a day, week, month or year (`calendar.rs`), or either of them or
-//! a name (`occurrence.rs`). `src/lease/once/` marks such work as done.
+//! Names the occurrences of scheduled work. `period.rs` has periods of fixed length, and `calendar.rs` days, weeks, months and years.
+//! `occurrence.rs` wraps either, or a name. `src/lease/once/` marks the work as done.
 
 #[cfg(feature = "calendar")]
 pub(crate) mod calendar;

@@ -9,7 +9,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::period::{DoneMark, LEAST, MOST, Period};
 
-/// Periods of one kind share so many keys in turn: on nodes that may evict, their marks never expire.
+/// Periods of one kind rotate through this many keys, because their marks never expire on nodes that may evict.
 const SLOTS: u64 = 8;
 /// A mark's number is the occurrence's number times this, plus the attempts that have begun, or [`DONE`].
 const STEPS: u64 = 1_000;
@@ -40,9 +40,9 @@ pub struct Occurrence {
 /// Where the mark of an occurrence is kept.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct MarkKey {
-    /// Stands between the lock's key and `#done`. It ends with `#done` itself, as no lock's name does.
+    /// The text between the lock's key and `#done`. It also ends with `#done`, which no lock's name does.
     pub(crate) infix: String,
-    /// Whether the mark expires on every node, because there is no end to such keys.
+    /// Whether the mark expires on every node, because the number of such keys is unbounded.
     pub(crate) always_expires: bool,
 }
 
@@ -68,11 +68,11 @@ pub enum Standing {
     NoAttemptLeft,
 }
 
-/// An occurrence cannot be made from this.
+/// Why an occurrence cannot be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OccurrenceError {
-    /// The key is unfit.
+    /// The key is invalid.
     #[error("the key {key:?} {why}")]
     Key {
         /// The given value.
@@ -170,14 +170,14 @@ impl Occurrence {
                 always_expires: false,
             }),
             number,
-            // It outlives the next period, also if it is set in the first moment.
+            // The mark outlives the next period, even if it is set at the start of its own.
             life: 2 * span.1.duration_since(span.0).unwrap_or_default().max(LEAST),
             attempts: None,
         }
     }
 
-    /// Lets the work begin at most so many times, whichever processes try. An attempt is counted on a quorum of nodes before it
-    /// begins, so with 1 the work is done at most once. Processes without a limit neither count nor heed attempts.
+    /// Lets the work begin at most `most` times, across all processes. An attempt is counted on a quorum of nodes before it begins, so
+    /// with 1 the work is done at most once. Processes without a limit neither count nor heed attempts.
     #[must_use]
     pub fn attempts(mut self, most: NonZeroU8) -> Occurrence {
         self.attempts = Some(most);
@@ -194,8 +194,9 @@ impl Occurrence {
         self.span.map(|(_, end)| end)
     }
 
-    /// Returns [`Doubt::NearTheEnd`] if `started` is within two minutes of the period's end, and in its last twentieth. Say so if
-    /// the work is found done: this may be an early start for the next period, and a late start for the last one may have done it.
+    /// Returns [`Doubt::NearTheEnd`] if `started` is within two minutes of the period's end, and in its last twentieth. Warn of it if
+    /// the work is already done: this start may be early for the next period, or a late start for the previous one may have done the
+    /// work.
     pub fn near_the_end(&self, started: SystemTime) -> Option<Doubt> {
         let left = self.end()?.duration_since(started).unwrap_or_default();
         (left <= self.margin()).then_some(Doubt::NearTheEnd)
@@ -234,7 +235,7 @@ impl Occurrence {
         }
     }
 
-    /// Returns what a node's mark says. That of another period in the same key says nothing.
+    /// Returns the progress in a node's mark. A mark of another period in the same key counts as no attempt.
     pub(crate) fn progress(&self, mark: Option<DoneMark>) -> Progress {
         match mark
             .filter(|mark| mark.end_ms / STEPS == self.number)

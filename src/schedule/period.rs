@@ -80,8 +80,7 @@ impl Period {
         }
     }
 
-    /// Returns the last mark of this length that can be right at `now`: that of the next period, for the clock of its client may be
-    /// ahead.
+    /// Returns the latest mark of this length that is plausible at `now`: the next period's, because its writer's clock may be ahead.
     pub(crate) fn latest_plausible_mark(&self, now: SystemTime) -> DoneMark {
         let DoneMark { end_ms, length_ms } = self.or_later(now).mark();
         DoneMark {
@@ -104,8 +103,8 @@ impl DoneMark {
         current.is_some_and(|current| self.end_ms <= current.latest_plausible_mark(now).end_ms)
     }
 
-    /// Returns for how long nodes keep the mark: until a period after its end, and an hour at least. A process that started
-    /// in the period may still wait for the lock.
+    /// Returns for how long nodes keep the mark: until one period (an hour at least) after its end. A process that started in the period
+    /// may still wait for the lock.
     pub(crate) fn ttl(&self, now: SystemTime) -> Duration {
         let length = Duration::from_millis(self.length_ms);
         let left = since_1970(self.end_ms).duration_since(now).unwrap_or_default();

@@ -50,17 +50,17 @@ impl RedlockBuilder {
         Ok(registrations(configs, &self.prefix, self.connect_timeout).await)
     }
 
-    /// Connects to all nodes. Returns when a quorum is up and every node has answered, or a quarter of a second after the
-    /// quorum. Nodes that are down join when they come up. If no client has used this list before, they get 2.5 s to tell of another
-    /// one, but never beyond the timeout.
+    /// Connects to all nodes. Returns when a quorum is up and every node has answered, or 250 ms after the quorum. Nodes that are down
+    /// join when they come up. If no client has used this list before, slow nodes get 2.5 s to report a conflicting list, within the
+    /// timeout.
     ///
     /// # Errors
     /// * [`ConnectError::Config`]: a setting or URL is invalid.
     /// * [`ConnectError::Misconfigured`]: a node may not vote; it is a replica, for instance.
     /// * [`ConnectError::NoQuorum`]: too few nodes came up in time.
     /// * [`ConnectError::OtherNodes`]: other clients use another list of nodes, or the set was changed to unknown nodes.
-    /// * [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`]: there is no tokio runtime, or it lacks timers, or
-    ///   input and output. (tokio reports a lack by a panic, which is caught.)
+    /// * [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`]: there is no tokio runtime, or it lacks timers or I/O.
+    ///   (tokio then panics, and the panic is caught.)
     ///
     /// # Cancel safety
     /// Dropping the future closes the connections.
@@ -211,7 +211,7 @@ impl RedlockBuilder {
         self.custom_set(nodes.clone(), Arc::new(nodes))
     }
 
-    /// Does the same. After a change of the set, the nodes come from `connector`.
+    /// As `custom_nodes`. After a change of the set, the nodes come from `connector`.
     ///
     /// # Errors
     /// Those of [`custom_nodes`](Self::custom_nodes).
@@ -239,7 +239,7 @@ impl RedlockBuilder {
         Ok(Redlock::from_parts(self.prefix, defaults, context))
     }
 
-    /// Returns a proposer for your own nodes, of which those at `addresses` are its list.
+    /// Returns a proposer for your own nodes. `addresses` is its list of nodes.
     ///
     /// # Errors
     /// Those of [`custom_nodes`](Self::custom_nodes).
@@ -259,7 +259,7 @@ fn owners(client: ClientId) -> crate::context::Owners {
     Arc::new(move || tokens.next())
 }
 
-/// Returns the nodes, if all are valid and there are as many as there may be.
+/// Returns the nodes, if all are valid and their number is within bounds.
 fn checked(nodes: Vec<Result<NodeConfig, ConfigError>>) -> Result<Vec<NodeConfig>, ConfigError> {
     let configs = nodes.into_iter().collect::<Result<Vec<_>, _>>()?;
     check_count(configs.len())?;

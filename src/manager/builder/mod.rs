@@ -118,8 +118,8 @@ impl RedlockBuilder {
         self
     }
 
-    /// Sets whether the client connects to any address that a [change](crate::change) of the set names. It then uses the credentials
-    /// and TLS settings of its first node. Off by default, because any user who may write to a node could so obtain them.
+    /// Sets whether the client connects to any address that a [change](crate::change) of the set names. It then uses the credentials and
+    /// TLS settings of its first node. Off by default, because anyone who may write to a node could then obtain the credentials.
     ///
     /// A client that lacks some of the new nodes renews its leases as long as the others are a quorum. Once the change is finished,
     /// its acquires fail with [`AcquireError::OtherNodes`](crate::AcquireError::OtherNodes).
@@ -131,8 +131,8 @@ impl RedlockBuilder {
     /// Sets the prefix of all keys on the nodes. Default `quorlock:`; at most [`MAX_PREFIX_BYTES`](crate::MAX_PREFIX_BYTES)
     /// bytes.
     ///
-    /// With an empty prefix, locks are shared with other Redlock clients that use the resource's name as the key. Their values
-    /// are plain strings, too, and released by compare-and-delete.
+    /// With an empty prefix, locks are shared with other Redlock clients that use the resource's name as the key. As in those clients, a
+    /// lock's value is a plain string, and a release is a compare-and-delete.
     pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
         self.prefix = prefix.into();
         self
@@ -156,7 +156,7 @@ impl RedlockBuilder {
     }
 
     /// Sets how long [`connect`](Self::connect) waits for a quorum, and how long one attempt to connect to a node may take.
-    /// Default 5 s. An attempt takes less if the node has been connected to faster before.
+    /// Default 5 s. An attempt gives up earlier on a node that has connected quickly before.
     ///
     /// `connect` fails earlier if every node has answered, and wrong passwords, rights or TLS settings rule a quorum out.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
@@ -228,33 +228,35 @@ impl RedlockBuilder {
 
     /// Sets whether nodes that may have forgotten locks are left out: new, restarted, emptied or replaced ones. On by default.
     ///
-    /// Such a node could help a second client to a lock. So it gives no locks ([`Fault::Restarted`](crate::node::Fault::Restarted)) until all forgotten locks
-    /// have expired: for the [`guard_window`](Self::guard_window), and up to 5 s more. A new set of nodes gives its first locks
-    /// that long after the first client has connected.
+    /// Such a node could grant a lock that is still held. So it gives no locks ([`Fault::Restarted`](crate::node::Fault::Restarted))
+    /// until all forgotten locks have expired: for the [`guard_window`](Self::guard_window) and up to 5 s more, so 35 s by default. A
+    /// new set of nodes gives its first locks that long after the first client has connected.
     ///
-    /// This holds for a restart with data, too: the data may be an old image. With `appendonly yes` and `appendfsync always`, such a
-    /// node confirms leases at once.
+    /// The guard also follows a restart with data, because the data may be an old image. With `appendonly yes` and `appendfsync always`,
+    /// such a node confirms renewals at once.
     ///
-    /// If this is off, every node votes at once, also while other clients use the server that was at its address before. That
-    /// is safe only if no lock is held while nodes restart or move.
+    /// With the guard off, every node votes at once, even while other clients use the previous server at its address. That is safe only
+    /// if no lock is held while nodes restart or move.
     pub fn restart_guard(mut self, on: bool) -> Self {
         self.defaults.restart_guard = on;
         self
     }
 
-    /// Sets how long the [restart guard](Self::restart_guard) leaves a node out; a sixth of it (up to 5 s) is added. Default
-    /// 30 s, or the TTL of this builder if that is longer. All clients of a prefix should use the same window: store it on
-    /// the nodes with [`Redlock::set_guard_window`]. This setting can then only lengthen the guard.
+    /// Sets how long the [restart guard](Self::restart_guard) leaves a node out; a sixth of it (0.5 to 5 s) is added. Default 30 s. The
+    /// manager widens the window to its default [`ttl`](Self::ttl), if that is longer.
     ///
-    /// It must be at least the longest TTL that *any* client uses on these nodes. Longer TTLs are refused
-    /// ([`ConfigError::TtlBeyondGuard`](crate::ConfigError::TtlBeyondGuard)), also if the guard is off.
+    /// The window must cover the longest TTL that *any* client uses on these nodes. A request with a TTL beyond the widened window is
+    /// refused ([`ConfigError::TtlBeyondGuard`](crate::ConfigError::TtlBeyondGuard)), even if the guard is off.
+    ///
+    /// All clients of a prefix should use the same window: store it on the nodes with [`Redlock::set_guard_window`]. The stored window
+    /// limits every TTL, and this setting can then only lengthen the guard.
     pub fn guard_window(mut self, window: Duration) -> Self {
         self.defaults.guard_window = Some(window);
         self
     }
 
-    /// Sets whether nodes give locks although they evict keys. Off by default: an evicted lock can have two holders. The restart guard
-    /// then leaves a node out after each eviction ([`Fault::Evicted`](crate::node::Fault::Evicted)). Tokens rise either way.
+    /// Sets whether nodes give locks although they evict keys. Off by default: an evicted lock can have two holders. While off, the
+    /// restart guard leaves a node out after each eviction ([`Fault::Evicted`](crate::node::Fault::Evicted)). Tokens rise either way.
     pub fn accept_eviction(mut self, on: bool) -> Self {
         self.accepts_eviction = on;
         self
@@ -279,15 +281,15 @@ impl RedlockBuilder {
         self
     }
 
-    /// Connects to look at nodes and locks, and to break locks: no locks can be taken. The list of nodes is not
-    /// registered, so it cannot conflict with other lists. A node without a record gets one, which starts its guard.
+    /// Connects only to inspect nodes and locks, and to break locks. The manager takes no locks. Its list of nodes is not registered, so
+    /// it cannot conflict with other lists. A node that no client has met gets its record, which starts its restart guard.
     pub fn observe(mut self) -> Self {
         self.participation = Participation::Observer;
         self.defaults.only_observes = true;
         self
     }
 
-    /// Takes locks whatever list of nodes other clients use: for measurements. Locks that other clients may want are not safe.
+    /// Ignores the lists of nodes that other clients use: for measurements. Locks that other clients may want are not safe.
     #[doc(hidden)]
     pub fn unregistered(mut self) -> Self {
         self.participation = Participation::Alone;

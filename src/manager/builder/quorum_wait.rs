@@ -27,10 +27,10 @@ pub(super) async fn wait_for_quorum(
     let (timeout, participation) = (settings.timeout, settings.rules.participation);
     let guard = settings.rules.is_guarded.then_some(Duration::ZERO);
     let (mut end, last) = (started + timeout, started + settings.connect_within);
-    // A quorum that is lost again does not shorten the wait.
+    // Cleared if the quorum is lost again, so that a brief quorum does not shorten the wait.
     let mut grace_end = None;
     let mut watches: Vec<watch::Receiver<NodeState>> = connected.iter().map(|node| node.watch()).collect();
-    // During a change, one list is enough: a client that knows only the new nodes waits for the end in its acquires.
+    // During a change, one list is enough: a client that knows only the new nodes waits in its acquires until the change ends.
     let is_quorum = |counts: &dyn Fn(usize) -> bool| {
         let mut lists = [nodes.lists().members(), nodes.lists().target()].into_iter();
         lists.any(|list| list.clone().filter(|node| counts(*node)).count() >= quorum(list.len()))
@@ -66,7 +66,7 @@ pub(super) async fn wait_for_quorum(
                 let (waited, votes) = (timeout, votes(nodes, &states));
                 tracing::warn!("still waiting: {}", ConnectError::NoQuorum { waited, votes });
             }
-            // Step by step, so that another list is reported as soon as ever.
+            // One timeout at a time, so that a conflicting list is still reported within a timeout.
             end = last.min(Instant::now() + timeout);
         }
         let end = grace_end.map_or(end, |grace_end| end.min(grace_end));

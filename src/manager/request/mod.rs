@@ -50,8 +50,9 @@ impl<R> LockRequest<R> {
         }
     }
 
-    /// Sets how long the lock lives on the nodes if it is not renewed. Default 30 s; 10 ms to 365 days, rounded down to
-    /// milliseconds. At most the manager's [`guard_window`](crate::RedlockBuilder::guard_window), or its own TTL if longer.
+    /// Sets how long the lock lives on the nodes if it is not renewed. Default 30 s; 10 ms to 365 days, rounded down to milliseconds. At
+    /// most the [`guard_window`](crate::RedlockBuilder::guard_window), which the manager widens to its default TTL unless the nodes
+    /// store a window.
     ///
     /// A crashed holder blocks the resource for this long. A shorter TTL needs more renewals, and bridges shorter pauses of
     /// this process or the network.
@@ -60,8 +61,8 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Sets the [`ttl`](Self::ttl) for work that usually takes this long: three times as long, and two seconds. For leases with
-    /// [`watchdog(false)`](Self::watchdog), whose TTL must cover all of the work.
+    /// Sets the [`ttl`](Self::ttl) to three times `hold`, plus two seconds. `hold` is how long the work usually takes. Use it with
+    /// [`watchdog(false)`](Self::watchdog), where the TTL must cover all of the work.
     ///
     /// The TTL is cut to the longest that the manager allows. If the work would take 80 % of that, the acquire fails with
     /// [`ConfigError::ExpectedHold`].
@@ -93,8 +94,8 @@ impl<R> LockRequest<R> {
 
     /// Keeps trying for this time, with a last attempt at its end. Default 10 s.
     ///
-    /// The last attempt takes up to one node budget longer; two if a fencing token needs a second round. It takes two more
-    /// after a stop of this process, and [while nodes join](Self::node_budget).
+    /// The last attempt may exceed the limit by one node budget, or two if a fencing token needs a second round. Add two budgets if this
+    /// process was paused, and [while nodes join](Self::node_budget).
     pub fn within(mut self, limit: Duration) -> Self {
         self.options.wait = Wait::Within(limit);
         self
@@ -124,15 +125,15 @@ impl<R> LockRequest<R> {
     /// Keeps the lock for at least this time, counted from the start of the attempt that acquired it, however early the lease is
     /// released or dropped. Off by default; at most the TTL.
     ///
-    /// For a scheduled job that is shorter than the difference between the hosts' clocks. The process need not live on: nodes let
-    /// the lock expire. A [detached](crate::Lease::detach) lease keeps its minimum hold.
+    /// Use it for a scheduled job that is shorter than the difference between the hosts' clocks. The process may exit: the nodes let the
+    /// lock expire. A [detached](crate::Lease::detach) lease keeps its minimum hold.
     pub fn min_hold(mut self, least: Duration) -> Self {
         self.options.min_hold = least;
         self
     }
 
-    /// Adds a label to this request's metrics and to its spans in the log, such as `invoices` for the locks of all invoices. A
-    /// constant, because a label for each resource would be too many.
+    /// Adds a label to this request's metrics and log spans, such as `invoices` for the locks of all invoices. The label is a constant,
+    /// because one for each resource would make too many.
     pub fn label(mut self, label: &'static str) -> Self {
         self.options.label = Some(label);
         self
@@ -150,8 +151,8 @@ impl<R> LockRequest<R> {
     /// longer; at least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it for ever: one small key for each resource that was
     /// ever locked.
     ///
-    /// The next grant follows the nodes' clocks, which are ahead of an expired counter. Tokens then rise only if clocks
-    /// agree to within this time.
+    /// After a counter has expired, the next token comes from the nodes' clocks. Tokens then rise only if those clocks agree to within
+    /// this time.
     pub fn counter_retention(mut self, retention: Duration) -> Self {
         self.options.retention = Some(retention);
         self
@@ -162,7 +163,7 @@ impl<R> LockRequest<R> {
         if options.uses_history {
             options.learned_ttl = self.redlock.context.history().ttl(options.label);
         }
-        // The window may have changed since the request was made: a campaign keeps its request for good.
+        // The stored window may have changed since the request was made: a campaign reuses its request for ever.
         self.redlock.under_window(options).settings()
     }
 

@@ -13,9 +13,9 @@ use crate::schedule::period::Period;
 impl LockRequest<One> {
     /// Acquires the lock. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///
-    /// Tasks that wait for one resource through one manager (or its clones) get the lock in the order in which they came. Only
-    /// the first of them asks the nodes; `attempts` in errors counts an acquire's own. The nodes notify waiters of releases by
-    /// other processes, so waiters do not poll. Processes take turns.
+    /// Tasks that wait for one resource through one manager (or its clones) get the lock in order of arrival. Only the first task asks
+    /// the nodes, so `attempts` in an error counts only that acquire's attempts. The nodes notify waiters of releases by other
+    /// processes, so waiters do not poll. Processes take turns.
     ///
     /// # Errors
     /// [`AcquireError::Held`] if the lock is held, [`AcquireError::NoQuorum`] if too few nodes vote: both have every node's
@@ -45,8 +45,8 @@ impl LockRequest<One> {
     /// Acquires the lock in a single attempt. The answer normally comes after one round trip, and within a node budget.
     ///
     /// Each of these may add a node budget: a second round for the fencing token; a node that fails during that round;
-    /// leftovers of an earlier attempt, which are deleted first. After a stop of this process, the client checks its nodes and
-    /// repeats the attempt, which may add two.
+    /// leftover keys of an earlier attempt, which are deleted first. If this process was paused, the client checks its nodes and repeats
+    /// the attempt, which may add two budgets.
     ///
     /// # Errors
     /// As [`acquire`](Self::acquire).
@@ -89,13 +89,13 @@ impl LockRequest<One> {
         Ok(outcome?)
     }
 
-    /// Runs work once in each period of this length, in whichever process comes first: acquires the lock, asks whether the work is
-    /// [done](LeaseHandle::is_done) in the period that contains this call, or since, and if not, runs it as [`run`](Self::run)
-    /// does. If it returns `Ok`, marks that period as done. Returns `None` if the work is done already.
+    /// Runs `work` once in each period of this length, in whichever process comes first. Acquires the lock, and returns `None` if the
+    /// work is [done](LeaseHandle::is_done) in the period of this call or a later one. Otherwise runs `work` as [`run`](Self::run) does,
+    /// and marks the period as done if `work` returns `Ok`.
     ///
-    /// Periods are counted from 1970, in UTC: see [`Period`]. Use one length for a resource. The work is run again if it fails, if
-    /// the lease is lost, or if the nodes lose the mark with their data. [`min_hold`](Self::min_hold) holds if the work is run.
-    /// It takes no part in a [`Scope`](crate::Scope), because two tasks of one scope would both do the work.
+    /// Periods are counted from 1970, in UTC: see [`Period`]. Use the same length for a resource everywhere. The work runs again if it
+    /// fails, if the lease is lost, or if the nodes lose their data. [`min_hold`](Self::min_hold) applies only if the work runs. The
+    /// call ignores any [`Scope`](crate::Scope), because two tasks of one scope would both do the work.
     ///
     /// ```no_run
     /// # async fn rebuild() -> std::io::Result<u32> { Ok(0) }
@@ -110,9 +110,9 @@ impl LockRequest<One> {
     /// ```
     ///
     /// # Errors
-    /// The work's own error, or as [`run`](Self::run). [`RunError::PeriodUnknown`] if the work was not started for that reason,
-    /// [`RunError::NotMarked`] if it was done and not marked. [`ConfigError::Period`] if the length is not in whole seconds from 1 s
-    /// to 365 days, [`ConfigError::MinHold`] if a minimum hold is longer than the TTL.
+    /// The work's own error, or as [`run`](Self::run). [`RunError::PeriodUnknown`] if the nodes could not tell whether the work is done,
+    /// [`RunError::NotMarked`] if it was done and not marked. [`ConfigError::Period`] if the length is not in whole seconds from 1 s to
+    /// 365 days, [`ConfigError::MinHold`] if a minimum hold is longer than the TTL.
     ///
     /// # Cancel safety
     /// As [`run`](Self::run). If the future is dropped after the work, the period may be marked or not.
@@ -142,17 +142,17 @@ impl LockRequest<One> {
         W: Future<Output = Result<T, E>>,
         E: From<RunError>,
     {
-        // A caller that asks for another period than the current one means it.
+        // Only the current period can be in doubt: a caller names any other on purpose.
         let is_current = |now: &SystemTime| occurrence.start() <= Some(*now) && Some(*now) < occurrence.end();
         let started = Some(SystemTime::now()).filter(is_current);
         let settings = self
             .settings()
             .map_err(AcquireError::Config)
             .map_err(RunError::Acquire)?;
-        // The TTL may depend on the minimum hold.
+        // Fix the TTL before `min_hold` is taken out: the TTL may depend on it.
         self.options.uses_history = false;
         self = self.ttl(settings.ttl);
-        // Not for work that turns out to be done.
+        // The minimum hold is set later, and only if the work runs.
         let min_hold = std::mem::take(&mut self.options.min_hold);
         let lease = self.acquire_unscoped().await.map_err(RunError::Acquire)?;
         let once = async {

@@ -10,13 +10,13 @@ use crate::options::{ConfigError, MAX_RESOURCES, Wait};
 impl LockRequest<Several> {
     /// Acquires all locks, or none. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///
-    /// If all are free, this takes one round trip. Otherwise it waits for a held one, and holds no other meanwhile. If that
-    /// does not lead to all locks, it acquires them in the order of their names, and keeps them while it waits. So overlapping sets
+    /// If all locks are free, this takes one round trip. Otherwise the call waits for a held lock, and holds no other meanwhile. If that
+    /// does not get all locks, it acquires them in the order of their names, and keeps them while it waits. So overlapping requests
     /// neither deadlock nor starve.
     ///
     /// # Errors
-    /// As for one lock; the error names a resource that was not to be had. [`ConfigError::ResourceCount`] for no resources, or more
-    /// than [`MAX_RESOURCES`].
+    /// As for one lock; the error names a resource that was not acquired. [`ConfigError::ResourceCount`] for no resources, or more than
+    /// [`MAX_RESOURCES`].
     ///
     /// # Cancel safety
     /// Cancel safe at any point: the locks so far are released in the background. A future that is kept and not polled blocks
