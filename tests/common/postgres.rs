@@ -15,7 +15,7 @@ use tokio_postgres::{Client, Config, NoTls};
 
 /// Arguments: the folder of the binaries, a folder for temporary files. Prints the server's folder once the server is up. The
 /// mode `immediate` ends the server at once, but frees its shared memory; a kill would not.
-const GUARD: &str = r#"
+const REAPER: &str = r#"
 trap '' HUP INT QUIT TERM PIPE
 bin=$1
 folder=$(mktemp -d "$2/quorlock-postgres-XXXXXX") && cd "$folder" || exit 1
@@ -110,7 +110,7 @@ fn start() -> Server {
         binaries().expect("no PostgreSQL here: `make test` installs it, or put its `pg_ctl` on the PATH");
     let mut command = Command::new("/bin/sh");
     command
-        .args(["-c", GUARD, "quorlock-postgres"])
+        .args(["-c", REAPER, "quorlock-postgres"])
         .args([binaries, env::temp_dir()])
         .current_dir("/")
         .process_group(0) // Ctrl-C must not end the reaper

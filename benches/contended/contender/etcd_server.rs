@@ -20,7 +20,7 @@ const UP_WITHIN: Duration = Duration::from_secs(20);
 
 /// Arguments: a folder for temporary files, and two ports for each member. Prints a line when the members are started. Its input
 /// ends with the process that started it.
-const GUARD: &str = r#"
+const REAPER: &str = r#"
 trap '' HUP INT QUIT TERM PIPE
 folder=$(mktemp -d "$1/quorlock-etcd-XXXXXX") && cd "$folder" || exit 1
 shift
@@ -58,7 +58,7 @@ impl EtcdServers {
             env::temp_dir()
         };
         let mut guard = Command::new("/bin/sh")
-            .args(["-c", GUARD, "quorlock-etcd"])
+            .args(["-c", REAPER, "quorlock-etcd"])
             .arg(folder)
             .args(ports.iter().map(u16::to_string))
             .current_dir("/")

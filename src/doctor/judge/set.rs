@@ -100,7 +100,7 @@ fn incarnations(facts: &SetFacts) -> Vec<Finding> {
             Some((other_run, other)) if *other_run != run_id => findings.push(
                 Finding::warning(
                     "copied_data",
-                    format!("it has the record of {other}, so one is a copy of the other: the copy begins a new memory"),
+                    format!("it has the record of {other}, so one is a copy of the other: the copy counts as a new node"),
                     "do not copy the data of nodes",
                 )
                 .on(&node.name),

@@ -106,7 +106,7 @@ impl Registrar {
             self.set_key.clone(),
         ];
         let act = match registration.act {
-            Act::Read => "look",
+            Act::Read => "read",
             Act::Add => "add",
             Act::Keep => "keep",
         };

@@ -42,14 +42,14 @@ pub(crate) async fn keep_connected(
     heartbeat: Arc<Heartbeat>,
 ) {
     let mut breaker = Breaker::default();
-    let (mut is_out_of_reach, mut is_announced) = (false, false);
+    let (mut is_out_of_reach, mut is_logged) = (false, false);
     let mut opening: Opening<'_> = Box::pin(Link::open(&endpoint, None));
     let mut closed = None;
     loop {
         let adopted = opening.await.and_then(|opened| adopt(&endpoint, opened, None));
         let (end, fault, next) = match adopted {
             Ok(opened) => {
-                is_announced = false;
+                is_logged = false;
                 let serving = pin!(serve(&endpoint, &pipeline, &heartbeat, opened));
                 tell_when_back(&endpoint, &mut is_out_of_reach, serving).await
             }
@@ -62,7 +62,7 @@ pub(crate) async fn keep_connected(
         pipeline.set_returning(is_returning);
         pipeline.down(&fault);
         // Report the loss only once: each report starts a heartbeat on all nodes.
-        if !is_returning && !std::mem::replace(&mut is_announced, true) {
+        if !is_returning && !std::mem::replace(&mut is_logged, true) {
             heartbeat.changed();
         }
         if !std::mem::replace(&mut is_out_of_reach, true) {
@@ -105,7 +105,7 @@ async fn serve<'a>(
     mut opened: Opened,
 ) -> (End, Fault, Option<Opening<'a>>) {
     // Whether the previous connection answered nothing but the probe (R3).
-    let mut is_suspect = false;
+    let mut only_passed_probe = false;
     loop {
         let Opened {
             link,
@@ -128,9 +128,9 @@ async fn serve<'a>(
             fault = pipeline.serve(&link, &mut reader) => return (closed(), fault::as_disconnected(fault), None),
             fault = link.changed() => return (closed(), fault, None),
             // The next iteration drops the old connection, which resets it.
-            replaced = replacement(endpoint, pipeline, &link, is_suspect) => match replaced {
+            replaced = replacement(endpoint, pipeline, &link, only_passed_probe) => match replaced {
                 Ok(next) => {
-                    is_suspect = !pipeline.has_answered();
+                    only_passed_probe = !pipeline.has_answered();
                     next
                 }
                 Err(next) => {
@@ -157,7 +157,7 @@ async fn replacement<'a>(
     endpoint: &'a Endpoint,
     pipeline: &Pipeline,
     link: &Link,
-    is_suspect: bool,
+    only_passed_probe: bool,
 ) -> Result<Opened, Option<Opening<'a>>> {
     let mut end = Instant::now();
     loop {
@@ -169,7 +169,7 @@ async fn replacement<'a>(
         }
         end = Instant::now() + GRACE;
         // A server that passed the probe and then hung twice in a row gets no further connection (R3).
-        if is_suspect && !pipeline.has_answered() {
+        if only_passed_probe && !pipeline.has_answered() {
             tokio::select! {
                 () = pipeline.wait_until_trusted() => continue,
                 () = sleep_until(end) => return Err(None),

@@ -82,7 +82,7 @@ local function raise(counter, from, to)
   return redis.pcall('INCRBY', counter, ('%.0f'):format(math.max(to - from, 0)))
 end
 
-local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_MEMORY, TOO_EARLY, EVICTED = 1, 0, -1, -2, -3, -4, -5, -6
+local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_INCARNATION, TOO_EARLY, EVICTED = 1, 0, -1, -2, -3, -4, -5, -6
 local COUNTER, CHANNEL, DONE_MARK, TERM = '#fence', '#free', '#done', '#term'
 
 local try, unpack, type = redis.pcall, struct.unpack, type
@@ -106,7 +106,7 @@ for i = 1, last - 1 do
   end
   if refusal == nil and not releases then
     local record = try('GET', KEYS[last])
-    refusal = (type(record) ~= 'string' or record:sub(1, 34) ~= ARGV[last]:sub(1, 34)) and OTHER_MEMORY
+    refusal = (type(record) ~= 'string' or record:sub(1, 34) ~= ARGV[last]:sub(1, 34)) and OTHER_INCARNATION
     -- An "@" stands in front of a view's id.
     if not refusal and record:byte(-17) == 64 then
       local stored, sent = record:sub(-16), ARGV[last + 1] or '0'

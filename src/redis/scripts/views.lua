@@ -4,7 +4,7 @@
 --   ARGV   the 34 characters that the record begins with; the act; the lifetime (ms); this client's list; who the client is; for how
 --          long (ms) it may take locks without a heartbeat; then the other lists that it knows
 --
--- The act is "look" to read only, "add" to register unless there is an unknown list, "keep" to register in any case.
+-- The act is "read" to read only, "add" to register unless there is an unknown list, "keep" to register in any case.
 --
 -- The first key has one line for each list: when it was added, when it was last confirmed, for how long after that locks may be
 -- taken under it, when it ends, who confirmed it last, the list. Times are in ms of the node's clock. A line is never removed

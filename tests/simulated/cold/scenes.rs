@@ -112,14 +112,14 @@ impl World {
             self.check_spares();
         }
         // A running client takes up to P to notice what has happened.
-        let looks = if self.processes.iter().all(|it| it.is_frozen || it.is_brief) {
+        let heartbeats = if self.processes.iter().all(|it| it.is_frozen || it.is_brief) {
             1
         } else {
             2
         };
         // The guard begins when a client meets the node.
         self.probe(false);
-        self.pass(self.plan.window + looks * self.plan.heartbeat_period());
+        self.pass(self.plan.window + heartbeats * self.plan.heartbeat_period());
         self.probe(true);
     }
 

@@ -339,7 +339,7 @@ impl Membership {
                     node.record_dispute(id, now + other.remaining, now + other.fresh);
                 }
             }
-            // A list that this look has not met counts until its end.
+            // A list that this heartbeat has not met counts until its end.
             let dispute = node.dispute.filter(|dispute| dispute.incarnation == id);
             let admission = Admission {
                 registered: node.admitted == Some(id),

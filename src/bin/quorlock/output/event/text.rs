@@ -133,7 +133,7 @@ impl Event<'_> {
                 )
             }
             Event::HeldUp { resource } => format!(
-                "lost {resource}: quorlock did not run in time, so its guard stopped the command; is this machine overloaded?"
+                "lost {resource}: quorlock did not run in time, so its reaper stopped the command; is this machine overloaded?"
             ),
             Event::Stopped { killed: false } => "the command has ended on TERM".to_owned(),
             Event::Stopped { killed: true } => "the command was killed".to_owned(),
