@@ -42,14 +42,14 @@ pub(crate) async fn keep_connected(
     heartbeat: Arc<Heartbeat>,
 ) {
     let mut breaker = Breaker::default();
-    let (mut is_out_of_reach, mut is_logged) = (false, false);
+    let (mut is_out_of_reach, mut is_reported) = (false, false);
     let mut opening: Opening<'_> = Box::pin(Link::open(&endpoint, None));
     let mut closed = None;
     loop {
         let adopted = opening.await.and_then(|opened| adopt(&endpoint, opened, None));
         let (end, fault, next) = match adopted {
             Ok(opened) => {
-                is_logged = false;
+                is_reported = false;
                 let serving = pin!(serve(&endpoint, &pipeline, &heartbeat, opened));
                 tell_when_back(&endpoint, &mut is_out_of_reach, serving).await
             }
@@ -62,7 +62,7 @@ pub(crate) async fn keep_connected(
         pipeline.set_returning(is_returning);
         pipeline.down(&fault);
         // Report the loss only once: each report starts a heartbeat on all nodes.
-        if !is_returning && !std::mem::replace(&mut is_logged, true) {
+        if !is_returning && !std::mem::replace(&mut is_reported, true) {
             heartbeat.changed();
         }
         if !std::mem::replace(&mut is_out_of_reach, true) {

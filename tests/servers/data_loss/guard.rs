@@ -258,7 +258,7 @@ async fn a_server_that_was_told_to_write_nothing_for_a_while_is_left_out() {
     .await;
     restart(&testbed, 0, Data::Keep).await;
     let other = on(&testbed).connect().await.unwrap();
-    eventually("the node has a new memory", async || {
+    eventually("the node has a new incarnation", async || {
         let attempt = other.lock("job").try_acquire().await;
         assert!(attempt.is_err() || !lease.is_held(), "two holders at once");
         id(node).await != known

@@ -115,7 +115,7 @@ async fn lead_back() -> Option<()> {
         return None;
     }
     second.contest(&lease, &holders).await;
-    eventually("the old server has a new memory", async || {
+    eventually("the old server has a new incarnation", async || {
         record().await != first_record
     })
     .await;
