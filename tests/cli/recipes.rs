@@ -268,3 +268,15 @@ async fn a_node_service_holds_a_lock() {
     let source = format!("{}{work}", block("js", "quorlock"));
     a_service_holds_a_lock("node", "service.mjs", &source).await;
 }
+
+/// Nodes may come from a file, which the script cannot read.
+#[tokio::test]
+async fn a_rolling_restart_without_the_variable_fails() {
+    let (folder, testbed) = (tempfile::tempdir().unwrap(), testbed().await);
+    let file = folder.path().join("config.toml");
+    fs::write(&file, format!("nodes = {:?}", testbed.urls())).unwrap();
+    let mut rolling = sh(&[], &folder, &block("sh", "# rolling-restart"));
+    rolling.env_remove("QUORLOCK_NODES").env("QUORLOCK_CONFIG", file);
+    let output = finish(rolling).await;
+    assert!(!output.status.success() && text(&output.stderr).contains("QUORLOCK_NODES"));
+}

@@ -44,7 +44,7 @@ pub(crate) struct Members {
     /// change: let a node that loses its data return after the restart guard, as in an unpinned set
     #[arg(long, group = "changing", conflicts_with = "pin")]
     pub(crate) no_pin: bool,
-    /// change: only show the plan
+    /// change: only show the plan, and start the restart guard of new nodes
     #[arg(long, group = "changing")]
     pub(crate) dry_run: bool,
     /// change: stop half way, with old and new nodes in use

@@ -78,7 +78,7 @@ pub(crate) struct Output {
     /// log filters instead, such as "quorlock=debug"
     #[arg(short, long, action = ArgAction::Count, global = true)]
     pub(crate) verbose: u8,
-    /// Print errors only
+    /// Print only results and errors
     #[arg(short, long, global = true, conflicts_with = "verbose")]
     pub(crate) quiet: bool,
     /// Print events as JSON on standard error, one object a line; print results as JSON on standard output

@@ -78,8 +78,8 @@ pub(crate) struct Inspected {
 pub(crate) struct Locking {
     #[command(flatten)]
     pub(crate) times: LockTimes,
-    /// How long to wait for the lock: a duration, or "forever". An outage ends "forever" after a TTL. If given, the wait also covers
-    /// connecting and the restart guard
+    /// How long to wait for the lock; if it is given, also for connections and the restart guard. A duration, or "forever". An outage
+    /// ends "forever" after a TTL, or 10s if that is longer
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_WAIT", default_value = "10s", value_parser = Wait::parse)]
     pub(crate) wait: Wait,
     /// Whether an option, a variable or the file has set `wait`.
@@ -97,7 +97,7 @@ pub(crate) struct Locking {
     /// Exit with this code, instead of 75, if the lock is held by another client; also if the period is done (--once-per)
     #[arg(short = 'E', long, value_name = "CODE")]
     pub(crate) conflict_exit_code: Option<u8>,
-    /// The name by which other clients and `quorlock locks` know this run [default for run: quorlock run PROGRAM]
+    /// The name by which other clients and `quorlock locks` know this run. For run, the default is "quorlock run PROGRAM"
     #[arg(long, value_name = "NAME", env = "QUORLOCK_NAME")]
     pub(crate) name: Option<String>,
     /// The prefix of the lock's key on the nodes. An empty one shares locks with other Redlock clients

@@ -13,7 +13,7 @@ use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire::not_acquired;
 use crate::holding::supervise::{Outcome, Times, start, supervise};
-use crate::holding::{nested, restart_guard};
+use crate::holding::{nested, ready};
 use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 use crate::process::command;
@@ -120,7 +120,7 @@ impl Candidate<'_> {
     /// Campaigns, and reports who leads meanwhile.
     async fn stand_by(&self) -> Result<Leadership, Failure> {
         // The campaign goes on even if this wait fails.
-        let _ = restart_guard::wait_out(self.redlock, self.name, Duration::MAX, self.report).await;
+        let _ = ready::wait_out(self.redlock, self.name, Duration::MAX, self.report).await;
         let show = |state: &ElectionState| {
             // A vacancy is about to be filled.
             if *state == ElectionState::Vacant {

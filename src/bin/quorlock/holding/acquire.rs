@@ -7,7 +7,7 @@ use quorlock::{AcquireError, Lease, LockRequest, NodeVote, Redlock};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{nested, restart_guard};
+use super::{nested, ready};
 use crate::args::Wait;
 use crate::connect::locking::Patience;
 use crate::connect::nodes::quorum;
@@ -44,14 +44,13 @@ async fn after_the_guard(
     let limit = patience.guard.or(wait).map_or(Duration::ZERO, Wait::limit);
     loop {
         let left = |limit: Duration| limit.saturating_sub(started.elapsed());
-        restart_guard::wait_out(redlock, resource, left(limit), report).await?;
+        ready::wait_out(redlock, resource, left(limit), report).await?;
         if let (None, Some(Wait::Within(limit))) = (patience.guard, patience.wait) {
             wait = Some(Wait::Within(left(limit)));
         }
         match contend(redlock, resource, request.clone(), wait, report).await {
             // Nodes were restarted meanwhile.
-            Err(failure)
-                if failure.code == exit::NO_QUORUM && restart_guard::remaining(redlock).is_some() => {}
+            Err(failure) if failure.code == exit::NO_QUORUM && ready::remaining(redlock).is_some() => {}
             outcome => return outcome,
         }
     }
