@@ -48,6 +48,8 @@ pub mod benchmarks {
     #[doc = chart!("growth")]
     pub mod uncontended {}
 }
+#[doc = include_str!("../docs/deployments.md")]
+pub mod deployments {}
 #[doc = include_str!("../docs/design/README.md")]
 pub mod design {
     #[doc = include_str!("../docs/design/acquiring.md")]
@@ -68,6 +70,8 @@ pub mod design {
     pub mod holders {}
     #[doc = include_str!("../docs/design/leases.md")]
     pub mod leases {}
+    #[doc = include_str!("../docs/design/sentinel.md")]
+    pub mod sentinel {}
     #[doc = include_str!("../docs/design/waiting.md")]
     pub mod waiting {}
     #[doc = include_str!("../docs/design/walk.md")]

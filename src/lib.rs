@@ -1,6 +1,7 @@
 // The first definition of a link counts. The README's own definitions lead to files instead of pages.
 #![doc = concat!(
     "[benchmarks]: docs/benchmarks/index.html\n",
+    "[deployments]: docs/deployments/index.html\n",
     "[design]: docs/design/index.html\n",
     "[failures]: docs/failures/index.html\n",
     "[formats]: docs/formats/index.html\n",
@@ -49,7 +50,10 @@ mod waiting;
 
 /// For the tool.
 #[doc(hidden)]
-pub use doctor::check_up::{CheckUp, CheckedNode};
+pub use doctor::{
+    Deployment,
+    check_up::{CheckUp, CheckedNode},
+};
 pub use error::{
     AcquireError, AttachError, ConnectError, ExtendError, LossReason, Lost, PeriodError, ReleaseOutcome,
     RunError,

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::examination::examine;
-use super::judge::{Endless, Lists, NodeFacts, SetFacts, judge};
+use super::judge::{Deployment, Endless, Lists, NodeFacts, SetFacts, deployment, judge};
 use crate::error::ConnectError;
 use crate::inspect::Leak;
 use crate::manager::builder::RedlockBuilder;
@@ -26,6 +26,8 @@ pub struct CheckUp {
     pub nodes: Vec<CheckedNode>,
     /// The findings about each node, in the order of the nodes, then those about the set.
     pub findings: Vec<Finding>,
+    /// The kind of deployment. `None` if a node is unfit, or none could be examined.
+    pub deployment: Option<Deployment>,
 }
 
 /// A node that was asked.
@@ -102,7 +104,10 @@ impl RedlockBuilder {
                 state,
                 left_out,
             } = status;
+            let config = book.find(&name);
             NodeFacts {
+                is_group: config.as_ref().is_some_and(|config| config.group().is_some()),
+                is_acknowledged: config.is_some_and(|config| config.acknowledgement.is_some()),
                 name,
                 down: match state {
                     NodeState::Up { .. } => None,
@@ -133,6 +138,7 @@ impl RedlockBuilder {
         Ok(CheckUp {
             nodes: facts.nodes.iter().map(checked).collect(),
             findings: judge(&facts),
+            deployment: deployment(&facts),
         })
     }
 }

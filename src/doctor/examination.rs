@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 use tokio_util::bytes::BytesMut;
 
-use super::judge::{CHANNEL, Clock, KEY, Lack, MISSING, Need, RIGHTS, SELECT, ServerFacts};
+use super::judge::{CHANNEL, Clock, GroupFacts, KEY, Lack, MISSING, Need, RIGHTS, SELECT, ServerFacts};
 use crate::node::Fault;
 use crate::options::{RECORD_SUFFIX, literal};
 use crate::protocol::set::incarnation::Record;
@@ -17,11 +17,12 @@ use crate::redis::admin::write_probe::ProbeKey;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::link::identify;
 use crate::redis::link::route::Route;
+use crate::redis::link::sentinels::Sentinels;
 use crate::redis::probe::info::Info;
-use crate::redis::wire::address::Addresses;
+use crate::redis::wire::address::{Addresses, shown};
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
-use crate::redis::wire::socket::Setup;
+use crate::redis::wire::socket::{Setup, authentication};
 
 /// How often the round trip is measured.
 const ROUND_TRIPS: usize = 3;
@@ -51,11 +52,32 @@ pub(crate) async fn examine(
 async fn examine_one(node: &NodeConfig, prefix: &str) -> Result<ServerFacts, Fault> {
     let addresses = Addresses::new(node.config());
     let found = addresses.find().await?;
-    let route = Route::to(node, addresses.choose(found.clone()).await?).await?;
+    let (route, group) = match Sentinels::of(node, CLIENT_NAME) {
+        Some(sentinels) => {
+            let poll = sentinels.poll(true).await;
+            let route = Route::to_master(node, poll.master()?).await?;
+            let failures = poll
+                .failures
+                .iter()
+                .map(|(address, fault)| format!("{}: {fault}", shown(address)));
+            let failures = failures.collect();
+            (route, poll.count().map(|count| GroupFacts { count, failures }))
+        }
+        None => (
+            Route::to(node, addresses.choose(found.clone()).await?, None).await?,
+            None,
+        ),
+    };
     let (peer, config) = (route.peer, &route.config);
     let mut setup = match route.dial(CLIENT_NAME).await {
         // The user may log in, but not select the database.
         Err(Fault::NoPermission { .. }) => return Ok(without_database()),
+        Err(Fault::Disconnected { .. }) if answers_only_pings(&route).await => {
+            return Ok(ServerFacts {
+                is_narrow_proxy: true,
+                ..ServerFacts::default()
+            });
+        }
         opened => opened?,
     };
     let (round_trip, clock) = clock(&mut setup).await?;
@@ -73,6 +95,14 @@ async fn examine_one(node: &NodeConfig, prefix: &str) -> Result<ServerFacts, Fau
         .as_str()
         .and_then(|record| record.lines().next()?.parse().ok());
     let (delays, sentinels) = (delays(&reply()), subscribers(&reply()));
+    if info.as_ref().and_then(Info::mode) == Some("sentinel") {
+        let services = services(&mut setup).await;
+        return Ok(ServerFacts {
+            info,
+            services,
+            ..ServerFacts::default()
+        });
+    }
     let mut elsewhere = Vec::new();
     for other in found.into_iter().filter(|other| Some(*other) != peer) {
         let run_id = run_id(config, other).await;
@@ -91,9 +121,34 @@ async fn examine_one(node: &NodeConfig, prefix: &str) -> Result<ServerFacts, Fau
         clock,
         delays,
         sentinels,
+        group,
         // Last, because the connection may stay subscribed.
         lacks: lacks(&mut setup, prefix).await?,
+        ..ServerFacts::default()
     })
+}
+
+/// Returns whether the server answers `PING`, and closes the connection at `INFO`. Proxies such as twemproxy do that.
+async fn answers_only_pings(route: &Route) -> bool {
+    let Ok(mut setup) = Setup::connect(&route.config, route.peer).await else {
+        return false;
+    };
+    let commands = authentication(&route.config)
+        .into_iter()
+        .chain([resp::command(&["PING"])]);
+    setup.exchange(commands.collect()).await.is_ok()
+        && setup.exchange(vec![resp::command(&["INFO"])]).await.is_err()
+}
+
+/// Returns the names of the masters that a sentinel watches.
+async fn services(setup: &mut Setup) -> Vec<String> {
+    let Ok(Value::List(masters)) = setup.ask(resp::command(&["SENTINEL", "MASTERS"])).await else {
+        return Vec::new();
+    };
+    masters
+        .iter()
+        .filter_map(|master| master.field("name").map(str::to_owned))
+        .collect()
 }
 
 fn without_database() -> ServerFacts {

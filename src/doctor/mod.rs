@@ -6,3 +6,5 @@
 pub(crate) mod check_up;
 mod examination;
 mod judge;
+
+pub use judge::Deployment;

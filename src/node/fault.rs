@@ -155,7 +155,7 @@ pub enum Fault {
     /// Authentication is missing or wrong.
     #[error("authentication failed ({code})")]
     Auth {
-        /// `NOAUTH` or `WRONGPASS`.
+        /// `NOAUTH` or `WRONGPASS`; for a sentinel, a hint at its credentials.
         code: &'static str,
     },
     /// The user lacks a permission (ACL).
@@ -360,8 +360,17 @@ pub enum Unfit {
     #[error("it is a member of a cluster; a Redlock node must be a master of its own")]
     ClusterMember,
     /// Sentinels hold no keys.
-    #[error("it is a sentinel")]
+    #[error("it is a sentinel: write redis-sentinel://HOST:PORT?sentinelServiceName=NAME")]
     Sentinel,
+    /// A URL for sentinels leads to a server that is none.
+    #[error("it is no sentinel: write a sentinel's port (26379 by default), or redis:// for a master")]
+    NoSentinel,
+    /// The sentinels watch no master of this name.
+    #[error("its sentinels watch no master called {name:?}: SENTINEL MASTERS lists their names")]
+    UnknownService {
+        /// The URL's `sentinelServiceName`.
+        name: Arc<str>,
+    },
     /// The same server is already in the set under another address: it would vote twice.
     #[error("it is the same server as {other} (same run id)")]
     Duplicate {

@@ -34,6 +34,7 @@ mod background;
 mod binary;
 mod error;
 mod forward;
+mod group;
 mod node;
 mod port;
 mod proxy;
@@ -55,9 +56,11 @@ use tokio::sync::oneshot;
 use self::{
     background::Background,
     reaper::Reaper,
-    slot::{Plan, TlsFiles},
+    slot::{Plan, Role, TlsFiles},
 };
-pub use self::{error::TestbedError, node::TestNode, proxy::Proxy, resp::Value, slot::Data};
+pub use self::{
+    error::TestbedError, group::SERVICE_NAME, node::TestNode, proxy::Proxy, resp::Value, slot::Data,
+};
 
 /// Running Redis masters. Dropping this ends them and removes their data.
 ///
@@ -65,6 +68,8 @@ pub use self::{error::TestbedError, node::TestNode, proxy::Proxy, resp::Value, s
 /// [`shutdown`](Testbed::shutdown) does the same without blocking.
 pub struct Testbed {
     nodes: Vec<TestNode>,
+    sentinels: Vec<TestNode>,
+    group_url: Option<String>,
     background: Option<Background>,
     folder_reaper: Option<Reaper>,
     folder: Option<TempDir>,
@@ -88,9 +93,18 @@ impl Testbed {
         TestbedBuilder::default()
     }
 
-    /// Returns the nodes' URLs for clients, in order: those of the proxies if there are any, otherwise of the servers.
+    /// Returns the nodes' URLs for clients, in order: those of the proxies if there are any, otherwise of the servers. With
+    /// [sentinels](TestbedBuilder::sentinels), returns the one URL of the group.
     pub fn urls(&self) -> Vec<String> {
-        self.nodes.iter().map(TestNode::url).collect()
+        match &self.group_url {
+            Some(url) => vec![url.clone()],
+            None => self.nodes.iter().map(TestNode::url).collect(),
+        }
+    }
+
+    /// Returns the [sentinels](TestbedBuilder::sentinels). They can be killed, stopped and restarted like nodes.
+    pub fn sentinels(&self) -> &[TestNode] {
+        &self.sentinels
     }
 
     /// Returns the nodes.
@@ -131,7 +145,12 @@ impl Testbed {
     }
 
     fn end(&mut self) {
-        let mut servers: Vec<_> = self.nodes.iter().filter_map(TestNode::close).collect();
+        let mut servers: Vec<_> = self
+            .sentinels
+            .iter()
+            .chain(&self.nodes)
+            .filter_map(TestNode::close)
+            .collect();
         for server in &mut servers {
             server.reaper().release(); // so that all end at once
         }
@@ -171,6 +190,7 @@ impl fmt::Debug for Testbed {
 #[must_use = "nothing runs before `start`"]
 pub struct TestbedBuilder {
     nodes: usize,
+    sentinels: usize,
     server: Option<PathBuf>,
     settings: Vec<(String, String)>,
     password: Option<String>,
@@ -183,6 +203,7 @@ impl Default for TestbedBuilder {
     fn default() -> Self {
         TestbedBuilder {
             nodes: 5,
+            sentinels: 0,
             server: None,
             settings: Vec::new(),
             password: None,
@@ -197,6 +218,14 @@ impl TestbedBuilder {
     /// Sets how many nodes to start. Default: 5.
     pub fn nodes(mut self, nodes: usize) -> Self {
         self.nodes = nodes;
+        self
+    }
+
+    /// Makes the nodes one Sentinel group, watched by this many sentinels under [`SERVICE_NAME`]. The first node is the master, and the
+    /// others are its replicas. A master that is silent for 3 s is replaced. The group uses TLS if the nodes have it, and no proxies.
+    /// Default: 0, for independent masters.
+    pub fn sentinels(mut self, sentinels: usize) -> Self {
+        self.sentinels = sentinels;
         self
     }
 
@@ -275,6 +304,8 @@ impl TestbedBuilder {
         // From here on, dropping `testbed` cleans up after any error.
         let mut testbed = Testbed {
             nodes: Vec::new(),
+            sentinels: Vec::new(),
+            group_url: None,
             background: Some(background),
             folder_reaper: Some(folder_reaper),
             folder: Some(folder),
@@ -282,6 +313,11 @@ impl TestbedBuilder {
         };
 
         let plan = Plan {
+            role: if self.sentinels == 0 {
+                Role::Master
+            } else {
+                Role::InGroup
+            },
             server,
             settings: self.settings,
             password: self.password,
@@ -289,11 +325,30 @@ impl TestbedBuilder {
             unix_sockets: self.unix_sockets,
             proxies: self.proxies,
         };
-        let starts = (0..self.nodes).map(|node| {
+        let starts = (0..self.nodes + self.sentinels).map(|node| {
             let folder = testbed.path.join(node.to_string());
-            handle.run(TestNode::start(node, plan.clone(), folder, handle.clone()))
+            let role = if node < self.nodes {
+                plan.role
+            } else {
+                Role::Sentinel
+            };
+            handle.run(TestNode::start(
+                node,
+                Plan { role, ..plan.clone() },
+                folder,
+                handle.clone(),
+            ))
         });
         testbed.nodes = try_join_all(starts).await?;
+        testbed.sentinels = testbed.nodes.split_off(self.nodes);
+        testbed.group_url = group::url(&testbed.sentinels, plan.password.as_deref());
+        if self.sentinels > 0 {
+            let share = |nodes: &[TestNode]| Vec::from_iter(nodes.iter().map(TestNode::share));
+            let (servers, sentinels) = (share(&testbed.nodes), share(&testbed.sentinels));
+            handle
+                .run(async move { group::form(&servers, &sentinels, plan.password.as_deref()).await })
+                .await?;
+        }
         Ok(testbed)
     }
 }

@@ -168,6 +168,24 @@ impl TestNode {
         self.background.run(calling).await
     }
 
+    /// Returns another handle on the server, for a task. It has no proxy.
+    pub(super) fn share(&self) -> TestNode {
+        TestNode {
+            slot: self.slot.clone(),
+            background: self.background.clone(),
+            proxy: None,
+        }
+    }
+
+    pub(super) fn number(&self) -> usize {
+        self.slot.spec.node
+    }
+
+    /// Returns the address by which the servers of a Sentinel group know this one.
+    pub(super) fn group_addr(&self) -> SocketAddr {
+        self.slot.tls_addr().unwrap_or(self.direct_addr())
+    }
+
     /// Takes the server, for the end of the testbed. No server starts after this.
     pub(crate) fn close(&self) -> Option<Server> {
         self.slot.close()

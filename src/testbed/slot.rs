@@ -33,8 +33,21 @@ const PORTS: usize = 10;
 /// How long a restart is retried while another process has the port.
 const PORT_WITHIN: Duration = Duration::from_secs(10);
 
+/// In a node's folder, for the servers of a group: they write their roles into it.
+const CONFIG_FILE: &str = "server.conf";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// An independent master.
+    Master,
+    /// The master or a replica of a Sentinel group.
+    InGroup,
+    Sentinel,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
+    pub(crate) role: Role,
     pub(crate) server: PathBuf,
     pub(crate) settings: Vec<(String, String)>,
     pub(crate) password: Option<String>,
@@ -84,6 +97,9 @@ impl Slot {
     pub(crate) async fn open(node: usize, plan: &Plan, folder: PathBuf) -> Result<Slot, TestbedError> {
         let data = folder.join("data");
         fs::create_dir_all(&data).map_err(TestbedError::folder("create", &data))?;
+        if plan.role != Role::Master {
+            fs::write(folder.join(CONFIG_FILE), "").map_err(TestbedError::folder("write to", &folder))?;
+        }
         let unix_socket = plan.unix_sockets.then(|| folder.join("redis.sock"));
         let mut tries = 0;
         loop {
@@ -99,8 +115,8 @@ impl Slot {
             });
             match Server::launch(spec.clone()).await {
                 Ok(server) => {
-                    if plan.remembers() {
-                        write_record(&spec).await?;
+                    if plan.remembers() && plan.role != Role::Sentinel {
+                        write_record(&spec, plan.role).await?;
                     }
                     let state = Mutex::new(SlotState {
                         server: Some(server),
@@ -124,11 +140,12 @@ impl Slot {
         self.with_password(&format!("redis://{addr}"))
     }
 
+    pub(crate) fn tls_addr(&self) -> Option<SocketAddr> {
+        self.ports.tls.as_ref().map(Port::addr)
+    }
+
     pub(crate) fn tls_url(&self) -> Option<String> {
-        self.ports
-            .tls
-            .as_ref()
-            .map(|port| self.with_password(&format!("rediss://{}", port.addr())))
+        Some(self.with_password(&format!("rediss://{}", self.tls_addr()?)))
     }
 
     pub(crate) fn unix_url(&self) -> Option<String> {
@@ -232,7 +249,7 @@ impl Slot {
 
 /// Writes the record of a new server, which has forgotten nothing. Without it, clients would leave the server out for half a
 /// minute, as one that has lost its data. A wipe deletes the record, too.
-async fn write_record(spec: &Spec) -> Result<(), TestbedError> {
+async fn write_record(spec: &Spec, role: Role) -> Result<(), TestbedError> {
     let failed = |source| TestbedError::Connection {
         node: spec.node,
         addr: spec.addr,
@@ -247,7 +264,8 @@ async fn write_record(spec: &Spec) -> Result<(), TestbedError> {
         return Ok(());
     };
     let id = uuid::Uuid::new_v4().simple();
-    let record = format!("1 {id} {0:016} {0:016} + {run_id} -", 0);
+    let first_epoch = if role == Role::InGroup { "/0" } else { "" };
+    let record = format!("1 {id} {0:016} {0:016} + {run_id}{first_epoch} -", 0);
     // A server whose settings refuse writes gets no record.
     let _refused = resp::call(&mut stream, &["SET", "quorlock:#node", &record, "NX"])
         .await
@@ -272,10 +290,6 @@ fn arguments(plan: &Plan, ports: &Ports, folder: &Path, unix_socket: Option<&Pat
     let mut settings = vec![
         ("bind", ports.plain.addr().ip().to_string()),
         ("port", ports.plain.addr().port().to_string()),
-        ("appendonly", text("yes")),
-        ("appendfsync", text("always")),
-        ("maxmemory-policy", text("noeviction")),
-        ("save", text("")),
         ("protected-mode", text("no")),
         ("daemonize", text("no")),
         ("dir", path(&folder.join("data"))),
@@ -297,13 +311,36 @@ fn arguments(plan: &Plan, ports: &Ports, folder: &Path, unix_socket: Option<&Pat
             ("tls-auth-clients", text("no")),
         ]);
     }
-    let extra = plan
-        .settings
-        .iter()
-        .map(|(name, value)| (name.as_str(), value.clone()));
-    settings
+    let mut first = Vec::new();
+    if plan.role != Role::Master {
+        first.push(path(&folder.join(CONFIG_FILE)));
+        settings.extend(plan.tls.as_ref().map(|_| ("tls-replication", text("yes"))));
+    }
+    if plan.role == Role::InGroup {
+        settings.push(("repl-diskless-sync-delay", text("0")));
+        settings.extend(
+            plan.password
+                .as_deref()
+                .map(|password| ("masterauth", text(password))),
+        );
+    }
+    if plan.role == Role::Sentinel {
+        first.push(text("--sentinel"));
+    } else {
+        settings.extend([
+            ("appendonly", text("yes")),
+            ("appendfsync", text("always")),
+            ("maxmemory-policy", text("noeviction")),
+            ("save", text("")),
+        ]);
+        settings.extend(
+            plan.settings
+                .iter()
+                .map(|(name, value)| (name.as_str(), value.clone())),
+        );
+    }
+    let options = settings
         .into_iter()
-        .chain(extra)
-        .flat_map(|(name, value)| [format!("--{name}"), value])
-        .collect()
+        .flat_map(|(name, value)| [format!("--{name}"), value]);
+    first.into_iter().chain(options).collect()
 }

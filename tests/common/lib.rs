@@ -1,6 +1,7 @@
 //! What the suites share: waiting, asking nodes behind the library's back, servers, processes and logs.
 
 pub mod counted;
+pub mod group;
 pub mod http;
 pub mod log;
 pub mod polled;

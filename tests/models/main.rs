@@ -6,6 +6,7 @@
 mod fencing;
 mod identity;
 mod reconfiguration;
+mod sentinel;
 
 /// The library's own module, not a copy.
 #[allow(dead_code, unreachable_pub)]

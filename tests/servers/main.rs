@@ -6,6 +6,7 @@ mod behaviour;
 mod calendar;
 mod data_loss;
 mod interop;
+mod sentinel;
 mod stores;
 mod testbed;
 mod tls;

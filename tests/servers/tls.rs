@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use common::PATIENCE;
 use quorlock::node::Fault;
-use quorlock::testbed::Testbed;
-use quorlock::{ConfigError, ConnectError, NodeConfig, Redlock, ReleaseOutcome, TlsOptions};
+use quorlock::testbed::{Testbed, TestbedBuilder};
+use quorlock::{ConfigError, ConnectError, NodeConfig, Redlock, ReleaseOutcome, TlsError, TlsOptions};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
 use tokio::time::timeout;
 
@@ -51,6 +51,8 @@ fn server(name: &str) -> CertificateParams {
 struct Encrypted {
     testbed: Testbed,
     authority: Authority,
+    /// The servers' own.
+    certificate: String,
     /// Removed with the test.
     _folder: tempfile::TempDir,
 }
@@ -62,6 +64,14 @@ impl Encrypted {
 
     /// Starts servers with this certificate.
     async fn start_as(params: &CertificateParams, clients_need_certificates: bool) -> Encrypted {
+        Encrypted::start_on(Testbed::builder().nodes(3), params, clients_need_certificates).await
+    }
+
+    async fn start_on(
+        builder: TestbedBuilder,
+        params: &CertificateParams,
+        clients_need_certificates: bool,
+    ) -> Encrypted {
         let authority = Authority::new();
         let (certificate, key) = authority.sign(params);
         let folder = tempfile::tempdir().unwrap();
@@ -70,7 +80,7 @@ impl Encrypted {
             fs::write(&path, text).unwrap();
             path
         };
-        let mut builder = Testbed::builder().nodes(3).password("s3cret").tls(
+        let mut builder = builder.password("s3cret").tls(
             file("certificate.pem", &certificate),
             file("key.pem", &key),
             file("ca.pem", &authority.pem()),
@@ -81,6 +91,7 @@ impl Encrypted {
         Encrypted {
             testbed: builder.start().await.unwrap(),
             authority,
+            certificate,
             _folder: folder,
         }
     }
@@ -345,4 +356,64 @@ async fn a_client_follows_a_change_with_its_certificates() {
     let redlock = builder().connect().await.unwrap();
     servers.testbed.nodes()[0].kill().await.unwrap();
     works(&redlock).await;
+}
+
+#[tokio::test]
+async fn a_certificate_for_another_name_is_trusted_by_that_name_or_by_itself() {
+    let servers = Encrypted::start_as(&server("internal"), false).await;
+    let by_authority = || TlsOptions::new().ca_pem(servers.authority.pem());
+    works(
+        &servers
+            .connect(&by_authority().server_name("internal"))
+            .await
+            .unwrap(),
+    )
+    .await;
+    assert_refused(
+        servers.connect(&by_authority().server_name("other")).await,
+        "name",
+    );
+    works(
+        &servers
+            .connect(&TlsOptions::new().ca_pem(&*servers.certificate))
+            .await
+            .unwrap(),
+    )
+    .await;
+    // A sibling of the same issuer and name is no pin.
+    let (sibling, _) = servers.authority.issue("internal");
+    assert_refused(
+        servers.connect(&TlsOptions::new().ca_pem(sibling)).await,
+        "certificate",
+    );
+    let node = NodeConfig::from_url(&servers.urls()[0]).unwrap();
+    let refused = node.with_tls(&by_authority().server_name("internal:6380"));
+    assert!(matches!(refused, Err(TlsError::ServerName { .. })));
+}
+
+#[tokio::test]
+async fn a_pinned_certificate_expires() {
+    let mut expired = server("internal");
+    expired.not_after = date_time_ymd(2001, 1, 1);
+    let servers = Encrypted::start_as(&expired, false).await;
+    assert_refused(
+        servers
+            .connect(&TlsOptions::new().ca_pem(&*servers.certificate))
+            .await,
+        "expired",
+    );
+}
+
+#[tokio::test]
+async fn a_group_is_reached_over_tls() {
+    let group = Testbed::builder().nodes(2).sentinels(3);
+    let servers = Encrypted::start_on(group, &server("internal"), false).await;
+    let tls = TlsOptions::new().ca_pem(servers.authority.pem());
+    assert_refused(connect(servers.testbed.urls(), &tls).await, "name");
+    works(
+        &connect(servers.testbed.urls(), &tls.server_name("internal"))
+            .await
+            .unwrap(),
+    )
+    .await;
 }

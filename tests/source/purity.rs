@@ -262,7 +262,7 @@ fn circle(graph: &Graph) -> Option<Vec<Module>> {
 #[test]
 fn the_protocol_and_the_judgement_of_nodes_are_pure() {
     let all = modules("src");
-    for (folder, files) in [("protocol", 17), ("doctor::judge", 6), ("redis::probe", 4)] {
+    for (folder, files) in [("protocol", 18), ("doctor::judge", 6), ("redis::probe", 4)] {
         let pure: Vec<_> = all
             .iter()
             .filter(|(module, _)| module.join("::").starts_with(folder))

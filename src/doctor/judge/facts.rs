@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::rights::Lack;
 use crate::node::Fault;
 use crate::protocol::set::incarnation::IncarnationId;
+use crate::protocol::set::sentinels::Count;
 use crate::redis::probe::info::Info;
 
 /// A node may take the TTL divided by this to answer (A3).
@@ -43,6 +44,10 @@ pub(crate) struct Endless {
 #[derive(Debug)]
 pub(crate) struct NodeFacts {
     pub(crate) name: Arc<str>,
+    /// Whether it is a Sentinel group.
+    pub(crate) is_group: bool,
+    /// Whether its votes wait for replicas (R6).
+    pub(crate) is_acknowledged: bool,
     /// Why the node may not vote or is out of reach. `None` if it is up.
     pub(crate) down: Option<Fault>,
     /// Why it gives no new locks although it is up.
@@ -73,6 +78,20 @@ pub(crate) struct ServerFacts {
     pub(crate) delays: Option<Vec<(String, i64)>>,
     /// How many sentinels watch the server. `None` if it does not tell.
     pub(crate) sentinels: Option<i64>,
+    /// Set if the node is a Sentinel group. The other facts are then its master's.
+    pub(crate) group: Option<GroupFacts>,
+    /// If the server is a sentinel: the names of the masters that it watches.
+    pub(crate) services: Vec<String>,
+    /// Whether it is a proxy that closes the connection at commands which it does not know.
+    pub(crate) is_narrow_proxy: bool,
+}
+
+/// A poll of all sentinels of a group.
+#[derive(Debug)]
+pub(crate) struct GroupFacts {
+    pub(crate) count: Count,
+    /// The sentinels that gave no answer, each with the reason.
+    pub(crate) failures: Vec<String>,
 }
 
 /// A node's clock, compared with this machine's.

@@ -31,6 +31,8 @@ fn code(fault: &Fault) -> &'static str {
         Unfit::Replica => "replica",
         Unfit::ClusterMember => "cluster_member",
         Unfit::Sentinel => "sentinel",
+        Unfit::NoSentinel => "no_sentinel",
+        Unfit::UnknownService { .. } => "unknown_service",
         Unfit::Duplicate { .. } => "same_server_twice",
         Unfit::TooOld { .. } => "too_old",
         Unfit::OtherRecord { .. } => "other_record",
@@ -43,11 +45,16 @@ fn advice(fault: &Fault) -> &'static str {
     match fault {
         Fault::Unfit(unfit) => match unfit {
             Unfit::Replica => "name a master of its own, or make it one with REPLICAOF NO ONE",
-            Unfit::ClusterMember | Unfit::Sentinel => "name a master of its own",
+            Unfit::ClusterMember => {
+                "quorlock does not run on a cluster: name independent masters, or a Sentinel group"
+            }
+            Unfit::Sentinel | Unfit::NoSentinel | Unfit::UnknownService { .. } => "correct the URL",
             Unfit::Duplicate { .. } => "name each server once, and run each node on a machine of its own",
             Unfit::TooOld { .. } => "upgrade it",
             Unfit::OtherRecord { .. } => UPGRADE,
-            Unfit::NoScripts { .. } => "remove rename-command from the server's configuration",
+            Unfit::NoScripts { .. } => {
+                "remove rename-command from the server's configuration; if it is a proxy, name the masters behind it"
+            }
             Unfit::Unreadable { .. } => "name a Redis or Valkey master",
         },
         Fault::UnknownFormat { .. } => UPGRADE,

@@ -3,13 +3,16 @@
 //! Entry point: [`judge`]. `facts.rs` has what was read. `node.rs` judges one node, `set.rs` all together, `rights.rs` the user, and
 //! `faults.rs` why a node does not vote.
 
+mod deployment;
 mod facts;
 mod faults;
 mod node;
 mod rights;
 mod set;
 
-pub(crate) use facts::{Clock, Endless, Lists, NodeFacts, ServerFacts, SetFacts};
+pub use deployment::Deployment;
+pub(crate) use deployment::deployment;
+pub(crate) use facts::{Clock, Endless, GroupFacts, Lists, NodeFacts, ServerFacts, SetFacts};
 pub(crate) use rights::{CHANNEL, KEY, Lack, MISSING, Need, RIGHTS, SELECT};
 
 use crate::redis::probe::finding::Finding;

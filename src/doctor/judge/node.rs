@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use super::deployment;
 use super::facts::{NodeFacts, ServerFacts};
 use super::faults::{self, GIVE_MEMORY, REPAIR_DISK};
 use super::rights::{self, Need, SELECT};
 use crate::node::Fault;
 use crate::protocol::ttl::ttl_for_round_trip;
-use crate::redis::probe::finding::{Finding, Severity};
+use crate::redis::probe::finding::{Finding, Severity, counted};
 use crate::redis::probe::info::Info;
 use crate::redis::probe::settings;
 
@@ -22,6 +23,9 @@ const FASTER_DISK: &str = "use a faster disk, which no other program uses";
 /// Returns the findings about one node. `budget` is how long it may take to answer.
 pub(crate) fn judge(node: &NodeFacts, budget: Duration, prefix: &str) -> Vec<Finding> {
     // An unfit server gets one finding: its other settings do not matter yet.
+    if let Some(finding) = deployment::no_master(node) {
+        return vec![finding];
+    }
     if let Some(fault @ Fault::Unfit(_)) = &node.down {
         return vec![faults::of(fault)];
     }
@@ -77,7 +81,6 @@ fn of_server(server: &ServerFacts, node: &NodeFacts, budget: Duration, prefix: &
             findings.extend(persistence(info, node));
             findings.extend(memory(info, node));
             findings.extend(connections(info));
-            findings.extend(replicas(info));
         }
         None => findings.push(Finding::unknown(
             "persistence, eviction, memory and replicas",
@@ -87,7 +90,7 @@ fn of_server(server: &ServerFacts, node: &NodeFacts, budget: Duration, prefix: &
     }
     findings.extend(speed(server, node, budget));
     findings.extend(disk(server, budget));
-    findings.extend(fail_over(server));
+    findings.extend(deployment::fail_over(server, node));
     if !server.elsewhere.is_empty() {
         let others = server.elsewhere.join(", ");
         findings.push(Finding::error(
@@ -154,34 +157,6 @@ fn is_nearly(used: u64, most: u64) -> bool {
     most > 0 && used.saturating_mul(100) >= most.saturating_mul(NEARLY_FULL)
 }
 
-fn replicas(info: &Info) -> Option<Finding> {
-    let replicas = info.number("connected_slaves").filter(|replicas| *replicas > 0)?;
-    Some(Finding::warning(
-        "replicas_connected",
-        format!(
-            "it has {replicas} connected: a promoted replica lacks its master's latest locks",
-            replicas = counted(replicas, "replica")
-        ),
-        "disconnect them, and put no fail-over in front of the node, unless it is a single master with acknowledged_by",
-    ))
-}
-
-fn fail_over(server: &ServerFacts) -> Option<Finding> {
-    match server.sentinels {
-        None => Some(Finding::unknown(
-            "whether a sentinel watches it",
-            "PUBSUB NUMSUB was refused",
-            "give the user +pubsub|numsub to have it checked",
-        )),
-        Some(0) => None,
-        Some(_) => Some(Finding::warning(
-            "watched_by_sentinel",
-            "a sentinel watches it: after a fail-over it is a replica, and gives no locks",
-            "remove it from the sentinels' configuration (SENTINEL REMOVE), unless it is a single master with acknowledged_by",
-        )),
-    }
-}
-
 fn speed(server: &ServerFacts, node: &NodeFacts, budget: Duration) -> Option<Finding> {
     let took = server.round_trip;
     let enough = humantime::format_duration(ttl_for_round_trip(took));
@@ -239,13 +214,6 @@ fn disk(server: &ServerFacts, budget: Duration) -> Option<Finding> {
         let advice = format!("{FASTER_DISK}; LATENCY RESET forgets the delay");
         Finding::warning("slow_disk", seen, advice)
     })
-}
-
-pub(crate) fn counted(count: u64, thing: &str) -> String {
-    match count {
-        1 => format!("1 {thing}"),
-        count => format!("{count} {thing}s"),
-    }
 }
 
 fn as_micros(duration: Duration) -> u64 {

@@ -29,6 +29,8 @@ pub(crate) enum Need {
     Announcing,
     /// Announcements cannot be received.
     Listening,
+    /// Nothing is lost. The client library asks, and goes on without an answer.
+    Nothing,
 }
 
 pub(crate) struct Right {
@@ -69,7 +71,7 @@ pub(crate) const RIGHTS: [Right; 20] = [
         Need::Naming,
     ),
     right("+publish", &["PUBLISH", CHANNEL, ""], Need::Announcing),
-    right("+client|id", &["CLIENT", "ID"], Need::Listening),
+    right("+client|id", &["CLIENT", "ID"], Need::Nothing),
     right("+ping", &["PING"], Need::Listening),
     right("+subscribe", &["SUBSCRIBE", CHANNEL], Need::Listening),
     right("+unsubscribe", &["UNSUBSCRIBE", CHANNEL], Need::Listening),

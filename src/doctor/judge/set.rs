@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::facts::{Clock, NodeFacts, SetFacts};
 use crate::node::Fault;
 use crate::protocol::quorum::quorum;
-use crate::redis::probe::finding::Finding;
+use crate::redis::probe::finding::{Finding, counted};
 
 /// In microseconds. A node whose clock is further than this from the others' starts counters from its own clock (F5).
 const CLOCKS_AGREE: i64 = 1_000_000;
@@ -16,7 +16,10 @@ const MOST_NAMES: usize = 3;
 /// Returns the findings about the set.
 pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     let target = facts.lists.target.as_deref();
-    let mut findings = Vec::from_iter(number(target.map_or(facts.nodes.len(), <[_]>::len)));
+    // A group survives the loss of its master by itself.
+    let is_one_group = target.is_none() && matches!(&facts.nodes[..], [node] if node.is_group);
+    let number = number(target.map_or(facts.nodes.len(), <[_]>::len));
+    let mut findings = Vec::from_iter(number.filter(|_| !is_one_group));
     findings.extend(target.map(unfinished_change));
     findings.extend(hosts(facts));
     findings.extend(incarnations(facts));
@@ -162,7 +165,7 @@ fn endless(facts: &SetFacts) -> Vec<Finding> {
         let more = if locks.len() > MOST_NAMES { ", ..." } else { "" };
         let seen = format!(
             "{} of locks without an expiry, which nobody can take: {}{more}",
-            super::node::counted(locks.len() as u64, "key"),
+            counted(locks.len() as u64, "key"),
             names.join(", ")
         );
         let advice = "`quorlock locks --leaked` shows them: find out whose they are, then delete them";

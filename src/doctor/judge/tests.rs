@@ -31,6 +31,8 @@ fn server() -> ServerFacts {
 fn set() -> SetFacts {
     let node = |number: u128| NodeFacts {
         name: format!("n{number}").into(),
+        is_group: false,
+        is_acknowledged: false,
         down: None,
         left_out: None,
         write: Ok(Duration::from_millis(2)),
@@ -263,6 +265,7 @@ fn nodes_are_judged_together() {
 #[test]
 fn every_code_is_documented() {
     let sources = [
+        include_str!("deployment.rs"),
         include_str!("node.rs"),
         include_str!("rights.rs"),
         include_str!("set.rs"),

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::ConnectError;
-use crate::node::{Fault, Node, NodeState, Nodes};
+use crate::node::{Fault, Node, NodeState, Nodes, Unfit};
 use crate::protocol::quorum::quorum;
 use crate::redis::{Participation, RedisNode, Settings};
 use crate::sys::runtime::Runtime;
@@ -72,10 +72,13 @@ pub(super) async fn wait_for_quorum(
         let end = grace_end.map_or(end, |grace_end| end.min(grace_end));
         let over = Instant::now() >= end;
         if all_answered || over {
-            if states
-                .iter()
-                .any(|state| matches!(state, NodeState::Down(Fault::Unfit(_))))
-            {
+            // A demoted master is unfit only for the moment, so the other nodes may go on without it.
+            let may_have_quorum = is_quorum(&|node| !is_permanently_down(&states[node]));
+            let is_fatal = |state: &NodeState| match state {
+                NodeState::Down(Fault::Unfit(unfit)) => *unfit != Unfit::Replica || !may_have_quorum,
+                _ => false,
+            };
+            if states.iter().any(is_fatal) {
                 return Err(ConnectError::Misconfigured(votes(nodes, &states)));
             }
             match conflict {
@@ -84,7 +87,7 @@ pub(super) async fn wait_for_quorum(
                 _ => {}
             }
             // Waiting does not correct a wrong password or certificate.
-            if over || !is_quorum(&|node| !is_permanently_down(&states[node])) {
+            if over || !may_have_quorum {
                 return Err(ConnectError::NoQuorum {
                     waited: started.elapsed(),
                     votes: votes(nodes, &states),

@@ -17,6 +17,8 @@ const CLOCK_TOLERANCE: i64 = 1_000_000;
 /// In a record: no former master, or not durable.
 const NONE: &str = "-";
 const DURABLE: &str = "+";
+/// In a record: stands between the run id and the epoch.
+const EPOCH: char = '/';
 
 /// The random id of an incarnation: 128 bits, 32 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -61,6 +63,8 @@ pub(crate) struct Process {
     /// `master_replid2` of `INFO`: the replication history of the data, if the process was a replica. `None` if it was not, or
     /// the server has forgotten.
     pub(crate) former_master: Option<Arc<str>>,
+    /// The `config-epoch` under which sentinels name it as their master (G3). `None` for a client that asks no sentinels.
+    pub(crate) epoch: Option<u64>,
 }
 
 /// Whether everything that a server has acknowledged is on its disk.
@@ -121,14 +125,19 @@ impl Record {
             // The restart must have kept everything acknowledged. A former master shows a promoted replica.
             true => self.durable && durability == Durability::Full && process.former_master.is_none(),
         };
-        if !stays {
+        // Under another epoch, another server may have been the master meanwhile (G3).
+        let epoch = process.epoch.or(self.process.epoch);
+        if !stays || epoch != self.process.epoch {
             return Continuity::New;
         }
         // A record can lose its durability, but not gain it. Only a new record shows that a server has become durable.
         let durable = self.durable && durability != Durability::Partial;
         let renamed = Record {
             durable,
-            process: process.clone(),
+            process: Process {
+                epoch,
+                ..process.clone()
+            },
             ..*self
         };
         match renamed == *self {
@@ -151,9 +160,14 @@ impl Record {
         let former = self.process.former_master.as_deref().unwrap_or(NONE);
         let durable = if self.durable { DURABLE } else { NONE };
         let (resumed, run_id) = (self.resumed, &self.process.run_id);
+        // As a part of the run id, so that version 0.2.0 can read the record.
+        let epoch = self
+            .process
+            .epoch
+            .map_or(String::new(), |epoch| format!("{EPOCH}{epoch}"));
         (
             format!("{} ", Record::stamp(self.id)),
-            format!(" {resumed:0TIME_DIGITS$} {durable} {run_id} {former}"),
+            format!(" {resumed:0TIME_DIGITS$} {durable} {run_id}{epoch} {former}"),
         )
     }
 
@@ -212,6 +226,10 @@ impl FromStr for Record {
         let [FORMAT, id, since, resumed, durable, run_id, former] = parts[..] else {
             return Err(());
         };
+        let (run_id, epoch) = match run_id.split_once(EPOCH) {
+            Some((run_id, epoch)) => (run_id, Some(epoch.parse().map_err(|_| ())?)),
+            None => (run_id, None),
+        };
         let record = Record {
             id: id.parse()?,
             since: since.parse().map_err(|_| ())?,
@@ -220,6 +238,7 @@ impl FromStr for Record {
             process: Process {
                 run_id: run_id.into(),
                 former_master: (former != NONE).then(|| former.into()),
+                epoch,
             },
         };
         (record.to_string() == text).then_some(record).ok_or(())
@@ -233,6 +252,7 @@ mod tests {
 
     fn process(run_id: &str, former: Option<&str>) -> Process {
         Process {
+            epoch: None,
             run_id: run_id.into(),
             former_master: former.map(Arc::from),
         }
@@ -353,5 +373,26 @@ mod tests {
         assert!(
             record.is_from_after(record.since - 2_000_000) && !record.is_from_after(record.since - 500_000)
         );
+    }
+
+    #[test]
+    fn another_epoch_is_another_incarnation_and_no_epoch_changes_nothing() {
+        let at = |epoch| Process {
+            epoch,
+            ..process("a", None)
+        };
+        let record = |epoch| Record::new(7.into(), 5, at(epoch), Durability::Full);
+        for (recorded, brought, found) in [
+            (Some(1), Some(1), Continuity::Same),
+            (Some(1), None, Continuity::Same),
+            (Some(1), Some(3), Continuity::New),
+            (Some(1), Some(0), Continuity::New),
+            (None, Some(0), Continuity::New),
+        ] {
+            assert_eq!(record(recorded).judge(&at(brought), Durability::Full), found);
+        }
+        let text = record(Some(12)).to_string();
+        assert!(text.ends_with(" + a/12 -"), "{text}");
+        assert_eq!(text.parse(), Ok(record(Some(12))));
     }
 }

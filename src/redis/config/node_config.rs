@@ -9,8 +9,14 @@ use fred::types::config::{Config, Server, ServerConfig};
 use super::credentials::CredentialsProvider;
 use crate::node::Fault;
 use crate::options::ConfigError;
+use crate::redis::wire::address::{HostAndPort, shown};
 use crate::redis::wire::fault;
-use crate::redis::wire::node_url::{self, NOT_ONE_MASTER};
+use crate::redis::wire::node_url::{self, Login, NO_CLUSTER, NodeUrl};
+#[cfg(feature = "tls")]
+use crate::redis::wire::{
+    blocking::on_a_thread,
+    tls::{TlsError, TlsOptions},
+};
 
 /// How to reach one node: its address and credentials.
 ///
@@ -21,19 +27,24 @@ use crate::redis::wire::node_url::{self, NOT_ONE_MASTER};
 /// | `redis://[::1]:6379` | IPv6 |
 /// | `rediss://host:6380` | TLS (feature `tls`); also `valkeys://` |
 /// | `redis+unix:///run/redis.sock?db=1&username=u&password=p` | also `unix://`, and `user` and `pass` |
+/// | `redis-sentinel://a:26379?sentinelServiceName=NAME&node=b:26379` | a [Sentinel group](crate::docs::deployments#a-sentinel-group); `rediss-sentinel://` for TLS |
 ///
-/// Anything else is refused: an unknown scheme or parameter, a cluster, a sentinel. `Debug` shows no credentials.
+/// Anything else is refused: an unknown scheme or parameter, or a cluster. `Debug` shows no credentials.
 #[derive(Clone)]
 pub struct NodeConfig {
     name: Arc<str>,
     config: Config,
     credentials: Option<CredentialsProvider>,
+    sentinel_login: Login,
     pub(crate) acknowledgement: Option<Acknowledgement>,
     #[cfg(feature = "tls")]
-    tls: Option<crate::redis::wire::tls::TlsOptions>,
+    tls: Option<TlsOptions>,
     /// Why the system's authorities could not be read. That is an error only if no others are given.
     #[cfg(feature = "tls")]
     untrusting: Option<Arc<str>>,
+    /// The name that certificates must show, in place of each host's.
+    #[cfg(feature = "tls")]
+    server_name: Option<String>,
 }
 
 /// How many replicas must have a vote before it counts.
@@ -50,15 +61,19 @@ impl NodeConfig {
     /// # Errors
     /// [`ConfigError::Url`] with the reason, and the URL without its credentials.
     pub fn from_url(text: &str) -> Result<Self, ConfigError> {
-        let node = NodeConfig::from_fred(node_url::read(text)?)?;
+        let NodeUrl {
+            config,
+            sentinel_login,
+        } = node_url::read(text)?;
+        let node = NodeConfig {
+            sentinel_login,
+            ..NodeConfig::from_fred(config)?
+        };
         #[cfg(feature = "tls")]
-        let node =
-            (node.clone().with_tls(&crate::redis::wire::tls::TlsOptions::new())).unwrap_or_else(|error| {
-                NodeConfig {
-                    untrusting: Some(error.to_string().into()),
-                    ..node
-                }
-            });
+        let node = (node.clone().with_tls(&TlsOptions::new())).unwrap_or_else(|error| NodeConfig {
+            untrusting: Some(error.to_string().into()),
+            ..node
+        });
         Ok(node)
     }
 
@@ -68,11 +83,11 @@ impl NodeConfig {
     /// for instance the version of the protocol. A connector of native-tls is refused when connecting.
     ///
     /// # Errors
-    /// [`ConfigError::Url`] if it does not name one single server.
+    /// [`ConfigError::Url`] if it names neither one server nor the sentinels of a group. Only a URL can have the sentinels' password.
     pub fn from_fred(config: Config) -> Result<Self, ConfigError> {
         let name = name_of(&config).ok_or_else(|| ConfigError::Url {
             shown: "fred configuration".into(),
-            reason: NOT_ONE_MASTER.into(),
+            reason: NO_CLUSTER.into(),
         })?;
         Ok(NodeConfig::new(name, config))
     }
@@ -82,15 +97,19 @@ impl NodeConfig {
             name,
             config,
             credentials: None,
+            sentinel_login: Login::default(),
             acknowledgement: None,
             #[cfg(feature = "tls")]
             tls: None,
             #[cfg(feature = "tls")]
             untrusting: None,
+            #[cfg(feature = "tls")]
+            server_name: None,
         }
     }
 
     /// Asks the provider for credentials for each connection. They replace those in the URL or the `fred` configuration.
+    /// Sentinels do not get them.
     pub fn with_credentials(mut self, provider: CredentialsProvider) -> Self {
         self.credentials = Some(provider);
         self
@@ -103,7 +122,7 @@ impl NodeConfig {
     /// budget, which limits the whole answer and reports only a timeout.
     ///
     /// This costs a connection, a second round trip to the master, and one to its replicas. The user needs the right `+wait`.
-    /// [The guarantees](crate::docs::guarantees#one-master-with-replicas) say what it buys.
+    /// [The manual](crate::docs::deployments#one-master-with-replicas) says what it buys.
     ///
     /// ```no_run
     /// # use {quorlock::{NodeConfig, Redlock}, std::time::Duration};
@@ -188,16 +207,14 @@ impl NodeConfig {
     /// Files are read now, which blocks, and again in the background for each connection.
     ///
     /// # Errors
-    /// [`TlsError`](crate::TlsError) if a certificate or key cannot be read.
+    /// [`TlsError`] if a certificate or key cannot be read.
     #[cfg(feature = "tls")]
-    pub fn with_tls(
-        mut self,
-        options: &crate::redis::wire::tls::TlsOptions,
-    ) -> Result<Self, crate::redis::wire::tls::TlsError> {
+    pub fn with_tls(mut self, options: &TlsOptions) -> Result<Self, TlsError> {
         if self.uses_tls() {
             self.config.tls = Some(options.connector()?.into());
             self.untrusting = None;
-            self.tls = Some(options.clone()).filter(crate::redis::wire::tls::TlsOptions::has_files);
+            self.server_name = options.checked_server_name()?;
+            self.tls = Some(options.clone()).filter(TlsOptions::has_files);
         }
         Ok(self)
     }
@@ -211,9 +228,12 @@ impl NodeConfig {
         let server = match address.starts_with('/') {
             true => ServerConfig::Unix { path: address.into() },
             false => {
-                let (host, port) = address.rsplit_once(':')?;
-                ServerConfig::Centralized {
-                    server: Server::new(host.trim_matches(['[', ']']), port.parse().ok()?),
+                let group = address.rsplit_once('@');
+                let (host, port) = group.map_or(address, |(_, sentinel)| sentinel).rsplit_once(':')?;
+                let (host, port) = (host.trim_matches(['[', ']']), port.parse().ok()?);
+                match group {
+                    Some((service, _)) => ServerConfig::new_sentinel(vec![(host, port)], service),
+                    None => ServerConfig::new_centralized(host, port),
                 }
             }
         };
@@ -234,18 +254,60 @@ impl NodeConfig {
         &self.config
     }
 
-    /// Returns the configuration with current credentials and certificates, and how long the credentials are valid.
-    pub(crate) async fn current(&self) -> Result<(Config, Option<Duration>), Fault> {
-        #[allow(unused_mut)]
+    /// Returns the service name and the listed sentinels. `None` if the node is no Sentinel group.
+    pub(crate) fn group(&self) -> Option<(&str, Vec<HostAndPort>)> {
+        let ServerConfig::Sentinel {
+            hosts, service_name, ..
+        } = &self.config.server
+        else {
+            return None;
+        };
+        Some((service_name, hosts.iter().map(host_and_port).collect()))
+    }
+
+    /// Returns the configuration with current credentials and certificates, and how long the credentials are valid. A group needs the
+    /// address of its `master`.
+    pub(crate) async fn current(
+        &self,
+        master: Option<&HostAndPort>,
+    ) -> Result<(Config, Option<Duration>), Fault> {
         let (mut config, valid_for) = self.with_current_credentials().await?;
-        #[cfg(feature = "tls")]
+        if let Some((host, port)) = master {
+            config.server = ServerConfig::new_centralized(&**host, *port);
+        }
+        Ok((self.with_current_tls(config).await?, valid_for))
+    }
+
+    /// Returns the configuration for one of the group's sentinels.
+    pub(crate) async fn for_sentinel(&self, (host, port): &HostAndPort) -> Result<Config, Fault> {
+        let Login { username, password } = self.sentinel_login.clone();
+        let config = Config {
+            server: ServerConfig::new_centralized(&**host, *port),
+            username,
+            password,
+            database: None,
+            ..self.config.clone()
+        };
+        self.with_current_tls(config).await
+    }
+
+    #[cfg(feature = "tls")]
+    async fn with_current_tls(&self, mut config: Config) -> Result<Config, Fault> {
         if let Some(options) = self.tls.clone() {
-            let read = crate::redis::wire::blocking::on_a_thread(move || options.connector()).await;
+            let read = on_a_thread(move || options.connector()).await;
             let connector = read.and_then(|read| read.map_err(|error| error.to_string()));
             let connector = connector.map_err(|reason| fault::disconnected(reason.into()))?;
             config.tls = Some(connector.into());
         }
-        Ok((config, valid_for))
+        if let (Some(name), ServerConfig::Centralized { server }) = (&self.server_name, &mut config.server) {
+            server.tls_server_name = Some(name.into());
+        }
+        Ok(config)
+    }
+
+    #[cfg(not(feature = "tls"))]
+    async fn with_current_tls(&self, config: Config) -> Result<Config, Fault> {
+        Ok(config)
     }
 
     /// As `current`, but does not reload the certificates.
@@ -299,12 +361,22 @@ impl AddressBook {
     }
 }
 
+fn host_and_port(server: &Server) -> HostAndPort {
+    ((*server.host).into(), server.port)
+}
+
 fn name_of(config: &Config) -> Option<Arc<str>> {
     let address = match &config.server {
-        ServerConfig::Centralized { server } if server.host.contains(':') => {
-            format!("[{}]:{}", server.host, server.port)
+        ServerConfig::Centralized { server } => shown(&host_and_port(server)),
+        // Many groups have the same service name, so a sentinel is a part of the name: the same one in any order.
+        ServerConfig::Sentinel {
+            hosts, service_name, ..
+        } => {
+            format!(
+                "{service_name}@{}",
+                shown(&hosts.iter().map(host_and_port).min()?)
+            )
         }
-        ServerConfig::Centralized { server } => format!("{}:{}", server.host, server.port),
         ServerConfig::Unix { path } => path.display().to_string(),
         _ => return None,
     };
@@ -395,11 +467,7 @@ mod tests {
             ("app:SECRET@a;redis://b;redis://c", "more than one URL"),
             ("redis://u:SECRET@a;redis://b", "separate URLs"),
             ("http://h:1", "unknown scheme \"http\""),
-            ("redis-cluster://h", "not a cluster or a sentinel"),
-            (
-                "redis-sentinel://h?sentinelServiceName=m",
-                "not a cluster or a sentinel",
-            ),
+            ("redis-cluster://h", "a cluster cannot be a node"),
             ("redis://", "no host"),
             ("redis:///3", "no host"),
             ("redis://h:99999", "invalid port number"),
@@ -467,7 +535,7 @@ mod tests {
             NodeConfig::from_fred(cluster)
                 .unwrap_err()
                 .to_string()
-                .contains("not a cluster")
+                .contains("a cluster cannot be a node")
         );
     }
 }

@@ -212,7 +212,7 @@ impl Heartbeat {
     ) -> Option<HeartbeatAnswer> {
         let node = &roster.nodes[number];
         let asked = async {
-            if was_stopped && !node.endpoint.addresses.still_leads_to(link.peer()).await {
+            if was_stopped && !link.addresses(&node.endpoint).still_leads_to(link.peer()).await {
                 return Err(Fault::Disconnected {
                     reason: "its name leads elsewhere".into(),
                 });
@@ -233,14 +233,20 @@ impl Heartbeat {
                 outcome => outcome,
             }
         };
+        let confirmed =
+            async { tokio::try_join!(link.confirm(&node.endpoint), asked).map(|((), answer)| answer) };
         let after = self.answer_timeout();
         let late = |_| Err(Fault::Timeout { after });
-        let registered = match timeout(after, asked).await.unwrap_or_else(late) {
+        let registered = match timeout(after, confirmed).await.unwrap_or_else(late) {
             Ok(registered) => registered,
             Err(fault) => {
                 tracing::debug!(node = &**node.address(), %fault, "list of nodes not registered");
                 node.pipeline.not_admitted(&fault);
                 link.reprobe_if_changed(Some(&fault));
+                // The master's votes have stopped counting (G2). Connecting again reports the node as down, with the reason.
+                if link.master().is_some() && node.pipeline.is_overdue() {
+                    link.reprobe();
+                }
                 return None;
             }
         };

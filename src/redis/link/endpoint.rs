@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::route::Route;
+use super::sentinels::Sentinels;
 use super::time::ServerTime;
+use crate::node::Fault;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
 use crate::redis::config::node_config::NodeConfig;
@@ -22,6 +25,8 @@ pub(crate) struct Endpoint {
     pub(crate) name: Arc<str>,
     pub(crate) node: NodeConfig,
     pub(crate) addresses: Addresses,
+    /// `None` if the node is no Sentinel group.
+    pub(crate) sentinels: Option<Sentinels>,
     pub(crate) run_ids: Arc<RunIds>,
     pub(crate) prefix: Arc<str>,
     pub(crate) timeout: Duration,
@@ -43,6 +48,11 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
+    /// Finds out where the node is now.
+    pub(crate) async fn route(&self) -> Result<Route, Fault> {
+        Route::find(&self.node, &self.addresses, self.sentinels.as_ref()).await
+    }
+
     /// Returns the heartbeat period (P).
     pub(crate) fn heartbeat_period(&self) -> Duration {
         self.rules.heartbeat_period(*self.window.borrow())

@@ -1,11 +1,13 @@
 //! Opens a connection for locks: a [`Link`]. It is used until it breaks; `master/reconnect.rs` opens the next one.
 //!
-//! `route.rs` chooses an address and dials it. `identify.rs` finds out whether the server still has its data. `endpoint.rs` is what
+//! `route.rs` chooses an address and dials it; for a group, `sentinels.rs` finds the master.
+//! `identify.rs` finds out whether the server still has its data. `endpoint.rs` is what
 //! the links to one node share, and `time.rs` the node's clock.
 
 pub(crate) mod endpoint;
 pub(crate) mod identify;
 pub(crate) mod route;
+pub(crate) mod sentinels;
 pub(crate) mod time;
 
 use std::net::SocketAddr;
@@ -22,13 +24,15 @@ use super::probe::info::Info;
 use super::probe::{self, settings};
 use super::scripts;
 use super::scripts::lock::{self, Target};
+use super::wire::address::Addresses;
 use super::wire::connect_timeout::too_late;
 use super::wire::fault;
 use super::wire::resp::{self, Value};
 use super::wire::socket::{Reader, Setup, Writer};
-use crate::node::{Fault, Reply};
+use crate::node::{Fault, Reply, Unfit};
 use crate::protocol::set::incarnation::{IncarnationId, Process, Record};
 use crate::protocol::set::restart_guard::Guard;
+use crate::protocol::set::sentinels::Master;
 use crate::sys::mutex::lock;
 use endpoint::Endpoint;
 use identify::Identity;
@@ -38,6 +42,8 @@ use time::ServerTime;
 pub(super) struct Link {
     /// The address that its server's name was resolved to. `None` if it has no name.
     peer: Option<SocketAddr>,
+    /// For a Sentinel group: the configuration that named this server, and the addresses of its host.
+    named: Option<Arc<(Master, Addresses)>>,
     /// The script's digest on this server; `None` if the server would not load it ahead.
     digest: Option<String>,
     time: Arc<ServerTime>,
@@ -67,9 +73,13 @@ impl Link {
     /// even where connections live for milliseconds.
     pub(super) async fn open(endpoint: &Endpoint, closed: Option<Arc<Link>>) -> Result<Opened, Fault> {
         let opening = async {
-            let route = Route::find(&endpoint.node, &endpoint.addresses).await?;
+            let route = endpoint.route().await?;
             let opened = Link::connect(endpoint, &route, closed.as_deref());
-            endpoint.patience.wait_for(opened).await
+            endpoint
+                .patience
+                .wait_for(opened)
+                .await
+                .map_err(|fault| of_master(&route, fault))
         };
         in_time(endpoint, opening).await
     }
@@ -77,20 +87,19 @@ impl Link {
     /// Connects to one of these addresses and probes.
     pub(super) async fn open_at(endpoint: &Endpoint, found: Vec<SocketAddr>) -> Result<Opened, Fault> {
         let opening = async {
-            let route = Route::to(&endpoint.node, endpoint.addresses.choose(found).await?).await?;
+            let route = Route::to(&endpoint.node, endpoint.addresses.choose(found).await?, None).await?;
             Link::connect(endpoint, &route, None).await
         };
         in_time(endpoint, opening).await
     }
 
     async fn connect(endpoint: &Endpoint, route: &Route, closed: Option<&Link>) -> Result<Opened, Fault> {
-        let (peer, valid_for) = (route.peer, route.valid_for);
         let mut setup = route.dial(&endpoint.client_name).await?;
         let info = setup.ask(resp::command(&["INFO"])).await?;
         let info = Info::read(info.as_str().unwrap_or_default());
-        let link = match closed.and_then(|closed| closed.again(peer, &info)) {
+        let link = match closed.and_then(|closed| closed.again(route, &info)) {
             Some(link) => link,
-            None => Link::probe(&mut setup, &info, peer, endpoint).await?,
+            None => Link::probe(&mut setup, &info, route, endpoint).await?,
         };
         tracing::debug!(node = &*endpoint.name, version = info.version(), "node connected");
         let (reader, writer) = setup.into_parts();
@@ -98,15 +107,16 @@ impl Link {
             link,
             reader,
             writer,
-            valid_for,
+            valid_for: route.valid_for,
         })
     }
 
     /// Copies this link for a new connection. `None` if the server may have changed. Each request checks the record (M1).
-    fn again(&self, peer: Option<SocketAddr>, info: &Info) -> Option<Link> {
+    fn again(&self, route: &Route, info: &Info) -> Option<Link> {
         let is_same = !self.changed.is_cancelled() && probe::is_still(info, &self.process);
-        is_same.then(|| Link {
-            peer,
+        (is_same && self.master() == route.master.as_ref()).then(|| Link {
+            peer: route.peer,
+            named: self.named.clone(),
             digest: self.digest.clone(),
             time: self.time.clone(),
             first_time: None,
@@ -123,10 +133,11 @@ impl Link {
     async fn probe(
         setup: &mut Setup,
         info: &Info,
-        peer: Option<SocketAddr>,
+        route: &Route,
         endpoint: &Endpoint,
     ) -> Result<Link, Fault> {
-        let process = probe::process(info).map_err(Fault::Unfit)?;
+        let process =
+            probe::process(info, route.master.as_ref().map(|master| master.epoch)).map_err(Fault::Unfit)?;
         if info.text("loading") == Some("1") {
             return Err(Fault::Loading);
         }
@@ -162,7 +173,11 @@ impl Link {
             _ => None,
         };
         let link = Link {
-            peer,
+            peer: route.peer,
+            named: route
+                .master
+                .clone()
+                .map(|master| Arc::new((master, Addresses::new(&route.config)))),
             digest,
             time: endpoint.time.clone(),
             first_time: Some(time),
@@ -210,6 +225,37 @@ impl Link {
 
     pub(super) fn peer(&self) -> Option<SocketAddr> {
         self.peer
+    }
+
+    /// Returns the configuration of a Sentinel group that named this server.
+    pub(super) fn master(&self) -> Option<&Master> {
+        self.named.as_deref().map(|(master, _)| master)
+    }
+
+    /// Returns the addresses of the name that led to this server.
+    pub(super) fn addresses<'a>(&'a self, endpoint: &'a Endpoint) -> &'a Addresses {
+        self.named
+            .as_deref()
+            .map_or(&endpoint.addresses, |(_, addresses)| addresses)
+    }
+
+    /// Fails unless a new poll confirms this server as its group's master (G2). Other nodes need no confirmation.
+    pub(super) async fn confirm(&self, endpoint: &Endpoint) -> Result<(), Fault> {
+        let Some(sentinels) = &endpoint.sentinels else {
+            return Ok(());
+        };
+        let master = sentinels.master().await?;
+        if self.master() == Some(&master) {
+            return Ok(());
+        }
+        tracing::info!(node = &*endpoint.name, %master, epoch = master.epoch, "fail-over: the sentinels name another master");
+        self.reprobe();
+        Err(may_have_changed())
+    }
+
+    /// Ends this link, so that the node is found and probed again.
+    pub(super) fn reprobe(&self) {
+        self.changed.cancel();
     }
 
     pub(super) fn warnings(&self) -> &[String] {
@@ -317,6 +363,19 @@ impl Link {
 
 fn may_have_changed() -> Fault {
     fault::disconnected("the server may have changed, so it is probed again".into())
+}
+
+/// Names the master in a group's fault, because the node's name is a sentinel's. A fail-over mends both of these faults.
+fn of_master(route: &Route, fault: Fault) -> Fault {
+    match (&route.master, &fault) {
+        (Some(master), Fault::Disconnected { reason }) => {
+            fault::disconnected(format!("its master {master}: {reason}").into())
+        }
+        (Some(master), Fault::Unfit(Unfit::Replica)) => {
+            fault::disconnected(format!("its sentinels still name {master}, which is a replica").into())
+        }
+        _ => fault,
+    }
 }
 
 /// Limits the whole opening, because name servers and credentials providers may be slow, too.

@@ -5,33 +5,64 @@ use std::time::Duration;
 
 use fred::types::config::Config;
 
+use super::sentinels::Sentinels;
 use crate::node::Fault;
+use crate::protocol::set::sentinels::Master;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{Addresses, pinned};
 use crate::redis::wire::socket::Setup;
 
 /// One address of a node, with the credentials and certificates of this moment.
 pub(crate) struct Route {
-    /// The address that the node's name was resolved to. `None` if it has no name.
+    /// The address that the node's name was resolved to. `None` if it has no name, and is no group.
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) config: Config,
     /// How long the credentials are valid. `None` if they do not expire.
     pub(crate) valid_for: Option<Duration>,
+    /// The configuration of a Sentinel group that leads here.
+    pub(crate) master: Option<Master>,
 }
 
 impl Route {
-    /// Resolves the node's name, and chooses one of its addresses.
-    pub(crate) async fn find(node: &NodeConfig, addresses: &Addresses) -> Result<Route, Fault> {
-        Route::to(node, addresses.choose(addresses.find().await?).await?).await
+    /// Resolves the node's name, and chooses one of its addresses. For a group, polls its sentinels first (G2).
+    pub(crate) async fn find(
+        node: &NodeConfig,
+        addresses: &Addresses,
+        sentinels: Option<&Sentinels>,
+    ) -> Result<Route, Fault> {
+        match sentinels {
+            Some(sentinels) => Route::to_master(node, sentinels.master().await?).await,
+            None => Route::to(node, addresses.resolve().await?, None).await,
+        }
+    }
+
+    /// Returns the route to the master that a poll has confirmed.
+    pub(crate) async fn to_master(node: &NodeConfig, master: Master) -> Result<Route, Fault> {
+        let literal = master
+            .host
+            .parse()
+            .ok()
+            .map(|ip| SocketAddr::new(ip, master.port));
+        let mut route = Route::to(node, literal, Some(master)).await?;
+        if route.peer.is_none() {
+            route.peer = Addresses::new(&route.config).resolve().await?;
+        }
+        Ok(route)
     }
 
     /// Returns the route to an address that is chosen already.
-    pub(crate) async fn to(node: &NodeConfig, peer: Option<SocketAddr>) -> Result<Route, Fault> {
-        let (config, valid_for) = node.current().await?;
+    pub(crate) async fn to(
+        node: &NodeConfig,
+        peer: Option<SocketAddr>,
+        master: Option<Master>,
+    ) -> Result<Route, Fault> {
+        let address = master.as_ref().map(|master| (master.host.clone(), master.port));
+        let (config, valid_for) = node.current(address.as_ref()).await?;
         Ok(Route {
             peer,
             config,
             valid_for,
+            master,
         })
     }
 

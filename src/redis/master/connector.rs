@@ -15,6 +15,7 @@ use crate::redis::config::node_config::{AddressBook, NodeConfig};
 use crate::redis::config::settings::Settings;
 use crate::redis::heartbeat::{Heartbeat, Roster};
 use crate::redis::link::endpoint::Endpoint;
+use crate::redis::link::sentinels::Sentinels;
 use crate::redis::link::time::ServerTime;
 use crate::redis::probe::RunIds;
 use crate::redis::scripts::client_info;
@@ -73,11 +74,13 @@ impl RedisConnector {
 
     fn endpoint(&self, config: NodeConfig) -> Endpoint {
         let (settings, name) = (&self.settings, config.name().clone());
+        let client_name: Arc<str> = client_info::connection_name(&settings.client).into();
         Endpoint {
             number: self.made.fetch_add(1, Relaxed),
             time: Arc::new(ServerTime::new(name.clone(), self.clock.clone())),
             name,
             addresses: Addresses::new(config.config()),
+            sentinels: Sentinels::of(&config, &client_name),
             node: config,
             run_ids: self.run_ids.clone(),
             prefix: settings.prefix.clone(),
@@ -88,7 +91,7 @@ impl RedisConnector {
             window: self.heartbeat.window.subscribe(),
             rejected_incarnation: Arc::default(),
             last_used: Default::default(),
-            client_name: client_info::connection_name(&settings.client).into(),
+            client_name,
             warned: Mutex::default(),
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::node::Fault;
+use crate::node::{Fault, Unfit};
 use crate::protocol::backoff::Backoff;
 use crate::redis::config::credentials::{SHORTEST_PERIOD, renewed_after};
 use crate::redis::heartbeat::Heartbeat;
@@ -64,6 +64,9 @@ pub(crate) async fn keep_connected(
         // Report the loss only once: each report starts a heartbeat on all nodes.
         if !is_returning && !std::mem::replace(&mut is_reported, true) {
             heartbeat.changed();
+        }
+        if fault == Fault::Unfit(Unfit::Replica) {
+            endpoint.warn_once(fault.to_string(), &fault);
         }
         if !std::mem::replace(&mut is_out_of_reach, true) {
             tracing::info!(node = &*endpoint.name, %fault, "node out of reach");
@@ -203,10 +206,13 @@ async fn follow(endpoint: &Endpoint, link: &Link) -> Opened {
     loop {
         let found = tokio::select! {
             // Half a period, so that a new server is also connected to and probed within the period.
-            found = endpoint.addresses.moved(link.peer(), endpoint.heartbeat_period() / 2) => found,
+            found = link.addresses(endpoint).moved(link.peer(), endpoint.heartbeat_period() / 2) => found,
             Ok(()) = window.changed() => continue,
         };
-        let opened = Link::open_at(endpoint, found).await;
+        let opened = match endpoint.sentinels {
+            Some(_) => Link::open(endpoint, None).await,
+            None => Link::open_at(endpoint, found).await,
+        };
         let fault = match opened.and_then(|opened| adopt(endpoint, opened, Some(link))) {
             Ok(opened) => return opened,
             Err(fault) => fault,

@@ -157,7 +157,7 @@ impl Worker {
 
 /// Opens another connection to the server process of `link`.
 async fn open(endpoint: &Endpoint, link: &Link) -> Result<Setup, Fault> {
-    let route = Route::to(&endpoint.node, link.peer()).await?;
+    let route = Route::to(&endpoint.node, link.peer(), link.master().cloned()).await?;
     let mut connection = route.dial(&endpoint.client_name).await?;
     let info = connection.ask(resp::command(&["INFO", "server"])).await?;
     match Info::read(info.as_str().unwrap_or_default()).text("run_id") == Some(link.run_id()) {

@@ -85,3 +85,11 @@ impl fmt::Display for Finding {
         write!(f, "{}; {}", self.seen, self.advice)
     }
 }
+
+/// Returns "1 thing" or "2 things".
+pub(crate) fn counted(count: u64, thing: &str) -> String {
+    match count {
+        1 => format!("1 {thing}"),
+        count => format!("{count} {thing}s"),
+    }
+}

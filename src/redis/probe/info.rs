@@ -30,4 +30,9 @@ impl Info {
     pub(crate) fn version(&self) -> Option<&str> {
         self.text("valkey_version").or_else(|| self.text("redis_version"))
     }
+
+    /// Returns "standalone", "cluster" or "sentinel". Valkey 8 and later have another name for the field.
+    pub(crate) fn mode(&self) -> Option<&str> {
+        self.text("redis_mode").or_else(|| self.text("server_mode"))
+    }
 }

@@ -18,7 +18,7 @@ use info::Info;
 const OLDEST_VERSION: (u32, u32) = (6, 2);
 
 /// Reads which process the server is. Fails if it is of a kind that may not vote.
-pub(super) fn process(info: &Info) -> Result<Process, Unfit> {
+pub(super) fn process(info: &Info, epoch: Option<u64>) -> Result<Process, Unfit> {
     let field = |name: &str| info.text(name);
     let need = |name: &str| {
         field(name).ok_or_else(|| Unfit::Unreadable {
@@ -26,10 +26,10 @@ pub(super) fn process(info: &Info) -> Result<Process, Unfit> {
         })
     };
 
-    if field("redis_mode") == Some("sentinel") {
+    if info.mode() == Some("sentinel") {
         return Err(Unfit::Sentinel);
     }
-    if field("redis_mode") == Some("cluster") || field("cluster_enabled") == Some("1") {
+    if info.mode() == Some("cluster") || field("cluster_enabled") == Some("1") {
         return Err(Unfit::ClusterMember);
     }
     if need("role")? != "master" {
@@ -52,6 +52,7 @@ pub(super) fn process(info: &Info) -> Result<Process, Unfit> {
     Ok(Process {
         run_id: run_id.into(),
         former_master,
+        epoch,
     })
 }
 
@@ -171,7 +172,7 @@ mod tests {
 
     #[test]
     fn a_plain_master_may_vote() {
-        let found = process(&info(&[])).unwrap();
+        let found = process(&info(&[]), None).unwrap();
         assert_eq!(&*found.run_id, "abc");
         assert_eq!(found.former_master, None);
     }
@@ -221,10 +222,10 @@ mod tests {
             ),
         ];
         for (change, unfit) in cases {
-            assert_eq!(process(&info(&[change])).unwrap_err(), unfit);
+            assert_eq!(process(&info(&[change]), None).unwrap_err(), unfit);
         }
         assert!(matches!(
-            process(&Info::default()).unwrap_err(),
+            process(&Info::default(), None).unwrap_err(),
             Unfit::Unreadable { .. }
         ));
     }
@@ -232,16 +233,19 @@ mod tests {
     #[test]
     fn versions_are_compared_as_numbers_and_valkey_by_its_own() {
         for version in ["6.2.0", "6.10.1", "7.0.15", "10.0.0", "255.255.255"] {
-            assert!(process(&info(&[("redis_version", version)])).is_ok(), "{version}");
+            assert!(
+                process(&info(&[("redis_version", version)]), None).is_ok(),
+                "{version}"
+            );
         }
         let valkey = info(&[("redis_version", "7.2.4"), ("valkey_version", "6.1.2")]);
         let version = "6.1.2".into();
-        assert_eq!(process(&valkey), Err(Unfit::TooOld { version }));
+        assert_eq!(process(&valkey, None), Err(Unfit::TooOld { version }));
     }
 
     #[test]
     fn a_master_whose_data_came_from_another_server_is_told() {
-        let facts = |former| process(&info(&[("master_replid2", former)])).unwrap();
+        let facts = |former| process(&info(&[("master_replid2", former)]), None).unwrap();
         let replication = |role: &str, former: &str| info(&[("role", role), ("master_replid2", former)]);
         let (never, once) = (facts("000"), facts("0ab0"));
         assert_eq!(once.former_master.as_deref(), Some("0ab0"));

@@ -25,6 +25,7 @@ use crate::protocol::backoff::Backoff;
 use crate::redis::config::credentials::renewed_after;
 use crate::redis::link::endpoint::Endpoint;
 use crate::redis::link::route::Route;
+use crate::redis::link::sentinels::Sentinels;
 use crate::redis::pipeline::Pipeline;
 use crate::redis::scripts::lock;
 use crate::redis::wire::address::Addresses;
@@ -316,8 +317,11 @@ impl Connection {
 
     async fn open_without_limit(endpoint: &Endpoint) -> Result<Connection, Fault> {
         let route = match endpoint.addresses.current() {
-            None => Route::find(&endpoint.node, &endpoint.addresses).await?,
-            current => Route::to(&endpoint.node, current).await?,
+            None => endpoint.route().await?,
+            current => {
+                let master = endpoint.sentinels.as_ref().and_then(Sentinels::last_master);
+                Route::to(&endpoint.node, current, master).await?
+            }
         };
         let (config, peer, valid_for) = (route.for_fred(), route.peer, route.valid_for);
         let config = Config {

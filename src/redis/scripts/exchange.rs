@@ -49,6 +49,7 @@ impl Incarnation {
 /// Returns the record of an incarnation that begins at `since`, in microseconds of the node's clock.
 pub fn record(id: u128, since: i64) -> String {
     let process = Process {
+        epoch: None,
         run_id: "simulated".into(),
         former_master: None,
     };

@@ -26,9 +26,20 @@ type Resolver = dyn Fn(Arc<str>, u16) -> BoxFuture<'static, Found> + Send + Sync
 /// At least one address, or why there is none.
 type Found = Result<Vec<SocketAddr>, Arc<str>>;
 
+/// A host's name or IP address, without brackets, and a port.
+pub(crate) type HostAndPort = (Arc<str>, u16);
+
+/// Returns an address as URLs and messages have it.
+pub(crate) fn shown((host, port): &HostAndPort) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}
+
 pub(crate) struct Addresses {
     /// Host and port. `None` for an IP address or a Unix socket, which cannot move.
-    name: Option<(Arc<str>, u16)>,
+    name: Option<HostAndPort>,
     resolver: Box<Resolver>,
     /// The latest look-up. While it is in flight, no other one begins: callers share it.
     look_up: Mutex<Option<Shared<BoxFuture<'static, Found>>>>,
@@ -94,6 +105,11 @@ impl Addresses {
         })?;
         *lock(&self.unproven) = Some(chosen);
         Ok(Some(chosen))
+    }
+
+    /// Resolves the name, and chooses one of its addresses. `None` if there is no name.
+    pub(crate) async fn resolve(&self) -> Result<Option<SocketAddr>, Fault> {
+        self.choose(self.find().await?).await
     }
 
     /// Resolves the name. Returns whether it still leads to `peer`: `true` also without a name, or if it cannot be resolved.

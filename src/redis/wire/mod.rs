@@ -1,13 +1,16 @@
 //! From a node's URL to bytes on a socket. Nothing here knows of locks.
 //!
 //! `node_url.rs` parses the URL, and `address.rs` resolves its name. `socket.rs` connects, using `tls.rs` and `resp.rs`.
-//! `connect_timeout.rs` limits the wait. `fault.rs` names the errors. `blocking.rs` runs name look-ups and file reads.
+//! `pinning.rs` trusts single certificates. `connect_timeout.rs` limits the wait. `fault.rs` names the errors.
+//! `blocking.rs` runs name look-ups and file reads.
 
 pub(crate) mod address;
 pub(crate) mod blocking;
 pub(crate) mod connect_timeout;
 pub(crate) mod fault;
 pub(crate) mod node_url;
+#[cfg(feature = "tls")]
+mod pinning;
 pub(crate) mod resp;
 pub(crate) mod socket;
 #[cfg(feature = "tls")]

@@ -13,11 +13,27 @@ const ENCODED: &str = "write %2F for a '/' in a password";
 const DEFAULT_PORT: u16 = 6379;
 #[cfg(not(feature = "tls"))]
 pub(crate) const NEEDS_TLS: &str = "TLS needs quorlock's feature \"tls\", which this build does not have";
-pub(crate) const NOT_ONE_MASTER: &str =
-    "each node must be one independent master, not a cluster or a sentinel";
+pub(crate) const NO_CLUSTER: &str =
+    "a cluster cannot be a node: name independent masters, or a Sentinel group";
+const SENTINEL_PORT: u16 = 26379;
+const GROUP_URL: &str = "redis-sentinel://HOST:PORT?sentinelServiceName=NAME";
+const GROUP_PARAMETERS: &str = "sentinelServiceName, node, sentinelUsername, sentinelPassword and db";
+
+/// What a URL says.
+pub(crate) struct NodeUrl {
+    pub(crate) config: Config,
+    pub(crate) sentinel_login: Login,
+}
+
+/// The user and the password for a group's sentinels.
+#[derive(Clone, Default)]
+pub(crate) struct Login {
+    pub(crate) username: Option<String>,
+    pub(crate) password: Option<String>,
+}
 
 /// Reads a URL into a configuration of the client library. The error shows the URL without its credentials.
-pub(crate) fn read(text: &str) -> Result<Config, ConfigError> {
+pub(crate) fn read(text: &str) -> Result<NodeUrl, ConfigError> {
     let wrong = |reason: String| ConfigError::Url {
         shown: redacted(text),
         reason: reason.into(),
@@ -55,25 +71,98 @@ pub(crate) fn read(text: &str) -> Result<Config, ConfigError> {
     parse(text, &url).map_err(wrong)
 }
 
-fn parse(text: &str, url: &Url) -> Result<Config, String> {
-    match url.scheme() {
+fn parse(text: &str, url: &Url) -> Result<NodeUrl, String> {
+    let config = match url.scheme() {
         "redis" | "valkey" => over_tcp(text, url, false),
         "rediss" | "valkeys" => over_tcp(text, url, true),
         "redis+unix" | "valkey+unix" | "unix" => over_unix(url),
-        scheme if scheme.contains("cluster") || scheme.contains("sentinel") => Err(NOT_ONE_MASTER.into()),
+        "redis-sentinel" | "valkey-sentinel" => return of_group(text, url, false),
+        "rediss-sentinel" | "valkeys-sentinel" => return of_group(text, url, true),
+        scheme if scheme.contains("sentinel") => Err(format!("unknown scheme {scheme:?}; write {GROUP_URL}")),
+        scheme if scheme.contains("cluster") => Err(NO_CLUSTER.into()),
         scheme => Err(format!(
-            "unknown scheme {scheme:?}; known are redis, rediss, valkey, valkeys and redis+unix"
+            "unknown scheme {scheme:?}; known are redis, rediss, valkey, valkeys, redis+unix and redis-sentinel"
         )),
+    };
+    Ok(NodeUrl {
+        config: config?,
+        sentinel_login: Login::default(),
+    })
+}
+
+/// Reads a Sentinel group's URL. Without the group's parameters, it is a master's URL with a sentinel's address.
+fn of_group(text: &str, url: &Url, tls: bool) -> Result<NodeUrl, String> {
+    let mut hosts = vec![(host(url)?, url.port().unwrap_or(SENTINEL_PORT))];
+    let (mut service, mut login, mut rest) = (None, Login::default(), url.clone());
+    rest.set_query(None);
+    for (name, value) in url.query_pairs() {
+        let once = match &*name {
+            "sentinelServiceName" => &mut service,
+            "sentinelUsername" => &mut login.username,
+            "sentinelPassword" => &mut login.password,
+            "node" => {
+                hosts.push(further_sentinel(&value)?);
+                continue;
+            }
+            "db" => {
+                rest.query_pairs_mut().append_pair(&name, &value);
+                continue;
+            }
+            _ => {
+                return Err(format!(
+                    "{}; a group's are {GROUP_PARAMETERS}",
+                    unknown_parameter(&name)
+                ));
+            }
+        };
+        if value.is_empty() || once.replace(value.into_owned()).is_some() {
+            return Err(format!("the parameter {name:?} is empty, or is given twice"));
+        }
+    }
+    let service = service.ok_or(format!(
+        "it does not say which master of the sentinels is meant; write {GROUP_URL}"
+    ))?;
+    // The name becomes a part of the node's address, where a '/' would begin the database.
+    if !service
+        .chars()
+        .all(|c| c.is_ascii_graphic() && !"/,?=".contains(c))
+    {
+        return Err(
+            "sentinelServiceName is no name of a master; write '&' in front of each further parameter".into(),
+        );
+    }
+    if login.username.is_some() && login.password.is_none() {
+        return Err("sentinelUsername needs sentinelPassword".into());
+    }
+    let mut config = over_tcp(text, &rest, tls)?;
+    config.server = ServerConfig::new_sentinel(hosts, service);
+    Ok(NodeUrl {
+        config,
+        sentinel_login: login,
+    })
+}
+
+/// Reads the value of a parameter `node`.
+fn further_sentinel(text: &str) -> Result<(String, u16), String> {
+    let url = Url::parse(&format!("redis://{text}")).ok();
+    let url = url.filter(|_| !text.contains(['@', '/', '?', '#', ',']));
+    let address = url.and_then(|url| Some((host(&url).ok()?, url.port().unwrap_or(SENTINEL_PORT))));
+    address.ok_or_else(|| {
+        "a parameter \"node\" is not one sentinel's address; write &node=HOST:PORT for each".into()
+    })
+}
+
+fn host(url: &Url) -> Result<String, String> {
+    match url.host() {
+        Some(Host::Domain(name)) if !name.is_empty() => decoded(name),
+        Some(Host::Ipv4(ip)) => Ok(ip.to_string()),
+        Some(Host::Ipv6(ip)) => Ok(ip.to_string()),
+        _ => Err("it has no host".into()),
     }
 }
 
 fn over_tcp(text: &str, url: &Url, tls: bool) -> Result<Config, String> {
-    let host = match url.host() {
-        Some(Host::Domain(name)) if !name.is_empty() => decoded(name)?,
-        Some(Host::Ipv4(ip)) => ip.to_string(),
-        Some(Host::Ipv6(ip)) => ip.to_string(),
-        _ => return Err("it has no host".into()),
-    };
+    let host = host(url)?;
     if let Some((name, _)) = url.query_pairs().find(|(name, _)| name != "db") {
         return Err(unknown_parameter(&name));
     }
@@ -116,7 +205,7 @@ fn over_tcp(text: &str, url: &Url, tls: bool) -> Result<Config, String> {
 #[cfg(feature = "tls")]
 fn encrypted(config: Config) -> Result<Config, String> {
     let connector = super::tls::TlsOptions::default()
-        .trusting(rustls::RootCertStore::empty())
+        .trusting(rustls::RootCertStore::empty(), Vec::new())
         .map_err(|error| error.to_string())?;
     Ok(Config {
         tls: Some(connector.into()),
@@ -185,7 +274,7 @@ fn database(text: &str, place: &str) -> Result<u8, String> {
 
 /// Shows only well-known names: another name may be part of a password with a '?' or '&' that is not encoded.
 fn unknown_parameter(name: &str) -> String {
-    const KNOWN_ELSEWHERE: [&str; 13] = [
+    const KNOWN_ELSEWHERE: [&str; 12] = [
         "database",
         "decode_responses",
         "dial_timeout",
@@ -198,12 +287,12 @@ fn unknown_parameter(name: &str) -> String {
         "client_name",
         "timeout",
         "ssl_cert_reqs",
-        "sentinelServiceName",
     ];
     match name {
         "user" | "username" | "pass" | "password" => {
             format!("the parameter {name:?} is for sockets; write redis://user:password@host")
         }
+        "sentinelServiceName" => format!("the parameter {name:?} is for sentinels; write {GROUP_URL}"),
         "ssl" | "tls" => format!("unknown parameter {name:?}; write rediss:// for TLS"),
         _ if KNOWN_ELSEWHERE.contains(&name) => format!("unknown parameter {name:?}"),
         _ => "unknown parameter; write %3F for a '?' and %26 for a '&' in a password".into(),

@@ -51,6 +51,15 @@ impl Value {
         }
     }
 
+    /// Returns the text behind `name` in a list of names and values.
+    pub(crate) fn field(&self, name: &str) -> Option<&str> {
+        let Value::List(fields) = self else { return None };
+        fields
+            .chunks_exact(2)
+            .find(|pair| pair[0].as_str() == Some(name))?[1]
+            .as_str()
+    }
+
     /// Returns the number. `None` for anything else.
     pub(crate) fn as_i64(&self) -> Option<i64> {
         match self {

@@ -128,24 +128,29 @@ impl Setup {
         peer: Option<SocketAddr>,
         client_name: &str,
     ) -> Result<Setup, Fault> {
+        let mut setup = Setup::connect(config, peer).await?;
+        let is_tcp = matches!(config.server, ServerConfig::Centralized { .. });
+        match setup.introduce(config, client_name).await {
+            // A port for TLS closes the connection, but so does a proxy without a server. So this is only a hint.
+            Err(Fault::Disconnected { reason }) if !config.uses_tls() && is_tcp => Err(fault::disconnected(
+                format!("{reason} during the first commands; if the port is for TLS, write rediss://; if it is a proxy's, ask quorlock doctor").into(),
+            )),
+            introduced => introduced.map(|()| setup),
+        }
+    }
+
+    /// Connects, and sends nothing.
+    pub(crate) async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<Setup, Fault> {
         let socket = connect(config, peer).await.map_err(fault::as_disconnected)?;
         let (read, write) = tokio::io::split(socket);
-        let mut setup = Setup {
+        Ok(Setup {
             reader: Reader(FramedRead::new(read, Replies)),
             writer: Writer {
                 half: write,
                 unsent: BytesMut::new(),
                 is_flushed: true,
             },
-        };
-        let is_tcp = matches!(config.server, ServerConfig::Centralized { .. });
-        match setup.introduce(config, client_name).await {
-            // A port for TLS closes the connection, but so does a proxy without a server. So this is only a hint.
-            Err(Fault::Disconnected { reason }) if !config.uses_tls() && is_tcp => Err(fault::disconnected(
-                format!("{reason} during the first commands; if the port is for TLS, write rediss://").into(),
-            )),
-            introduced => introduced.map(|()| setup),
-        }
+        })
     }
 
     async fn introduce(&mut self, config: &Config, client_name: &str) -> Result<(), Fault> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use fred::types::config::TlsConnector;
+use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -18,6 +19,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::blocking::read_file;
 use super::fault;
+use super::pinning::Pinning;
 use crate::node::Fault;
 
 /// In megabytes. A bundle of all public authorities has less than one.
@@ -30,6 +32,7 @@ const LONGEST_FILE: u64 = 16;
 pub struct TlsOptions {
     authorities: Option<Pem>,
     identity: Option<(Pem, Pem)>,
+    server_name: Option<String>,
 }
 
 #[derive(Clone)]
@@ -58,13 +61,14 @@ impl TlsOptions {
         TlsOptions::default()
     }
 
-    /// Trusts the certificates in `pem`, *instead of* the system's.
+    /// Trusts the certificates in `pem`, *instead of* the system's. A server's own certificate among them is *pinned*: the server is
+    /// trusted whatever its name and its issuer, until the certificate expires.
     pub fn ca_pem(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.authorities = Some(Pem::Text(pem.into()));
         self
     }
 
-    /// Trusts the certificates in this PEM file, *instead of* the system's. The file is read again for each connection, so it may
+    /// As [`ca_pem`](Self::ca_pem), from a file. The file is read again for each connection, so it may
     /// be replaced at any time. If it cannot be read, the node is out of reach.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.authorities = Some(Pem::File(path.into()));
@@ -83,6 +87,21 @@ impl TlsOptions {
         self
     }
 
+    /// Expects this name in the servers' certificates, in place of each host's name or address. It is also sent as SNI.
+    pub fn server_name(mut self, name: impl Into<String>) -> Self {
+        self.server_name = Some(name.into());
+        self
+    }
+
+    pub(crate) fn checked_server_name(&self) -> Result<Option<String>, TlsError> {
+        match &self.server_name {
+            Some(name) if ServerName::try_from(&**name).is_err() => {
+                Err(TlsError::ServerName { name: name.clone() })
+            }
+            name => Ok(name.clone()),
+        }
+    }
+
     /// Returns whether a certificate or key comes from a file.
     pub(crate) fn has_files(&self) -> bool {
         let identity = self
@@ -94,15 +113,37 @@ impl TlsOptions {
     }
 
     pub(crate) fn connector(&self) -> Result<TlsConnector, TlsError> {
-        self.trusting(self.roots()?)
+        let Some(pem) = &self.authorities else {
+            return self.trusting(system_roots()?, Vec::new());
+        };
+        let (mut roots, own) = (
+            RootCertStore::empty(),
+            certificates(&pem.read()?, "certificate authority")?,
+        );
+        own.iter()
+            .try_for_each(|certificate| roots.add(certificate.clone()))?;
+        self.trusting(roots, own)
     }
 
-    pub(crate) fn trusting(&self, roots: RootCertStore) -> Result<TlsConnector, TlsError> {
+    pub(crate) fn trusting(
+        &self,
+        roots: RootCertStore,
+        pinned: Vec<CertificateDer<'static>>,
+    ) -> Result<TlsConnector, TlsError> {
         // Name the provider: rustls has no default once another crate enables a second one.
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots);
+        let config =
+            ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
+        let config = match pinned.is_empty() {
+            true => config.with_root_certificates(roots),
+            false => {
+                let usual = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build();
+                let usual = usual.map_err(|error| TlsError::Rustls(error.to_string()))?;
+                config
+                    .dangerous()
+                    .with_custom_certificate_verifier(Arc::new(Pinning { usual, pinned }))
+            }
+        };
         let config = match &self.identity {
             Some((certificate, key)) => {
                 let chain = certificates(&certificate.read()?, "client certificate")?;
@@ -116,27 +157,17 @@ impl TlsOptions {
         };
         Ok(config.into())
     }
+}
 
-    fn roots(&self) -> Result<RootCertStore, TlsError> {
-        let mut store = RootCertStore::empty();
-        match &self.authorities {
-            Some(pem) => {
-                for certificate in certificates(&pem.read()?, "certificate authority")? {
-                    store.add(certificate)?;
-                }
-            }
-            None => {
-                let native = rustls_native_certs::load_native_certs();
-                // Single broken files in a system's store are common. The other certificates are still trusted.
-                store.add_parsable_certificates(native.certs);
-                if let (true, Some(error)) = (store.is_empty(), native.errors.first()) {
-                    return Err(TlsError::System {
-                        reason: error.to_string(),
-                    });
-                }
-            }
-        }
-        Ok(store)
+fn system_roots() -> Result<RootCertStore, TlsError> {
+    let (mut store, native) = (RootCertStore::empty(), rustls_native_certs::load_native_certs());
+    // Single broken files in a system's store are common. The other certificates are still trusted.
+    store.add_parsable_certificates(native.certs);
+    match (store.is_empty(), native.errors.first()) {
+        (true, Some(error)) => Err(TlsError::System {
+            reason: error.to_string(),
+        }),
+        _ => Ok(store),
     }
 }
 
@@ -145,6 +176,7 @@ impl fmt::Debug for TlsOptions {
         f.debug_struct("TlsOptions")
             .field("own_authorities", &self.authorities.is_some())
             .field("client_certificate", &self.identity.is_some())
+            .field("server_name", &self.server_name)
             .finish()
     }
 }
@@ -241,6 +273,12 @@ pub enum TlsError {
     System {
         /// The cause.
         reason: String,
+    },
+    /// [`TlsOptions::server_name`] is neither a host name nor an IP address.
+    #[error("{name:?} is not a valid server name: give a host name or an IP address, without a port")]
+    ServerName {
+        /// As given.
+        name: String,
     },
     /// Certificate and key do not go together, or are of a kind that is not supported.
     #[error("TLS: {0}")]

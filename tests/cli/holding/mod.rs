@@ -5,5 +5,6 @@ pub(crate) mod first_lock;
 pub(crate) mod leading;
 pub(crate) mod occurrences;
 pub(crate) mod periods;
+mod replicas;
 pub(crate) mod running;
 pub(crate) mod silent;

@@ -129,6 +129,7 @@ impl Library<'_> {
         }
         let mut data = self.data(number).clone();
         let process = Process {
+            epoch: None,
             run_id: data.process.to_string().into(),
             former_master: None,
         };

@@ -71,13 +71,17 @@ async fn the_same_server_under_two_names_is_refused() {
 }
 
 #[tokio::test]
-async fn a_replica_is_refused() {
+async fn a_replica_is_down_and_refused_only_if_a_quorum_needs_it() {
     let testbed = Testbed::start(3).await.unwrap();
     let master = testbed.nodes()[0].addr();
     let replica = &testbed.nodes()[2];
     let (host, port) = (master.ip().to_string(), master.port().to_string());
     replica.command(&["REPLICAOF", &host, &port]).await.unwrap();
-    let error = Redlock::connect(testbed.urls()).await.unwrap_err();
+    let redlock = common::connect(&testbed).await;
+    let down = quorlock::node::NodeState::Down(Fault::Unfit(Unfit::Replica));
+    common::eventually("the replica is down", async || redlock.nodes()[2].state == down).await;
+    assert_eq!(redlock.lock("job").acquire().await.unwrap().votes().yes(), 2);
+    let error = Redlock::connect([replica.url()]).await.unwrap_err();
     assert_eq!(
         unfit(misconfigured(&error)),
         [(replica.addr().to_string(), Unfit::Replica)]

@@ -18,6 +18,8 @@ use common::{PATIENCE, ask, eventually, unique};
 #[derive(Clone, Copy)]
 struct Spec {
     nodes: usize,
+    /// If there are any, the node is a Sentinel group.
+    sentinels: usize,
     missing: usize,
     /// Missing nodes accept connections and stay silent.
     silent: bool,
@@ -29,6 +31,7 @@ struct Spec {
 
 const ALL_UP: Spec = Spec {
     nodes: 3,
+    sentinels: 0,
     missing: 0,
     silent: false,
     plain: false,
@@ -40,6 +43,7 @@ const ALL_UP: Spec = Spec {
 fn spec(name: &str) -> Spec {
     match name {
         "n1" => Spec { nodes: 1, ..ALL_UP },
+        "n1_sentinel" => Spec { nodes: 1, sentinels: 3, ..ALL_UP },
         "n3" => ALL_UP,
         "n4" => Spec { nodes: 4, ..ALL_UP },
         "n5" => Spec { nodes: 5, ..ALL_UP },
@@ -53,6 +57,7 @@ fn spec(name: &str) -> Spec {
 
 /// A set of nodes. A minority may be missing, always the last ones.
 pub(crate) struct World {
+    /// Of the servers. Those of a group are not the clients'.
     urls: Vec<String>,
     missing: usize,
     plain: bool,
@@ -64,6 +69,7 @@ impl World {
     async fn start(spec: Spec) -> World {
         let bed = Testbed::builder()
             .nodes(spec.nodes)
+            .sentinels(spec.sentinels)
             // The machine does not lose power, and many servers share its disk.
             .arg("appendfsync", "no")
             .start()
@@ -77,7 +83,7 @@ impl World {
             }
         }
         World {
-            urls: bed.urls(),
+            urls: bed.nodes().iter().map(TestNode::url).collect(),
             missing: spec.missing,
             plain: spec.plain,
             bed: Some(bed),
@@ -148,7 +154,7 @@ impl World {
 
     pub(crate) fn builder(&self) -> RedlockBuilder {
         Redlock::builder()
-            .urls(&self.urls)
+            .urls(self.bed.as_ref().map_or_else(|| self.urls.clone(), Testbed::urls))
             .fencing(!self.plain)
             // No TTL may be longer than the guard window.
             .guard_window(Duration::from_secs(365 * 24 * 3_600))
@@ -325,7 +331,7 @@ fn on_a_runtime<T>(threads: bool, work: impl Future<Output = T>) -> T {
 macro_rules! in_worlds {
     ($run:ident $name:ident; all; $($external:ident)?) => {
         $crate::behaviour::world::in_worlds!(
-            $run $name; n1, n3, n4, n5, n5_two_dead, n5_two_silent, n3_plain_set, n3_threads; $($external)?
+            $run $name; n1, n1_sentinel, n3, n4, n5, n5_two_dead, n5_two_silent, n3_plain_set, n3_threads; $($external)?
         );
     };
     ($run:ident $name:ident; $($world:ident),*; $($external:ident)?) => {

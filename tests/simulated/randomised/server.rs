@@ -107,6 +107,7 @@ impl Server {
 
     fn process(&self) -> Process {
         Process {
+            epoch: None,
             run_id: self.run.to_string().into(),
             former_master: None,
         }

@@ -29,8 +29,8 @@ pub(crate) use watching::{Exporter, Leader, Top};
 use crate::exit;
 use variables::CONFIG;
 
-/// Options that name other nodes than those of a testbed, or their passwords.
-const OTHER_NODES: [&str; 3] = ["node", "password_file", "credentials_command"];
+/// Options that name other nodes than those of a testbed, or their passwords and replicas.
+const OTHER_NODES: [&str; 4] = ["node", "password_file", "credentials_command", "acknowledged_by"];
 
 /// Runs commands under a lock held on a quorum of independent Redis or Valkey masters (Redlock).
 #[derive(Debug, Parser)]

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::times::{LockTimes, Wait, duration};
-use super::variables::{CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
+use super::variables::{ACKNOWLEDGED_BY, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
 
 /// The nodes, and how to connect to them.
 #[derive(Clone, Debug, Args)]
 #[group(id = "nodes", multiple = true)]
 pub(crate) struct Nodes {
-    /// A node: redis://[[user]:password@]host[:port][/db]. Repeat it, or separate several by commas or blanks. The variable and
+    /// A node: redis://[[user]:password@]host[:port][/db], or redis-sentinel://host[:port]?sentinelServiceName=NAME&node=host2[:port]
+    /// for a Sentinel group. Repeat it, or separate several by commas or blanks. The variable and
     /// the configuration file keep passwords out of the process list
     #[arg(long, visible_alias = "nodes", value_name = "URL,...", env = NODES)]
     pub(crate) node: Vec<String>,
@@ -34,10 +35,22 @@ pub(crate) struct Nodes {
     /// How long to wait until a quorum of nodes is connected
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_CONNECT_TIMEOUT", default_value = "5s", value_parser = duration)]
     pub(crate) connect_timeout: Duration,
-    /// The CAs (PEM) to trust for rediss://, instead of the system's. TLS files are read anew for each connection
+    /// Count a node's grants and renewals only once this many of its replicas have them. For a master with a fail-over: give the
+    /// number of all replicas that can be promoted. The user needs +wait
+    #[arg(long, value_name = "N", env = ACKNOWLEDGED_BY, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) acknowledged_by: Option<u32>,
+    /// How long the replicas of --acknowledged-by may take. A tenth of the TTL limits that, too
+    #[arg(long, value_name = "DURATION", env = "QUORLOCK_ACKNOWLEDGED_WITHIN", default_value = "1s", value_parser = duration)]
+    pub(crate) acknowledged_within: Duration,
+    /// The CAs (PEM) to trust for rediss://, instead of the system's; or a server's own certificate, whatever name it shows.
+    /// TLS files are read anew for each connection
     #[cfg(feature = "tls")]
     #[arg(long, value_name = "FILE", env = "QUORLOCK_TLS_CA")]
     pub(crate) tls_ca: Option<PathBuf>,
+    /// The name that the servers' certificates show, if it is not the host in their URLs
+    #[cfg(feature = "tls")]
+    #[arg(long, value_name = "NAME", env = "QUORLOCK_TLS_SERVER_NAME")]
+    pub(crate) tls_server_name: Option<String>,
     /// The client certificate (PEM). Needs --tls-key
     #[cfg(feature = "tls")]
     #[arg(long, value_name = "FILE", env = "QUORLOCK_TLS_CERT")]

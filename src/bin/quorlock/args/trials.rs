@@ -83,9 +83,18 @@ fn number(least: usize, most: usize) -> impl Fn(&str) -> Result<usize, String> +
 #[derive(Debug, Args)]
 #[command(after_help = exit::OF_TESTBED)]
 pub(crate) struct Testbed {
-    /// How many masters
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 5)]
+    /// How many masters. With --sentinel: how many servers, 3 by default
+    #[arg(
+        short = 'n',
+        long,
+        value_name = "N",
+        default_value_t = 5,
+        default_value_if("sentinel", "true", "3")
+    )]
     pub(crate) nodes: usize,
+    /// Start one Sentinel group instead: a master, its replicas, and three sentinels
+    #[arg(long)]
+    pub(crate) sentinel: bool,
     /// Kill the last N masters before anything else runs
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(crate) dead: usize,

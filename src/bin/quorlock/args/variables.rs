@@ -9,6 +9,7 @@ pub(crate) const HANDLE: &str = "QUORLOCK_HANDLE";
 
 // Options. They are removed from a command's environment, or replaced in it.
 pub(crate) const NODES: &str = "QUORLOCK_NODES";
+pub(crate) const ACKNOWLEDGED_BY: &str = "QUORLOCK_ACKNOWLEDGED_BY";
 pub(crate) const PASSWORD_FILE: &str = "QUORLOCK_PASSWORD_FILE";
 pub(crate) const CREDENTIALS_COMMAND: &str = "QUORLOCK_CREDENTIALS_COMMAND";
 

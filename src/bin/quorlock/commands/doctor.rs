@@ -47,7 +47,11 @@ fn document(found: &CheckUp) -> Value {
     };
     let nodes: Vec<_> = found.nodes.iter().map(node).collect();
     let findings: Vec<_> = found.findings.iter().map(finding).collect();
+    let deployment = found
+        .deployment
+        .map(|found| json!({"kind": found.kind, "promise": found.promise}));
     json!({
+        "deployment": deployment,
         "nodes": nodes, "findings": findings, "quorum": nodes::quorum(found.nodes.len()),
         "quorum_in_reach": found.has_quorum_in_reach(), "errors": count(found, Severity::Error),
         "warnings": count(found, Severity::Warning), "unknown": count(found, Severity::Unknown),
@@ -77,6 +81,9 @@ fn text(found: &CheckUp) -> String {
         "the set of nodes",
         found.findings.iter().filter(of_set),
     );
+    if let Some(deployment) = found.deployment {
+        let _ = writeln!(text, "{}", deployment.promise);
+    }
     let _ = writeln!(text, "{}", verdict(found));
     text
 }

@@ -1,6 +1,7 @@
 //! `quorlock status`: shows which nodes are up, and why the others are not.
 
 use quorlock::ConnectError;
+use quorlock::node::Fault;
 
 use crate::args::Status;
 use crate::connect::{locking, nodes};
@@ -39,6 +40,12 @@ pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Fai
     out::print(report, || document(&lines, &verdict), || text(&lines, &verdict))?;
     Ok(match error {
         Some(ConnectError::Misconfigured(_)) => exit::MISCONFIGURED,
+        _ if lines
+            .iter()
+            .any(|line| matches!(line.fault, Some(Fault::Unfit(_)))) =>
+        {
+            exit::MISCONFIGURED
+        }
         _ if arguments.all && verdict.ready < lines.len() => exit::NO_QUORUM,
         _ => verdict.code(),
     })

@@ -19,6 +19,7 @@ use crate::process::signals::Signals;
 
 /// The time between TERM and KILL if this process is killed.
 const GRACE: Duration = Duration::from_secs(5);
+const SENTINELS: usize = 3;
 
 pub(crate) async fn testbed(arguments: args::Testbed, report: &Report) -> Result<End, Failure> {
     let mut signals = Signals::for_command()?;
@@ -30,7 +31,14 @@ pub(crate) async fn testbed(arguments: args::Testbed, report: &Report) -> Result
     }
     let work =
         async |testbed: &Testbed, signals: &mut Signals| on(testbed, &arguments, signals, report).await;
-    nodes::with_testbed(arguments.nodes, arguments.server.as_deref(), &mut signals, work).await
+    let mut builder = Testbed::builder().nodes(arguments.nodes);
+    if arguments.sentinel {
+        builder = builder.sentinels(SENTINELS);
+    }
+    if let Some(server) = &arguments.server {
+        builder = builder.server(server);
+    }
+    nodes::with_testbed(builder, &mut signals, work).await
 }
 
 async fn on(

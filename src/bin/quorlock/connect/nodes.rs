@@ -1,17 +1,16 @@
 //! The nodes, and how to connect to them.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorlock::node::{Fault, NodeState};
-use quorlock::testbed::{Testbed, TestbedError};
+use quorlock::testbed::{Testbed, TestbedBuilder, TestbedError};
 use quorlock::{ConnectError, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
 use tokio::time::{sleep, timeout};
 
 use super::credentials;
 use crate::args::typed::bare;
-use crate::args::variables::{CONFIG, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
+use crate::args::variables::{ACKNOWLEDGED_BY, CONFIG, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
 use crate::args::{Existing, Inspected, Nodes};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
@@ -74,8 +73,14 @@ fn refuse_slips(urls: &[String]) -> Result<(), &'static str> {
             "a node's URL has an '@' but no scheme: write %20 for a blank in a password, and redis:// in front of every node",
         );
     }
-    let has_comma = |url: &String| url.rsplit('@').next().is_some_and(|host| host.contains(','));
+    let has_comma = |url: &String| {
+        let mut parts = url.rsplit('@').next().unwrap_or_default().split(['?', '&']);
+        parts.any(|part| part.contains(',') && !part.starts_with("sentinelPassword="))
+    };
     match urls.iter().any(has_comma) {
+        true if urls.iter().any(|url| url.contains("-sentinel://")) => Err(
+            "a node's address contains a comma: write &node=HOST:PORT for each further sentinel of a group",
+        ),
         true => Err("a node's address contains a comma: write redis:// in front of every node"),
         false => Ok(()),
     }
@@ -87,7 +92,7 @@ pub(crate) fn have_passwords(list: &str) -> bool {
         url.password().is_some()
             || url
                 .query_pairs()
-                .any(|(name, _)| matches!(&*name, "password" | "pass"))
+                .any(|(name, _)| matches!(&*name, "password" | "pass" | "sentinelPassword"))
     };
     split(list)
         .iter()
@@ -104,7 +109,7 @@ pub(crate) fn quorum(nodes: usize) -> usize {
 pub(crate) fn builder(nodes: &Nodes, urls: &[String]) -> Result<RedlockBuilder, Failure> {
     let configs = configs(nodes, urls)?;
     #[cfg(feature = "tls")]
-    if (nodes.tls_ca.is_some() || nodes.tls_cert.is_some()) && !configs.iter().any(NodeConfig::uses_tls) {
+    if has_tls_options(nodes) && !configs.iter().any(NodeConfig::uses_tls) {
         tracing::warn!(
             "certificates are given, but nothing is encrypted: write rediss:// in the nodes' URLs"
         );
@@ -120,7 +125,10 @@ pub(crate) fn builder(nodes: &Nodes, urls: &[String]) -> Result<RedlockBuilder, 
 pub(crate) fn configs(nodes: &Nodes, urls: &[String]) -> Result<Vec<NodeConfig>, Failure> {
     let provider = credentials::provider(nodes);
     let configure = |url: &String| {
-        let config = with_tls(nodes, NodeConfig::from_url(url).map_err(Failure::usage)?)?;
+        let mut config = with_tls(nodes, NodeConfig::from_url(url).map_err(Failure::usage)?)?;
+        if let Some(replicas) = nodes.acknowledged_by {
+            config = config.acknowledged_by(replicas, nodes.acknowledged_within);
+        }
         Ok(match &provider {
             Some(provider) => config.with_credentials(provider.clone()),
             None => config,
@@ -183,6 +191,11 @@ fn observer(existing: &Existing) -> Result<RedlockBuilder, Failure> {
 }
 
 #[cfg(feature = "tls")]
+fn has_tls_options(nodes: &Nodes) -> bool {
+    nodes.tls_ca.is_some() || nodes.tls_cert.is_some() || nodes.tls_server_name.is_some()
+}
+
+#[cfg(feature = "tls")]
 fn with_tls(nodes: &Nodes, config: NodeConfig) -> Result<NodeConfig, Failure> {
     use quorlock::TlsOptions;
 
@@ -191,7 +204,7 @@ fn with_tls(nodes: &Nodes, config: NodeConfig) -> Result<NodeConfig, Failure> {
             "a client certificate needs --tls-cert and --tls-key: only one of them is given",
         ));
     }
-    if !config.uses_tls() || (nodes.tls_ca.is_none() && nodes.tls_cert.is_none()) {
+    if !config.uses_tls() || !has_tls_options(nodes) {
         return Ok(config);
     }
     let mut options = TlsOptions::new();
@@ -200,6 +213,9 @@ fn with_tls(nodes: &Nodes, config: NodeConfig) -> Result<NodeConfig, Failure> {
     }
     if let (Some(certificate), Some(key)) = (&nodes.tls_cert, &nodes.tls_key) {
         options = options.client_files(certificate, key);
+    }
+    if let Some(name) = &nodes.tls_server_name {
+        options = options.server_name(bare(name));
     }
     config.with_tls(&options).map_err(Failure::usage)
 }
@@ -272,23 +288,23 @@ pub(crate) async fn clean_up(redlock: &Redlock, limit: Duration) {
 
 /// Returns the variables that point a command at a testbed instead of the configured nodes. A testbed has no password, and must not get
 /// that of other nodes.
-pub(crate) fn testbed_variables(urls: &str) -> [(&'static str, Option<&str>); 4] {
+pub(crate) fn testbed_variables(urls: &str) -> [(&'static str, Option<&str>); 5] {
     [
         (NODES, Some(urls)),
         (PASSWORD_FILE, None),
         (CREDENTIALS_COMMAND, None),
+        (ACKNOWLEDGED_BY, None),
         (CONFIG, Some("/dev/null")),
     ]
 }
 
 /// Starts a testbed, does `work` on it, and ends it. A signal during the start ends it at once.
 pub(crate) async fn with_testbed(
-    nodes: usize,
-    server: Option<&Path>,
+    builder: TestbedBuilder,
     signals: &mut Signals,
     work: impl AsyncFnOnce(&Testbed, &mut Signals) -> Result<End, Failure>,
 ) -> Result<End, Failure> {
-    let testbed = match signals.or(testbed(nodes, server)).await {
+    let testbed = match signals.or(testbed(builder)).await {
         Ok(testbed) => testbed?,
         Err(signal) => return Ok(End::by(signal)),
     };
@@ -297,11 +313,7 @@ pub(crate) async fn with_testbed(
     end
 }
 
-async fn testbed(nodes: usize, server: Option<&Path>) -> Result<Testbed, Failure> {
-    let mut builder = Testbed::builder().nodes(nodes);
-    if let Some(server) = server {
-        builder = builder.server(server);
-    }
+async fn testbed(builder: TestbedBuilder) -> Result<Testbed, Failure> {
     builder.start().await.map_err(|error| {
         let code = match error {
             TestbedError::NoNodes => exit::USAGE,

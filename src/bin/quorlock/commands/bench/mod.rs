@@ -74,7 +74,7 @@ pub(crate) async fn bench(arguments: Bench, report: &Report) -> Result<End, Fail
             let work = async |testbed: &Testbed, signals: &mut Signals| {
                 with_nodes(plan, &testbed.urls(), chart, signals, report).await
             };
-            nodes::with_testbed(size, None, &mut signals, work).await
+            nodes::with_testbed(Testbed::builder().nodes(size), &mut signals, work).await
         }
         None => {
             let urls = nodes::urls(&plan.args.nodes)?;

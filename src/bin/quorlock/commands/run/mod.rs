@@ -52,7 +52,7 @@ pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure>
     let work = async |testbed: &Testbed, signals: &mut Signals| {
         with_nodes(&arguments, &testbed.urls(), times, due, signals, report).await
     };
-    nodes::with_testbed(5, None, &mut signals, work).await
+    nodes::with_testbed(Testbed::builder(), &mut signals, work).await
 }
 
 async fn with_nodes(

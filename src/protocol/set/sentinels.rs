@@ -1,0 +1,134 @@
+//! Which server a group of sentinels has made its master (G1).
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use crate::protocol::quorum::quorum;
+
+/// A configuration of the group: its master, and the number of the fail-over that chose it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Master {
+    pub(crate) host: Arc<str>,
+    pub(crate) port: u16,
+    pub(crate) epoch: u64,
+}
+
+impl fmt::Display for Master {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.contains(':') {
+            true => write!(f, "[{}]:{}", self.host, self.port),
+            false => write!(f, "{}:{}", self.host, self.port),
+        }
+    }
+}
+
+/// One sentinel's answer.
+#[derive(Clone, Debug)]
+pub(crate) struct Report {
+    pub(crate) id: Arc<str>,
+    pub(crate) master: Master,
+    /// Its `quorum` setting: how many sentinels must find the master down.
+    pub(crate) quorum: usize,
+    /// The ids of the other sentinels that it knows.
+    pub(crate) others: Vec<Arc<str>>,
+}
+
+/// The answers of a poll, counted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Count {
+    /// The configuration that most sentinels name.
+    pub(crate) master: Master,
+    pub(crate) agreeing: usize,
+    /// How many sentinels the group has, in reach or not.
+    pub(crate) size: usize,
+}
+
+impl Count {
+    /// Counts the answers so far. `None` if there is none.
+    pub(crate) fn of(reports: &[Report]) -> Option<Count> {
+        let ids = reports
+            .iter()
+            .flat_map(|report| report.others.iter().chain([&report.id]));
+        let settings = reports.iter().map(|report| report.quorum);
+        let size = settings.fold(BTreeSet::from_iter(ids).len(), usize::max);
+        let count = |report: &Report| {
+            // By id, because one sentinel may answer under two addresses.
+            let same = reports.iter().filter(|other| other.master == report.master);
+            Count {
+                master: report.master.clone(),
+                agreeing: BTreeSet::from_iter(same.map(|other| &other.id)).len(),
+                size,
+            }
+        };
+        reports.iter().map(count).max_by_key(|count| count.agreeing)
+    }
+
+    /// Returns how many sentinels must name a master.
+    pub(crate) fn needed(&self) -> usize {
+        quorum(self.size)
+    }
+
+    pub(crate) fn is_majority(&self) -> bool {
+        self.agreeing >= self.needed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each letter of `others` is a sentinel's id.
+    fn report(id: &str, port: u16, epoch: u64, others: &str) -> Report {
+        Report {
+            id: id.into(),
+            master: Master {
+                host: "h".into(),
+                port,
+                epoch,
+            },
+            quorum: 1,
+            others: others.chars().map(|id| id.to_string().into()).collect(),
+        }
+    }
+
+    fn confirmed(reports: &[Report]) -> Option<u16> {
+        Count::of(reports)
+            .filter(Count::is_majority)
+            .map(|count| count.master.port)
+    }
+
+    #[test]
+    fn a_majority_is_of_the_whole_group() {
+        let (a, b) = (report("a", 1, 0, "bc"), report("b", 1, 0, "ac"));
+        assert_eq!(confirmed(&[]), None);
+        assert_eq!(confirmed(std::slice::from_ref(&a)), None);
+        assert_eq!(confirmed(&[a.clone(), b.clone()]), Some(1));
+        assert_eq!(confirmed(&[report("c", 2, 1, "ab"), a.clone(), b]), Some(1));
+        // One sentinel's knowledge of a fourth counts.
+        assert_eq!(confirmed(&[a, report("b", 1, 0, "acd")]), None);
+    }
+
+    #[test]
+    fn one_sentinel_under_two_addresses_counts_once() {
+        assert_eq!(
+            confirmed(&[report("a", 1, 0, "bc"), report("a", 1, 0, "bc")]),
+            None
+        );
+    }
+
+    #[test]
+    fn one_address_at_two_epochs_is_two_configurations() {
+        assert_eq!(
+            confirmed(&[report("a", 1, 0, "bc"), report("b", 1, 2, "ac")]),
+            None
+        );
+    }
+
+    #[test]
+    fn a_sentinel_that_knows_no_other_is_alone_only_if_its_quorum_says_so() {
+        let alone = report("a", 1, 0, "");
+        assert_eq!(confirmed(std::slice::from_ref(&alone)), Some(1));
+        assert_eq!(confirmed(&[Report { quorum: 2, ..alone }]), None);
+    }
+}

@@ -1,0 +1,131 @@
+//! The doctor names the kind of deployment, and the URL to use.
+
+use common::group::Group;
+use quorlock::testbed::Testbed;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+
+use super::{ON_ONE_HOST, examine, finds};
+use crate::support::{eventually, finish, json, text, with};
+
+#[tokio::test]
+async fn a_group_is_fit_and_its_parts_lead_to_its_url() {
+    let group = Group::start(2).await;
+    let urls = [group.url()];
+    let told = finds("a group", &urls, &[], 0, &[]).await;
+    assert_eq!(told["deployment"]["kind"], "sentinel");
+
+    let sentinel = &group.0.sentinels()[0];
+    let told = finds(
+        "a sentinel",
+        &[sentinel.url()],
+        &[],
+        1,
+        &["0 sentinel", "all too_few_nodes"],
+    )
+    .await;
+    let url = format!(
+        "redis-sentinel://{}?sentinelServiceName=quorlock",
+        sentinel.addr()
+    );
+    assert!(
+        told["findings"][0]["advice"].as_str().unwrap().contains(&url),
+        "{told:#}"
+    );
+    finds("that URL", &[url], &[], 0, &[]).await;
+
+    let master = [group.0.nodes()[0].url()];
+    eventually("the sentinels listen", async || {
+        examine(&master, &[]).await.1.contains("0 watched_by_sentinel")
+    })
+    .await;
+    let of_master = [
+        "0 replicas_connected",
+        "0 watched_by_sentinel",
+        "all too_few_nodes",
+    ];
+    let told = finds("its master", &master, &[], 0, &of_master).await;
+    assert_eq!(told["deployment"]["kind"], "replicated_master");
+    finds(
+        "acknowledged",
+        &master,
+        &["--acknowledged-by", "1"],
+        0,
+        &of_master[1..],
+    )
+    .await;
+
+    sentinel.kill().await.unwrap();
+    group.0.nodes()[1].kill().await.unwrap();
+    eventually("the replica has gone", async || {
+        common::info(&group.0.nodes()[0], "connected_slaves").await == "0"
+    })
+    .await;
+    finds(
+        "a weak group",
+        &urls,
+        &[],
+        0,
+        &["0 sentinels_missing", "0 no_standby"],
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn masters_are_told_apart_by_their_number() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let told = finds("three", &testbed.urls(), &[], 0, &[ON_ONE_HOST]).await;
+    assert_eq!(told["deployment"]["kind"], "independent_masters");
+    let told = json(&testbed.urls()[..1], &["doctor", "--key-prefix", "alone:"]).await;
+    assert_eq!(told["deployment"]["kind"], "single_master");
+}
+
+/// Some managed services block the command. Waiters subscribe all the same.
+#[tokio::test]
+async fn a_server_without_client_only_lacks_the_names_of_connections() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let node = &testbed.nodes()[0];
+    common::tell(node, &["ACL", "SETUSER", "default", "-client"]).await;
+    finds(
+        "no CLIENT",
+        &testbed.urls(),
+        &[],
+        0,
+        &["0 cannot_set_name", "all too_few_nodes"],
+    )
+    .await;
+    let _holder = crate::support::holder(&testbed.urls(), "job").await;
+    eventually("the holder listens", async || {
+        let channels = common::tell(node, &["PUBSUB", "CHANNELS"]).await;
+        !channels.as_array().unwrap().is_empty()
+    })
+    .await;
+}
+
+/// Like twemproxy, the mock closes the connection at a command that it does not know.
+#[tokio::test]
+async fn a_proxy_that_lacks_commands_is_not_taken_for_a_port_with_tls() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let urls = [format!("redis://{}", listener.local_addr().unwrap())];
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let mut request = [0; 512];
+                while stream
+                    .read(&mut request)
+                    .await
+                    .is_ok_and(|length| request[..length].ends_with(b"PING\r\n"))
+                {
+                    let _ = stream.write_all(b"+PONG\r\n").await;
+                }
+            });
+        }
+    });
+    let output = finish(with(&urls, &["doctor", "--connect-timeout", "3s"])).await;
+    let shown = text(&output.stdout);
+    assert!(
+        shown.contains("[proxy]") && !shown.contains("rediss://"),
+        "{shown}"
+    );
+    assert_eq!(output.status.code(), Some(1), "{shown}");
+}

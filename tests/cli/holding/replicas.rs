@@ -1,0 +1,88 @@
+//! Nodes with replicas, nodes that have become replicas, and Sentinel groups.
+
+use common::{info, tell};
+use quorlock::testbed::{TestNode, Testbed};
+
+use crate::support::{eventually, finish, text, with};
+use crate::testbed;
+
+async fn follow(replica: &TestNode, master: &TestNode) {
+    tell(master, &["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).await;
+    tell(
+        replica,
+        &["REPLICAOF", "127.0.0.1", &master.addr().port().to_string()],
+    )
+    .await;
+    eventually("the replica follows", async || {
+        info(replica, "master_link_status").await == "up"
+    })
+    .await;
+}
+
+async fn ends(urls: &[String], arguments: &[&str], code: i32) -> String {
+    let output = finish(with(urls, arguments)).await;
+    let said = text(&output.stdout) + &text(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{arguments:?}: {said}");
+    said
+}
+
+#[tokio::test]
+async fn a_demoted_master_stops_no_run_while_a_quorum_is_healthy() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    let [first, second, third] = testbed.nodes() else {
+        unreachable!()
+    };
+    let run = ["run", "job", "--", "true"];
+    ends(&urls, &run, 0).await;
+    follow(third, first).await;
+    ends(&urls, &run, 0).await;
+    // The operator still gets an alarm.
+    let said = ends(&urls, &["status"], 78).await;
+    assert!(
+        said.contains("it is a replica") && !said.contains("new ones get no locks"),
+        "{said}"
+    );
+    follow(second, first).await;
+    assert!(ends(&urls, &run, 78).await.contains("it is a replica"));
+}
+
+#[tokio::test]
+async fn a_grant_counts_only_once_the_replicas_have_it() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    follow(replica, master).await;
+    let urls = [master.url()];
+    let run = |replicas, wait| {
+        [
+            "run",
+            "--acknowledged-by",
+            replicas,
+            "--wait",
+            wait,
+            "job",
+            "--",
+            "true",
+        ]
+    };
+    ends(&urls, &run("1", "20s"), 0).await;
+    assert!(ends(&urls, &run("2", "0s"), 69).await.contains("replica"));
+    ends(&urls, &run("0", "0s"), 2).await;
+}
+
+#[tokio::test]
+async fn the_commands_work_on_the_group_of_a_testbed() {
+    let tool = env!("CARGO_BIN_EXE_quorlock");
+    let script = r#"set -e; echo "$QUORLOCK_NODES"; "$0" status; "$0" run job -- "$0" locks; "$0" members; "$0" window 30s"#;
+    let said = ends(&[], &["testbed", "--sentinel", "--", "sh", "-c", script, tool], 0).await;
+    assert!(
+        said.starts_with("redis-sentinel://") && said.contains("quorlock@127.0.0.1:"),
+        "{said}"
+    );
+    assert!(
+        said.contains("1 of 1 nodes up") && said.contains("job: held"),
+        "{said}"
+    );
+}

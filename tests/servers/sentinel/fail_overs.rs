@@ -1,0 +1,152 @@
+//! Masters that are replaced, cut off and brought back, and sentinels that die.
+
+use std::time::Duration;
+
+use common::group::Group;
+use common::{PATIENCE, eventually, tell};
+use quorlock::node::Fault;
+use quorlock::testbed::{Data, SERVICE_NAME, Testbed};
+use quorlock::{AcquireError, Lease, Redlock, ReleaseOutcome};
+use tokio::time::timeout;
+
+use super::{WINDOW, builder, is_down};
+
+async fn acquire(redlock: &Redlock) -> Lease {
+    let request = redlock.lock("job").node_budget(WINDOW / 2).within(2 * PATIENCE);
+    request.acquire().await.unwrap()
+}
+
+/// Returns why the client's only node gives no lock now.
+fn left_out(redlock: &Redlock) -> Option<Fault> {
+    redlock.nodes().remove(0).left_out
+}
+
+#[tokio::test]
+async fn a_holder_that_is_cut_off_with_the_old_master_loses_its_lease_before_the_next_begins() {
+    let group = Group::start(2).await;
+    let near = builder(&group.near_url()).connect().await.unwrap();
+    let first = acquire(&near).await;
+    group.partition(0, true).await;
+    group.fail_over(0).await;
+    // As if the replica had missed the lock.
+    tell(&group.0.nodes()[1], &["DEL", "quorlock:job"]).await;
+    let far = builder(&group.url()).connect().await.unwrap();
+    let second = acquire(&far).await;
+    assert!(!first.is_held());
+    assert!(second.fencing_token() > first.fencing_token());
+    is_down(&near, "1 of its 3 sentinels name the master").await;
+    // The near side has noticed nothing.
+    assert_eq!(group.named_by(0).await, Some(0));
+    tell(&group.0.nodes()[0], &["SET", "anything", "1"]).await;
+}
+
+#[tokio::test]
+async fn a_lease_outlives_its_master_and_a_waiter_follows() {
+    let group = Group::start(2).await;
+    let ttl = 4 * PATIENCE;
+    let connect = async || common::unguarded([group.url()]).ttl(ttl).connect().await.unwrap();
+    let redlock = connect().await;
+    let lease = redlock.lock("job").acquire().await.unwrap();
+    let other = connect().await;
+    let waiter = tokio::spawn(other.lock("job").forever().acquire());
+    let replica = &group.0.nodes()[1];
+    eventually("the replica has the key", async || {
+        common::keys(replica).await == 1
+    })
+    .await;
+    group.watch().await;
+    group.0.nodes()[0].kill().await.unwrap();
+    group.replaced(0).await;
+    eventually("the new master confirms the lease", async || {
+        lease.extend().await.is_ok()
+    })
+    .await;
+    eventually("the waiter listens there", async || {
+        let listeners = tell(replica, &["PUBSUB", "NUMSUB", "quorlock:job#free"]).await;
+        listeners.as_array().unwrap()[1].as_int() > Some(0)
+    })
+    .await;
+    assert!(!waiter.is_finished());
+    let token = lease.fencing_token();
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    let next = timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap();
+    assert!(next.fencing_token() > token);
+}
+
+/// The server's process and data show no change, as for an old master that is promoted before it has become a replica.
+#[tokio::test]
+async fn the_same_master_under_a_later_epoch_waits_out_the_guard() {
+    let group = Group::start(1).await;
+    let long_window = || builder(&group.url()).guard_window(10 * PATIENCE);
+    let running = long_window().connect().await.unwrap();
+    assert_eq!(left_out(&running), None);
+    let (master, from) = (group.0.nodes()[0].addr(), &group.0.sentinels()[0]);
+    let id = tell(from, &["SENTINEL", "MYID"]).await;
+    let hello = format!(
+        "127.0.0.1,{},{},2,{SERVICE_NAME},127.0.0.1,{},2",
+        from.addr().port(),
+        id.as_str().unwrap(),
+        master.port()
+    );
+    for sentinel in &group.0.sentinels()[1..] {
+        tell(sentinel, &["PUBLISH", "__sentinel__:hello", &hello]).await;
+    }
+    eventually("the running client leaves the master out", async || {
+        matches!(
+            left_out(&running),
+            Some(Fault::Restarted { .. } | Fault::Replaced { .. })
+        )
+    })
+    .await;
+    let new = long_window().connect().await.unwrap();
+    assert!(left_out(&new).unwrap().gives_locks_in() > Some(5 * PATIENCE));
+    let record = tell(&group.0.nodes()[0], &["GET", "quorlock:#node"]).await;
+    assert!(record.as_str().unwrap().ends_with("/2 -"), "{record:?}");
+}
+
+#[tokio::test]
+async fn a_client_that_names_the_master_directly_starts_no_guard() {
+    let group = Group::start(1).await;
+    let master = &group.0.nodes()[0];
+    let record = async || tell(master, &["GET", "quorlock:#node"]).await;
+    let before = record().await;
+    let direct = builder(&master.url()).observe().connect().await.unwrap();
+    assert_eq!(left_out(&direct), None);
+    let _ = acquire(&builder(&group.url()).connect().await.unwrap())
+        .await
+        .release()
+        .await;
+    assert_eq!(record().await, before);
+}
+
+#[tokio::test]
+async fn locks_need_a_majority_of_the_sentinels_and_not_the_listed_one() {
+    let group = Group::start(1).await;
+    let [listed, second, _] = group.0.sentinels() else {
+        unreachable!()
+    };
+    let redlock = builder(&group.near_url()).connect().await.unwrap();
+    listed.kill().await.unwrap();
+    second.stop().unwrap();
+    is_down(&redlock, "1 of its 3 sentinels name the master").await;
+    let refused = redlock.lock("job").try_acquire().await.unwrap_err();
+    assert!(matches!(refused, AcquireError::NoQuorum { .. }), "{refused}");
+    second.resume().unwrap();
+    assert!(acquire(&redlock).await.is_held());
+    listed.restart(Data::Keep).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_group_is_one_node_among_others() {
+    let (group, others) = (Group::start(1).await, Testbed::start(2).await.unwrap());
+    let urls = [vec![group.url()], others.urls()].concat();
+    let redlock = common::unguarded(&urls)
+        .ttl(Duration::from_secs(60))
+        .connect()
+        .await
+        .unwrap();
+    others.nodes()[0].kill().await.unwrap();
+    let lease = redlock.lock("job").within(PATIENCE).acquire().await.unwrap();
+    assert_eq!(common::keys(&group.0.nodes()[0]).await, 1);
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+}

@@ -1,0 +1,126 @@
+//! A group's URL: its spellings, and mistakes, which get a clear error at once.
+
+use common::PATIENCE;
+use quorlock::node::{Fault, Unfit};
+use quorlock::testbed::Testbed;
+use quorlock::{ConnectError, NodeConfig, Redlock};
+use tokio::time::timeout;
+
+#[test]
+fn a_group_is_named_by_its_service_and_its_first_sentinel_in_any_order() {
+    for (url, name) in [
+        ("redis-sentinel://a?sentinelServiceName=m", "m@a:26379"),
+        (
+            "valkey-sentinel://b:1?sentinelServiceName=m&node=a:2&node=c",
+            "m@a:2",
+        ),
+        (
+            "redis-sentinel://u:p@[::1]:5/3?sentinelServiceName=my-master",
+            "my-master@[::1]:5/3",
+        ),
+        (
+            "redis-sentinel://z/?node=[::1]:5&db=2&sentinelServiceName=m",
+            "m@[::1]:5/2",
+        ),
+        (
+            "rediss-sentinel://a?sentinelServiceName=m&sentinelUsername=u&sentinelPassword=p",
+            "m@a:26379",
+        ),
+    ] {
+        assert_eq!(&**NodeConfig::from_url(url).unwrap().name(), name);
+    }
+}
+
+#[test]
+fn a_wrong_url_says_what_to_write_and_shows_no_password() {
+    for (url, words) in [
+        ("redis-sentinel://:s3cret@a", "?sentinelServiceName=NAME"),
+        ("sentinel://a", "write redis-sentinel://"),
+        ("redis://a?sentinelServiceName=m", "write redis-sentinel://"),
+        ("redis-sentinel://a?sentinelServiceName=", "is empty"),
+        (
+            "redis-sentinel://a?sentinelServiceName=m&sentinelServiceName=n",
+            "twice",
+        ),
+        (
+            "redis-sentinel://a?sentinelServiceName=m?sentinelPassword=s3cret",
+            "write '&'",
+        ),
+        (
+            "redis-sentinel://a?sentinelServiceName=m&node=b:1,c:1",
+            "&node=HOST:PORT for each",
+        ),
+        (
+            "redis-sentinel://a?sentinelServiceName=m&node=:s3cret@b",
+            "&node=HOST:PORT for each",
+        ),
+        (
+            "redis-sentinel://a?sentinelServiceName=m&sentinelUsername=u",
+            "needs sentinelPassword",
+        ),
+        (
+            "redis-sentinel://a?sentinelPassword=x&s3cret",
+            "a group's are sentinelServiceName",
+        ),
+        (
+            "redis-sentinel://a/mymaster?sentinelPassword=s3cret",
+            "?sentinelServiceName=NAME",
+        ),
+        ("redis-cluster://a", "a cluster cannot be a node"),
+    ] {
+        let error = NodeConfig::from_url(url).unwrap_err();
+        let shown = format!("{error} {error:?}");
+        assert!(
+            shown.contains(words) && !shown.contains("s3cret"),
+            "{url}: {shown}"
+        );
+    }
+}
+
+/// Connects with a time-out that no test waits for. Returns the node's fault.
+async fn refusal(url: &str) -> Fault {
+    let connecting = Redlock::builder()
+        .urls([url])
+        .connect_timeout(10 * PATIENCE)
+        .connect();
+    let error = timeout(PATIENCE, connecting).await.unwrap().unwrap_err();
+    assert!(!format!("{error} {error:?}").contains("s3cret"), "{error:?}");
+    let (ConnectError::Misconfigured(votes) | ConnectError::NoQuorum { votes, .. }) = error else {
+        panic!("{error:?}")
+    };
+    votes.iter().next().unwrap().answer.clone().unwrap().unwrap_err()
+}
+
+#[tokio::test]
+async fn mistakes_are_named_at_once() {
+    let builder = Testbed::builder().nodes(1).sentinels(1).password("s3cret");
+    let testbed = builder.start().await.unwrap();
+    let url = testbed.urls().remove(0);
+    let (master, sentinel) = (&testbed.nodes()[0], &testbed.sentinels()[0]);
+    let redlock = Redlock::builder()
+        .urls([&url])
+        .connect_timeout(PATIENCE)
+        .connect()
+        .await
+        .unwrap();
+    assert!(redlock.lock("job").acquire().await.unwrap().is_held());
+
+    let name = "other".into();
+    assert_eq!(
+        refusal(&url.replace("=quorlock", "=other")).await,
+        Fault::Unfit(Unfit::UnknownService { name })
+    );
+    let at_the_master = url.replace(&sentinel.addr().to_string(), &master.addr().to_string());
+    assert_eq!(refusal(&at_the_master).await, Fault::Unfit(Unfit::NoSentinel));
+    assert_eq!(refusal(&sentinel.url()).await, Fault::Unfit(Unfit::Sentinel));
+    // Neither password stands in for the other.
+    let of_sentinel = refusal(&url.replace("&sentinelPassword=s3cret", "")).await;
+    assert!(
+        matches!(of_sentinel, Fault::Auth { code } if code.contains("sentinelPassword")),
+        "{of_sentinel}"
+    );
+    assert_eq!(
+        refusal(&url.replace(":s3cret@", "")).await,
+        Fault::Auth { code: "NOAUTH" }
+    );
+}
