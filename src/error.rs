@@ -36,7 +36,7 @@ pub enum ConnectError {
     /// A setting, a URL or the list of nodes is invalid. Nothing was sent.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A node that answers may not vote: a replica, a cluster node, or the same server as another node, for instance.
+    /// A node that answers may not vote: a replica that a quorum needs, a cluster node, or the same server as another node, for instance.
     #[error("some nodes may not vote; correct them, or the list of nodes: {}", unfit(.0))]
     Misconfigured(Votes),
     /// No quorum of nodes came up in time. The error comes earlier if wrong passwords, rights or TLS settings rule a quorum out.

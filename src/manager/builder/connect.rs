@@ -56,7 +56,7 @@ impl RedlockBuilder {
     ///
     /// # Errors
     /// * [`ConnectError::Config`]: a setting or URL is invalid.
-    /// * [`ConnectError::Misconfigured`]: a node may not vote; it is a replica, for instance.
+    /// * [`ConnectError::Misconfigured`]: a node may not vote; it is the same server as another, for instance.
     /// * [`ConnectError::NoQuorum`]: too few nodes came up in time.
     /// * [`ConnectError::OtherNodes`]: other clients use another list of nodes, or the set was changed to unknown nodes.
     /// * [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`]: there is no tokio runtime, or it lacks timers or I/O.

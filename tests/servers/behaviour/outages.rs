@@ -20,14 +20,13 @@ on_own_nodes![
     without_a_quorum_connecting_fails_in_time_and_names_each_node,
 ];
 
-/// Kills as many nodes as it takes to leave no quorum. Returns their addresses.
+/// Kills as many nodes as it takes to leave no quorum. Returns their names.
 async fn kill_the_quorum(world: &World) -> Vec<String> {
-    let mut killed = Vec::new();
-    for node in &world.servers()[world.quorum() - 1..world.live().len()] {
+    let killed = world.quorum() - 1..world.live().len();
+    for node in &world.servers()[killed.clone()] {
         node.kill().await.unwrap();
-        killed.push(node.addr().to_string());
     }
-    killed
+    world.names()[killed].to_vec()
 }
 
 fn assert_named(votes: &Votes, killed: &[String], text: &str) {

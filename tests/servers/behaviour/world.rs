@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorlock::node::NodeState;
 use quorlock::testbed::{TestNode, Testbed};
-use quorlock::{Lease, LockRequest, NodeStatus, Redlock, RedlockBuilder};
+use quorlock::{Lease, LockRequest, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
 use redis::FromRedisValue;
 
 use common::{PATIENCE, ask, eventually, unique};
@@ -152,9 +152,19 @@ impl World {
         self.bed.as_ref().unwrap().nodes()
     }
 
+    /// Returns the names by which clients know the nodes.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let name = |url: &String| NodeConfig::from_url(url).unwrap().name().to_string();
+        self.client_urls().iter().map(name).collect()
+    }
+
+    fn client_urls(&self) -> Vec<String> {
+        self.bed.as_ref().map_or_else(|| self.urls.clone(), Testbed::urls)
+    }
+
     pub(crate) fn builder(&self) -> RedlockBuilder {
         Redlock::builder()
-            .urls(self.bed.as_ref().map_or_else(|| self.urls.clone(), Testbed::urls))
+            .urls(self.client_urls())
             .fencing(!self.plain)
             // No TTL may be longer than the guard window.
             .guard_window(Duration::from_secs(365 * 24 * 3_600))

@@ -36,7 +36,7 @@ Exit codes:
    71  the system refused a process, a pipe or a signal handler
    75  the lock is held by another client, or all --attempts have begun: the command was not run
        (-E sets another code)
-   78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names),
+   78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names),
        or other clients use another list of nodes: the command was not run
    79  the lease was lost, or --max-hold was over: quorlock ended the command, or did not run it
   126  the command was found but cannot be executed, or its interpreter is missing
@@ -62,7 +62,7 @@ Exit codes:
     2  usage error: options, URLs, the election's name
    69  too many nodes are out of reach, or left out by the restart guard
    71  the result could not be printed
-   78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names)";
+   78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";
 
 pub(crate) const OF_HOLD: &str = "\
 Exit codes:
@@ -111,7 +111,7 @@ Exit codes:
    69  no quorum of nodes is up and gives locks (writes are refused, restart guard, or another list
        of nodes is in use); with --all, one node or more does not
    71  the result could not be printed
-   78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names),
+   78  a node may not vote (a replica, a wrong kind of URL, one server under two names),
        even if there is a quorum";
 
 pub(crate) const OF_DOCTOR: &str = "\
@@ -128,7 +128,7 @@ Exit codes:
     2  usage error: options, URLs, durations
    69  too few nodes are in reach, could be listed (the user needs +scan), or remember all locks
    71  the result could not be printed
-   78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names)";
+   78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";
 
 pub(crate) const OF_SHOW: &str = "\
 Exit codes:
@@ -137,7 +137,7 @@ Exit codes:
    69  too many nodes are out of reach, or left out by the restart guard; or the lock has a counter,
        mark or term of an unknown format
    71  the result could not be printed
-   78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names)";
+   78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";
 
 pub(crate) const OF_BREAK: &str = "\
 Exit codes:
@@ -147,7 +147,7 @@ Exit codes:
    69  too few nodes are in reach: the lock may still be held
    71  the result could not be printed
    75  another owner holds the lock by now: nothing was deleted there
-   78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names)";
+   78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";
 
 pub(crate) const OF_MEMBERS: &str = "\
 Exit codes:
@@ -195,7 +195,7 @@ Exit codes:
     2  usage error: options, URLs, durations, a chart that cannot be written; nothing was done
    69  no quorum of nodes is in reach, no lock could be acquired, or --testbed found no server
    71  the system refused a process, a signal handler or a file
-   78  a node may not vote (a replica, a sentinel, a cluster member, one server under two names);
+   78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names);
        nothing was done
   128+n  signal n ended it early; the results so far are shown";
 
