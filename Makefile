@@ -15,7 +15,7 @@ SIMULATED := scripts/test --config tests/optimised.toml --test simulated
 TRIAL := scripts/test --profile longest --no-capture
 
 .PHONY: help demo demo-fencing quick test test-all test-long test-computing compat install-test stress matrix model simulate \
-	fairness ordering chaos cold-chaos sentinel-chaos elections transfers changes connections resources mutants lint options docs bench bench-quick compose-test \
+	fairness ordering chaos cold-chaos fail-overs elections transfers changes connections resources mutants lint options docs bench bench-quick compose-test \
 	setup setup-nextest setup-tests setup-long setup-bench
 
 help:
@@ -102,7 +102,7 @@ stress: setup-tests
 matrix: setup-tests
 	scripts/matrix $(SERVERS)
 
-MODELS ?= fencing identity reconfiguration sentinel
+MODELS ?= fencing identity reconfiguration fail_overs
 
 model: setup-nextest
 	$(TRIAL) --test models --run-ignored all --filterset '$(foreach model,$(MODELS),test(/^$(model)::/) |) none()'
@@ -131,8 +131,8 @@ chaos: setup-long
 cold-chaos: setup-long
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long short_lived
 
-sentinel-chaos: setup-nextest
-	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long --run-ignored only sentinel
+fail-overs: setup-nextest
+	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long --run-ignored only fail_overs
 
 elections: setup-long
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long elections

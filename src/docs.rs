@@ -70,8 +70,8 @@ pub mod design {
     pub mod holders {}
     #[doc = include_str!("../docs/design/leases.md")]
     pub mod leases {}
-    #[doc = include_str!("../docs/design/sentinel.md")]
-    pub mod sentinel {}
+    #[doc = include_str!("../docs/design/fail-overs.md")]
+    pub mod fail_overs {}
     #[doc = include_str!("../docs/design/waiting.md")]
     pub mod waiting {}
     #[doc = include_str!("../docs/design/walk.md")]

@@ -121,7 +121,7 @@ impl Attach<'_> {
     /// Sends one extension, and waits until enough nodes have answered. The claim deletes nothing if it is dropped.
     async fn extension(&self) -> (Claim, Round) {
         let mut claim = self.claim(self.detached.token);
-        let mut round = claim.extend(&self.settings, self.settings.node_budget);
+        let mut round = claim.extend_detached(&self.settings);
         round.settle(|tally| tally.standing() != Standing::Pending).await;
         round.void_stale_votes();
         (claim, round)

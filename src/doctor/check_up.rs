@@ -38,6 +38,8 @@ pub struct CheckedNode {
     pub name: Arc<str>,
     /// The server's own version. `None` if it does not tell.
     pub version: Option<String>,
+    /// The address of its present master, if it is a Sentinel group or a cluster's slot.
+    pub master: Option<String>,
     /// Whether it answers at all.
     pub is_in_reach: bool,
 }
@@ -106,8 +108,11 @@ impl RedlockBuilder {
             } = status;
             let config = book.find(&name);
             NodeFacts {
-                is_group: config.as_ref().is_some_and(|config| config.group().is_some()),
-                is_acknowledged: config.is_some_and(|config| config.acknowledgement.is_some()),
+                is_group: config.as_ref().is_some_and(|config| config.service().is_some()),
+                is_slot: config.as_ref().is_some_and(|config| config.slot().is_some()),
+                acknowledged_by: config
+                    .and_then(|config| config.acknowledgement)
+                    .map_or(0, |wanted| wanted.replicas),
                 name,
                 down: match state {
                     NodeState::Up { .. } => None,
@@ -133,6 +138,11 @@ impl RedlockBuilder {
         let checked = |node: &NodeFacts| CheckedNode {
             name: node.name.clone(),
             version: node.info().and_then(|info| info.version()).map(str::to_owned),
+            master: node
+                .server
+                .as_ref()
+                .ok()
+                .and_then(|server| Some(server.group.as_ref()?.count.master.to_string())),
             is_in_reach: node.is_in_reach(),
         };
         Ok(CheckUp {

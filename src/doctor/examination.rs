@@ -16,8 +16,8 @@ use crate::protocol::set::incarnation::Record;
 use crate::redis::admin::write_probe::ProbeKey;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::link::identify;
+use crate::redis::link::poll::Witnesses;
 use crate::redis::link::route::Route;
-use crate::redis::link::sentinels::Sentinels;
 use crate::redis::probe::info::Info;
 use crate::redis::wire::address::{Addresses, shown};
 use crate::redis::wire::fault;
@@ -50,11 +50,12 @@ pub(crate) async fn examine(
 }
 
 async fn examine_one(node: &NodeConfig, prefix: &str) -> Result<ServerFacts, Fault> {
+    let prefix = &node.key_prefix(prefix);
     let addresses = Addresses::new(node.config());
     let found = addresses.find().await?;
-    let (route, group) = match Sentinels::of(node, CLIENT_NAME) {
-        Some(sentinels) => {
-            let poll = sentinels.poll(true).await;
+    let (route, group) = match Witnesses::of(node, CLIENT_NAME, None) {
+        Some(witnesses) => {
+            let poll = witnesses.poll(true).await;
             let route = Route::to_master(node, poll.master()?).await?;
             let failures = poll
                 .failures
@@ -121,6 +122,7 @@ async fn examine_one(node: &NodeConfig, prefix: &str) -> Result<ServerFacts, Fau
         clock,
         delays,
         sentinels,
+        needs_full_coverage: route.is_slot && needs_full_coverage(&mut setup).await,
         group,
         // Last, because the connection may stay subscribed.
         lacks: lacks(&mut setup, prefix).await?,
@@ -138,6 +140,13 @@ async fn answers_only_pings(route: &Route) -> bool {
         .chain([resp::command(&["PING"])]);
     setup.exchange(commands.collect()).await.is_ok()
         && setup.exchange(vec![resp::command(&["INFO"])]).await.is_err()
+}
+
+/// Returns whether the whole cluster stops while one shard is down. `false` if the server does not tell.
+async fn needs_full_coverage(setup: &mut Setup) -> bool {
+    const SETTING: &str = "cluster-require-full-coverage";
+    let answer = setup.ask(resp::command(&["CONFIG", "GET", SETTING])).await;
+    answer.is_ok_and(|answer| answer.field(SETTING) == Some("yes"))
 }
 
 /// Returns the names of the masters that a sentinel watches.

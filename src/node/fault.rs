@@ -356,8 +356,8 @@ pub enum Unfit {
     /// A replica can be behind its master, so it cannot be a vote.
     #[error("it is a replica, not a master")]
     Replica,
-    /// Cluster nodes are not independent of each other.
-    #[error("it is a member of a cluster; a Redlock node must be a master of its own")]
+    /// One server of a cluster is no node. The cluster needs its own URL.
+    #[error("it is a member of a cluster: write redis-cluster://HOST:PORT as the only URL")]
     ClusterMember,
     /// Sentinels hold no keys.
     #[error("it is a sentinel: write redis-sentinel://HOST:PORT?sentinelServiceName=NAME")]
@@ -365,6 +365,12 @@ pub enum Unfit {
     /// A URL for sentinels leads to a server that is none.
     #[error("it is no sentinel: write a sentinel's port (26379 by default), or redis:// for a master")]
     NoSentinel,
+    /// A URL for a cluster leads to a server that is in none.
+    #[error("it is in no cluster: write redis:// for a master of its own")]
+    NoCluster,
+    /// No master of the cluster serves the node's hash slot.
+    #[error("no master of the cluster serves this slot: assign it, or let redis-cli --cluster fix do that")]
+    UncoveredSlot,
     /// The sentinels watch no master of this name.
     #[error("its sentinels watch no master called {name:?}: SENTINEL MASTERS lists their names")]
     UnknownService {
@@ -406,4 +412,11 @@ pub enum Unfit {
         /// The missing part.
         detail: Arc<str>,
     },
+}
+
+impl Unfit {
+    /// Returns whether this may pass without a change of the client's settings, so that the other nodes may go on meanwhile.
+    pub fn is_passing(&self) -> bool {
+        matches!(self, Unfit::Replica | Unfit::UncoveredSlot)
+    }
 }

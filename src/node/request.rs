@@ -29,6 +29,8 @@ pub struct Request {
     pub(crate) floor: u64,
     /// For [`Action::Mark`]: the key of an occurrence's mark (L6).
     pub(crate) mark_key: Option<Arc<MarkKey>>,
+    /// For the extension of a detached lease: the client's guard window (G6).
+    pub(crate) guard_of_handle: Option<Duration>,
 }
 
 impl Request {
@@ -42,6 +44,7 @@ impl Request {
             origin: 0,
             floor: 0,
             mark_key: None,
+            guard_of_handle: None,
         }
     }
 

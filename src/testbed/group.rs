@@ -50,12 +50,12 @@ pub(super) async fn form(
             &["SENTINEL", "MONITOR", SERVICE_NAME, &host, &port, &quorum],
         )
         .await?;
-        for (name, value) in password
-            .map(|password| ("auth-pass", password))
-            .into_iter()
-            .chain(TIMES)
-        {
-            tell(sentinel, &["SENTINEL", "SET", SERVICE_NAME, name, value]).await?;
+        if let Some(password) = password {
+            tell(
+                sentinel,
+                &["SENTINEL", "SET", SERVICE_NAME, "auth-pass", password],
+            )
+            .await?;
         }
     }
     for sentinel in sentinels {
@@ -68,6 +68,12 @@ pub(super) async fn form(
                 knows_all,
             )
             .await?;
+        }
+    }
+    // Last, so that no master is replaced while a slow machine forms the group.
+    for sentinel in sentinels {
+        for (name, value) in TIMES {
+            tell(sentinel, &["SENTINEL", "SET", SERVICE_NAME, name, value]).await?;
         }
     }
     Ok(())
@@ -96,7 +102,7 @@ pub(super) fn url(sentinels: &[TestNode], password: Option<&str>) -> Option<Stri
     )
 }
 
-async fn tell(node: &TestNode, command: &[&str]) -> Result<Value, TestbedError> {
+pub(super) async fn tell(node: &TestNode, command: &[&str]) -> Result<Value, TestbedError> {
     match node.command(command).await? {
         Value::Error(message) => Err(TestbedError::Refused {
             node: node.number(),
@@ -106,7 +112,7 @@ async fn tell(node: &TestNode, command: &[&str]) -> Result<Value, TestbedError> 
     }
 }
 
-async fn until(
+pub(super) async fn until(
     node: &TestNode,
     command: &[&str],
     lack: &str,

@@ -32,6 +32,7 @@
 
 mod background;
 mod binary;
+mod cluster;
 mod error;
 mod forward;
 mod group;
@@ -94,7 +95,8 @@ impl Testbed {
     }
 
     /// Returns the nodes' URLs for clients, in order: those of the proxies if there are any, otherwise of the servers. With
-    /// [sentinels](TestbedBuilder::sentinels), returns the one URL of the group.
+    /// [sentinels](TestbedBuilder::sentinels), returns the one URL of the group; likewise for a
+    /// [cluster](TestbedBuilder::cluster).
     pub fn urls(&self) -> Vec<String> {
         match &self.group_url {
             Some(url) => vec![url.clone()],
@@ -191,6 +193,7 @@ impl fmt::Debug for Testbed {
 pub struct TestbedBuilder {
     nodes: usize,
     sentinels: usize,
+    shards: usize,
     server: Option<PathBuf>,
     settings: Vec<(String, String)>,
     password: Option<String>,
@@ -204,6 +207,7 @@ impl Default for TestbedBuilder {
         TestbedBuilder {
             nodes: 5,
             sentinels: 0,
+            shards: 0,
             server: None,
             settings: Vec::new(),
             password: None,
@@ -225,7 +229,15 @@ impl TestbedBuilder {
     /// others are its replicas. A master that is silent for 3 s is replaced. The group uses TLS if the nodes have it, and no proxies.
     /// Default: 0, for independent masters.
     pub fn sentinels(mut self, sentinels: usize) -> Self {
-        self.sentinels = sentinels;
+        (self.sentinels, self.shards) = (sentinels, 0);
+        self
+    }
+
+    /// Makes the nodes one cluster instead. The first `shards` nodes are masters with equal ranges of slots. Further nodes are their
+    /// replicas, in turn. A master that is silent for 3 s is replaced, and no shard depends on another
+    /// (`cluster-require-full-coverage no`). The cluster uses neither TLS nor proxies. Default: 0, for independent masters.
+    pub fn cluster(mut self, shards: usize) -> Self {
+        (self.sentinels, self.shards) = (0, shards);
         self
     }
 
@@ -286,7 +298,7 @@ impl TestbedBuilder {
     /// # Cancel safety
     /// Dropping the future ends the nodes that were started.
     pub async fn start(self) -> Result<Testbed, TestbedError> {
-        if self.nodes == 0 {
+        if self.nodes == 0 || self.nodes < self.shards {
             return Err(TestbedError::NoNodes);
         }
         let server = binary::find(self.server)?;
@@ -313,10 +325,10 @@ impl TestbedBuilder {
         };
 
         let plan = Plan {
-            role: if self.sentinels == 0 {
-                Role::Master
-            } else {
-                Role::InGroup
+            role: match (self.sentinels, self.shards) {
+                (0, 0) => Role::Master,
+                (0, _) => Role::InCluster,
+                _ => Role::InGroup,
             },
             server,
             settings: self.settings,
@@ -342,9 +354,15 @@ impl TestbedBuilder {
         testbed.nodes = try_join_all(starts).await?;
         testbed.sentinels = testbed.nodes.split_off(self.nodes);
         testbed.group_url = group::url(&testbed.sentinels, plan.password.as_deref());
-        if self.sentinels > 0 {
-            let share = |nodes: &[TestNode]| Vec::from_iter(nodes.iter().map(TestNode::share));
-            let (servers, sentinels) = (share(&testbed.nodes), share(&testbed.sentinels));
+        let share = |nodes: &[TestNode]| Vec::from_iter(nodes.iter().map(TestNode::share));
+        let (servers, sentinels) = (share(&testbed.nodes), share(&testbed.sentinels));
+        if self.shards > 0 {
+            testbed.group_url = cluster::url(&servers);
+            let (shards, is_durable) = (self.shards, plan.remembers());
+            handle
+                .run(async move { cluster::form(&servers, shards, is_durable).await })
+                .await?;
+        } else if self.sentinels > 0 {
             handle
                 .run(async move { group::form(&servers, &sentinels, plan.password.as_deref()).await })
                 .await?;

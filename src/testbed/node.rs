@@ -177,6 +177,11 @@ impl TestNode {
         }
     }
 
+    /// Writes the record of a new server for the cluster's slot with this tag.
+    pub(super) async fn write_record(&self, tag: &str) -> Result<(), TestbedError> {
+        super::slot::write_record(&self.slot.spec, tag, "").await
+    }
+
     pub(super) fn number(&self) -> usize {
         self.slot.spec.node
     }

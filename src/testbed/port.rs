@@ -28,6 +28,21 @@ impl Port {
         })
     }
 
+    /// Picks a port for a cluster's server, and keeps its bus port: 10,000 higher, which Redis 6.2 cannot change.
+    pub(crate) fn pick_with_bus() -> io::Result<(Port, Port)> {
+        let pair = || {
+            let port = Port::pick().ok()?;
+            let addr = SocketAddr::new(port.addr.ip(), port.addr.port().checked_add(10_000)?);
+            // First without SO_REUSEADDR, which would hide that another node keeps this port.
+            TcpSocket::new_v4().ok()?.bind(addr).ok()?;
+            let _keep = Some(bind(addr).ok()?).filter(|_| cfg!(target_os = "linux"));
+            Some((port, Port { addr, _keep }))
+        };
+        (0..100)
+            .find_map(|_| pair())
+            .ok_or_else(|| io::ErrorKind::AddrInUse.into())
+    }
+
     pub(crate) fn addr(&self) -> SocketAddr {
         self.addr
     }

@@ -42,6 +42,7 @@ pub(crate) enum Role {
     Master,
     /// The master or a replica of a Sentinel group.
     InGroup,
+    InCluster,
     Sentinel,
 }
 
@@ -81,7 +82,7 @@ struct SlotState {
 
 impl Plan {
     /// Returns whether servers are durable: no setting replaces the testbed's own.
-    fn remembers(&self) -> bool {
+    pub(super) fn remembers(&self) -> bool {
         let changed = |setting: &(String, String)| matches!(setting.0.as_str(), "appendonly" | "appendfsync");
         !self.settings.iter().any(changed)
     }
@@ -90,6 +91,8 @@ impl Plan {
 struct Ports {
     plain: Port,
     tls: Option<Port>,
+    /// The port of a cluster's bus.
+    _bus: Option<Port>,
 }
 
 impl Slot {
@@ -97,7 +100,7 @@ impl Slot {
     pub(crate) async fn open(node: usize, plan: &Plan, folder: PathBuf) -> Result<Slot, TestbedError> {
         let data = folder.join("data");
         fs::create_dir_all(&data).map_err(TestbedError::folder("create", &data))?;
-        if plan.role != Role::Master {
+        if matches!(plan.role, Role::InGroup | Role::Sentinel) {
             fs::write(folder.join(CONFIG_FILE), "").map_err(TestbedError::folder("write to", &folder))?;
         }
         let unix_socket = plan.unix_sockets.then(|| folder.join("redis.sock"));
@@ -115,8 +118,10 @@ impl Slot {
             });
             match Server::launch(spec.clone()).await {
                 Ok(server) => {
-                    if plan.remembers() && plan.role != Role::Sentinel {
-                        write_record(&spec, plan.role).await?;
+                    match plan.role {
+                        Role::Master if plan.remembers() => write_record(&spec, "", "").await?,
+                        Role::InGroup if plan.remembers() => write_record(&spec, "", "/0").await?,
+                        _ => {}
                     }
                     let state = Mutex::new(SlotState {
                         server: Some(server),
@@ -249,7 +254,7 @@ impl Slot {
 
 /// Writes the record of a new server, which has forgotten nothing. Without it, clients would leave the server out for half a
 /// minute, as one that has lost its data. A wipe deletes the record, too.
-async fn write_record(spec: &Spec, role: Role) -> Result<(), TestbedError> {
+pub(super) async fn write_record(spec: &Spec, tag: &str, first_epoch: &str) -> Result<(), TestbedError> {
     let failed = |source| TestbedError::Connection {
         node: spec.node,
         addr: spec.addr,
@@ -264,22 +269,25 @@ async fn write_record(spec: &Spec, role: Role) -> Result<(), TestbedError> {
         return Ok(());
     };
     let id = uuid::Uuid::new_v4().simple();
-    let first_epoch = if role == Role::InGroup { "/0" } else { "" };
     let record = format!("1 {id} {0:016} {0:016} + {run_id}{first_epoch} -", 0);
     // A server whose settings refuse writes gets no record.
-    let _refused = resp::call(&mut stream, &["SET", "quorlock:#node", &record, "NX"])
-        .await
-        .map_err(failed)?;
+    let _refused = resp::call(
+        &mut stream,
+        &["SET", &format!("quorlock:{tag}#node"), &record, "NX"],
+    )
+    .await
+    .map_err(failed)?;
     Ok(())
 }
 
 impl Ports {
     fn pick(plan: &Plan) -> io::Result<Ports> {
         let tls = plan.tls.as_ref().map(|_| Port::pick()).transpose()?;
-        Ok(Ports {
-            plain: Port::pick()?,
-            tls,
-        })
+        let (plain, _bus) = match plan.role {
+            Role::InCluster => Port::pick_with_bus().map(|(plain, bus)| (plain, Some(bus)))?,
+            _ => (Port::pick()?, None),
+        };
+        Ok(Ports { plain, tls, _bus })
     }
 }
 
@@ -312,11 +320,19 @@ fn arguments(plan: &Plan, ports: &Ports, folder: &Path, unix_socket: Option<&Pat
         ]);
     }
     let mut first = Vec::new();
-    if plan.role != Role::Master {
+    if matches!(plan.role, Role::InGroup | Role::Sentinel) {
         first.push(path(&folder.join(CONFIG_FILE)));
         settings.extend(plan.tls.as_ref().map(|_| ("tls-replication", text("yes"))));
     }
-    if plan.role == Role::InGroup {
+    if plan.role == Role::InCluster {
+        settings.extend([
+            ("cluster-enabled", text("yes")),
+            ("cluster-config-file", path(&folder.join("nodes.conf"))),
+            ("cluster-node-timeout", text("3000")),
+            ("cluster-require-full-coverage", text("no")),
+        ]);
+    }
+    if matches!(plan.role, Role::InGroup | Role::InCluster) {
         settings.push(("repl-diskless-sync-delay", text("0")));
         settings.extend(
             plan.password

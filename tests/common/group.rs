@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorlock::testbed::{SERVICE_NAME, TestNode, Testbed, Value};
+use quorlock::testbed::{SERVICE_NAME, TestNode, Testbed};
 
 use crate::{info, tell, within};
 
@@ -121,12 +121,15 @@ impl Group {
 
     /// Has the last sentinel replace the master, which is up. Returns the new one.
     pub async fn fail_over(&self, old: usize) -> usize {
-        // Refused while the sentinel knows no good replica, or a fail-over is in progress.
-        within(SENTINELS_TAKE, "a fail-over begins", async || {
-            let answer = self.0.sentinels()[2]
-                .command(&["SENTINEL", "FAILOVER", SERVICE_NAME])
-                .await;
-            matches!(answer, Ok(Value::Simple(_)))
+        // Refused while the sentinel knows no good replica, or a fail-over is in progress. A slow one is given up.
+        within(SENTINELS_TAKE, "a replica is promoted", async || {
+            let is_promoted = self.named_by(2).await.is_some_and(|named| named != old);
+            if !is_promoted {
+                let _ = self.0.sentinels()[2]
+                    .command(&["SENTINEL", "FAILOVER", SERVICE_NAME])
+                    .await;
+            }
+            is_promoted
         })
         .await;
         self.replaced(old).await

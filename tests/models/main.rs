@@ -3,10 +3,10 @@
 //! Ignored tests have larger worlds. `make test-all` runs all but the largest. `make model` runs all, and prints
 //! the sizes and how weaker rules fail.
 
+mod fail_overs;
 mod fencing;
 mod identity;
 mod reconfiguration;
-mod sentinel;
 
 /// The library's own module, not a copy.
 #[allow(dead_code, unreachable_pub)]

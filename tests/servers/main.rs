@@ -4,6 +4,7 @@ mod addresses;
 mod bad_replies;
 mod behaviour;
 mod calendar;
+mod cluster;
 mod data_loss;
 mod interop;
 mod sentinel;

@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     }
     let given = match Given::parse(words.clone()) {
         Ok(given) => given,
-        Err(error) => return usage::end(&error, &words),
+        Err(error) => return usage::end(error, &words),
     };
     signals::unblock();
     if matches!(

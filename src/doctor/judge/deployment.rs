@@ -27,7 +27,13 @@ pub(crate) fn deployment(facts: &SetFacts) -> Option<Deployment> {
     {
         return None;
     }
-    let (kind, promise) = if nodes().any(|node| !node.is_group && may_fail_over(node)) {
+    let (kind, promise) = if nodes().any(|node| node.is_slot) {
+        (
+            "cluster",
+            "Cluster: three hash slots are the nodes. A lock has one holder through fail-overs and moves of slots, unless a majority of \
+             the masters is replaced by force. Locks go on while the slots are on different shards and one of these fails.",
+        )
+    } else if nodes().any(|node| !node.is_group && may_fail_over(node)) {
         (
             "replicated_master",
             "A master has replicas, and clients cannot see who decides on a fail-over. A lock can then have two holders, unless all \
@@ -86,13 +92,33 @@ pub(super) fn no_master(node: &NodeFacts) -> Option<Finding> {
     })
 }
 
+/// Returns the finding about a node whose votes wait for more replicas than it has.
+pub(super) fn unacknowledged(node: &NodeFacts) -> Option<Finding> {
+    (node.info().is_some() && replicas(node) < node.acknowledged_by.into()).then(|| {
+        let seen = format!(
+            "it has {}, and its votes wait for {}",
+            counted(replicas(node), "replica"),
+            node.acknowledged_by
+        );
+        Finding::error(
+            "too_few_replicas",
+            seen,
+            "start the replicas, or lower --acknowledged-by",
+        )
+    })
+}
+
 /// Returns the findings about the fail-over that may replace this server.
 pub(super) fn fail_over(server: &ServerFacts, node: &NodeFacts) -> Vec<Finding> {
     if let Some(group) = &server.group {
-        return of_group(group, node);
+        return if node.is_slot {
+            of_slot(group, server)
+        } else {
+            of_group(group, node)
+        };
     }
     let mut findings = Vec::new();
-    if replicas(node) > 0 && !node.is_acknowledged {
+    if replicas(node) > 0 && node.acknowledged_by == 0 {
         let connected = counted(replicas(node), "replica");
         let seen =
             format!("it has {connected} connected: a promoted replica lacks its master's latest locks");
@@ -141,9 +167,86 @@ fn of_group(GroupFacts { count, failures }: &GroupFacts, node: &NodeFacts) -> Ve
             "run three sentinels, on machines of their own",
         ));
     }
+    if count.quorum < count.needed() {
+        let seen = format!(
+            "a sentinel's quorum is {} of {}: after SENTINEL RESET, a new client may take it for the whole group",
+            count.quorum, count.size
+        );
+        findings.push(Finding::warning(
+            "small_sentinel_quorum",
+            seen,
+            format!(
+                "SENTINEL SET NAME quorum {}, and list all sentinels in the URL",
+                count.needed()
+            ),
+        ));
+    }
     if node.info().is_some() && replicas(node) == 0 {
         let seen = "its master has no replica, so there can be no fail-over";
         findings.push(Finding::warning("no_standby", seen, "start a replica"));
     }
     findings
+}
+
+fn of_slot(GroupFacts { count, failures }: &GroupFacts, server: &ServerFacts) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if count.agreeing < count.size {
+        let seen = format!(
+            "{} of the cluster's {} masters agree on its server, and locks need {}",
+            count.agreeing,
+            count.size,
+            count.needed()
+        );
+        let seen = failures.iter().fold(seen, |all, one| format!("{all}; {one}"));
+        findings.push(Finding::warning(
+            "masters_missing",
+            seen,
+            "let clients reach every master at the address that it announces",
+        ));
+    }
+    if count.size < 3 {
+        let seen = match count.size {
+            1 => {
+                "the cluster has one shard, so its master is believed: if it is cut off and replaced, a lock can have two holders"
+            }
+            _ => "the cluster has two shards, and locks need both",
+        };
+        findings.push(Finding::warning(
+            "too_few_shards",
+            seen,
+            "use three shards or more; with one, give --acknowledged-by",
+        ));
+    }
+    if server.needs_full_coverage {
+        let seen = "cluster-require-full-coverage is yes: while one shard is down, no shard gives locks";
+        findings.push(Finding::warning(
+            "full_coverage",
+            seen,
+            "use cluster-require-full-coverage no",
+        ));
+    }
+    findings
+}
+
+/// Returns the findings about slots that share their shard with an earlier one, although the cluster has enough shards.
+pub(super) fn shared_shards(facts: &SetFacts) -> Vec<Finding> {
+    let slots = facts.nodes.iter().filter(|node| node.is_slot);
+    let counts =
+        slots.filter_map(|node| Some((&node.name, &node.server.as_ref().ok()?.group.as_ref()?.count)));
+    let counts = Vec::from_iter(counts.filter(|(_, count)| count.size >= 3));
+    let shared = counts.iter().enumerate().filter_map(|(at, (name, count))| {
+        let (other, _) = counts[..at]
+            .iter()
+            .find(|(_, other)| other.master == count.master)?;
+        let seen = format!(
+            "{name} and {other} are both on {}: while that shard is down, there are no locks",
+            count.master
+        );
+        Some(Finding::warning(
+            "shared_shard",
+            seen,
+            format!("move {name} to a shard without another of these slots"),
+        ))
+    });
+    shared.collect()
 }

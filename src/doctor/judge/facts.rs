@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::rights::Lack;
 use crate::node::Fault;
 use crate::protocol::set::incarnation::IncarnationId;
-use crate::protocol::set::sentinels::Count;
+use crate::protocol::set::poll::Count;
 use crate::redis::probe::info::Info;
 
 /// A node may take the TTL divided by this to answer (A3).
@@ -46,8 +46,10 @@ pub(crate) struct NodeFacts {
     pub(crate) name: Arc<str>,
     /// Whether it is a Sentinel group.
     pub(crate) is_group: bool,
-    /// Whether its votes wait for replicas (R6).
-    pub(crate) is_acknowledged: bool,
+    /// Whether it is a cluster's slot.
+    pub(crate) is_slot: bool,
+    /// How many replicas its votes wait for (R6).
+    pub(crate) acknowledged_by: u32,
     /// Why the node may not vote or is out of reach. `None` if it is up.
     pub(crate) down: Option<Fault>,
     /// Why it gives no new locks although it is up.
@@ -78,7 +80,9 @@ pub(crate) struct ServerFacts {
     pub(crate) delays: Option<Vec<(String, i64)>>,
     /// How many sentinels watch the server. `None` if it does not tell.
     pub(crate) sentinels: Option<i64>,
-    /// Set if the node is a Sentinel group. The other facts are then its master's.
+    /// Whether it is in a cluster that stops while one shard is down.
+    pub(crate) needs_full_coverage: bool,
+    /// Set if the node is a Sentinel group or a cluster's slot. The other facts are then its master's.
     pub(crate) group: Option<GroupFacts>,
     /// If the server is a sentinel: the names of the masters that it watches.
     pub(crate) services: Vec<String>,
@@ -86,11 +90,11 @@ pub(crate) struct ServerFacts {
     pub(crate) is_narrow_proxy: bool,
 }
 
-/// A poll of all sentinels of a group.
+/// A poll of all witnesses of a node.
 #[derive(Debug)]
 pub(crate) struct GroupFacts {
     pub(crate) count: Count,
-    /// The sentinels that gave no answer, each with the reason.
+    /// The witnesses that gave no answer, each with the reason.
     pub(crate) failures: Vec<String>,
 }
 

@@ -16,7 +16,7 @@ pub(crate) fn of(fault: &Fault) -> Finding {
             Finding::warning(
                 fault.kind(),
                 seen,
-                "wait; look for the reason if you did not restart it",
+                "wait; look for the reason if you expected no restart, fail-over or move",
             )
         }
         _ => Finding::error(code(fault), seen, advice(fault)),
@@ -32,6 +32,8 @@ fn code(fault: &Fault) -> &'static str {
         Unfit::ClusterMember => "cluster_member",
         Unfit::Sentinel => "sentinel",
         Unfit::NoSentinel => "no_sentinel",
+        Unfit::NoCluster => "no_cluster",
+        Unfit::UncoveredSlot => "uncovered_slot",
         Unfit::UnknownService { .. } => "unknown_service",
         Unfit::Duplicate { .. } => "same_server_twice",
         Unfit::TooOld { .. } => "too_old",
@@ -45,10 +47,12 @@ fn advice(fault: &Fault) -> &'static str {
     match fault {
         Fault::Unfit(unfit) => match unfit {
             Unfit::Replica => "name a master of its own, or make it one with REPLICAOF NO ONE",
-            Unfit::ClusterMember => {
-                "quorlock does not run on a cluster: name independent masters, or a Sentinel group"
-            }
-            Unfit::Sentinel | Unfit::NoSentinel | Unfit::UnknownService { .. } => "correct the URL",
+            Unfit::UncoveredSlot => "give the slot to a master",
+            Unfit::ClusterMember
+            | Unfit::NoCluster
+            | Unfit::Sentinel
+            | Unfit::NoSentinel
+            | Unfit::UnknownService { .. } => "correct the URL",
             Unfit::Duplicate { .. } => "name each server once, and run each node on a machine of its own",
             Unfit::TooOld { .. } => "upgrade it",
             Unfit::OtherRecord { .. } => UPGRADE,
@@ -70,7 +74,9 @@ fn advice(fault: &Fault) -> &'static str {
         }
         Fault::Tls { .. } => "correct the certificates, or the scheme and port in the URL",
         Fault::NoPermission { .. } => "give the user these rights",
-        Fault::ClusterDown => "name a master in no cluster",
+        Fault::ClusterDown => {
+            "bring the cluster's masters back; cluster-require-full-coverage no lets the other shards go on"
+        }
         Fault::Disconnected { .. } | Fault::ConnectionLost { .. } | Fault::Timeout { .. } => {
             "start the server, or correct its address; look for firewalls, and for slow commands (SLOWLOG)"
         }

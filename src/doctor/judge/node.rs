@@ -90,6 +90,7 @@ fn of_server(server: &ServerFacts, node: &NodeFacts, budget: Duration, prefix: &
     }
     findings.extend(speed(server, node, budget));
     findings.extend(disk(server, budget));
+    findings.extend(deployment::unacknowledged(node));
     findings.extend(deployment::fail_over(server, node));
     if !server.elsewhere.is_empty() {
         let others = server.elsewhere.join(", ");

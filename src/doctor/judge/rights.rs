@@ -110,7 +110,7 @@ pub(crate) fn judge(lacks: &[Lack], prefix: &str) -> Vec<Finding> {
         let seen = format!("the user lacks {names}: CLIENT LIST does not show whose connections they are");
         Finding::warning("cannot_set_name", seen, give(&names))
     });
-    let for_announcing = missing(Need::Announcing).map(|_| settings::cannot_publish(prefix));
+    let for_announcing = missing(Need::Announcing).map(|_| settings::cannot_publish("PUBLISH", prefix));
     let for_listening = missing(Need::Listening).map(|names| {
         let seen = format!("the user lacks {names}: waiters poll, and may find a released lock late");
         Finding::warning("cannot_subscribe", seen, give(&names))

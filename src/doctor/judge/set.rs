@@ -22,6 +22,7 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     let mut findings = Vec::from_iter(number.filter(|_| !is_one_group));
     findings.extend(target.map(unfinished_change));
     findings.extend(hosts(facts));
+    findings.extend(super::deployment::shared_shards(facts));
     findings.extend(incarnations(facts));
     findings.extend(lists(facts));
     findings.extend(endless(facts));

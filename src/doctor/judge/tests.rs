@@ -32,7 +32,8 @@ fn set() -> SetFacts {
     let node = |number: u128| NodeFacts {
         name: format!("n{number}").into(),
         is_group: false,
-        is_acknowledged: false,
+        is_slot: false,
+        acknowledged_by: 0,
         down: None,
         left_out: None,
         write: Ok(Duration::from_millis(2)),

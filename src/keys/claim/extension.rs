@@ -7,15 +7,32 @@ use tokio::time::Instant;
 
 use super::{Claim, PossibleKey, counting, expired_at, late_by};
 use crate::keys::pending_delete::DeleteHorizon;
-use crate::node::Action;
+use crate::node::{Action, Request};
 use crate::options::LockSettings;
 use crate::round::{Outstanding, Round, ask};
 
 impl Claim {
     /// Sends an extension to all nodes (E1), each of which has `budget` to answer.
     pub(crate) fn extend(&mut self, settings: &LockSettings, budget: Duration) -> Round {
+        self.extend_as(settings, budget, None)
+    }
+
+    /// As `extend`, for a lease that is known only by its handle.
+    pub(crate) fn extend_detached(&mut self, settings: &LockSettings) -> Round {
+        self.extend_as(settings, settings.node_budget, settings.guard)
+    }
+
+    fn extend_as(
+        &mut self,
+        settings: &LockSettings,
+        budget: Duration,
+        guard_of_handle: Option<Duration>,
+    ) -> Round {
         let (ttl, guarded) = (settings.ttl, settings.guard.is_some());
-        let request = self.request(Action::Extend { ttl, guarded });
+        let request = Request {
+            guard_of_handle,
+            ..self.request(Action::Extend { ttl, guarded })
+        };
         let round = Round::start(&self.nodes, &request, budget, self.context());
         self.expired_at = self.expired_at.max(expired_at(round.started, budget, ttl));
         round

@@ -179,6 +179,7 @@ impl RedlockBuilder {
             spare: self.spare_nodes.iter().cloned().collect::<Result<_, _>>()?,
             follows: self.follows_changes,
         };
+        let book = book.with_slots(&self.prefix)?;
         options::check_addresses(&book.own_list())?;
         let settings = Settings {
             prefix: (*self.prefix).into(),

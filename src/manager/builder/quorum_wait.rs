@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::ConnectError;
-use crate::node::{Fault, Node, NodeState, Nodes, Unfit};
+use crate::node::{Fault, Node, NodeState, Nodes};
 use crate::protocol::quorum::quorum;
 use crate::redis::{Participation, RedisNode, Settings};
 use crate::sys::runtime::Runtime;
@@ -75,7 +75,7 @@ pub(super) async fn wait_for_quorum(
             // A demoted master is unfit only for the moment, so the other nodes may go on without it.
             let may_have_quorum = is_quorum(&|node| !is_permanently_down(&states[node]));
             let is_fatal = |state: &NodeState| match state {
-                NodeState::Down(Fault::Unfit(unfit)) => *unfit != Unfit::Replica || !may_have_quorum,
+                NodeState::Down(Fault::Unfit(unfit)) => !unfit.is_passing() || !may_have_quorum,
                 _ => false,
             };
             if states.iter().any(is_fatal) {

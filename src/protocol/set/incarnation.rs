@@ -180,6 +180,11 @@ impl Record {
         }
     }
 
+    /// Returns whether the server may have its data from another master.
+    pub(crate) fn was_promoted(&self) -> bool {
+        self.process.former_master.is_some() || self.process.epoch.is_some_and(|epoch| epoch > 0)
+    }
+
     /// Returns when the id was made, in microseconds of the node's clock.
     pub(crate) fn began(&self) -> i64 {
         match self.resumed {

@@ -14,8 +14,8 @@ use crate::node::Fault;
 use crate::options::{CLIENT_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::view::{Difference, View};
 use crate::redis::config::node_config::NodeConfig;
+use crate::redis::link::poll::Witnesses;
 use crate::redis::link::route::Route;
-use crate::redis::link::sentinels::Sentinels;
 use crate::redis::pubsub::fred_client::{self, command};
 use crate::redis::scripts::LISTS;
 use crate::redis::scripts::client_info::{readable, window};
@@ -137,8 +137,9 @@ fn differ(one: &[View], other: &[View]) -> bool {
 }
 
 async fn ask(config: NodeConfig, prefix: &str, answer_timeout: Duration) -> Result<Known, Fault> {
+    let prefix = &config.key_prefix(prefix);
     let open = async {
-        let sentinels = Sentinels::of(&config, "quorlock/members");
+        let sentinels = Witnesses::of(&config, "quorlock/members", None);
         let route = Route::find(&config, &Addresses::new(config.config()), sentinels.as_ref()).await?;
         let client = fred_client::client(route.for_fred(), answer_timeout);
         Ok((fred_client::start(&client).await?, client))

@@ -9,9 +9,10 @@ use fred::types::config::{Config, Server, ServerConfig};
 use super::credentials::CredentialsProvider;
 use crate::node::Fault;
 use crate::options::ConfigError;
+use crate::protocol::set::slots::{SLOTS, Slot};
 use crate::redis::wire::address::{HostAndPort, shown};
 use crate::redis::wire::fault;
-use crate::redis::wire::node_url::{self, Login, NO_CLUSTER, NodeUrl};
+use crate::redis::wire::node_url::{self, Login, NodeUrl};
 #[cfg(feature = "tls")]
 use crate::redis::wire::{
     blocking::on_a_thread,
@@ -28,14 +29,17 @@ use crate::redis::wire::{
 /// | `rediss://host:6380` | TLS (feature `tls`); also `valkeys://` |
 /// | `redis+unix:///run/redis.sock?db=1&username=u&password=p` | also `unix://`, and `user` and `pass` |
 /// | `redis-sentinel://a:26379?sentinelServiceName=NAME&node=b:26379` | a [Sentinel group](crate::docs::deployments#a-sentinel-group); `rediss-sentinel://` for TLS |
+/// | `redis-cluster://a:6379?node=b:6379` | a [cluster](crate::docs::deployments#a-cluster), which is a whole set; `rediss-cluster://` for TLS |
 ///
-/// Anything else is refused: an unknown scheme or parameter, or a cluster. `Debug` shows no credentials.
+/// Anything else is refused, such as an unknown scheme or parameter. `Debug` shows no credentials.
 #[derive(Clone)]
 pub struct NodeConfig {
     name: Arc<str>,
     config: Config,
     credentials: Option<CredentialsProvider>,
     sentinel_login: Login,
+    /// Set for one of the nodes that a cluster stands for.
+    slot: Option<Slot>,
     pub(crate) acknowledgement: Option<Acknowledgement>,
     #[cfg(feature = "tls")]
     tls: Option<TlsOptions>,
@@ -83,11 +87,11 @@ impl NodeConfig {
     /// for instance the version of the protocol. A connector of native-tls is refused when connecting.
     ///
     /// # Errors
-    /// [`ConfigError::Url`] if it names neither one server nor the sentinels of a group. Only a URL can have the sentinels' password.
+    /// [`ConfigError::Url`] if it names no server. Only a URL can have the sentinels' password.
     pub fn from_fred(config: Config) -> Result<Self, ConfigError> {
         let name = name_of(&config).ok_or_else(|| ConfigError::Url {
             shown: "fred configuration".into(),
-            reason: NO_CLUSTER.into(),
+            reason: "it names no server".into(),
         })?;
         Ok(NodeConfig::new(name, config))
     }
@@ -98,6 +102,7 @@ impl NodeConfig {
             config,
             credentials: None,
             sentinel_login: Login::default(),
+            slot: None,
             acknowledgement: None,
             #[cfg(feature = "tls")]
             tls: None,
@@ -254,18 +259,50 @@ impl NodeConfig {
         &self.config
     }
 
-    /// Returns the service name and the listed sentinels. `None` if the node is no Sentinel group.
-    pub(crate) fn group(&self) -> Option<(&str, Vec<HostAndPort>)> {
-        let ServerConfig::Sentinel {
-            hosts, service_name, ..
-        } = &self.config.server
-        else {
-            return None;
+    /// Returns the nodes that this configuration stands for: the three hash slots of a cluster, or else itself.
+    pub fn nodes(&self) -> Vec<NodeConfig> {
+        let at = |slot: Slot| NodeConfig {
+            name: format!("slot:{}", slot.number).into(),
+            slot: Some(slot),
+            ..self.clone()
         };
-        Some((service_name, hosts.iter().map(host_and_port).collect()))
+        match self.is_on_cluster() && self.slot.is_none() {
+            true => SLOTS.map(at).into(),
+            false => vec![self.clone()],
+        }
     }
 
-    /// Returns the configuration with current credentials and certificates, and how long the credentials are valid. A group needs the
+    pub(crate) fn is_on_cluster(&self) -> bool {
+        self.config.server.is_clustered()
+    }
+
+    pub(crate) fn slot(&self) -> Option<Slot> {
+        self.slot
+    }
+
+    /// Returns what this node's keys begin with.
+    pub(crate) fn key_prefix(&self, prefix: &str) -> Arc<str> {
+        format!("{prefix}{}", self.slot.map_or("", |slot| slot.tag)).into()
+    }
+
+    /// Returns the name of a Sentinel group's master. `None` if the node is no group.
+    pub(crate) fn service(&self) -> Option<&str> {
+        match &self.config.server {
+            ServerConfig::Sentinel { service_name, .. } => Some(service_name),
+            _ => None,
+        }
+    }
+
+    /// Returns the listed sentinels, or the listed servers of a cluster.
+    pub(crate) fn seeds(&self) -> impl Iterator<Item = HostAndPort> {
+        self.config
+            .server
+            .hosts()
+            .into_iter()
+            .map(|server| host_and_port(&server))
+    }
+
+    /// Returns the configuration with current credentials and certificates, and how long the credentials are valid. A group or a slot needs the
     /// address of its `master`.
     pub(crate) async fn current(
         &self,
@@ -278,8 +315,11 @@ impl NodeConfig {
         Ok((self.with_current_tls(config).await?, valid_for))
     }
 
-    /// Returns the configuration for one of the group's sentinels.
-    pub(crate) async fn for_sentinel(&self, (host, port): &HostAndPort) -> Result<Config, Fault> {
+    /// Returns the configuration for a sentinel of the group, or a server of the cluster.
+    pub(crate) async fn for_witness(&self, address @ (host, port): &HostAndPort) -> Result<Config, Fault> {
+        if self.is_on_cluster() {
+            return Ok(self.current(Some(address)).await?.0);
+        }
         let Login { username, password } = self.sentinel_login.clone();
         let config = Config {
             server: ServerConfig::new_centralized(&**host, *port),
@@ -345,6 +385,36 @@ pub(crate) struct AddressBook {
 }
 
 impl AddressBook {
+    /// Replaces a cluster by its slots. Fails if there are other nodes, or if the key prefix would decide on the keys' slot.
+    pub(crate) fn with_slots(self, prefix: &str) -> Result<AddressBook, ConfigError> {
+        let all = || self.own.iter().chain(&self.spare);
+        let Some(cluster) = all().find(|node| node.is_on_cluster()) else {
+            return Ok(self);
+        };
+        // Slots are given one by one to measure them.
+        let is_alone = all().count() == 1 || all().all(|node| node.slot.is_some());
+        let reason = match () {
+            () if !is_alone => {
+                "a cluster is a whole set: give no other node, and write further seeds as &node=HOST:PORT"
+            }
+            () if prefix.contains('{') => {
+                "on a cluster, a key prefix cannot contain '{': it would choose the slot"
+            }
+            () => {
+                let own = self.own.iter().flat_map(NodeConfig::nodes).collect();
+                return Ok(AddressBook {
+                    own,
+                    follows: false,
+                    ..self
+                });
+            }
+        };
+        Err(ConfigError::Url {
+            shown: cluster.name.clone(),
+            reason: reason.into(),
+        })
+    }
+
     pub(crate) fn own_list(&self) -> Vec<Arc<str>> {
         self.own.iter().map(|config| config.name.clone()).collect()
     }
@@ -378,7 +448,9 @@ fn name_of(config: &Config) -> Option<Arc<str>> {
             )
         }
         ServerConfig::Unix { path } => path.display().to_string(),
-        _ => return None,
+        ServerConfig::Clustered { hosts, .. } => {
+            format!("cluster@{}", shown(&hosts.iter().map(host_and_port).min()?))
+        }
     };
     Some(match config.database {
         Some(database) if database > 0 => format!("{address}/{database}").into(),
@@ -467,7 +539,7 @@ mod tests {
             ("app:SECRET@a;redis://b;redis://c", "more than one URL"),
             ("redis://u:SECRET@a;redis://b", "separate URLs"),
             ("http://h:1", "unknown scheme \"http\""),
-            ("redis-cluster://h", "a cluster cannot be a node"),
+            ("redis-cluster://h/1", "only the database 0"),
             ("redis://", "no host"),
             ("redis:///3", "no host"),
             ("redis://h:99999", "invalid port number"),
@@ -528,14 +600,14 @@ mod tests {
             "127.0.0.1:6379"
         );
         let cluster = Config {
-            server: ServerConfig::new_clustered(vec![("h", 1)]),
+            server: ServerConfig::new_clustered(Vec::<(String, u16)>::new()),
             ..Config::default()
         };
         assert!(
             NodeConfig::from_fred(cluster)
                 .unwrap_err()
                 .to_string()
-                .contains("a cluster cannot be a node")
+                .contains("it names no server")
         );
     }
 }

@@ -88,7 +88,7 @@ impl Heartbeat {
         let membership = Mutex::new(Membership::new(settings.rules));
         Heartbeat {
             roster: Mutex::default(),
-            registrar: Registrar::new(&settings.prefix, settings.client.clone()),
+            registrar: Registrar::new(settings.client.clone()),
             rules: settings.rules,
             window: watch::Sender::default(),
             clock,
@@ -134,8 +134,14 @@ impl Heartbeat {
     pub(super) async fn leave(self: Arc<Self>) {
         let (_beating, roster) = (self.beating.lock().await, self.roster());
         let left = |node: &'_ Participant| {
-            let (this, pipeline) = (&self, node.pipeline.clone());
-            async move { timeout(this.answer_timeout(), this.registrar.leave(&pipeline)).await }
+            let (this, Participant { endpoint, pipeline }) = (&self, node.clone());
+            async move {
+                timeout(
+                    this.answer_timeout(),
+                    this.registrar.leave(&pipeline, &endpoint.prefix),
+                )
+                .await
+            }
         };
         join_all(Vec::from_iter(roster.nodes.iter().map(left))).await;
     }

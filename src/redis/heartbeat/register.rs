@@ -13,7 +13,7 @@ use crate::redis::link::Link;
 use crate::redis::pipeline::Pipeline;
 use crate::redis::probe::info::Info;
 use crate::redis::probe::settings::eviction_policy;
-use crate::redis::scripts::lock::OTHER_INCARNATION;
+use crate::redis::scripts::lock::{OTHER_INCARNATION, Target};
 use crate::redis::scripts::{RECORD, SHORTEN, SWAP, VIEWS, client_info};
 use crate::redis::wire::fault::unknown_format;
 use crate::redis::wire::resp::{self, Value};
@@ -71,23 +71,15 @@ pub(crate) struct Other {
 }
 
 pub(crate) struct Registrar {
-    prefix: Arc<str>,
     id: ClientId,
-    views_key: String,
-    set_key: String,
-    /// The key of this client's description, and the description. `None` if the client is anonymous.
-    client_key: String,
+    /// This client's description. `None` if the client is anonymous.
     client: Option<ClientInfo>,
 }
 
 impl Registrar {
-    pub(crate) fn new(prefix: &str, client: LocalClient) -> Registrar {
+    pub(crate) fn new(client: LocalClient) -> Registrar {
         Registrar {
-            prefix: prefix.into(),
             id: client.id,
-            views_key: format!("{prefix}{VIEWS_SUFFIX}"),
-            set_key: format!("{prefix}{SET_SUFFIX}"),
-            client_key: client_key(prefix, client.id),
             client: client.info,
         }
     }
@@ -99,11 +91,14 @@ impl Registrar {
         link: &Arc<Link>,
         registration: &Registration,
     ) -> Result<Registered, Fault> {
+        let Target {
+            prefix, record_key, ..
+        } = link.target();
         let keys = [
-            self.views_key.clone(),
-            link.target().record_key.to_string(),
-            self.client_key.clone(),
-            self.set_key.clone(),
+            format!("{prefix}{VIEWS_SUFFIX}"),
+            record_key.to_string(),
+            client_key(prefix, self.id),
+            format!("{prefix}{SET_SUFFIX}"),
         ];
         let act = match registration.act {
             Act::Read => "read",
@@ -135,7 +130,7 @@ impl Registrar {
         if answer == Value::Integer(OTHER_INCARNATION) {
             return Err(Fault::OtherMemory);
         }
-        let registered = self.read(answer, link.incarnation(), &info)?;
+        let registered = Registrar::read(answer, link.target(), &info)?;
         match Acceptor::decode(&registered.acceptor) {
             Some(_) => Ok(registered),
             // The unreadable state may describe a change of the set.
@@ -144,8 +139,8 @@ impl Registrar {
     }
 
     /// Takes this client's own registrations back.
-    pub(crate) async fn leave(&self, pipeline: &Pipeline) -> Result<(), Fault> {
-        shorten(pipeline, &self.prefix, Duration::ZERO, Some(self.id)).await
+    pub(crate) async fn leave(&self, pipeline: &Pipeline, prefix: &str) -> Result<(), Fault> {
+        shorten(pipeline, prefix, Duration::ZERO, Some(self.id)).await
     }
 
     /// Replaces the set record that a heartbeat over this link has read. Returns `false` if another client was faster.
@@ -160,11 +155,11 @@ impl Registrar {
             read.map(SetRecord::to_string).unwrap_or_default(),
             new.to_string(),
         ];
-        let command = resp::eval(SWAP, std::slice::from_ref(&self.set_key), &args);
+        let command = resp::eval(SWAP, &[format!("{}{SET_SUFFIX}", link.target().prefix)], &args);
         Ok(pipeline.ask(link, &[command]).await? == [Value::Integer(1)])
     }
 
-    fn read(&self, answer: Value, record: &Record, info: &Info) -> Result<Registered, Fault> {
+    fn read(answer: Value, Target { prefix, record, .. }: &Target, info: &Info) -> Result<Registered, Fault> {
         let Value::List(parts) = answer else {
             return Err(nonsense());
         };
@@ -190,7 +185,9 @@ impl Registrar {
         let other = |parts: &[Value]| {
             let written = text(&parts[0])?;
             Ok(Other {
-                view: written.parse().map_err(|()| unknown_format(&self.views_key))?,
+                view: written
+                    .parse()
+                    .map_err(|()| unknown_format(&format!("{prefix}{VIEWS_SUFFIX}")))?,
                 text: written,
                 remaining: millis(&parts[1])?,
                 fresh: millis(&parts[2])?,
@@ -209,7 +206,7 @@ impl Registrar {
                 record: record.clone(),
                 set_record: set_record
                     .transpose()
-                    .map_err(|()| unknown_format(&self.set_key))?,
+                    .map_err(|()| unknown_format(&format!("{prefix}{SET_SUFFIX}")))?,
                 now: number(now)?,
                 may_evict: eviction_policy(info).is_some(),
                 evictions: info.number("evicted_keys"),

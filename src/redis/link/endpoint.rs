@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::poll::Witnesses;
 use super::route::Route;
-use super::sentinels::Sentinels;
 use super::time::ServerTime;
 use crate::node::Fault;
 use crate::protocol::set::incarnation::IncarnationId;
@@ -25,9 +25,10 @@ pub(crate) struct Endpoint {
     pub(crate) name: Arc<str>,
     pub(crate) node: NodeConfig,
     pub(crate) addresses: Addresses,
-    /// `None` if the node is no Sentinel group.
-    pub(crate) sentinels: Option<Sentinels>,
+    /// `None` if the node is a single server.
+    pub(crate) witnesses: Option<Witnesses>,
     pub(crate) run_ids: Arc<RunIds>,
+    /// What the node's keys begin with. On a cluster, it ends with the slot's tag.
     pub(crate) prefix: Arc<str>,
     pub(crate) timeout: Duration,
     /// For connections for locks, and for those for announcements.
@@ -48,9 +49,26 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
+    /// Returns the key prefix that the client was given.
+    pub(crate) fn common_prefix(&self) -> &str {
+        &self.prefix[..self.prefix.len() - self.node.slot().map_or(0, |slot| slot.tag.len())]
+    }
+
+    /// Returns the key that a lock has on this node.
+    pub(crate) fn key(&self, key: &Arc<str>) -> Arc<str> {
+        match self
+            .node
+            .slot()
+            .and_then(|_| key.strip_prefix(self.common_prefix()))
+        {
+            Some(resource) => format!("{}{resource}", self.prefix).into(),
+            None => key.clone(),
+        }
+    }
+
     /// Finds out where the node is now.
     pub(crate) async fn route(&self) -> Result<Route, Fault> {
-        Route::find(&self.node, &self.addresses, self.sentinels.as_ref()).await
+        Route::find(&self.node, &self.addresses, self.witnesses.as_ref()).await
     }
 
     /// Returns the heartbeat period (P).

@@ -1,13 +1,14 @@
 //! Opens a connection for locks: a [`Link`]. It is used until it breaks; `master/reconnect.rs` opens the next one.
 //!
-//! `route.rs` chooses an address and dials it; for a group, `sentinels.rs` finds the master.
+//! `route.rs` chooses an address and dials it; `poll.rs` and `question.rs` find the master of a group or a slot.
 //! `identify.rs` finds out whether the server still has its data. `endpoint.rs` is what
 //! the links to one node share, and `time.rs` the node's clock.
 
 pub(crate) mod endpoint;
 pub(crate) mod identify;
+pub(crate) mod poll;
+mod question;
 pub(crate) mod route;
-pub(crate) mod sentinels;
 pub(crate) mod time;
 
 use std::net::SocketAddr;
@@ -22,8 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::probe::finding::Finding;
 use super::probe::info::Info;
 use super::probe::{self, settings};
-use super::scripts;
-use super::scripts::lock::{self, Target};
+use super::scripts::lock::{self, Dialect, Target};
 use super::wire::address::Addresses;
 use super::wire::connect_timeout::too_late;
 use super::wire::fault;
@@ -31,8 +31,8 @@ use super::wire::resp::{self, Value};
 use super::wire::socket::{Reader, Setup, Writer};
 use crate::node::{Fault, Reply, Unfit};
 use crate::protocol::set::incarnation::{IncarnationId, Process, Record};
+use crate::protocol::set::poll::Master;
 use crate::protocol::set::restart_guard::Guard;
-use crate::protocol::set::sentinels::Master;
 use crate::sys::mutex::lock;
 use endpoint::Endpoint;
 use identify::Identity;
@@ -136,8 +136,13 @@ impl Link {
         route: &Route,
         endpoint: &Endpoint,
     ) -> Result<Link, Fault> {
-        let process =
-            probe::process(info, route.master.as_ref().map(|master| master.epoch)).map_err(Fault::Unfit)?;
+        let is_slot = endpoint.node.slot().is_some();
+        let epoch = route
+            .master
+            .as_ref()
+            .filter(|_| !is_slot)
+            .map(|master| master.epoch);
+        let process = probe::process(info, epoch, is_slot).map_err(Fault::Unfit)?;
         if info.text("loading") == Some("1") {
             return Err(Fault::Loading);
         }
@@ -146,16 +151,27 @@ impl Link {
             shortcoming,
             time,
         } = identify::identify(setup, endpoint, info, &process).await?;
-        let target = Target::new(&endpoint.prefix, endpoint.database(), record);
+        let mut target = Target::new(&endpoint.prefix, endpoint.database(), record);
+        if is_slot {
+            target.dialect = Dialect::Cluster {
+                has_sharded_channels: probe::has_sharded_channels(info),
+            };
+        }
+        let publish = if target.dialect.has_sharded_channels() {
+            "SPUBLISH"
+        } else {
+            "PUBLISH"
+        };
         let channel = lock::channel(&endpoint.prefix, endpoint.database());
         let replies = setup.ask_all(vec![
-            resp::command(&["PUBLISH", &channel, ""]),
-            resp::command(&["SCRIPT", "LOAD", scripts::LOCK]),
+            resp::command(&[publish, &channel, ""]),
+            resp::command(&["SCRIPT", "LOAD", target.dialect.script()]),
         ]);
         let mut replies = replies.await?.into_iter();
         let published = replies.next();
         let may_publish = matches!(published, Some(Ok(_)));
-        let cannot_publish = (!may_publish).then(|| settings::cannot_publish(&endpoint.prefix));
+        let cannot_publish =
+            (!may_publish).then(|| settings::cannot_publish(publish, endpoint.common_prefix()));
         let eviction = settings::eviction(info);
         // The restart guard covers the other findings. They are not logged, because a job may run every minute.
         let marks_at_risk = eviction.as_ref().filter(|_| settings::may_evict_marks(info));
@@ -239,16 +255,16 @@ impl Link {
             .map_or(&endpoint.addresses, |(_, addresses)| addresses)
     }
 
-    /// Fails unless a new poll confirms this server as its group's master (G2). Other nodes need no confirmation.
+    /// Fails unless a new poll confirms this server as the master of its group or slot (G2). Other nodes need no confirmation.
     pub(super) async fn confirm(&self, endpoint: &Endpoint) -> Result<(), Fault> {
-        let Some(sentinels) = &endpoint.sentinels else {
+        let Some(witnesses) = &endpoint.witnesses else {
             return Ok(());
         };
-        let master = sentinels.master().await?;
+        let master = witnesses.master().await?;
         if self.master() == Some(&master) {
             return Ok(());
         }
-        tracing::info!(node = &*endpoint.name, %master, epoch = master.epoch, "fail-over: the sentinels name another master");
+        tracing::info!(node = &*endpoint.name, %master, epoch = master.epoch, "fail-over: another master is named");
         self.reprobe();
         Err(may_have_changed())
     }
@@ -303,9 +319,20 @@ impl Link {
         self.changed.cancel();
     }
 
+    /// Returns a reply; an error as the fault that it stands for. After a redirection, the slot's server is looked for again.
+    pub(super) fn result(&self, reply: Value) -> Result<Value, Fault> {
+        match reply.into_result() {
+            Err(Fault::Unfit(Unfit::ClusterMember)) if self.target.dialect != Dialect::Standalone => {
+                self.reprobe();
+                Err(slot_is_moving())
+            }
+            result => result,
+        }
+    }
+
     /// Returns the reply to a request for locks; an error as the fault that it stands for.
     pub(super) fn examine(&self, reply: Value) -> Result<Value, Fault> {
-        let reply = reply.into_result();
+        let reply = self.result(reply);
         match &reply {
             Ok(_) => self.served.store(true, Relaxed),
             Err(fault) => self.reprobe_if_changed(Some(fault)),
@@ -361,19 +388,24 @@ impl Link {
     }
 }
 
+fn slot_is_moving() -> Fault {
+    fault::disconnected("the slot is moving to another master".into())
+}
+
 fn may_have_changed() -> Fault {
     fault::disconnected("the server may have changed, so it is probed again".into())
 }
 
-/// Names the master in a group's fault, because the node's name is a sentinel's. A fail-over mends both of these faults.
+/// Names the master in the fault of a group or a slot, because the node's name does not. A fail-over mends these faults.
 fn of_master(route: &Route, fault: Fault) -> Fault {
     match (&route.master, &fault) {
         (Some(master), Fault::Disconnected { reason }) => {
             fault::disconnected(format!("its master {master}: {reason}").into())
         }
         (Some(master), Fault::Unfit(Unfit::Replica)) => {
-            fault::disconnected(format!("its sentinels still name {master}, which is a replica").into())
+            fault::disconnected(format!("{master} is still named as its master, but is a replica").into())
         }
+        (Some(_), Fault::Unfit(Unfit::ClusterMember)) if route.is_slot => slot_is_moving(),
         _ => fault,
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use fred::types::config::Config;
 
-use super::sentinels::Sentinels;
+use super::poll::Witnesses;
 use crate::node::Fault;
-use crate::protocol::set::sentinels::Master;
+use crate::protocol::set::poll::Master;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{Addresses, pinned};
 use crate::redis::wire::socket::Setup;
@@ -21,17 +21,18 @@ pub(crate) struct Route {
     pub(crate) valid_for: Option<Duration>,
     /// The configuration of a Sentinel group that leads here.
     pub(crate) master: Option<Master>,
+    pub(crate) is_slot: bool,
 }
 
 impl Route {
-    /// Resolves the node's name, and chooses one of its addresses. For a group, polls its sentinels first (G2).
+    /// Resolves the node's name, and chooses one of its addresses. For a group or a slot, polls its witnesses first (G2).
     pub(crate) async fn find(
         node: &NodeConfig,
         addresses: &Addresses,
-        sentinels: Option<&Sentinels>,
+        witnesses: Option<&Witnesses>,
     ) -> Result<Route, Fault> {
-        match sentinels {
-            Some(sentinels) => Route::to_master(node, sentinels.master().await?).await,
+        match witnesses {
+            Some(witnesses) => Route::to_master(node, witnesses.master().await?).await,
             None => Route::to(node, addresses.resolve().await?, None).await,
         }
     }
@@ -63,6 +64,7 @@ impl Route {
             config,
             valid_for,
             master,
+            is_slot: node.slot().is_some(),
         })
     }
 

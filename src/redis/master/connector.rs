@@ -15,7 +15,7 @@ use crate::redis::config::node_config::{AddressBook, NodeConfig};
 use crate::redis::config::settings::Settings;
 use crate::redis::heartbeat::{Heartbeat, Roster};
 use crate::redis::link::endpoint::Endpoint;
-use crate::redis::link::sentinels::Sentinels;
+use crate::redis::link::poll::Witnesses;
 use crate::redis::link::time::ServerTime;
 use crate::redis::probe::RunIds;
 use crate::redis::scripts::client_info;
@@ -72,7 +72,7 @@ impl RedisConnector {
         lock(&self.connected).clone()
     }
 
-    fn endpoint(&self, config: NodeConfig) -> Endpoint {
+    fn endpoint(&self, config: NodeConfig, sibling: Option<&Witnesses>) -> Endpoint {
         let (settings, name) = (&self.settings, config.name().clone());
         let client_name: Arc<str> = client_info::connection_name(&settings.client).into();
         Endpoint {
@@ -80,10 +80,15 @@ impl RedisConnector {
             time: Arc::new(ServerTime::new(name.clone(), self.clock.clone())),
             name,
             addresses: Addresses::new(config.config()),
-            sentinels: Sentinels::of(&config, &client_name),
+            witnesses: Witnesses::of(&config, &client_name, sibling),
+            // Two slots on one server are two nodes (G4).
+            run_ids: if config.is_on_cluster() {
+                Arc::default()
+            } else {
+                self.run_ids.clone()
+            },
+            prefix: config.key_prefix(&settings.prefix),
             node: config,
-            run_ids: self.run_ids.clone(),
-            prefix: settings.prefix.clone(),
             timeout: settings.timeout,
             patience: Patience::new(settings.timeout),
             announcement_patience: Patience::new(settings.timeout),
@@ -103,15 +108,15 @@ impl Connector for RedisConnector {
         // Retire first: the view may have the same server under another address.
         let leaving = connected.iter().filter(|node| !addresses.contains(node.name()));
         leaving.for_each(|node| node.retire());
+        let mut sibling: Option<Arc<Endpoint>> = None;
         let node_at = |address: &Arc<str>| {
             let known = connected.iter().find(|node| node.name() == address).cloned();
             known.or_else(|| {
-                let endpoint = self.endpoint(self.book.find(address)?);
-                Some(Arc::new(RedisNode::start(
-                    endpoint,
-                    &self.heartbeat,
-                    &self.runtime,
-                )))
+                let witnesses = sibling.as_ref().and_then(|sibling| sibling.witnesses.as_ref());
+                let endpoint = self.endpoint(self.book.find(address)?, witnesses);
+                let node = RedisNode::start(endpoint, &self.heartbeat, &self.runtime);
+                sibling = Some(node.participant.endpoint.clone());
+                Some(Arc::new(node))
             })
         };
         *connected = addresses.iter().filter_map(node_at).collect();

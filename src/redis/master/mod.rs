@@ -25,6 +25,7 @@ use crate::node::{
     Action, Agreement, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener, Listening, Node,
     NodeState, Reply, Request, StoredMark, Swap,
 };
+use crate::options::literal;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
 use replicas::Replicas;
@@ -104,12 +105,15 @@ impl Node for RedisNode {
         &self.participant.endpoint.name
     }
 
-    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>> {
+    fn call(&self, mut request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>> {
         if matches!(request.action, Action::Acquire { .. }) && self.heartbeat.only_observes() {
             let fault = Fault::Disconnected {
                 reason: "connected only to observe: takes no locks".into(),
             };
             return std::future::ready(Err(fault)).boxed();
+        }
+        if self.participant.endpoint.node.slot().is_some() {
+            request.key = self.participant.endpoint.key(&request.key);
         }
         let Some(replicas) = self.replicas.clone() else {
             return self.participant.pipeline.call(request, budget);
@@ -140,7 +144,10 @@ impl Node for RedisNode {
         if super::wire::socket::DIAL.with_borrow(Option::is_some) {
             return None;
         }
-        Some(self.announcements.listen(key, listener))
+        Some(
+            self.announcements
+                .listen(&self.participant.endpoint.key(key), listener),
+        )
     }
 
     fn clock(&self) -> Option<u64> {
@@ -177,17 +184,43 @@ impl Node for RedisNode {
 
     fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
         let pipeline = self.participant.pipeline.clone();
+        let keys = Vec::from_iter(keys.iter().map(|key| self.participant.endpoint.key(key)));
         async move { inspection::inspect(&pipeline, &keys).await }.boxed()
     }
 
     fn delete_counter(&self, key: Arc<str>, least: u64) -> BoxFuture<'static, Result<bool, Fault>> {
         let pipeline = self.participant.pipeline.clone();
+        let key = self.participant.endpoint.key(&key);
         async move { inspection::delete_counter(&pipeline, &key, least).await }.boxed()
     }
 
     fn scan(&self, pattern: &str, from: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
-        let (pipeline, pattern) = (self.participant.pipeline.clone(), pattern.to_owned());
-        async move { inspection::scan(&pipeline, &pattern, from).await }.boxed()
+        let (Participant { endpoint, pipeline }, mut pattern) =
+            (self.participant.clone(), pattern.to_owned());
+        let Some(slot) = endpoint.node.slot() else {
+            return async move { inspection::scan(&pipeline, &pattern, from).await }.boxed();
+        };
+        // A slot has only the keys with its tag. The caller sees them without it.
+        let common = literal(endpoint.common_prefix());
+        if pattern.starts_with(&common) {
+            pattern.insert_str(common.len(), slot.tag);
+        }
+        let untagged = async move {
+            let mut page = inspection::scan(&pipeline, &pattern, from).await?;
+            let untagged = |key: &Arc<str>| {
+                Some(
+                    format!(
+                        "{}{}",
+                        endpoint.common_prefix(),
+                        key.strip_prefix(&*endpoint.prefix)?
+                    )
+                    .into(),
+                )
+            };
+            page.keys = page.keys.iter().filter_map(untagged).collect();
+            Ok(page)
+        };
+        untagged.boxed()
     }
 
     fn check_write(&self) -> BoxFuture<'static, Result<Duration, Fault>> {
@@ -203,6 +236,11 @@ impl Node for RedisNode {
     }
 
     fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
+        if swap.is_some() && self.participant.endpoint.node.is_on_cluster() {
+            let message =
+                "a set on a cluster cannot be changed: move its slots with the cluster's own tools".into();
+            return std::future::ready(Err(Fault::Server { message })).boxed();
+        }
         self.participant.change_script().agreement(swap).boxed()
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::node::{Fault, Unfit};
+use crate::node::Fault;
 use crate::protocol::backoff::Backoff;
 use crate::redis::config::credentials::{SHORTEST_PERIOD, renewed_after};
 use crate::redis::heartbeat::Heartbeat;
@@ -65,7 +65,7 @@ pub(crate) async fn keep_connected(
         if !is_returning && !std::mem::replace(&mut is_reported, true) {
             heartbeat.changed();
         }
-        if fault == Fault::Unfit(Unfit::Replica) {
+        if matches!(&fault, Fault::Unfit(unfit) if unfit.is_passing()) {
             endpoint.warn_once(fault.to_string(), &fault);
         }
         if !std::mem::replace(&mut is_out_of_reach, true) {
@@ -209,7 +209,7 @@ async fn follow(endpoint: &Endpoint, link: &Link) -> Opened {
             found = link.addresses(endpoint).moved(link.peer(), endpoint.heartbeat_period() / 2) => found,
             Ok(()) = window.changed() => continue,
         };
-        let opened = match endpoint.sentinels {
+        let opened = match endpoint.witnesses {
             Some(_) => Link::open(endpoint, None).await,
             None => Link::open_at(endpoint, found).await,
         };

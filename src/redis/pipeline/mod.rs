@@ -212,7 +212,7 @@ impl Pipeline {
         }
         match pending.map(|pending| pending.sent_as) {
             Some(Sent::Call(call)) => self.send_again(link, call.finish(link, reply)?),
-            Some(Sent::Command(asked)) => drop(asked.send(reply.into_result())),
+            Some(Sent::Command(asked)) => drop(asked.send(link.result(reply))),
             None => {
                 return Err(Fault::Protocol {
                     detail: "a reply without a request".into(),

@@ -18,7 +18,7 @@ use info::Info;
 const OLDEST_VERSION: (u32, u32) = (6, 2);
 
 /// Reads which process the server is. Fails if it is of a kind that may not vote.
-pub(super) fn process(info: &Info, epoch: Option<u64>) -> Result<Process, Unfit> {
+pub(super) fn process(info: &Info, epoch: Option<u64>, is_slot: bool) -> Result<Process, Unfit> {
     let field = |name: &str| info.text(name);
     let need = |name: &str| {
         field(name).ok_or_else(|| Unfit::Unreadable {
@@ -29,7 +29,7 @@ pub(super) fn process(info: &Info, epoch: Option<u64>) -> Result<Process, Unfit>
     if info.mode() == Some("sentinel") {
         return Err(Unfit::Sentinel);
     }
-    if info.mode() == Some("cluster") || field("cluster_enabled") == Some("1") {
+    if !is_slot && (info.mode() == Some("cluster") || field("cluster_enabled") == Some("1")) {
         return Err(Unfit::ClusterMember);
     }
     if need("role")? != "master" {
@@ -73,6 +73,13 @@ pub(super) fn is_still(info: &Info, process: &Process) -> bool {
     let former = former_master(info);
     let has_same_data = former.is_none() || former == process.former_master;
     info.text("run_id") == Some(&process.run_id) && info.text("role") == Some("master") && has_same_data
+}
+
+/// Returns whether the server knows `SPUBLISH`, as Redis 7 and Valkey do.
+pub(super) fn has_sharded_channels(info: &Info) -> bool {
+    info.version()
+        .and_then(numbers)
+        .is_some_and(|(major, _)| major >= 7)
 }
 
 /// Returns the major and the minor version. `None` if they are not numbers.
@@ -172,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_plain_master_may_vote() {
-        let found = process(&info(&[]), None).unwrap();
+        let found = process(&info(&[]), None, false).unwrap();
         assert_eq!(&*found.run_id, "abc");
         assert_eq!(found.former_master, None);
     }
@@ -222,10 +229,10 @@ mod tests {
             ),
         ];
         for (change, unfit) in cases {
-            assert_eq!(process(&info(&[change]), None).unwrap_err(), unfit);
+            assert_eq!(process(&info(&[change]), None, false).unwrap_err(), unfit);
         }
         assert!(matches!(
-            process(&Info::default(), None).unwrap_err(),
+            process(&Info::default(), None, false).unwrap_err(),
             Unfit::Unreadable { .. }
         ));
     }
@@ -234,18 +241,18 @@ mod tests {
     fn versions_are_compared_as_numbers_and_valkey_by_its_own() {
         for version in ["6.2.0", "6.10.1", "7.0.15", "10.0.0", "255.255.255"] {
             assert!(
-                process(&info(&[("redis_version", version)]), None).is_ok(),
+                process(&info(&[("redis_version", version)]), None, false).is_ok(),
                 "{version}"
             );
         }
         let valkey = info(&[("redis_version", "7.2.4"), ("valkey_version", "6.1.2")]);
         let version = "6.1.2".into();
-        assert_eq!(process(&valkey, None), Err(Unfit::TooOld { version }));
+        assert_eq!(process(&valkey, None, false), Err(Unfit::TooOld { version }));
     }
 
     #[test]
     fn a_master_whose_data_came_from_another_server_is_told() {
-        let facts = |former| process(&info(&[("master_replid2", former)]), None).unwrap();
+        let facts = |former| process(&info(&[("master_replid2", former)]), None, false).unwrap();
         let replication = |role: &str, former: &str| info(&[("role", role), ("master_replid2", former)]);
         let (never, once) = (facts("000"), facts("0ab0"));
         assert_eq!(once.former_master.as_deref(), Some("0ab0"));

@@ -77,11 +77,11 @@ pub(crate) fn eviction(info: &Info) -> Option<Finding> {
 }
 
 /// The user may not announce releases (W2).
-pub(crate) fn cannot_publish(prefix: &str) -> Finding {
+pub(crate) fn cannot_publish(command: &str, prefix: &str) -> Finding {
     Finding::warning(
         "cannot_publish",
         "releases cannot be announced, so waiters in other processes notice them up to 16 s late",
-        format!("give the user +publish and &{prefix}*"),
+        format!("give the user +{} and &{prefix}*", command.to_lowercase()),
     )
 }
 

@@ -24,8 +24,8 @@ use crate::node::{Fault, Listener, Listening};
 use crate::protocol::backoff::Backoff;
 use crate::redis::config::credentials::renewed_after;
 use crate::redis::link::endpoint::Endpoint;
+use crate::redis::link::poll::Witnesses;
 use crate::redis::link::route::Route;
-use crate::redis::link::sentinels::Sentinels;
 use crate::redis::pipeline::Pipeline;
 use crate::redis::scripts::lock;
 use crate::redis::wire::address::Addresses;
@@ -129,7 +129,7 @@ async fn run_subscriptions(
             }
         }
         let since = Instant::now();
-        let fault = match Connection::open(&endpoint).await {
+        let fault = match Connection::open(&endpoint, &pipeline).await {
             Ok(connection) => {
                 connection
                     .serve(&endpoint.addresses, &mut listeners, &mut inbox)
@@ -156,9 +156,9 @@ async fn run_subscriptions(
         has_warned &= !was_subscribed;
         let lasting = match &fault {
             // A missing right does not come back by itself.
-            Fault::NoPermission { .. } => {
-                Some("give the user +subscribe and the channels &<prefix>*".to_owned())
-            }
+            Fault::NoPermission { .. } => Some(
+                "give the user +subscribe (on a cluster, +ssubscribe) and the channels &<prefix>*".to_owned(),
+            ),
             fault => (failures_while_up >= LASTING).then(|| fault.to_string()),
         };
         if let Some(why) = lasting.filter(|_| !has_warned) {
@@ -295,6 +295,7 @@ impl Drop for Listeners {
 
 struct Connection {
     client: Client,
+    is_sharded: bool,
     /// The address that the node's name was resolved to. `None` if it has no name.
     peer: Option<SocketAddr>,
     task: Task,
@@ -309,17 +310,23 @@ type Confirmation = BoxFuture<'static, (Vec<Name>, Result<(), Fault>)>;
 
 impl Connection {
     /// Connects to the address that locks are taken at. Chooses one if there is none.
-    async fn open(endpoint: &Endpoint) -> Result<Connection, Fault> {
-        timeout(endpoint.timeout, Connection::open_without_limit(endpoint))
-            .await
-            .unwrap_or_else(|_| Err(fault::disconnected("no answer".into())))
+    async fn open(endpoint: &Endpoint, pipeline: &Pipeline) -> Result<Connection, Fault> {
+        // On a cluster, the connection for locks knows which kind of channels its server has.
+        let is_sharded =
+            endpoint.node.is_on_cluster() && pipeline.connected()?.target().dialect.has_sharded_channels();
+        timeout(
+            endpoint.timeout,
+            Connection::open_without_limit(endpoint, is_sharded),
+        )
+        .await
+        .unwrap_or_else(|_| Err(fault::disconnected("no answer".into())))
     }
 
-    async fn open_without_limit(endpoint: &Endpoint) -> Result<Connection, Fault> {
+    async fn open_without_limit(endpoint: &Endpoint, is_sharded: bool) -> Result<Connection, Fault> {
         let route = match endpoint.addresses.current() {
             None => endpoint.route().await?,
             current => {
-                let master = endpoint.sentinels.as_ref().and_then(Sentinels::last_master);
+                let master = endpoint.witnesses.as_ref().and_then(Witnesses::last_master);
                 Route::to(&endpoint.node, current, master).await?
             }
         };
@@ -350,6 +357,7 @@ impl Connection {
         let task = endpoint.announcement_patience.wait_for(started).await?;
         Ok(Connection {
             client,
+            is_sharded,
             peer,
             task,
             messages,
@@ -396,7 +404,7 @@ impl Connection {
                             Some(Change::Subscribe(name)) => to_subscribe.push(name),
                             Some(Change::Unsubscribe(name)) => {
                                 to_subscribe.retain(|(new, _): &Name| *new != name);
-                                let _ = self.client.unsubscribe(&*name).await;
+                                self.unsubscribe(&name).await;
                             }
                             None => {}
                         }
@@ -423,11 +431,22 @@ impl Connection {
         }
     }
 
+    /// An error needs no handling: the connection's end shows in its task.
+    async fn unsubscribe(&self, channel: &str) {
+        let _ = match self.is_sharded {
+            true => self.client.sunsubscribe(channel).await,
+            false => self.client.unsubscribe(channel).await,
+        };
+    }
+
     /// Subscribes, then pings: the ping's answer confirms the subscription. If the subscription fails, the client library mistakes the
     /// error for that answer. Later answers cannot be matched, so the connection is given up.
     async fn subscribe(&self, channels: Vec<Name>) -> Confirmation {
         let names: Vec<String> = channels.iter().map(|(name, _)| (**name).to_owned()).collect();
-        let subscribed = self.client.subscribe(names).await;
+        let subscribed = match self.is_sharded {
+            true => self.client.ssubscribe(names).await,
+            false => self.client.subscribe(names).await,
+        };
         let (client, answer_timeout) = (self.client.clone(), self.answer_timeout);
         Box::pin(async move {
             let outcome = match subscribed {

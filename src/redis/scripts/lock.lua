@@ -32,8 +32,8 @@
 --
 -- Announcements (lock.rs) go to the lock's channel. Its name is the lock's name, CHANNEL, and the database's suffix.
 --
--- The keys of a counter, a mark (L5) and a term (V2) are the lock's name plus COUNTER, DONE_MARK or TERM. They are not in KEYS, as a
--- cluster would require: nodes are in no cluster, and each argument costs the client time.
+-- The keys of a counter, a mark (L5) and a term (V2) are the lock's name plus COUNTER, DONE_MARK or TERM. They are in KEYS only on a cluster,
+-- behind the record (`Dialect` in lock.rs), because each argument takes time.
 --
 -- The answer has one entry for each request: the counter that was counted or raised; {end, length} of the mark, or DONE without
 -- one; NOTIFIED if a listener received the announcement; another of the numbers below; {remaining ms, token} if another token

@@ -1,7 +1,7 @@
 //! Encodes requests as arguments of the lock script, and decodes its answers.
 
 use std::fmt::Write;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tokio_util::bytes::{BufMut, BytesMut};
@@ -11,7 +11,7 @@ use crate::node::{
     Action, Announcement, Fault, Fencing, LONGEST_SLOT, OwnerToken, ReleaseKind, ReleaseNotice, Reply,
     Request, Sender, Successor, Turn, WaitNotice, WaiterId,
 };
-use crate::options::RECORD_SUFFIX;
+use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::restart_guard::Guard;
@@ -33,10 +33,42 @@ const EVICTED: i64 = -6;
 /// The largest number that is exact in Lua. As a moment, it is in the year 2255.
 const LATEST: i64 = (1 << 53) - 1;
 
+/// What a kind of server needs of the script. Each has a text of its own, so that a single server pays nothing for a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    Standalone,
+    /// A cluster must be told every key (G5). Before Redis 7, it has no sharded channels.
+    Cluster {
+        has_sharded_channels: bool,
+    },
+}
+
+impl Dialect {
+    pub(crate) fn script(self) -> &'static str {
+        /// Behind the record, each request has one more key.
+        static DECLARING: LazyLock<String> =
+            LazyLock::new(|| LOCK.replace("answer = #KEYS,", "answer = (#KEYS + 1) / 2,"));
+        static SHARDED: LazyLock<String> = LazyLock::new(|| DECLARING.replace("'PUBLISH'", "'SPUBLISH'"));
+        match self {
+            Dialect::Standalone => LOCK,
+            _ if self.has_sharded_channels() => &SHARDED,
+            Dialect::Cluster { .. } => &DECLARING,
+        }
+    }
+
+    pub(crate) fn has_sharded_channels(self) -> bool {
+        self == Dialect::Cluster {
+            has_sharded_channels: true,
+        }
+    }
+}
+
 /// The incarnation that a connection leads to. Each call names it.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
+    pub(crate) prefix: Arc<str>,
     pub(crate) record_key: Arc<str>,
+    pub(crate) dialect: Dialect,
     /// The beginning of the record, and the suffix of this database's channels.
     pub(crate) stamp: Arc<str>,
     pub(crate) record: Record,
@@ -45,6 +77,8 @@ pub(crate) struct Target {
 impl Target {
     pub(crate) fn new(prefix: &str, database: u8, record: Record) -> Target {
         Target {
+            prefix: prefix.into(),
+            dialect: Dialect::Standalone,
             record_key: format!("{prefix}{RECORD_SUFFIX}").into(),
             stamp: format!("{}{}", Record::stamp(record.id), channel_suffix(database)).into(),
             record,
@@ -80,10 +114,33 @@ impl Item<'_> {
         )
     }
 
+    /// Returns the key that the script may touch beside the lock's.
+    fn second_key(&self) -> String {
+        let Request { key, mark_key, .. } = self.request;
+        match self.request.action {
+            Action::Acquire { fencing: Some(_), .. }
+            | Action::Heal { fencing: Some(_), .. }
+            | Action::Raise { .. } => format!("{key}{COUNTER_SUFFIX}"),
+            Action::Mark { .. } => format!(
+                "{key}{}{DONE_SUFFIX}",
+                mark_key.as_ref().map_or("", |mark| &mark.infix)
+            ),
+            Action::Proclaim { .. } => format!("{key}{TERM_SUFFIX}"),
+            _ => key.to_string(),
+        }
+    }
+
     /// Returns the first moment at which the request counts on this incarnation.
     fn earliest(&self, target: &Target) -> i64 {
         match self.request.action {
             Action::Acquire { guard, .. } => self.guard.locks_from(&target.record, guard),
+            // A promoted replica may have missed a release, and a handle cannot show that its lease has not ended (G6).
+            Action::Extend { guarded: true, .. }
+                if self.request.guard_of_handle.is_some() && target.record.was_promoted() =>
+            {
+                self.guard
+                    .locks_from(&target.record, self.request.guard_of_handle)
+            }
             Action::Extend { guarded: true, .. } => self.guard.renewals_from(&target.record),
             Action::Heal { .. } => self.guard.heals_from(&target.record),
             _ => 0,
@@ -108,6 +165,11 @@ pub(crate) fn encode<'a>(
     to: &mut BytesMut,
 ) {
     let keys = items.len() + 1;
+    let declared = if target.dialect == Dialect::Standalone {
+        0
+    } else {
+        items.len()
+    };
     // The earliest view: a request must never pass as one of a later view than its round's.
     let voting = items.clone().filter(|item| !item.request.is_deletion());
     let view = voting
@@ -120,7 +182,7 @@ pub(crate) fn encode<'a>(
         .find_map(|item| item.guarded().and(item.guard.evictions));
     let has_view = view.is_some() || evictions.is_some();
     resp::head(
-        3 + 2 * keys + usize::from(has_view) + usize::from(evictions.is_some()),
+        3 + 2 * keys + declared + usize::from(has_view) + usize::from(evictions.is_some()),
         to,
     );
     match digest {
@@ -130,16 +192,19 @@ pub(crate) fn encode<'a>(
         }
         None => {
             resp::word(b"EVAL", to);
-            resp::word(LOCK.as_bytes(), to);
+            resp::word(target.dialect.script().as_bytes(), to);
         }
     }
     let mut packed = BytesMut::with_capacity(LONGEST);
-    resp::digits(keys as u64, &mut packed);
+    resp::digits((keys + declared) as u64, &mut packed);
     resp::word(&packed, to);
     items
         .clone()
         .for_each(|item| resp::word(item.request.key.as_bytes(), to));
     resp::word(target.record_key.as_bytes(), to);
+    for item in items.clone().take(declared) {
+        resp::word(item.second_key().as_bytes(), to);
+    }
     for item in items {
         packed.clear();
         pack(&item, target, &mut packed);

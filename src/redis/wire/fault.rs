@@ -60,7 +60,7 @@ fn explain_tls(error: &io::Error) -> Option<String> {
             }
             // rustls has no variants for these two. `openssl req -x509` and `openssl x509 -req` make such certificates.
             CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
-                "the server shows the certificate of an authority (CA:TRUE): give the server a certificate of its own, and trust the issuer with TlsOptions::ca_pem (--tls-ca)".into()
+                "the server shows the certificate of an authority (CA:TRUE): give exactly that certificate to TlsOptions::ca_pem (--tls-ca), or give the server one of its own".into()
             }
             CertificateError::Other(other) if format!("{other:?}").contains("UnsupportedCertVersion") => {
                 "the server's certificate is of X.509 version 1: issue one of version 3, with a subjectAltName".into()

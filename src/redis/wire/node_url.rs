@@ -13,8 +13,7 @@ const ENCODED: &str = "write %2F for a '/' in a password";
 const DEFAULT_PORT: u16 = 6379;
 #[cfg(not(feature = "tls"))]
 pub(crate) const NEEDS_TLS: &str = "TLS needs quorlock's feature \"tls\", which this build does not have";
-pub(crate) const NO_CLUSTER: &str =
-    "a cluster cannot be a node: name independent masters, or a Sentinel group";
+const CLUSTER_URL: &str = "redis-cluster://HOST:PORT?node=HOST:PORT";
 const SENTINEL_PORT: u16 = 26379;
 const GROUP_URL: &str = "redis-sentinel://HOST:PORT?sentinelServiceName=NAME";
 const GROUP_PARAMETERS: &str = "sentinelServiceName, node, sentinelUsername, sentinelPassword and db";
@@ -55,6 +54,7 @@ pub(crate) fn read(text: &str) -> Result<NodeUrl, ConfigError> {
         }
         0 => return Err(wrong("no scheme; write redis://host:port".into())),
         1 => {}
+        _ if text.contains("node=") => return Err(wrong("write &node=HOST:PORT, without a scheme".into())),
         _ => {
             return Err(wrong(
                 "this is more than one URL; separate URLs by commas or blanks, and write %2F for a '/' in a password".into(),
@@ -79,9 +79,13 @@ fn parse(text: &str, url: &Url) -> Result<NodeUrl, String> {
         "redis-sentinel" | "valkey-sentinel" => return of_group(text, url, false),
         "rediss-sentinel" | "valkeys-sentinel" => return of_group(text, url, true),
         scheme if scheme.contains("sentinel") => Err(format!("unknown scheme {scheme:?}; write {GROUP_URL}")),
-        scheme if scheme.contains("cluster") => Err(NO_CLUSTER.into()),
+        "redis-cluster" | "valkey-cluster" => of_cluster(text, url, false),
+        "rediss-cluster" | "valkeys-cluster" => of_cluster(text, url, true),
+        scheme if scheme.contains("cluster") => {
+            Err(format!("unknown scheme {scheme:?}; write {CLUSTER_URL}"))
+        }
         scheme => Err(format!(
-            "unknown scheme {scheme:?}; known are redis, rediss, valkey, valkeys, redis+unix and redis-sentinel"
+            "unknown scheme {scheme:?}; known are redis, rediss, valkey, valkeys, redis+unix, redis-sentinel and redis-cluster"
         )),
     };
     Ok(NodeUrl {
@@ -90,18 +94,46 @@ fn parse(text: &str, url: &Url) -> Result<NodeUrl, String> {
     })
 }
 
+/// Reads a cluster's URL. Without its further seeds, it is a master's URL.
+fn of_cluster(text: &str, url: &Url, tls: bool) -> Result<Config, String> {
+    let mut hosts = vec![(host(url)?, url.port().unwrap_or(DEFAULT_PORT))];
+    for (name, value) in url.query_pairs() {
+        match &*name {
+            "node" => hosts.push(further_seed(&value, DEFAULT_PORT)?),
+            _ => {
+                return Err(format!(
+                    "{}; a cluster has only the parameter node",
+                    unknown_parameter(&name)
+                ));
+            }
+        }
+    }
+    let mut rest = url.clone();
+    rest.set_query(None);
+    let config = over_tcp(text, &rest, tls)?;
+    match config.database {
+        None | Some(0) => Ok(Config {
+            server: ServerConfig::new_clustered(hosts),
+            ..config
+        }),
+        Some(_) => Err("a cluster has only the database 0".into()),
+    }
+}
+
 /// Reads a Sentinel group's URL. Without the group's parameters, it is a master's URL with a sentinel's address.
 fn of_group(text: &str, url: &Url, tls: bool) -> Result<NodeUrl, String> {
     let mut hosts = vec![(host(url)?, url.port().unwrap_or(SENTINEL_PORT))];
     let (mut service, mut login, mut rest) = (None, Login::default(), url.clone());
     rest.set_query(None);
-    for (name, value) in url.query_pairs() {
+    // A '+' is no blank here, as in the master's password.
+    let query = url.query().unwrap_or_default().replace('+', "%2B");
+    for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
         let once = match &*name {
             "sentinelServiceName" => &mut service,
             "sentinelUsername" => &mut login.username,
             "sentinelPassword" => &mut login.password,
             "node" => {
-                hosts.push(further_sentinel(&value)?);
+                hosts.push(further_seed(&value, SENTINEL_PORT)?);
                 continue;
             }
             "db" => {
@@ -143,17 +175,18 @@ fn of_group(text: &str, url: &Url, tls: bool) -> Result<NodeUrl, String> {
 }
 
 /// Reads the value of a parameter `node`.
-fn further_sentinel(text: &str) -> Result<(String, u16), String> {
+fn further_seed(text: &str, default_port: u16) -> Result<(String, u16), String> {
     let url = Url::parse(&format!("redis://{text}")).ok();
     let url = url.filter(|_| !text.contains(['@', '/', '?', '#', ',']));
-    let address = url.and_then(|url| Some((host(&url).ok()?, url.port().unwrap_or(SENTINEL_PORT))));
-    address.ok_or_else(|| {
-        "a parameter \"node\" is not one sentinel's address; write &node=HOST:PORT for each".into()
-    })
+    let address = url.and_then(|url| Some((host(&url).ok()?, url.port().unwrap_or(default_port))));
+    address.ok_or_else(|| "a parameter \"node\" is not one address; write &node=HOST:PORT for each".into())
 }
 
 fn host(url: &Url) -> Result<String, String> {
     match url.host() {
+        Some(Host::Domain(name)) if name.contains(['&', '=']) => {
+            Err("write a '?' in front of the first parameter".into())
+        }
         Some(Host::Domain(name)) if !name.is_empty() => decoded(name),
         Some(Host::Ipv4(ip)) => Ok(ip.to_string()),
         Some(Host::Ipv6(ip)) => Ok(ip.to_string()),
@@ -274,7 +307,7 @@ fn database(text: &str, place: &str) -> Result<u8, String> {
 
 /// Shows only well-known names: another name may be part of a password with a '?' or '&' that is not encoded.
 fn unknown_parameter(name: &str) -> String {
-    const KNOWN_ELSEWHERE: [&str; 12] = [
+    const KNOWN_ELSEWHERE: [&str; 11] = [
         "database",
         "decode_responses",
         "dial_timeout",
@@ -286,13 +319,18 @@ fn unknown_parameter(name: &str) -> String {
         "protocol",
         "client_name",
         "timeout",
-        "ssl_cert_reqs",
     ];
     match name {
         "user" | "username" | "pass" | "password" => {
             format!("the parameter {name:?} is for sockets; write redis://user:password@host")
         }
         "sentinelServiceName" => format!("the parameter {name:?} is for sentinels; write {GROUP_URL}"),
+        "master_name" | "sentinelMasterId" | "serviceName" => {
+            format!("unknown parameter {name:?}; write {GROUP_URL}")
+        }
+        "ssl_cert_reqs" => format!(
+            "unknown parameter {name:?}; to trust a self-signed certificate, give it to --tls-ca (TlsOptions::ca_file)"
+        ),
         "ssl" | "tls" => format!("unknown parameter {name:?}; write rediss:// for TLS"),
         _ if KNOWN_ELSEWHERE.contains(&name) => format!("unknown parameter {name:?}"),
         _ => "unknown parameter; write %3F for a '?' and %26 for a '&' in a password".into(),
@@ -322,7 +360,8 @@ fn redacted(text: &str) -> Arc<str> {
         if path_is_shown {
             text.into()
         } else {
-            text.split('/').next().unwrap_or_default().into()
+            // An '&' stands for a mistyped '?', in front of parameters that may be passwords.
+            text.split(['/', '&']).next().unwrap_or_default().into()
         }
     };
     match head.rsplit_once('@') {

@@ -13,10 +13,10 @@ const LONGEST_LINE: usize = 64 * 1_024;
 const LONGEST_TEXT: usize = 1_024 * 1_024;
 /// Longest reply that is waited for, in bytes.
 const LONGEST_REPLY: usize = 2 * LONGEST_TEXT;
-/// Most entries of a reply, those of nested lists included.
-const MOST_ENTRIES: usize = 4_096;
-/// Most levels of lists within lists.
-const DEEPEST: usize = 3;
+/// Most entries of a reply, those of nested lists included. `CLUSTER SLOTS` has about 13 for each range of slots.
+const MOST_ENTRIES: usize = 65_536;
+/// Most levels of lists within lists. `CLUSTER SLOTS` has four.
+const DEEPEST: usize = 5;
 
 /// A reply, or an entry of one.
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]

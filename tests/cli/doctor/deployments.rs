@@ -55,6 +55,9 @@ async fn a_group_is_fit_and_its_parts_lead_to_its_url() {
     )
     .await;
 
+    let unmet = ["0 too_few_replicas"];
+    finds("too few replicas", &urls, &["--acknowledged-by", "2"], 1, &unmet).await;
+
     sentinel.kill().await.unwrap();
     group.0.nodes()[1].kill().await.unwrap();
     eventually("the replica has gone", async || {
@@ -128,4 +131,25 @@ async fn a_proxy_that_lacks_commands_is_not_taken_for_a_port_with_tls() {
         "{shown}"
     );
     assert_eq!(output.status.code(), Some(1), "{shown}");
+}
+
+#[tokio::test]
+async fn a_cluster_is_fit_while_its_slots_are_on_three_shards() {
+    let cluster = common::cluster::Cluster::start(3, 0).await;
+    let urls = [cluster.url()];
+    let told = finds("a cluster", &urls, &[], 0, &[ON_ONE_HOST]).await;
+    assert_eq!(told["deployment"]["kind"], "cluster");
+    assert_eq!(
+        told["nodes"][1]["master"],
+        cluster.0.nodes()[1].addr().to_string()
+    );
+    cluster.move_slot(8_192, 1, 0, std::time::Duration::ZERO).await;
+    super::set(&cluster.0.nodes()[2], &[("cluster-require-full-coverage", "yes")]).await;
+    let weak = [
+        "1 restart_guard",
+        "2 full_coverage",
+        "all shared_shard",
+        ON_ONE_HOST,
+    ];
+    finds("a weak cluster", &urls, &["--guard-window", "10m"], 0, &weak).await;
 }

@@ -86,3 +86,39 @@ async fn the_commands_work_on_the_group_of_a_testbed() {
         "{said}"
     );
 }
+
+#[tokio::test]
+async fn the_commands_work_on_the_cluster_of_a_testbed() {
+    let tool = env!("CARGO_BIN_EXE_quorlock");
+    let script =
+        r#"set -e; "$0" status; "$0" run --once-per day job -- "$0" locks; "$0" members; "$0" window 30s"#;
+    let said = ends(
+        &[],
+        &["testbed", "--cluster", "3", "--", "sh", "-c", script, tool],
+        0,
+    )
+    .await;
+    assert!(
+        said.contains("slot:8192: up") && said.contains("job: held"),
+        "{said}"
+    );
+}
+
+#[tokio::test]
+async fn no_slip_shows_a_password() {
+    let url = "redis-sentinel://127.0.0.1:1?sentinelServiceName=m&sentinelPassword=s3cret";
+    let slips = [
+        url.replace('?', "&"),
+        url.replace('&', " &"),
+        url.replace("=s3", "=top s3"),
+    ];
+    for slip in &slips {
+        assert!(
+            !ends(&[], &["status", "--node", slip], 2).await.contains("s3cret"),
+            "{slip}"
+        );
+    }
+    for forgetful in [&["status", url][..], &["members", url], &[url]] {
+        assert!(!ends(&[], forgetful, 2).await.contains("s3cret"), "{forgetful:?}");
+    }
+}

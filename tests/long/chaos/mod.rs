@@ -1,7 +1,7 @@
 //! Everything that goes wrong with servers, their data and addresses, networks, clocks and clients, while several processes
 //! write under locks: no two hold one at the same time, unless clocks are set; and even then, tokens rise, a store that looks at
 //! them takes no stale write, and nothing stays locked. Two more trials do without the restart guard and lose counters: tokens
-//! rise in the order of the grants. `changes.rs`, `cold/`, `elections.rs`, `sentinel.rs` and `transfers.rs` have a trial each.
+//! rise in the order of the grants. `changes.rs`, `cold/`, `elections.rs`, `fail_overs/` and `transfers.rs` have a trial each.
 //!
 //! `QUORLOCK_CHAOS_SECONDS` says how long each trial takes, `QUORLOCK_GRANTS` how many grants one without the restart guard
 //! sees, `QUORLOCK_SEED` which faults there are.
@@ -10,12 +10,12 @@ mod changes;
 mod cold;
 mod counters;
 mod elections;
+mod fail_overs;
 pub(crate) mod faults;
 mod history;
 mod order;
 mod overlaps;
 mod report;
-mod sentinel;
 mod task;
 mod transfers;
 mod worker;
@@ -125,8 +125,22 @@ pub(crate) fn trials() -> Vec<Trial> {
         test("chaos::transfers_conserve_the_sum", transfers::trial),
         test("chaos::changes_of_the_set_end_no_lease", changes::trial),
         test("chaos::short_lived_clients_keep_the_promises", cold::trial),
-        // Sentinels take minutes for all faults: `make sentinel-chaos`.
-        test("chaos::a_sentinel_group_has_one_holder", sentinel::trial).with_ignored_flag(true),
+        // Fail-overs take minutes: `make fail-overs`.
+        test(
+            "chaos::fail_overs::of_a_sentinel_group",
+            fail_overs::trial::<common::group::Group>,
+        )
+        .with_ignored_flag(true),
+        test(
+            "chaos::fail_overs::of_a_cluster",
+            fail_overs::trial::<common::cluster::Cluster>,
+        )
+        .with_ignored_flag(true),
+        test(
+            "chaos::fail_overs::a_lost_shard_loses_no_lease",
+            fail_overs::cluster::pause,
+        )
+        .with_ignored_flag(true),
     ]
 }
 

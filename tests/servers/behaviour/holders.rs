@@ -282,12 +282,13 @@ async fn on_all_nodes(
         let acquired = join_all(part.iter().copied().map(acquire)).await;
         leases.extend(acquired.into_iter().map(Result::unwrap));
     }
-    let keys: Vec<String> = names.iter().map(|name| format!("{prefix}{name}")).collect();
-    let count: Vec<&[u8]> = [&b"EXISTS"[..]]
-        .into_iter()
-        .chain(keys.iter().map(String::as_bytes))
-        .collect();
     for url in world.live() {
+        let tag = world.tag(url);
+        let keys = Vec::from_iter(names.iter().map(|name| format!("{prefix}{tag}{name}")));
+        let count: Vec<&[u8]> = [&b"EXISTS"[..]]
+            .into_iter()
+            .chain(keys.iter().map(String::as_bytes))
+            .collect();
         eventually("the keys are on each node", async || {
             ask::<usize>(url, &count).await.unwrap() == keys.len()
         })
@@ -348,7 +349,7 @@ async fn a_list_goes_on_after_a_dropped_call(world: &World) {
 
 /// A key without an expiry, one on too few nodes, one of another type, and a counter without an expiry.
 async fn leftovers_are_told_apart(world: &World, looks: &Redlock) {
-    let key = |name: &str| format!("list[1]*:{name}");
+    let key = |url: &str, name: &str| format!("list[1]*:{}{name}", world.tag(url));
     let tell = async |url: &String, words: &[&str]| {
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         let _: redis::Value = ask(url, &words).await.unwrap();
@@ -356,17 +357,21 @@ async fn leftovers_are_told_apart(world: &World, looks: &Redlock) {
     for url in world.live() {
         tell(
             url,
-            &["SET", &key("endless"), "6b0f3c5e-6a0e-4f0b-9d55-2f0c1d5f2a11"],
+            &[
+                "SET",
+                &key(url, "endless"),
+                "6b0f3c5e-6a0e-4f0b-9d55-2f0c1d5f2a11",
+            ],
         )
         .await;
-        tell(url, &["HSET", &key("wrong"), "a", "b"]).await;
-        tell(url, &["SET", &key("counted#fence"), "5"]).await;
+        tell(url, &["HSET", &key(url, "wrong"), "a", "b"]).await;
+        tell(url, &["SET", &key(url, "counted#fence"), "5"]).await;
     }
     // On the last node that answers, so that the first ones do not have it.
     let is_minority = world.nodes() > 1;
     if is_minority {
         let last = world.live().last().unwrap();
-        tell(last, &["SET", &key("partial"), "somebody", "PX", "600000"]).await;
+        tell(last, &["SET", &key(last, "partial"), "somebody", "PX", "600000"]).await;
     }
     eventually("released locks are gone", async || {
         let (found, _) = listed(looks, "*", false).await;

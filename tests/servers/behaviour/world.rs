@@ -20,6 +20,8 @@ struct Spec {
     nodes: usize,
     /// If there are any, the node is a Sentinel group.
     sentinels: usize,
+    /// If there are any, the nodes are the masters of a cluster.
+    shards: usize,
     missing: usize,
     /// Missing nodes accept connections and stay silent.
     silent: bool,
@@ -32,6 +34,7 @@ struct Spec {
 const ALL_UP: Spec = Spec {
     nodes: 3,
     sentinels: 0,
+    shards: 0,
     missing: 0,
     silent: false,
     plain: false,
@@ -45,6 +48,7 @@ fn spec(name: &str) -> Spec {
         "n1" => Spec { nodes: 1, ..ALL_UP },
         "n1_sentinel" => Spec { nodes: 1, sentinels: 3, ..ALL_UP },
         "n3" => ALL_UP,
+        "n3_cluster" => Spec { shards: 3, ..ALL_UP },
         "n4" => Spec { nodes: 4, ..ALL_UP },
         "n5" => Spec { nodes: 5, ..ALL_UP },
         "n5_two_dead" => Spec { nodes: 5, missing: 2, ..ALL_UP },
@@ -61,15 +65,22 @@ pub(crate) struct World {
     urls: Vec<String>,
     missing: usize,
     plain: bool,
+    is_cluster: bool,
     bed: Option<Testbed>,
     resources: Mutex<Vec<String>>,
 }
 
 impl World {
     async fn start(spec: Spec) -> World {
-        let bed = Testbed::builder()
+        let builder = match spec.shards {
+            0 => Testbed::builder().sentinels(spec.sentinels),
+            // No master counts as down, however slow the machine is.
+            shards => Testbed::builder()
+                .cluster(shards)
+                .arg("cluster-node-timeout", "600000"),
+        };
+        let bed = builder
             .nodes(spec.nodes)
-            .sentinels(spec.sentinels)
             // The machine does not lose power, and many servers share its disk.
             .arg("appendfsync", "no")
             .start()
@@ -86,6 +97,7 @@ impl World {
             urls: bed.nodes().iter().map(TestNode::url).collect(),
             missing: spec.missing,
             plain: spec.plain,
+            is_cluster: spec.shards > 0,
             bed: Some(bed),
             resources: Mutex::default(),
         }
@@ -104,6 +116,7 @@ impl World {
             urls,
             missing,
             plain: false,
+            is_cluster: false,
             bed: None,
             resources: Mutex::default(),
         }
@@ -154,8 +167,26 @@ impl World {
 
     /// Returns the names by which clients know the nodes.
     pub(crate) fn names(&self) -> Vec<String> {
-        let name = |url: &String| NodeConfig::from_url(url).unwrap().name().to_string();
-        self.client_urls().iter().map(name).collect()
+        let nodes = self
+            .client_urls()
+            .into_iter()
+            .flat_map(|url| NodeConfig::from_url(&url).unwrap().nodes());
+        nodes.map(|node| node.name().to_string()).collect()
+    }
+
+    /// Returns the key that a name has on the server at this URL.
+    pub(crate) fn key(&self, url: &str, name: &str) -> String {
+        format!("quorlock:{}{name}", self.tag(url))
+    }
+
+    /// Returns what stands behind the prefix in the keys of the server at this URL.
+    pub(crate) fn tag(&self, url: &str) -> &str {
+        let number = self.urls.iter().position(|known| known == url).unwrap();
+        if self.is_cluster {
+            common::cluster::SLOTS[number].1
+        } else {
+            ""
+        }
     }
 
     fn client_urls(&self) -> Vec<String> {
@@ -231,10 +262,11 @@ impl World {
 
     /// Sends a command about the key of `resource` to every live node. `rest` follows the key.
     pub(crate) async fn tell<T: FromRedisValue>(&self, name: &str, resource: &str, rest: &[&str]) -> Vec<T> {
-        let key = format!("quorlock:{resource}");
-        let mut args = vec![name.as_bytes(), key.as_bytes()];
-        args.extend(rest.iter().map(|arg| arg.as_bytes()));
-        let asked = self.live().iter().map(|url| ask(url, &args));
+        let asked = self.live().iter().map(async |url| {
+            let key = self.key(url, resource);
+            let words = [name, &key].into_iter().chain(rest.iter().copied());
+            ask(url, &Vec::from_iter(words.map(str::as_bytes))).await
+        });
         join_all(asked)
             .await
             .into_iter()
@@ -248,8 +280,8 @@ impl World {
 
     /// Deletes the counter on live nodes whose bit is set in `losers`.
     pub(crate) async fn lose(&self, resource: &str, losers: u32) {
-        let key = format!("quorlock:{resource}#fence");
         for (number, url) in self.live().iter().enumerate() {
+            let key = self.key(url, &format!("{resource}#fence"));
             if losers >> number & 1 == 1 {
                 let _: i64 = ask(url, &[b"DEL", key.as_bytes()]).await.unwrap();
             }
@@ -341,7 +373,7 @@ fn on_a_runtime<T>(threads: bool, work: impl Future<Output = T>) -> T {
 macro_rules! in_worlds {
     ($run:ident $name:ident; all; $($external:ident)?) => {
         $crate::behaviour::world::in_worlds!(
-            $run $name; n1, n1_sentinel, n3, n4, n5, n5_two_dead, n5_two_silent, n3_plain_set, n3_threads; $($external)?
+            $run $name; n1, n1_sentinel, n3, n3_cluster, n4, n5, n5_two_dead, n5_two_silent, n3_plain_set, n3_threads; $($external)?
         );
     };
     ($run:ident $name:ident; $($world:ident),*; $($external:ident)?) => {

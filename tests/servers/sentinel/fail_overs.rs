@@ -150,3 +150,58 @@ async fn a_group_is_one_node_among_others() {
     assert_eq!(common::keys(&group.0.nodes()[0]).await, 1);
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
+
+#[tokio::test]
+async fn a_released_handle_does_not_come_back_on_a_replica_that_missed_the_release() {
+    let group = Group::start(2).await;
+    let ttl = 10 * PATIENCE;
+    let connect = async || {
+        builder(&group.url())
+            .guard_window(ttl)
+            .ttl(ttl)
+            .connect()
+            .await
+            .unwrap()
+    };
+    let (redlock, replica) = (connect().await, &group.0.nodes()[1]);
+    let first = redlock.lock("job").acquire().await.unwrap().detach().unwrap();
+    let owner = tell(&group.0.nodes()[0], &["GET", "quorlock:job"]).await;
+    let _ = redlock.attach(&first).await.unwrap().release().await;
+    let second = redlock.lock("job").acquire().await.unwrap();
+    let other = redlock.lock("other").acquire().await.unwrap();
+    eventually("the replica has both", async || common::keys(replica).await == 2).await;
+    group.fail_over(0).await;
+    tell(
+        replica,
+        &["SET", "quorlock:job", owner.as_str().unwrap(), "PX", "300000"],
+    )
+    .await;
+    eventually("renewals count", async || other.extend().await.is_ok()).await;
+    let refused = connect().await.attach(&first).await.unwrap_err();
+    assert!(
+        second.is_held() && matches!(refused, quorlock::AttachError::NoQuorum { .. }),
+        "{refused}"
+    );
+}
+
+/// After `SENTINEL RESET`, a sentinel knows no other until it hears of them.
+#[tokio::test]
+async fn a_sentinel_that_has_forgotten_the_others_is_not_their_majority() {
+    let group = Group::start(1).await;
+    let running = builder(&group.near_url()).connect().await.unwrap();
+    let [first, others @ ..] = group.0.sentinels() else {
+        unreachable!()
+    };
+    for other in others {
+        other.kill().await.unwrap();
+    }
+    tell(first, &["SENTINEL", "SET", SERVICE_NAME, "quorum", "1"]).await;
+    tell(first, &["SENTINEL", "RESET", SERVICE_NAME]).await;
+    let (new, _) = builder(&group.url())
+        .connect_timeout(WINDOW / 6)
+        .connect_without_quorum()
+        .await
+        .unwrap();
+    is_down(&new, "and 2 must").await;
+    is_down(&running, "and 2 must").await;
+}

@@ -66,7 +66,10 @@ fn a_wrong_url_says_what_to_write_and_shows_no_password() {
             "redis-sentinel://a/mymaster?sentinelPassword=s3cret",
             "?sentinelServiceName=NAME",
         ),
-        ("redis-cluster://a", "a cluster cannot be a node"),
+        (
+            "redis-sentinel://a&sentinelServiceName=m&sentinelPassword=s3cret",
+            "write a '?'",
+        ),
     ] {
         let error = NodeConfig::from_url(url).unwrap_err();
         let shown = format!("{error} {error:?}");
@@ -93,9 +96,9 @@ async fn refusal(url: &str) -> Fault {
 
 #[tokio::test]
 async fn mistakes_are_named_at_once() {
-    let builder = Testbed::builder().nodes(1).sentinels(1).password("s3cret");
+    let builder = Testbed::builder().nodes(1).sentinels(1).password("s3cret+");
     let testbed = builder.start().await.unwrap();
-    let url = testbed.urls().remove(0);
+    let url = testbed.urls().remove(0).replace("%2B", "+");
     let (master, sentinel) = (&testbed.nodes()[0], &testbed.sentinels()[0]);
     let redlock = Redlock::builder()
         .urls([&url])
@@ -114,13 +117,26 @@ async fn mistakes_are_named_at_once() {
     assert_eq!(refusal(&at_the_master).await, Fault::Unfit(Unfit::NoSentinel));
     assert_eq!(refusal(&sentinel.url()).await, Fault::Unfit(Unfit::Sentinel));
     // Neither password stands in for the other.
-    let of_sentinel = refusal(&url.replace("&sentinelPassword=s3cret", "")).await;
+    let of_sentinel = refusal(&url.replace("&sentinelPassword=s3cret+", "")).await;
     assert!(
         matches!(of_sentinel, Fault::Auth { code } if code.contains("sentinelPassword")),
         "{of_sentinel}"
     );
     assert_eq!(
-        refusal(&url.replace(":s3cret@", "")).await,
+        refusal(&url.replace(":s3cret+@", "")).await,
         Fault::Auth { code: "NOAUTH" }
     );
+}
+
+#[tokio::test]
+async fn a_url_with_the_sentinels_of_two_groups_confirms_no_master() {
+    let start = || Testbed::builder().nodes(1).sentinels(1).start();
+    let (one, other) = (start().await.unwrap(), start().await.unwrap());
+    let url = format!("{}&node={}", one.urls()[0], other.sentinels()[0].addr());
+    let (redlock, _) = Redlock::builder()
+        .urls([url])
+        .connect_without_quorum()
+        .await
+        .unwrap();
+    super::is_down(&redlock, "does the URL mix two groups?").await;
 }

@@ -13,7 +13,7 @@ use super::variables::{ACKNOWLEDGED_BY, CREDENTIALS_COMMAND, NODES, PASSWORD_FIL
 #[group(id = "nodes", multiple = true)]
 pub(crate) struct Nodes {
     /// A node: redis://[[user]:password@]host[:port][/db], or redis-sentinel://host[:port]?sentinelServiceName=NAME&node=host2[:port]
-    /// for a Sentinel group. Repeat it, or separate several by commas or blanks. The variable and
+    /// for a Sentinel group, or redis-cluster://host[:port] for a whole cluster. Repeat it, or separate several by commas or blanks. The variable and
     /// the configuration file keep passwords out of the process list
     #[arg(long, visible_alias = "nodes", value_name = "URL,...", env = NODES)]
     pub(crate) node: Vec<String>,

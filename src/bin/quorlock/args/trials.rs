@@ -95,6 +95,9 @@ pub(crate) struct Testbed {
     /// Start one Sentinel group instead: a master, its replicas, and three sentinels
     #[arg(long)]
     pub(crate) sentinel: bool,
+    /// Start one cluster of N shards instead, each with a master and a replica
+    #[arg(long, value_name = "N", conflicts_with_all = ["sentinel", "nodes"], value_parser = clap::value_parser!(u8).range(1..))]
+    pub(crate) cluster: Option<u8>,
     /// Kill the last N masters before anything else runs
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(crate) dead: usize,

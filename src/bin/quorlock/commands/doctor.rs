@@ -38,7 +38,7 @@ fn code(found: &CheckUp, strict: bool) -> u8 {
 }
 
 fn document(found: &CheckUp) -> Value {
-    let node = |node: &CheckedNode| json!({"node": &*node.name, "version": node.version, "in_reach": node.is_in_reach});
+    let node = |node: &CheckedNode| json!({"node": &*node.name, "version": node.version, "master": node.master, "in_reach": node.is_in_reach});
     let finding = |finding: &Finding| {
         json!({
             "code": finding.code, "severity": finding.severity.name(), "node": finding.node.as_deref(),
@@ -68,7 +68,13 @@ fn text(found: &CheckUp) -> String {
             .version
             .as_ref()
             .map(|version| format!(" (version {version})"));
-        let heading = format!("{}{}", node.name, version.unwrap_or_default());
+        let master = node.master.as_ref().map(|master| format!(", now on {master}"));
+        let heading = format!(
+            "{}{}{}",
+            node.name,
+            master.unwrap_or_default(),
+            version.unwrap_or_default()
+        );
         let is_own = |finding: &&Finding| finding.node.as_ref() == Some(&node.name) && !is_shared(finding);
         group(&mut text, &heading, found.findings.iter().filter(is_own));
     }

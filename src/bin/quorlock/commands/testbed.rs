@@ -21,8 +21,10 @@ use crate::process::signals::Signals;
 const GRACE: Duration = Duration::from_secs(5);
 const SENTINELS: usize = 3;
 
-pub(crate) async fn testbed(arguments: args::Testbed, report: &Report) -> Result<End, Failure> {
+pub(crate) async fn testbed(mut arguments: args::Testbed, report: &Report) -> Result<End, Failure> {
     let mut signals = Signals::for_command()?;
+    let shards = arguments.cluster.map(usize::from);
+    arguments.nodes = shards.map_or(arguments.nodes, |shards| 2 * shards);
     if arguments.dead > arguments.nodes {
         return Err(Failure::usage(format!(
             "--dead {} of {} nodes: there are too few",
@@ -34,6 +36,9 @@ pub(crate) async fn testbed(arguments: args::Testbed, report: &Report) -> Result
     let mut builder = Testbed::builder().nodes(arguments.nodes);
     if arguments.sentinel {
         builder = builder.sentinels(SENTINELS);
+    }
+    if let Some(shards) = shards {
+        builder = builder.cluster(shards);
     }
     if let Some(server) = &arguments.server {
         builder = builder.server(server);

@@ -73,14 +73,23 @@ fn refuse_slips(urls: &[String]) -> Result<(), &'static str> {
             "a node's URL has an '@' but no scheme: write %20 for a blank in a password, and redis:// in front of every node",
         );
     }
+    let is_split = |pair: &[String]| pair[0].contains("sentinelPassword=") && !pair[1].contains("://");
+    if urls.windows(2).any(is_split) {
+        return Err(
+            "a node's URL has no scheme: write %20 for a blank in sentinelPassword, and redis:// in front of every node",
+        );
+    }
     let has_comma = |url: &String| {
         let mut parts = url.rsplit('@').next().unwrap_or_default().split(['?', '&']);
         parts.any(|part| part.contains(',') && !part.starts_with("sentinelPassword="))
     };
     match urls.iter().any(has_comma) {
-        true if urls.iter().any(|url| url.contains("-sentinel://")) => Err(
-            "a node's address contains a comma: write &node=HOST:PORT for each further sentinel of a group",
-        ),
+        true if urls
+            .iter()
+            .any(|url| url.contains("sentinel://") || url.contains("cluster://")) =>
+        {
+            Err("a node's address contains a comma: write &node=HOST:PORT for each further sentinel or seed")
+        }
         true => Err("a node's address contains a comma: write redis:// in front of every node"),
         false => Ok(()),
     }
@@ -107,18 +116,27 @@ pub(crate) fn quorum(nodes: usize) -> usize {
 
 /// Returns a builder with the nodes and the options to connect.
 pub(crate) fn builder(nodes: &Nodes, urls: &[String]) -> Result<RedlockBuilder, Failure> {
-    let configs = configs(nodes, urls)?;
+    Ok(builder_of(nodes, configs(nodes, urls)?))
+}
+
+/// Returns each node of the set. A cluster's URL stands for three.
+pub(crate) fn each(nodes: &Nodes, urls: &[String]) -> Result<Vec<NodeConfig>, Failure> {
+    Ok(configs(nodes, urls)?.iter().flat_map(NodeConfig::nodes).collect())
+}
+
+/// As [`builder`], for nodes whose URLs are read already.
+pub(crate) fn builder_of(nodes: &Nodes, configs: Vec<NodeConfig>) -> RedlockBuilder {
     #[cfg(feature = "tls")]
     if has_tls_options(nodes) && !configs.iter().any(NodeConfig::uses_tls) {
         tracing::warn!(
             "certificates are given, but nothing is encrypted: write rediss:// in the nodes' URLs"
         );
     }
-    Ok(configs
+    configs
         .into_iter()
         .fold(Redlock::builder(), RedlockBuilder::node)
         .follow_changes(nodes.follow_changes)
-        .connect_timeout(nodes.connect_timeout))
+        .connect_timeout(nodes.connect_timeout)
 }
 
 /// Reads URLs, and adds the options for passwords and certificates.

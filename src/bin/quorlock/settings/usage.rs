@@ -3,15 +3,27 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::args::Output;
+use crate::connect::nodes::have_passwords;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
 
 /// Prints clap's message: as an event if it is an error and `--json` is given, otherwise as text.
-pub(crate) fn end(error: &clap::Error, words: &[OsString]) -> ExitCode {
+pub(crate) fn end(mut error: clap::Error, words: &[OsString]) -> ExitCode {
+    // A node's URL without its option may contain passwords.
+    for place in [
+        ContextKind::InvalidArg,
+        ContextKind::InvalidValue,
+        ContextKind::InvalidSubcommand,
+    ] {
+        if matches!(error.get(place), Some(ContextValue::String(word)) if word.contains("://") && have_passwords(word))
+        {
+            error.insert(place, ContextValue::String("a URL with a password".into()));
+        }
+    }
     // clap may have failed before it reached `--json`.
     let json = words
         .iter()
@@ -25,7 +37,7 @@ pub(crate) fn end(error: &clap::Error, words: &[OsString]) -> ExitCode {
         quiet: false,
         json,
     });
-    report.failure(&Failure::usage(self::words(error)));
+    report.failure(&Failure::usage(self::words(&error)));
     report.flush();
     End::Code(exit::USAGE).exit()
 }

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use quorlock::node::{Fault, Unfit};
+use quorlock::node::Fault;
 use quorlock::{NodeStatus, Redlock};
 use serde_json::{Value, json};
 
@@ -168,7 +168,7 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
     );
     if lines
         .iter()
-        .any(|line| matches!(line.fault, Some(Fault::Unfit(ref unfit)) if *unfit != Unfit::Replica))
+        .any(|line| matches!(line.fault, Some(Fault::Unfit(ref unfit)) if !unfit.is_passing()))
     {
         let _ = writeln!(
             text,

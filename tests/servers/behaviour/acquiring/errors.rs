@@ -76,10 +76,10 @@ async fn a_name_that_collides_with_data_is_not_held_with_or_without_a_script(wor
 
 async fn a_collision_on_a_minority_does_not_matter(world: &World) {
     let resource = world.resource("list");
-    let key = format!("quorlock:{resource}");
+    let key = |url: &String| world.key(url, &resource);
     let others = &world.live()[world.quorum()..];
     for url in others {
-        let _: i64 = ask(url, &[b"RPUSH", key.as_bytes(), b"data"]).await.unwrap();
+        let _: i64 = ask(url, &[b"RPUSH", key(url).as_bytes(), b"data"]).await.unwrap();
     }
     let redlock = world.redlock().await;
     for fencing in [true, false] {
@@ -91,7 +91,7 @@ async fn a_collision_on_a_minority_does_not_matter(world: &World) {
     }
     nothing_is_left(&redlock, world).await;
     for url in others {
-        let length: i64 = ask(url, &[b"LLEN", key.as_bytes()]).await.unwrap();
+        let length: i64 = ask(url, &[b"LLEN", key(url).as_bytes()]).await.unwrap();
         assert_eq!(length, 1);
     }
 }

@@ -41,8 +41,10 @@ async fn settled(world: &World) {
     let age = b"local time = redis.call('TIME') \
                 return time[1] * 1000000 + time[2] - redis.call('GET', KEYS[1]):sub(36, 51)";
     for url in world.live() {
-        eventually("the memory is two seconds old", || async {
-            let micros: i64 = ask(url, &[b"EVAL", age, b"1", b"quorlock:#node"]).await.unwrap();
+        eventually("the incarnation is two seconds old", || async {
+            let micros: i64 = ask(url, &[b"EVAL", age, b"1", world.key(url, "#node").as_bytes()])
+                .await
+                .unwrap();
             micros > 2_000_000
         })
         .await;

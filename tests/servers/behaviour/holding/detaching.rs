@@ -127,9 +127,9 @@ async fn a_lease_that_has_ended_cannot_be_detached(world: &World) {
 
 /// Deletes the key on as many nodes as the lease survives.
 async fn lose_a_minority(world: &World, resource: &str) {
-    let key = format!("quorlock:{resource}");
+    let key = |url: &String| world.key(url, resource);
     for url in &world.live()[world.quorum()..] {
-        let _: i64 = ask(url, &[b"DEL", key.as_bytes()]).await.unwrap();
+        let _: i64 = ask(url, &[b"DEL", key(url).as_bytes()]).await.unwrap();
     }
 }
 

@@ -68,8 +68,9 @@ async fn a_mark_on_one_node_counts_and_is_set_on_the_others(world: &World) {
     assert_eq!(all, vec![all[0].clone(); world.live().len()]);
     for kept in world.live() {
         let others = world.live().iter().filter(|url| *url != kept);
-        let key = format!("quorlock:{resource}#done");
-        let deletions = others.map(|url| async { ask::<i64>(url, &[b"DEL", key.as_bytes()]).await.unwrap() });
+        let key = |url: &String| world.key(url, &format!("{resource}#done"));
+        let deletions =
+            others.map(|url| async { ask::<i64>(url, &[b"DEL", key(url).as_bytes()]).await.unwrap() });
         join_all(deletions).await;
         assert_eq!(lease.is_done(period).await, Ok(true), "{kept}");
         assert_eq!(marks(world, &resource).await, all, "{kept}");
@@ -110,9 +111,9 @@ async fn a_late_process_neither_repeats_work_nor_undoes_a_mark(world: &World) {
     let now = this_year();
     assert_eq!(lease.mark_done(now).await, Ok(()));
     let all = marks(world, &resource).await;
-    let key = format!("quorlock:{resource}#done");
+    let key = |url: &String| world.key(url, &format!("{resource}#done"));
     if let Some(url) = world.live().get(1) {
-        let _: i64 = ask(url, &[b"DEL", key.as_bytes()]).await.unwrap();
+        let _: i64 = ask(url, &[b"DEL", key(url).as_bytes()]).await.unwrap();
     }
     for ago in [1, 2] {
         let earlier = Period::containing(SystemTime::now() - YEAR * ago, YEAR).unwrap();

@@ -58,9 +58,9 @@ async fn taken_over_it_was_already_gone_and_the_strangers_key_stays(world: &Worl
 async fn a_minority_without_the_key_does_not_matter(world: &World) {
     let resource = world.resource("job");
     let lease = world.hold(&resource, LONG).await;
-    let key = format!("quorlock:{resource}");
+    let key = |url: &String| world.key(url, &resource);
     for url in &world.live()[world.quorum()..] {
-        let _: i64 = common::ask(url, &[b"DEL", key.as_bytes()]).await.unwrap();
+        let _: i64 = common::ask(url, &[b"DEL", key(url).as_bytes()]).await.unwrap();
     }
     assert!(lease.extend().await.is_ok());
     let second = world.redlock().await.lock(resource.as_str()).try_acquire().await;

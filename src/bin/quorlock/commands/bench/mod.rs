@@ -92,18 +92,22 @@ async fn with_nodes(
 ) -> Result<End, Failure> {
     let args = &plan.args;
     // No other client locks these names, so a node can have forgotten none of these locks.
-    let settings = |urls: &[String]| -> Result<RedlockBuilder, Failure> {
-        Ok(nodes::builder(&args.nodes, urls)?
+    let settings = |builder: RedlockBuilder| {
+        builder
             .restart_guard(false)
             .unregistered()
             .fencing(!args.no_fencing)
-            .key_prefix(&args.key_prefix))
+            .key_prefix(&args.key_prefix)
     };
-    let redlock = match signals.or(settings(urls)?.connect()).await {
+    let redlock = match signals
+        .or(settings(nodes::builder(&args.nodes, urls)?).connect())
+        .await
+    {
         Ok(redlock) => redlock.map_err(|error| nodes::not_connected(&error))?,
         Err(signal) => return Ok(End::by(signal)),
     };
-    let alone = urls.chunks(1).map(settings).collect::<Result<Vec<_>, _>>()?;
+    let alone = nodes::each(&args.nodes, urls)?.into_iter();
+    let alone = Vec::from_iter(alone.map(|node| settings(nodes::builder_of(&args.nodes, vec![node]))));
     let answered = wait_for_answers(&redlock, args.nodes.connect_timeout);
     if let Err(signal) = signals.or(answered).await {
         return Ok(End::by(signal));

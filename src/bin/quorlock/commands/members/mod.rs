@@ -23,7 +23,7 @@ pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, F
         return change::act(action, &arguments, report).await;
     }
     let existing = &arguments.existing;
-    let asked = nodes::urls(&existing.nodes)?.len();
+    let asked = nodes::each(&existing.nodes, &nodes::urls(&existing.nodes)?)?.len();
     let mut proposer = change::proposer(&arguments, Vec::new(), report)?;
     let (found, survey) = tokio::join!(nodes::builder_for(existing)?.registrations(), proposer.survey());
     let mut found = found.map_err(Failure::usage)?;

@@ -1,14 +1,16 @@
-//! Long-lived and short-lived clients on a Sentinel group, while masters and sentinels fail and the group is split. No leases overlap, and
-//! tokens rise. Plain `SET NX PX` clients run beside them, and must overlap: otherwise the faults prove nothing.
+//! Long-lived and short-lived clients on a Sentinel group or a cluster, while its masters are replaced. No leases overlap, and tokens
+//! rise. Plain `SET NX PX` clients run beside them, and must overlap: otherwise the faults prove nothing.
+
+pub(super) mod cluster;
+mod sentinel;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use common::group::{Group, SENTINELS_TAKE};
+use common::group::SENTINELS_TAKE;
 use common::{ask, unique, within};
 use futures_util::future::join_all;
-use quorlock::testbed::Data;
 use quorlock::{FencingToken, Redlock, RedlockBuilder};
 use tokio::time::{sleep, timeout};
 
@@ -18,24 +20,22 @@ const TTL: Duration = Duration::from_secs(2);
 /// How long a fault lasts after its fail-over: longer than the restart guard, so that the new master grants locks during it.
 const LASTS: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Fault {
-    Partition,
-    FailOver,
-    MasterKilled,
-    MasterStopped,
-    OneSentinelDead,
-    TwoSentinelsDead,
-}
+/// Servers, and their faults.
+pub(super) trait Deployment {
+    type Fault: Copy + Ord + std::fmt::Debug;
 
-const FAULTS: [Fault; 6] = [
-    Fault::Partition,
-    Fault::FailOver,
-    Fault::MasterKilled,
-    Fault::MasterStopped,
-    Fault::OneSentinelDead,
-    Fault::TwoSentinelsDead,
-];
+    const FAULTS: [Self::Fault; 6];
+    /// The key of the plain clients, and how long they hold it.
+    const PLAIN: (&str, Duration);
+
+    async fn start() -> Self;
+    /// Returns a URL with one seed, and one with all.
+    fn urls(&self) -> [String; 2];
+    /// Returns the URL of the server to which the first or the second plain client is led.
+    async fn plain_master(&self, client: usize) -> Option<String>;
+    /// Causes a fault, and mends it.
+    async fn strike(&self, fault: Self::Fault, random: &mut fastrand::Rng);
+}
 
 /// A time in which a client believed that it held the lock.
 #[derive(Clone, Copy, Debug)]
@@ -96,75 +96,41 @@ async fn short_lived(url: &str, history: &History) {
     }
 }
 
-/// Asks one sentinel for the master before each attempt, as common clients do.
-async fn plain(group: &Group, sentinel: usize, history: &History) {
+/// Asks for the master before each attempt, as common clients do.
+async fn plain<D: Deployment>(deployment: &D, client: usize, history: &History) {
     const RELEASE: &[u8] =
         b"if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
     let hold = async || {
-        let url = group.0.nodes()[group.named_by(sentinel).await?].url();
+        let (url, (key, work)) = (deployment.plain_master(client).await?, D::PLAIN);
         let (owner, ttl, sent) = (unique("owner"), TTL.as_millis().to_string(), Instant::now());
         let set: Option<String> = ask(
             &url,
-            &[b"SET", b"plain", owner.as_bytes(), b"NX", b"PX", ttl.as_bytes()],
+            &[
+                b"SET",
+                key.as_bytes(),
+                owner.as_bytes(),
+                b"NX",
+                b"PX",
+                ttl.as_bytes(),
+            ],
         )
         .await
         .ok()?;
         let from = set.map(|_| Instant::now())?;
-        sleep(Duration::from_millis(50)).await;
+        sleep(work).await;
         let until = Instant::now().min(sent + TTL);
         history.borrow_mut().push(Hold {
             from,
             until,
             token: None,
         });
-        ask::<i64>(&url, &[b"EVAL", RELEASE, b"1", b"plain", owner.as_bytes()])
+        ask::<i64>(&url, &[b"EVAL", RELEASE, b"1", key.as_bytes(), owner.as_bytes()])
             .await
             .ok()
     };
     loop {
         let _ = timeout(TTL, hold()).await;
         sleep(Duration::from_millis(fastrand::u64(20..80))).await;
-    }
-}
-
-async fn strike(group: &Group, fault: Fault, random: &mut fastrand::Rng) {
-    let old = group.settled().await;
-    let master = &group.0.nodes()[old];
-    match fault {
-        Fault::Partition => {
-            group.partition(old, true).await;
-            group.replaced(old).await;
-            sleep(LASTS).await;
-            group.partition(old, false).await;
-        }
-        Fault::FailOver => {
-            group.fail_over(old).await;
-        }
-        Fault::MasterKilled => {
-            master.kill().await.unwrap();
-            group.replaced(old).await;
-            master
-                .restart(if random.bool() { Data::Keep } else { Data::Wipe })
-                .await
-                .unwrap();
-        }
-        Fault::MasterStopped => {
-            master.stop().unwrap();
-            group.replaced(old).await;
-            sleep(LASTS.mul_f64(random.f64())).await;
-            master.resume().unwrap();
-        }
-        Fault::OneSentinelDead | Fault::TwoSentinelsDead => {
-            let count = if fault == Fault::OneSentinelDead { 1 } else { 2 };
-            let dead = random.choose_multiple(group.0.sentinels(), count);
-            for sentinel in &dead {
-                sentinel.kill().await.unwrap();
-            }
-            sleep(LASTS).await;
-            for sentinel in &dead {
-                sentinel.restart(Data::Keep).await.unwrap();
-            }
-        }
     }
 }
 
@@ -180,21 +146,21 @@ fn overlaps(holds: &mut [Hold]) -> usize {
     holds.iter().filter(overlaps).count()
 }
 
-pub(super) async fn trial() {
+pub(super) async fn trial<D: Deployment>() {
     let (goal, seed) = (Duration::from_secs(seconds().unwrap_or(0) as u64), seed());
     println!("{goal:?}, QUORLOCK_SEED={seed}");
-    let group = Group::start(3).await;
-    group.watch().await;
-    let urls = [group.near_url(), group.url()];
+    let deployment = D::start().await;
+    let urls = deployment.urls();
     let [long, short, plains]: [History; 3] = Default::default();
     let mut struck = BTreeMap::new();
     let faults = async {
         let (began, mut random) = (Instant::now(), fastrand::Rng::with_seed(seed));
+        sleep(LASTS).await;
         while struck.is_empty() || began.elapsed() < goal {
-            let mut faults = FAULTS;
+            let mut faults = D::FAULTS;
             random.shuffle(&mut faults);
             for fault in faults {
-                strike(&group, fault, &mut random).await;
+                deployment.strike(fault, &mut random).await;
                 *struck.entry(fault).or_insert(0) += 1;
                 let mended = Instant::now();
                 let is_back =
@@ -210,7 +176,7 @@ pub(super) async fn trial() {
         () = faults => {}
         _ = join_all(urls.iter().map(|url| long_lived(url, &long))) => unreachable!(),
         _ = join_all(urls.iter().map(|url| short_lived(url, &short))) => unreachable!(),
-        _ = join_all([0, 1].map(|sentinel| plain(&group, sentinel, &plains))) => unreachable!(),
+        _ = join_all([0, 1].map(|client| plain(&deployment, client, &plains))) => unreachable!(),
     }
     let (long, short, mut plains) = (long.take(), short.take(), plains.take());
     println!("faults: {struck:?}");

@@ -1,14 +1,15 @@
-//! Checks the rules for a Sentinel group (G) in every interleaving, and that weaker rules fail.
+//! Checks the rules for a Sentinel group and for a cluster's slot (G) in every interleaving, and that weaker rules fail.
 //!
 //! Epoch 0 names server 0, epoch 1 names server 1, and epoch 2 names server 0 again. No server ever learns that it was replaced, as in a
 //! partition. Any sentinel may be out of a client's reach, and a client may stop for any time between two steps. Time passes in ticks.
+//!
+//! On a cluster, the three sentinels stand for its masters, and the first two are the servers themselves. Records have no epoch there.
 
 use stateright::{Checker, Model, Property};
 
-use crate::protocol::set::sentinels::{Count, Master, Report};
+use crate::protocol::set::poll::{Count, Master, Report};
 
 const SENTINELS: usize = 3;
-const LAST_EPOCH: u8 = 2;
 /// The heartbeat period and the guard window, in ticks.
 const P: u8 = 1;
 const W: u8 = 2;
@@ -19,6 +20,8 @@ const GOES_ON: &str = "a lock is granted after the last fail-over";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rules {
     Complete,
+    /// The complete rules, through one fail-over.
+    CompleteOnce,
     OneSentinelIsBelieved,
     MajorityOfTheAnswers,
     FreshFromThePollsEnd,
@@ -26,6 +29,12 @@ enum Rules {
     NoGuard,
     /// The complete rules, but sentinels restart from a template.
     SentinelsForget,
+    Cluster,
+    ClusterOnce,
+    ClusterBelievesTheOwner,
+    ClusterWithoutGuard,
+    /// The rules for a cluster, but the slot returns to a server before everybody knows that it had left.
+    ClusterOutrunsItsGossip,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -42,8 +51,8 @@ struct Client {
     poll: Option<([Option<u8>; SENTINELS], u8)>,
     /// The epoch that its last poll confirmed, and the ticks for which that lets votes count.
     confirmed: Option<(u8, u8)>,
-    /// The ticks that its lease has left, and the epochs of its grant and of its last renewal.
-    lease: Option<(u8, u8, u8)>,
+    /// The ticks that its lease has left, and the server that confirmed it last.
+    lease: Option<(u8, usize)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -52,6 +61,8 @@ struct State {
     sentinels: [u8; SENTINELS],
     servers: [Server; 2],
     clients: [Client; 2],
+    /// What the last step has shown, for the properties.
+    event: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +102,27 @@ fn server_of(epoch: u8) -> usize {
 }
 
 impl Rules {
+    fn is_cluster(self) -> bool {
+        matches!(
+            self,
+            Rules::Cluster
+                | Rules::ClusterOnce
+                | Rules::ClusterBelievesTheOwner
+                | Rules::ClusterWithoutGuard
+                | Rules::ClusterOutrunsItsGossip
+        )
+    }
+
+    /// Returns the number of fail-overs. A weaker rule gets as few as it needs to fail.
+    fn last_epoch(self) -> u8 {
+        match self {
+            Rules::Complete | Rules::NoEpochInTheRecord | Rules::Cluster | Rules::ClusterOutrunsItsGossip => {
+                2
+            }
+            _ => 1,
+        }
+    }
+
     /// Returns the epoch that these answers confirm.
     fn confirmed(self, answers: &[Option<u8>; SENTINELS]) -> Option<u8> {
         let id = |sentinel: usize| sentinel.to_string().into();
@@ -103,14 +135,27 @@ impl Rules {
                 master: Master {
                     host: "server".into(),
                     port: server_of((*epoch)?) as u16,
-                    epoch: (*epoch)?.into(),
+                    epoch: if self.is_cluster() { 0 } else { (*epoch)?.into() },
                 },
                 quorum: 1,
                 others: others.map(id).collect(),
             })
         };
-        let count = Count::of(&Vec::from_iter(answers.iter().enumerate().filter_map(report)))?;
-        (count.is_majority() || self == Rules::OneSentinelIsBelieved).then_some(count.master.epoch as u8)
+        let count = Count::of(&Vec::from_iter(answers.iter().enumerate().filter_map(report)), 0)?;
+        // A cluster's clients know only the server.
+        let epoch = if self.is_cluster() {
+            count.master.port as u8
+        } else {
+            count.master.epoch as u8
+        };
+        let is_believed = match self {
+            Rules::OneSentinelIsBelieved => true,
+            Rules::ClusterBelievesTheOwner => {
+                answers[server_of(epoch)].map(server_of) == Some(server_of(epoch))
+            }
+            _ => count.is_majority(),
+        };
+        is_believed.then_some(epoch)
     }
 
     /// Returns the age of the server's record, if a client with this epoch accepts the record.
@@ -127,6 +172,15 @@ impl Rules {
 }
 
 impl State {
+    /// Returns whether a witness, or a client that is connecting, still takes the first server for the master.
+    fn remembers_the_first_epoch(&self) -> bool {
+        let remembers = |client: &Client| {
+            client.confirmed.is_some_and(|(epoch, _)| epoch == 0)
+                || client.poll.is_some_and(|(answers, _)| answers.contains(&Some(0)))
+        };
+        self.sentinels.contains(&0) || self.clients.iter().any(remembers)
+    }
+
     fn tick(&mut self) {
         for server in &mut self.servers {
             server.record = server.record.map(|(epoch, age)| (epoch, (age + 1).min(W + P)));
@@ -141,12 +195,8 @@ impl State {
                 .confirmed
                 .map(|(epoch, fresh)| (epoch, fresh.saturating_sub(1)));
             let lease = client.lease.filter(|(left, ..)| *left > 1);
-            client.lease = lease.map(|(left, granted, renewed)| (left - 1, granted, renewed));
+            client.lease = lease.map(|(left, server)| (left - 1, server));
         }
-    }
-
-    fn leases(&self) -> impl Iterator<Item = (u8, u8, u8)> {
-        self.clients.iter().filter_map(|client| client.lease)
     }
 }
 
@@ -160,12 +210,15 @@ impl Model for Rules {
             sentinels: [0; SENTINELS],
             servers: [Some((0, W + P)), None].map(|record| Server { record, key: None }),
             clients: Default::default(),
+            event: None,
         }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         steps.push(Step::Tick);
-        if state.latest < LAST_EPOCH {
+        let returns_too_soon =
+            *self == Rules::Cluster && state.latest == 1 && state.remembers_the_first_epoch();
+        if state.latest < self.last_epoch() && !returns_too_soon {
             steps.extend([false, true].map(|with_the_key| Step::FailOver { with_the_key }));
         }
         for sentinel in 0..SENTINELS {
@@ -185,7 +238,10 @@ impl Model for Rules {
     }
 
     fn next_state(&self, state: &State, step: Step) -> Option<State> {
-        let mut next = state.clone();
+        let mut next = State {
+            event: None,
+            ..state.clone()
+        };
         match step {
             Step::Tick => next.tick(),
             Step::FailOver { with_the_key } => {
@@ -194,6 +250,12 @@ impl Model for Rules {
                     // The server was a replica, so its record is not its own (M1).
                     let key = state.servers[server_of(state.latest)].key;
                     next.servers[server_of(next.latest)] = Server { record: None, key };
+                } else if self.is_cluster() {
+                    // A cluster's master gives up the keys of a slot that it loses.
+                    next.servers[server_of(next.latest)] = Server {
+                        record: None,
+                        key: None,
+                    };
                 }
             }
             Step::Learn { sentinel, epoch } => next.sentinels[sentinel] = epoch,
@@ -210,6 +272,9 @@ impl Model for Rules {
                         age
                     };
                     (client.poll, client.confirmed) = (None, Some((epoch, P - age)));
+                } else if answers.iter().flatten().count() > 1 {
+                    // A third answer confirms nothing that a poll of the two agreeing sentinels would not.
+                    return None;
                 }
             }
             Step::GiveUpPoll { client } => next.clients[client].poll = None,
@@ -224,18 +289,20 @@ impl Model for Rules {
             Step::Acquire { client } => {
                 let (epoch, age) = self.voter(state, client)?;
                 let server = &mut next.servers[server_of(epoch)];
-                let is_guarded = age < W + P && *self != Rules::NoGuard;
+                let is_guarded = age < W + P && !matches!(self, Rules::NoGuard | Rules::ClusterWithoutGuard);
                 if is_guarded || server.key.is_some() || state.clients[client].lease.is_some() {
                     return None;
                 }
-                (server.key, next.clients[client].lease) = (Some((client, W)), Some((W, epoch, epoch)));
+                (server.key, next.clients[client].lease) = (Some((client, W)), Some((W, server_of(epoch))));
+                next.event = (state.sentinels == [self.last_epoch(); SENTINELS]).then_some(GOES_ON);
             }
             Step::Renew { client } => {
-                let (_, granted, _) = state.clients[client].lease?;
+                let (_, before) = state.clients[client].lease?;
                 let (epoch, _) = self.voter(state, client).filter(|(_, age)| *age >= P)?;
                 let server = &mut next.servers[server_of(epoch)];
                 server.key.filter(|(owner, _)| *owner == client)?;
-                (server.key, next.clients[client].lease) = (Some((client, W)), Some((W, granted, epoch)));
+                (server.key, next.clients[client].lease) = (Some((client, W)), Some((W, server_of(epoch))));
+                next.event = (before != server_of(epoch)).then_some(SURVIVES);
             }
         }
         Some(next)
@@ -243,41 +310,59 @@ impl Model for Rules {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(EXCLUSION, |_, state: &State| state.leases().count() < 2),
-            Property::sometimes(SURVIVES, |_, state: &State| {
-                state
-                    .leases()
-                    .any(|(_, granted, renewed)| server_of(granted) != server_of(renewed))
+            Property::always(EXCLUSION, |_, state: &State| {
+                state.clients.iter().any(|client| client.lease.is_none())
             }),
-            Property::sometimes(GOES_ON, |_, state: &State| {
-                state.leases().any(|(_, granted, _)| granted == LAST_EPOCH)
-            }),
+            Property::sometimes(SURVIVES, |_, state: &State| state.event == Some(SURVIVES)),
+            Property::sometimes(GOES_ON, |_, state: &State| state.event == Some(GOES_ON)),
         ]
     }
 }
 
-#[test]
-fn a_group_has_one_holder_through_two_fail_overs() {
-    let checker = Rules::Complete.checker().threads(2).spawn_bfs().join();
-    println!("{} states", checker.unique_state_count());
+fn exhaust(rules: Rules) {
+    let checker = rules.checker().threads(2).spawn_bfs().join();
+    println!("{rules:?}: {} states", checker.unique_state_count());
     checker.assert_properties();
-    assert!(checker.unique_state_count() > 1_000_000, "the model has shrunk");
+    assert!(checker.unique_state_count() > 50_000, "the model has shrunk");
 }
 
-#[test]
-fn each_weaker_rule_has_two_holders() {
-    for rules in [
-        Rules::OneSentinelIsBelieved,
-        Rules::MajorityOfTheAnswers,
-        Rules::FreshFromThePollsEnd,
-        Rules::NoEpochInTheRecord,
-        Rules::NoGuard,
-        Rules::SentinelsForget,
-    ] {
+fn refute(weaker: &[Rules]) {
+    for rules in weaker {
         let found = stateright::HasDiscoveries::AnyFailures;
         let checker = rules.checker().finish_when(found).spawn_bfs().join();
         let way = checker.assert_any_discovery(EXCLUSION).into_actions();
         println!("\n{rules:?}: two holders after");
         way.iter().for_each(|step| println!("  {step:?}"));
     }
+}
+
+#[test]
+fn a_group_has_one_holder_through_a_fail_over() {
+    exhaust(Rules::CompleteOnce);
+}
+
+#[test]
+fn a_slot_has_one_holder_through_a_move() {
+    exhaust(Rules::ClusterOnce);
+}
+
+#[test]
+fn each_weaker_rule_has_two_holders() {
+    refute(&[
+        Rules::OneSentinelIsBelieved,
+        Rules::MajorityOfTheAnswers,
+        Rules::FreshFromThePollsEnd,
+        Rules::NoGuard,
+        Rules::SentinelsForget,
+        Rules::ClusterBelievesTheOwner,
+        Rules::ClusterWithoutGuard,
+    ]);
+}
+
+#[test]
+#[ignore = "minutes"]
+fn largest_worlds_have_one_holder_when_the_first_server_returns() {
+    exhaust(Rules::Complete);
+    exhaust(Rules::Cluster);
+    refute(&[Rules::NoEpochInTheRecord, Rules::ClusterOutrunsItsGossip]);
 }

@@ -1,4 +1,4 @@
-//! Which server a group of sentinels has made its master (G1).
+//! Which server a node's witnesses name: the sentinels of a group, or the masters of a cluster (G1).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,48 +23,55 @@ impl fmt::Display for Master {
     }
 }
 
-/// One sentinel's answer.
+/// One witness's answer.
 #[derive(Clone, Debug)]
 pub(crate) struct Report {
     pub(crate) id: Arc<str>,
     pub(crate) master: Master,
-    /// Its `quorum` setting: how many sentinels must find the master down.
+    /// A sentinel's `quorum` setting: how many must find the master down.
     pub(crate) quorum: usize,
-    /// The ids of the other sentinels that it knows.
+    /// The ids of the other witnesses that it knows.
     pub(crate) others: Vec<Arc<str>>,
 }
 
 /// The answers of a poll, counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Count {
-    /// The configuration that most sentinels name.
+    /// The configuration that most witnesses name.
     pub(crate) master: Master,
     pub(crate) agreeing: usize,
-    /// How many sentinels the group has, in reach or not.
+    /// How many witnesses the answers name, in reach or not.
+    pub(crate) reported: usize,
+    /// How many there are taken to be.
     pub(crate) size: usize,
+    /// The smallest `quorum` setting among the answers.
+    pub(crate) quorum: usize,
 }
 
 impl Count {
-    /// Counts the answers so far. `None` if there is none.
-    pub(crate) fn of(reports: &[Report]) -> Option<Count> {
+    /// Counts the answers so far. `None` if there is none. There are at `least` so many witnesses, whatever the answers say.
+    pub(crate) fn of(reports: &[Report], least: usize) -> Option<Count> {
         let ids = reports
             .iter()
             .flat_map(|report| report.others.iter().chain([&report.id]));
         let settings = reports.iter().map(|report| report.quorum);
-        let size = settings.fold(BTreeSet::from_iter(ids).len(), usize::max);
+        let (reported, quorum) = (BTreeSet::from_iter(ids).len(), settings.clone().min()?);
+        let size = settings.fold(reported.max(least), usize::max);
         let count = |report: &Report| {
-            // By id, because one sentinel may answer under two addresses.
+            // By id, because one witness may answer under two addresses.
             let same = reports.iter().filter(|other| other.master == report.master);
             Count {
                 master: report.master.clone(),
                 agreeing: BTreeSet::from_iter(same.map(|other| &other.id)).len(),
+                reported,
                 size,
+                quorum,
             }
         };
         reports.iter().map(count).max_by_key(|count| count.agreeing)
     }
 
-    /// Returns how many sentinels must name a master.
+    /// Returns how many witnesses must name a master.
     pub(crate) fn needed(&self) -> usize {
         quorum(self.size)
     }
@@ -93,7 +100,7 @@ mod tests {
     }
 
     fn confirmed(reports: &[Report]) -> Option<u16> {
-        Count::of(reports)
+        Count::of(reports, 0)
             .filter(Count::is_majority)
             .map(|count| count.master.port)
     }
@@ -129,6 +136,8 @@ mod tests {
     fn a_sentinel_that_knows_no_other_is_alone_only_if_its_quorum_says_so() {
         let alone = report("a", 1, 0, "");
         assert_eq!(confirmed(std::slice::from_ref(&alone)), Some(1));
+        // Or the client knows of more.
+        assert!(!Count::of(std::slice::from_ref(&alone), 3).unwrap().is_majority());
         assert_eq!(confirmed(&[Report { quorum: 2, ..alone }]), None);
     }
 }

@@ -1,0 +1,249 @@
+//! Asks the witnesses of a node which server it is now: the sentinels of a group, or the masters of a cluster (G1).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::question::{Answer, Question};
+use crate::node::{Fault, Unfit};
+use crate::protocol::set::poll::{Count, Master, Report};
+use crate::redis::config::node_config::NodeConfig;
+use crate::redis::wire::address::{Addresses, HostAndPort, shown};
+use crate::redis::wire::fault;
+use crate::redis::wire::socket::Setup;
+use crate::sys::mutex::lock;
+
+/// How long a witness may take, with connecting. Two of them in a row fit into the default connect timeout.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// How long a kept connection may stay silent. A new one has the rest of the time.
+const KEPT_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+/// How long the first poll waits for listed witnesses once it has a majority. Those of another group then show the mistake.
+const LISTED_WITHIN: Duration = Duration::from_millis(250);
+/// Most witnesses that one poll asks, whatever the answers name. A cluster has no more masters.
+const MOST_ASKED: usize = 1_024;
+
+/// A connection that is kept between polls. It is taken out while in use, so that an unread reply never answers a later poll.
+type Kept = Arc<tokio::sync::Mutex<Option<Setup>>>;
+
+/// The witnesses of one node.
+pub(crate) struct Witnesses {
+    node: Arc<NodeConfig>,
+    question: Question,
+    listed: BTreeSet<HostAndPort>,
+    client_name: Arc<str>,
+    /// The addresses of the last poll. They are asked, too, so the listed ones may go. The slots of a cluster share them.
+    known: Arc<Mutex<BTreeMap<HostAndPort, Kept>>>,
+    /// What the last confirming poll has found.
+    last: Mutex<Option<(Count, BTreeSet<Arc<str>>)>>,
+}
+
+/// The answers of one poll.
+#[derive(Debug)]
+pub(crate) struct Poll {
+    question: Question,
+    /// The group counts as at least this large.
+    least: usize,
+    reports: Vec<Report>,
+    /// Whether a cluster's node has answered that no master serves the slot.
+    is_uncovered: bool,
+    pub(crate) failures: Vec<(HostAndPort, Fault)>,
+}
+
+impl Witnesses {
+    /// Returns `None` if the node is a single server. Uses the connections of a `sibling` slot.
+    pub(crate) fn of(node: &NodeConfig, client_name: &str, sibling: Option<&Witnesses>) -> Option<Witnesses> {
+        let question = match (node.slot(), node.service()) {
+            (Some(slot), _) => Question::Slot(slot.number),
+            (None, service) => Question::Service(service?.into()),
+        };
+        Some(Witnesses {
+            node: Arc::new(node.clone()),
+            known: sibling
+                .filter(|_| node.slot().is_some())
+                .map(|sibling| sibling.known.clone())
+                .unwrap_or_default(),
+            question,
+            listed: node.seeds().collect(),
+            client_name: client_name.into(),
+            last: Mutex::default(),
+        })
+    }
+
+    /// Polls the witnesses. Returns the master as soon as a majority names it.
+    pub(crate) async fn master(&self) -> Result<Master, Fault> {
+        self.poll(false).await.master()
+    }
+
+    /// Returns the master of the last confirming poll. Too old to count a vote by.
+    pub(crate) fn last_master(&self) -> Option<Master> {
+        lock(&self.last).as_ref().map(|(count, _)| count.master.clone())
+    }
+
+    /// Asks all witnesses, and those that they name. Ends with a majority, unless `waits_for_all` is set.
+    pub(crate) async fn poll(&self, waits_for_all: bool) -> Poll {
+        let last = lock(&self.last).clone();
+        let (last_size, mut ours) = last.map(|(count, ids)| (count.reported, ids)).unwrap_or_default();
+        // A cluster's seeds may be replicas.
+        let listed = if self.node.slot().is_none() {
+            self.listed.len()
+        } else {
+            0
+        };
+        let mut poll = Poll {
+            question: self.question.clone(),
+            least: listed.max(last_size),
+            reports: Vec::new(),
+            is_uncovered: false,
+            failures: Vec::new(),
+        };
+        let (mut asking, mut asked) = (FuturesUnordered::new(), BTreeSet::new());
+        let (mut named, mut ids) = (self.listed.clone(), BTreeSet::new());
+        let mut next = Vec::from_iter(named.iter().chain(lock(&self.known).keys()).cloned());
+        let mut answers: Vec<(HostAndPort, Answer)> = Vec::new();
+        let (mut unheard, mut grace) = (self.listed.clone(), None);
+        loop {
+            // An address that was learned may lead into another group by now. So its answer counts only once ours names its id.
+            while let Some(at) = answers
+                .iter()
+                .position(|(at, answer)| self.listed.contains(at) || ours.contains(&answer.id))
+            {
+                let (address, answer) = answers.swap_remove(at);
+                ids.extend(answer.witnesses.iter().map(|(id, _)| id.clone()));
+                ours.extend(ids.iter().cloned());
+                let addresses = answer.witnesses.iter().filter_map(|(_, address)| address.clone());
+                named.extend(addresses.clone());
+                next.extend(addresses);
+                named.extend(answer.is_witness().then_some(address));
+                poll.is_uncovered |= answer.master.is_none();
+                poll.reports.extend(answer.report());
+            }
+            for address in next.drain(..) {
+                if asked.len() < MOST_ASKED && asked.insert(address.clone()) {
+                    let kept = lock(&self.known).entry(address.clone()).or_default().clone();
+                    asking.push(self.ask(address, kept));
+                }
+            }
+            let heard = match !waits_for_all && poll.confirmed().is_some() {
+                true if last_size > 0 || unheard.is_empty() => None,
+                true => timeout_at(
+                    *grace.get_or_insert(Instant::now() + LISTED_WITHIN),
+                    asking.next(),
+                )
+                .await
+                .unwrap_or(None),
+                false => asking.next().await,
+            };
+            heard.iter().for_each(|(address, _)| drop(unheard.take(address)));
+            match heard {
+                Some((address, Ok(answer))) => answers.push((address, answer)),
+                Some((address, Err(fault))) => poll.failures.push((address, fault)),
+                None => break,
+            }
+        }
+        // Only a majority can tell that a witness has left.
+        if let Some(count) = poll.confirmed() {
+            lock(&self.known).retain(|address, _| named.contains(address));
+            *lock(&self.last) = Some((count, ids));
+        }
+        poll
+    }
+
+    /// Asks one witness, in a task: the slowest one keeps its connection although no poll waits for it.
+    fn ask(
+        &self,
+        address: HostAndPort,
+        kept: Kept,
+    ) -> impl Future<Output = (HostAndPort, Result<Answer, Fault>)> + use<> {
+        let (node, question, client_name) =
+            (self.node.clone(), self.question.clone(), self.client_name.clone());
+        let to = address.clone();
+        let asking = async move {
+            let mut kept = kept.lock().await;
+            if let Some(mut connection) = kept.take()
+                && let Ok(Ok(answer)) = timeout(KEPT_ANSWERS_WITHIN, question.ask(&mut connection, &to)).await
+            {
+                *kept = Some(connection);
+                return Ok(answer);
+            }
+            let config = node.for_witness(&to).await?;
+            let peer = Addresses::new(&config).resolve().await?;
+            let mut connection = Setup::open(&config, peer, &client_name).await?;
+            let answer = question.ask(&mut connection, &to).await?;
+            *kept = Some(connection);
+            Ok(answer)
+        };
+        let (task, question) = (
+            tokio::spawn(timeout(ANSWER_WITHIN, asking)),
+            self.question.clone(),
+        );
+        async move {
+            let answer = task.await.ok().and_then(Result::ok);
+            let answer = answer.unwrap_or_else(|| Err(fault::disconnected("no answer".into())));
+            (address, answer.map_err(|fault| question.explain(fault)))
+        }
+    }
+}
+
+impl Poll {
+    pub(crate) fn count(&self) -> Option<Count> {
+        Count::of(&self.reports, self.least)
+    }
+
+    fn confirmed(&self) -> Option<Count> {
+        self.count().filter(Count::is_majority)
+    }
+
+    fn has_strangers(&self) -> bool {
+        let knows = |one: &Report, other: &Report| other.others.iter().any(|id| one.others.contains(id));
+        self.reports
+            .iter()
+            .any(|one| self.reports.iter().any(|other| !knows(one, other)))
+    }
+
+    /// Returns the confirmed master, or why there is none. Mistakes that waiting cannot mend keep their kind of fault.
+    pub(crate) fn master(&self) -> Result<Master, Fault> {
+        if let Some(count) = self.confirmed() {
+            return Ok(count.master);
+        }
+        let witnesses = match self.question {
+            Question::Service(_) => "sentinels",
+            Question::Slot(_) if self.is_uncovered && self.reports.is_empty() => {
+                return Err(Fault::Unfit(Unfit::UncoveredSlot));
+            }
+            Question::Slot(_) => "cluster's masters",
+        };
+        let is_silence = |fault: &Fault| {
+            matches!(
+                fault,
+                Fault::Disconnected { .. } | Fault::Server { .. } | Fault::Loading
+            )
+        };
+        let mistake = self.failures.iter().find(|(_, fault)| !is_silence(fault));
+        let seen = match (self.count(), mistake) {
+            (Some(count), _) => format!(
+                "{} of its {} {witnesses} name the master {}, and {} must",
+                count.agreeing,
+                count.size,
+                count.master,
+                count.needed()
+            ),
+            (None, Some((_, fault))) => return Err(fault.clone()),
+            (None, None) => format!("none of its {witnesses} answers"),
+        };
+        let seen = match self.has_strangers() {
+            true => format!("{seen}; some of them do not know each other: does the URL mix two groups?"),
+            false => seen,
+        };
+        let failures = self
+            .failures
+            .iter()
+            .map(|(address, fault)| format!("{}: {fault}", shown(address)));
+        let failures = BTreeSet::from_iter(failures).into_iter();
+        Err(fault::disconnected(
+            failures.fold(seen, |all, one| format!("{all}; {one}")).into(),
+        ))
+    }
+}

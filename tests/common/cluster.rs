@@ -1,0 +1,111 @@
+//! A cluster whose slots tests can move.
+
+use std::time::Duration;
+
+use quorlock::testbed::{TestNode, Testbed, Value};
+use tokio::time::sleep;
+
+use crate::{eventually, tell};
+
+/// The slots that are a client's nodes, and their tags.
+pub const SLOTS: [(i64, &str); 3] = [(2_730, "{21418}"), (8_192, "{8209}"), (13_653, "{16418}")];
+
+/// The servers of a cluster.
+pub struct Cluster(pub Testbed);
+
+impl Cluster {
+    /// Starts a cluster. It finds no master down, however slow the machine is, before [`Cluster::watch`].
+    pub async fn start(shards: usize, replicas: usize) -> Cluster {
+        let builder = Testbed::builder().nodes(shards + replicas).cluster(shards);
+        // A master without slots stays a master.
+        let builder = builder.arg("cluster-allow-replica-migration", "no");
+        let cluster = Cluster(builder.start().await.unwrap());
+        cluster.set_timeout("600000").await;
+        cluster
+    }
+
+    /// Lets the cluster replace a master that is silent for a second.
+    pub async fn watch(&self) {
+        self.set_timeout("1000").await;
+    }
+
+    async fn set_timeout(&self, millis: &str) {
+        for server in self.0.nodes() {
+            tell(server, &["CONFIG", "SET", "cluster-node-timeout", millis]).await;
+        }
+    }
+
+    /// Returns the URL that lists all servers.
+    pub fn url(&self) -> String {
+        self.0.urls().remove(0)
+    }
+
+    /// Returns a URL with this one seed.
+    pub fn url_of(&self, server: usize) -> String {
+        format!("redis-cluster://{}", self.0.nodes()[server].addr())
+    }
+
+    /// Returns the number of the master that serves the slot, as `asked` knows it. `None` if that server does not answer.
+    pub async fn owner(&self, slot: i64, asked: usize) -> Option<usize> {
+        let ranges = self.0.nodes()[asked].command(&["CLUSTER", "SLOTS"]).await.ok()?;
+        let port = |range: &Value| {
+            let range = range.as_array()?;
+            let is_within = (range[0].as_int()?..=range[1].as_int()?).contains(&slot);
+            range[2].as_array()?[1].as_int().filter(|_| is_within)
+        };
+        let port = ranges.as_array()?.iter().find_map(port)?;
+        self.0
+            .nodes()
+            .iter()
+            .position(|server| i64::from(server.addr().port()) == port)
+    }
+
+    /// Moves a slot key by key, as `redis-cli --cluster reshard` does, with a `pause` after each key.
+    pub async fn move_slot(&self, slot: i64, from: usize, to: usize, pause: Duration) {
+        let (source, target, number) = (&self.0.nodes()[from], &self.0.nodes()[to], &slot.to_string());
+        let (source_id, target_id) = (id(source).await, id(target).await);
+        tell(target, &["CLUSTER", "SETSLOT", number, "IMPORTING", &source_id]).await;
+        tell(source, &["CLUSTER", "SETSLOT", number, "MIGRATING", &target_id]).await;
+        let port = target.addr().port().to_string();
+        loop {
+            let keys = tell(source, &["CLUSTER", "GETKEYSINSLOT", number, "1"]).await;
+            let Some(key) = keys.as_array().unwrap().first() else {
+                break;
+            };
+            tell(
+                source,
+                &[
+                    "MIGRATE",
+                    "127.0.0.1",
+                    &port,
+                    "",
+                    "0",
+                    "5000",
+                    "REPLACE",
+                    "KEYS",
+                    key.as_str().unwrap(),
+                ],
+            )
+            .await;
+            sleep(pause).await;
+        }
+        for server in [target, source] {
+            tell(server, &["CLUSTER", "SETSLOT", number, "NODE", &target_id]).await;
+        }
+        for asked in 0..self.0.nodes().len() {
+            eventually("all know of the move", async || {
+                self.owner(slot, asked).await == Some(to)
+            })
+            .await;
+        }
+    }
+}
+
+/// Returns a server's id in its cluster.
+pub async fn id(server: &TestNode) -> String {
+    tell(server, &["CLUSTER", "MYID"])
+        .await
+        .as_str()
+        .unwrap()
+        .to_owned()
+}

@@ -1,0 +1,189 @@
+//! A cluster's slots as nodes (G), on real clusters. `behaviour` has a cluster among its worlds.
+
+use std::time::Duration;
+
+use common::cluster::{Cluster, SLOTS};
+use common::{PATIENCE, acquire_on_all, eventually, tell, unguarded};
+use quorlock::node::{Fault, NodeState, Unfit};
+use quorlock::testbed::Testbed;
+use quorlock::{AcquireError, ConnectError, LockStatus, NodeConfig, Redlock, RedlockBuilder, ReleaseOutcome};
+use tokio::time::timeout;
+
+/// The heartbeat period is then a second.
+const WINDOW: Duration = Duration::from_secs(6);
+
+fn guarded(url: &str) -> RedlockBuilder {
+    Redlock::builder()
+        .urls([url])
+        .connect_timeout(PATIENCE)
+        .ttl(WINDOW)
+        .guard_window(WINDOW)
+}
+
+#[test]
+fn a_url_stands_for_three_slots() {
+    let cluster = NodeConfig::from_url("rediss-cluster://u:p@b?node=a:1&node=[::1]").unwrap();
+    let names = Vec::from_iter(cluster.nodes().iter().map(|node| node.name().to_string()));
+    assert_eq!(names, ["slot:2730", "slot:8192", "slot:13653"]);
+    for (slot, tag) in SLOTS {
+        assert_eq!(
+            i64::from(quorlock::fred::util::redis_keyslot(tag.as_bytes())),
+            slot
+        );
+    }
+}
+
+#[tokio::test]
+async fn one_seed_is_enough_also_a_replica_and_each_slot_has_the_key() {
+    let cluster = Cluster::start(3, 1).await;
+    let redlock = unguarded([cluster.url_of(3)]).connect().await.unwrap();
+    let lease = acquire_on_all(&redlock, "{job}").await;
+    for (master, (_, tag)) in cluster.0.nodes().iter().zip(SLOTS) {
+        let key = format!("quorlock:{tag}{{job}}");
+        eventually(&key, async || {
+            tell(master, &["EXISTS", &key]).await.as_int() == Some(1)
+        })
+        .await;
+    }
+    let listed = redlock.locks("*").next().await.unwrap();
+    assert_eq!((&*listed.resource, listed.status), ("{job}", LockStatus::Held));
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+}
+
+/// Years of resharding leave many small ranges, and the poll's answer lists each.
+#[tokio::test]
+async fn a_cluster_of_many_ranges_is_read() {
+    let cluster = Cluster::start(1, 0).await;
+    let gaps = Vec::from_iter((1..8_000).step_by(2).map(|slot: u16| slot.to_string()));
+    let words = ["CLUSTER", "DELSLOTS"]
+        .into_iter()
+        .chain(gaps.iter().map(String::as_str));
+    tell(&cluster.0.nodes()[0], &Vec::from_iter(words)).await;
+    let redlock = unguarded([cluster.url()]).connect().await.unwrap();
+    assert_eq!(
+        acquire_on_all(&redlock, "job").await.release().await,
+        ReleaseOutcome::Released
+    );
+}
+
+#[tokio::test]
+async fn the_loss_of_a_shard_stops_nothing() {
+    let cluster = Cluster::start(3, 0).await;
+    let redlock = unguarded([cluster.url()]).connect().await.unwrap();
+    let lease = acquire_on_all(&redlock, "held").await;
+    cluster.0.nodes()[1].kill().await.unwrap();
+    lease.extend().await.unwrap();
+    let new = unguarded([cluster.url()]).connect().await.unwrap();
+    assert_eq!(new.lock("job").try_acquire().await.unwrap().votes().yes(), 2);
+    assert!(matches!(
+        new.lock("held").try_acquire().await,
+        Err(AcquireError::Held { .. })
+    ));
+}
+
+#[tokio::test]
+async fn a_lease_and_its_tokens_go_with_their_slots() {
+    let cluster = Cluster::start(3, 0).await;
+    let (redlock, other) = (
+        unguarded([cluster.url()]).connect().await.unwrap(),
+        unguarded([cluster.url()]).connect().await.unwrap(),
+    );
+    let lease = acquire_on_all(&redlock, "job").await;
+    let token = lease.fencing_token();
+    let waiter = tokio::spawn(other.lock("job").forever().acquire());
+    for (from, (slot, _)) in SLOTS.into_iter().enumerate() {
+        cluster
+            .move_slot(slot, from, (from + 1) % 3, Duration::from_millis(20))
+            .await;
+        let confirms_all =
+            async || lease.extend().await.is_ok() && redlock.inspect("job").await.unwrap().keys() == 3;
+        eventually("the slot is followed", confirms_all).await;
+    }
+    assert!(lease.is_held() && !waiter.is_finished());
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    let next = timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap();
+    assert!(next.fencing_token() > token);
+}
+
+#[tokio::test]
+async fn a_slot_that_has_moved_waits_out_the_guard() {
+    let cluster = Cluster::start(3, 0).await;
+    cluster.move_slot(SLOTS[0].0, 0, 1, Duration::ZERO).await;
+    let redlock = guarded(&cluster.url())
+        .guard_window(10 * PATIENCE)
+        .connect()
+        .await
+        .unwrap();
+    eventually("the slot is left out", async || {
+        matches!(redlock.nodes()[0].left_out, Some(Fault::Restarted { .. }))
+    })
+    .await;
+    assert_eq!(
+        redlock
+            .lock("job")
+            .within(PATIENCE)
+            .acquire()
+            .await
+            .unwrap()
+            .votes()
+            .yes(),
+        2
+    );
+}
+
+/// The master has a quorum of the slots, and accepts writes for as long as its cluster's timeout lasts.
+#[tokio::test]
+async fn a_master_that_is_cut_off_is_not_believed() {
+    let cluster = Cluster::start(3, 0).await;
+    cluster.move_slot(SLOTS[1].0, 1, 0, Duration::ZERO).await;
+    let redlock = guarded(&cluster.url_of(0)).connect().await.unwrap();
+    let lease = redlock
+        .lock("job")
+        .node_budget(WINDOW / 2)
+        .within(2 * PATIENCE)
+        .acquire()
+        .await
+        .unwrap();
+    cluster.0.nodes()[1..]
+        .iter()
+        .for_each(|other| other.stop().unwrap());
+    timeout(PATIENCE, lease.lost()).await.unwrap();
+    eventually("its slots are down", async || {
+        matches!(&redlock.nodes()[0].state, NodeState::Down(fault) if fault.to_string().contains("1 of its 3 cluster's masters"))
+    })
+    .await;
+    assert!(matches!(
+        redlock.lock("other").try_acquire().await,
+        Err(AcquireError::NoQuorum { .. })
+    ));
+    tell(&cluster.0.nodes()[0], &["SET", &format!("{}x", SLOTS[1].1), "1"]).await;
+}
+
+#[tokio::test]
+async fn mistakes_are_named_at_once() {
+    let refusal = async |builder: RedlockBuilder| {
+        let connecting = builder.connect_timeout(10 * PATIENCE).connect();
+        timeout(PATIENCE, connecting).await.unwrap().unwrap_err()
+    };
+    let is_unfit = |error: &ConnectError, unfit: Unfit| {
+        let fault = Some(Err(Fault::Unfit(unfit)));
+        matches!(error, ConnectError::Misconfigured(votes) if votes.iter().any(|vote| vote.answer == fault))
+    };
+    let (cluster, plain) = (Cluster::start(1, 0).await, Testbed::start(1).await.unwrap());
+    let (url, seed) = (cluster.url(), &cluster.0.nodes()[0]);
+    let error = refusal(Redlock::builder().urls([plain.urls()[0].replace("redis:", "redis-cluster:")])).await;
+    assert!(is_unfit(&error, Unfit::NoCluster), "{error}");
+    let error = refusal(Redlock::builder().urls([seed.url()])).await;
+    assert!(error.to_string().contains("redis-cluster://"), "{error}");
+    let error = refusal(Redlock::builder().urls([&url, &plain.urls()[0]])).await;
+    assert!(error.to_string().contains("a cluster is a whole set"), "{error}");
+    let error = refusal(Redlock::builder().urls([&url]).key_prefix("{app}:")).await;
+    assert!(error.to_string().contains("cannot contain '{'"), "{error}");
+
+    tell(seed, &["CLUSTER", "DELSLOTS", "2730"]).await;
+    let redlock = unguarded([&url]).connect().await.unwrap();
+    assert!(redlock.lock("job").acquire().await.unwrap().is_held());
+    tell(seed, &["CLUSTER", "DELSLOTS", "8192"]).await;
+    let error = refusal(Redlock::builder().urls([&url])).await;
+    assert!(is_unfit(&error, Unfit::UncoveredSlot), "{error}");
+}
