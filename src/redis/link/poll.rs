@@ -111,9 +111,9 @@ impl Witnesses {
                 .position(|(at, answer)| self.listed.contains(at) || ours.contains(&answer.id))
             {
                 let (address, answer) = answers.swap_remove(at);
-                ids.extend(answer.witnesses.iter().map(|(id, _)| id.clone()));
+                ids.extend(answer.witnesses.keys().cloned());
                 ours.extend(ids.iter().cloned());
-                let addresses = answer.witnesses.iter().filter_map(|(_, address)| address.clone());
+                let addresses = answer.witnesses.values().flatten().cloned();
                 named.extend(addresses.clone());
                 next.extend(addresses);
                 named.extend(answer.is_witness().then_some(address));
