@@ -47,6 +47,12 @@ async fn one_seed_is_enough_also_a_replica_and_each_slot_has_the_key() {
     }
     let listed = redlock.locks("*").next().await.unwrap();
     assert_eq!((&*listed.resource, listed.status), ("{job}", LockStatus::Held));
+    let registered = unguarded([cluster.url()]).registrations().await.unwrap();
+    assert_eq!((registered.faults, registered.unlisted), (vec![], vec![]));
+    let [list] = &registered.lists[..] else {
+        panic!("{:?}", registered.lists)
+    };
+    assert_eq!((list.nodes.len(), list.clients.len()), (3, 1));
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
 
@@ -103,6 +109,34 @@ async fn a_lease_and_its_tokens_go_with_their_slots() {
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     let next = timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap();
     assert!(next.fencing_token() > token);
+}
+
+#[tokio::test]
+async fn a_client_follows_its_cluster_from_two_shards_to_one() {
+    let cluster = Cluster::start(2, 0).await;
+    let [stays, leaves] = cluster.0.nodes() else {
+        unreachable!()
+    };
+    let redlock = unguarded([cluster.url()]).connect().await.unwrap();
+    let lease = acquire_on_all(&redlock, "job").await;
+    let others = Vec::from_iter(
+        (8_193..16_384)
+            .filter(|slot| *slot != SLOTS[2].0)
+            .map(|slot| slot.to_string()),
+    );
+    let words = ["CLUSTER", "DELSLOTS"]
+        .into_iter()
+        .chain(others.iter().map(String::as_str));
+    for server in [leaves, stays] {
+        tell(server, &Vec::from_iter(words.clone())).await;
+    }
+    for (slot, _) in &SLOTS[1..] {
+        cluster.move_slot(*slot, 1, 0, Duration::ZERO).await;
+    }
+    eventually("all slots are followed", async || {
+        lease.extend().await.is_ok() && redlock.inspect("job").await.unwrap().keys() == 3
+    })
+    .await;
 }
 
 #[tokio::test]

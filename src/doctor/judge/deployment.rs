@@ -30,8 +30,8 @@ pub(crate) fn deployment(facts: &SetFacts) -> Option<Deployment> {
     let (kind, promise) = if nodes().any(|node| node.is_slot) {
         (
             "cluster",
-            "Cluster: three hash slots are the nodes. A lock has one holder through fail-overs and moves of slots, unless a majority of \
-             the masters is replaced by force. Locks go on while the slots are on different shards and one of these fails.",
+            "Cluster: three hash slots are the nodes. A lock has one holder through fail-overs and finished moves of slots, unless a majority \
+             of the masters is replaced by force. Locks go on while the slots are on different shards and one of these fails.",
         )
     } else if nodes().any(|node| !node.is_group && may_fail_over(node)) {
         (

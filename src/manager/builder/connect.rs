@@ -36,7 +36,12 @@ impl RedlockBuilder {
     /// Cancel safe.
     pub async fn registrations(self) -> Result<Registrations, ConfigError> {
         options::check_prefix(&self.prefix)?;
-        let configs = checked(self.nodes)?;
+        let book = AddressBook {
+            own: checked(self.nodes)?,
+            spare: Vec::new(),
+            follows: false,
+        };
+        let configs = book.with_slots(&self.prefix)?.own;
         if let Err(unfit) = Runtime::current_with_io() {
             let reason: Arc<str> = ConnectError::from(unfit).to_string().into();
             let mut none = Registrations::default();

@@ -139,8 +139,8 @@ fn differ(one: &[View], other: &[View]) -> bool {
 async fn ask(config: NodeConfig, prefix: &str, answer_timeout: Duration) -> Result<Known, Fault> {
     let prefix = &config.key_prefix(prefix);
     let open = async {
-        let sentinels = Witnesses::of(&config, "quorlock/members", None);
-        let route = Route::find(&config, &Addresses::new(config.config()), sentinels.as_ref()).await?;
+        let witnesses = Witnesses::of(&config, "quorlock/members", None);
+        let route = Route::find(&config, &Addresses::new(config.config()), witnesses.as_ref()).await?;
         let client = fred_client::client(route.for_fred(), answer_timeout);
         Ok((fred_client::start(&client).await?, client))
     };

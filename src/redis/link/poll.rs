@@ -85,7 +85,8 @@ impl Witnesses {
     /// Asks all witnesses, and those that they name. Ends with a majority, unless `waits_for_all` is set.
     pub(crate) async fn poll(&self, waits_for_all: bool) -> Poll {
         let last = lock(&self.last).clone();
-        let (last_size, mut ours) = last.map(|(count, ids)| (count.reported, ids)).unwrap_or_default();
+        let (last_size, mut former) = last.map(|(count, ids)| (count.reported, ids)).unwrap_or_default();
+        let mut ours = former.clone();
         // A cluster's seeds may be replicas.
         let listed = if self.node.slot().is_none() {
             self.listed.len()
@@ -111,6 +112,10 @@ impl Witnesses {
                 .position(|(at, answer)| self.listed.contains(at) || ours.contains(&answer.id))
             {
                 let (address, answer) = answers.swap_remove(at);
+                // A master that has given up its slots says so itself. Otherwise a cluster could not shrink from two shards to one.
+                if !answer.is_witness() && former.remove(&answer.id) {
+                    poll.least = poll.least.saturating_sub(1);
+                }
                 ids.extend(answer.witnesses.keys().cloned());
                 ours.extend(ids.iter().cloned());
                 let addresses = answer.witnesses.values().flatten().cloned();

@@ -1,7 +1,7 @@
 -- Executes the requests of one call in order: KEYS[i] is a lock, ARGV[i] the request for it. A request is one string, because each
 -- argument costs the server time. The string holds the operation's letter, the owner token, a zero-terminated text, and numbers as
 -- little-endian doubles, because parsing digits costs the server more than struct.unpack. The first number is the least value that
--- the counter is to have, or zero.
+-- the counter is to have, or zero. For an extension, it is 1 if the key must stay as it is before the earliest moment.
 --
 --   operation                                                                   text           further numbers
 --   a  acquire   set the key if it is free, and count                           TTL (ms)       window, counting
@@ -171,6 +171,9 @@ for i = 1, last - 1 do
         if left >= 0 then wanted = math.min(left, wanted) end
         reply = try('PEXPIRE', key, ('%.0f'):format(wanted))
       end
+    elseif operation == 'e' and raise_to > 0 and now < earliest then
+      -- The key may be of a lease that has ended, so it must expire (G6).
+      reply = TOO_EARLY
     elseif operation == 'e' then
       -- Never shortens the life (E1). Writes also if nothing changes, so that a replica refuses.
       local left = try('PTTL', key)

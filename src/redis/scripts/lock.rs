@@ -14,7 +14,7 @@ use crate::node::{
 use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::incarnation::Record;
-use crate::protocol::set::restart_guard::Guard;
+use crate::protocol::set::restart_guard::{Guard, after};
 use crate::protocol::token::FencingToken;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
@@ -130,18 +130,21 @@ impl Item<'_> {
         }
     }
 
+    /// For a detached lease on a server that may have missed its release: returns when that key has expired for sure (G6).
+    fn handles_from(&self, target: &Target) -> Option<i64> {
+        let window = self.request.guard_of_handle?;
+        let is_copy = target.record.was_promoted() || target.dialect != Dialect::Standalone;
+        is_copy.then(|| after(target.record.began(), self.guard.length(window)))
+    }
+
     /// Returns the first moment at which the request counts on this incarnation.
     fn earliest(&self, target: &Target) -> i64 {
         match self.request.action {
             Action::Acquire { guard, .. } => self.guard.locks_from(&target.record, guard),
-            // A promoted replica may have missed a release, and a handle cannot show that its lease has not ended (G6).
-            Action::Extend { guarded: true, .. }
-                if self.request.guard_of_handle.is_some() && target.record.was_promoted() =>
-            {
-                self.guard
-                    .locks_from(&target.record, self.request.guard_of_handle)
+            Action::Extend { guarded: true, .. } => {
+                let for_handle = self.handles_from(target).unwrap_or(0);
+                self.guard.renewals_from(&target.record).max(for_handle)
             }
-            Action::Extend { guarded: true, .. } => self.guard.renewals_from(&target.record),
             Action::Heal { .. } => self.guard.heals_from(&target.record),
             _ => 0,
         }
@@ -265,7 +268,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             timed(b'm', ttl, token.get().max(above_floor), to);
             counting(fencing, target, to);
         }
-        Action::Extend { ttl, .. } => timed(b'e', ttl, 0, to),
+        Action::Extend { ttl, .. } => timed(b'e', ttl, item.handles_from(target).is_some().into(), to),
         Action::Raise { token } => {
             head(b'f', to);
             end_of_text(token.get(), to);

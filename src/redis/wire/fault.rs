@@ -139,7 +139,7 @@ pub(crate) fn named(message: &str) -> Option<Fault> {
         "NOPERM" => Fault::NoPermission { needs: NEEDS },
         "CLUSTERDOWN" => Fault::ClusterDown,
         "NOSCRIPT" => Fault::NoScript,
-        "MOVED" | "ASK" | "CROSSSLOT" => Fault::Unfit(Unfit::ClusterMember),
+        "MOVED" | "ASK" | "TRYAGAIN" | "CROSSSLOT" => Fault::Unfit(Unfit::ClusterMember),
         _ => return None,
     })
 }

@@ -171,16 +171,18 @@ async fn a_released_handle_does_not_come_back_on_a_replica_that_missed_the_relea
     let other = redlock.lock("other").acquire().await.unwrap();
     eventually("the replica has both", async || common::keys(replica).await == 2).await;
     group.fail_over(0).await;
-    tell(
-        replica,
-        &["SET", "quorlock:job", owner.as_str().unwrap(), "PX", "300000"],
-    )
-    .await;
+    let stale = ["SET", "quorlock:job", owner.as_str().unwrap(), "PX", "200000"];
+    tell(replica, &stale).await;
     eventually("renewals count", async || other.extend().await.is_ok()).await;
     let refused = connect().await.attach(&first).await.unwrap_err();
     assert!(
         second.is_held() && matches!(refused, quorlock::AttachError::NoQuorum { .. }),
         "{refused}"
+    );
+    let left = tell(replica, &["PTTL", "quorlock:job"]).await.as_int().unwrap();
+    assert!(
+        left <= 200_000,
+        "attempts keep the key alive through the guard: {left}"
     );
 }
 

@@ -1,5 +1,6 @@
 //! The faults of a cluster of four shards, each with a replica. One shard has a single slot, which no client uses.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use common::cluster::{Cluster, SLOTS, id};
@@ -70,8 +71,9 @@ impl Deployment for Cluster {
         };
         let (old, heir) = settled(self, slot).await;
         let (master, replica) = (&self.0.nodes()[old], &self.0.nodes()[heir]);
+        let replaces = format!("{fault:?}: server {heir} replaces {old}");
         let replaced = || {
-            within(SENTINELS_TAKE, "the master is replaced", async || {
+            within(SENTINELS_TAKE, &replaces, async || {
                 self.owner(slot, heir).await == Some(heir)
             })
         };
@@ -84,8 +86,13 @@ impl Deployment for Cluster {
                 tell(replica, &["CONFIG", "SET", "masterauth", ""]).await;
             }
             Fault::FailOver => {
-                tell(replica, &["CLUSTER", "FAILOVER"]).await;
-                replaced().await;
+                // The servers give up an attempt after five seconds.
+                within(SENTINELS_TAKE, &replaces, async || {
+                    let _ = replica.command(&["CLUSTER", "FAILOVER"]).await;
+                    sleep(Duration::from_secs(1)).await;
+                    self.owner(slot, heir).await == Some(heir)
+                })
+                .await;
             }
             Fault::MasterKilled => {
                 master.kill().await.unwrap();
@@ -139,13 +146,16 @@ async fn settled(cluster: &Cluster, slot: i64) -> (usize, usize) {
     let servers = cluster.0.nodes();
     let agreed = async || {
         let (master, mut heir, mut replicas) = (cluster.owner(slot, 0).await?, None, 0);
+        let mut agreed_epochs = None;
         for (number, server) in servers.iter().enumerate() {
             cluster
                 .owner(slot, number)
                 .await
                 .filter(|named| *named == master)?;
             let nodes = tell(server, &["CLUSTER", "NODES"]).await;
-            nodes.as_str().filter(|nodes| !nodes.contains("fail"))?;
+            let known = epochs(nodes.as_str().filter(|nodes| !nodes.contains("fail"))?);
+            // A replica that has missed its master's epoch gets no votes.
+            (*agreed_epochs.get_or_insert(known.clone()) == known && known.len() == SHARDS).then_some(())?;
             if info(server, "master_link_status").await == "up" {
                 replicas += 1;
                 heir = heir.or(follows(server, &servers[master]).await.then_some(number));
@@ -160,6 +170,15 @@ async fn settled(cluster: &Cluster, slot: i64) -> (usize, usize) {
     })
     .await;
     found.get().unwrap()
+}
+
+/// Returns the masters' ids by their epochs, from the text of `CLUSTER NODES`.
+fn epochs(nodes: &str) -> BTreeMap<String, String> {
+    let masters = nodes.lines().map(|line| Vec::from_iter(line.split(' ')));
+    let masters = masters.filter(|fields| fields[2].contains("master"));
+    masters
+        .map(|fields| (fields[6].to_owned(), fields[0].to_owned()))
+        .collect()
 }
 
 async fn follows(replica: &TestNode, master: &TestNode) -> bool {
