@@ -18,6 +18,7 @@ use crate::redis::config::node_config::NodeConfig;
 use crate::redis::link::identify;
 use crate::redis::link::poll::Witnesses;
 use crate::redis::link::route::Route;
+use crate::redis::probe::has_sharded_channels;
 use crate::redis::probe::info::Info;
 use crate::redis::wire::address::{Addresses, shown};
 use crate::redis::wire::fault;
@@ -112,6 +113,7 @@ async fn examine_one(node: &NodeConfig, prefix: &str) -> Result<ServerFacts, Fau
             elsewhere.push(other.to_string());
         }
     }
+    let is_sharded = route.is_slot && info.as_ref().is_some_and(has_sharded_channels);
     Ok(ServerFacts {
         host: Some(host(config, peer.map(|peer| peer.ip()))),
         elsewhere,
@@ -125,7 +127,7 @@ async fn examine_one(node: &NodeConfig, prefix: &str) -> Result<ServerFacts, Fau
         needs_full_coverage: route.is_slot && needs_full_coverage(&mut setup).await,
         group,
         // Last, because the connection may stay subscribed.
-        lacks: lacks(&mut setup, prefix).await?,
+        lacks: lacks(&mut setup, prefix, is_sharded).await?,
         ..ServerFacts::default()
     })
 }
@@ -240,13 +242,14 @@ fn host(config: &Config, peer: Option<IpAddr>) -> Arc<str> {
 }
 
 /// Returns the rights that the user lacks.
-async fn lacks(setup: &mut Setup, prefix: &str) -> Result<Vec<Lack>, Fault> {
+async fn lacks(setup: &mut Setup, prefix: &str, is_sharded: bool) -> Result<Vec<Lack>, Fault> {
     let (key, missing) = (ProbeKey::new(prefix), ProbeKey::new(prefix));
     let written = setup.exchange(vec![key.write()]).await?;
     // If the write was refused, skip the commands on the key: they could create it without an expiry.
     let is_written = !matches!(written[..], [Value::Error(_)]);
     let rights = RIGHTS
         .iter()
+        .map(|right| if is_sharded { right.sharded() } else { right })
         .filter(|right| is_written || !right.form.contains(&KEY));
     let rights: Vec<_> = rights.collect();
     let word = |word: &&'static str| match *word {

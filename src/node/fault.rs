@@ -72,7 +72,7 @@ pub enum Fault {
     #[error("was emptied, or is another server by now: it is checked anew")]
     OtherMemory,
     /// Another client may still use the previous server at this address. Until that ends, this node gives no locks and confirms none.
-    #[error("another client may rely on what was stored here before (it was restarted or emptied, or the name led to another server): the node grants no locks for another {} at least{}", seconds(*remaining), way_out(*remaining))]
+    #[error("another client may rely on what was stored here before (it was restarted or emptied, or the node was another server): the node grants no locks for another {} at least{}", seconds(*remaining), way_out(*remaining))]
     Replaced {
         /// The time until the other client's registration ends, unless it is renewed.
         remaining: Duration,

@@ -31,7 +31,8 @@ pub(crate) fn deployment(facts: &SetFacts) -> Option<Deployment> {
         (
             "cluster",
             "Cluster: three hash slots are the nodes. A lock has one holder through fail-overs and finished moves of slots, unless a majority \
-             of the masters is replaced by force. Locks go on while the slots are on different shards and one of these fails.",
+             of the masters is replaced by force. Locks survive the loss of a shard if the slots are on different shards, \
+             and cluster-require-full-coverage is no.",
         )
     } else if nodes().any(|node| !node.is_group && may_fail_over(node)) {
         (
@@ -201,7 +202,7 @@ fn of_slot(GroupFacts { count, failures }: &GroupFacts, server: &ServerFacts) ->
         findings.push(Finding::warning(
             "masters_missing",
             seen,
-            "let clients reach every master at the address that it announces",
+            "start the missing masters, or let clients reach them at the addresses that they announce",
         ));
     }
     if count.size < 3 {

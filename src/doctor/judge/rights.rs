@@ -77,6 +77,21 @@ pub(crate) const RIGHTS: [Right; 20] = [
     right("+unsubscribe", &["UNSUBSCRIBE", CHANNEL], Need::Listening),
 ];
 
+/// What replaces the rights for channels on a cluster that has sharded ones.
+static SHARDED: [Right; 3] = [
+    right("+spublish", &["SPUBLISH", CHANNEL, ""], Need::Announcing),
+    right("+ssubscribe", &["SSUBSCRIBE", CHANNEL], Need::Listening),
+    right("+sunsubscribe", &["SUNSUBSCRIBE", CHANNEL], Need::Listening),
+];
+
+impl Right {
+    /// Returns the right that a cluster with sharded channels needs instead.
+    pub(crate) fn sharded(&self) -> &Right {
+        let replaces = |sharded: &&Right| sharded.name.strip_prefix("+s") == self.name.strip_prefix('+');
+        SHARDED.iter().find(replaces).unwrap_or(self)
+    }
+}
+
 /// A right that the user does not have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lack {
@@ -110,7 +125,14 @@ pub(crate) fn judge(lacks: &[Lack], prefix: &str) -> Vec<Finding> {
         let seen = format!("the user lacks {names}: CLIENT LIST does not show whose connections they are");
         Finding::warning("cannot_set_name", seen, give(&names))
     });
-    let for_announcing = missing(Need::Announcing).map(|_| settings::cannot_publish("PUBLISH", prefix));
+    let for_announcing = missing(Need::Announcing).map(|names| {
+        let command = if names.contains("+spublish") {
+            "SPUBLISH"
+        } else {
+            "PUBLISH"
+        };
+        settings::cannot_publish(command, prefix)
+    });
     let for_listening = missing(Need::Listening).map(|names| {
         let seen = format!("the user lacks {names}: waiters poll, and may find a released lock late");
         Finding::warning("cannot_subscribe", seen, give(&names))

@@ -395,7 +395,7 @@ impl AddressBook {
         let is_alone = all().count() == 1 || all().all(|node| node.slot.is_some());
         let reason = match () {
             () if !is_alone => {
-                "a cluster is a whole set: give no other node, and write further seeds as &node=HOST:PORT"
+                "a cluster is a whole set: it takes no other node, and its slots are not changed. Further seeds are ?node=HOST:PORT&node=HOST:PORT"
             }
             () if prefix.contains('{') => {
                 "on a cluster, a key prefix cannot contain '{': it would choose the slot"
@@ -540,6 +540,13 @@ mod tests {
             ("redis://u:SECRET@a;redis://b", "separate URLs"),
             ("http://h:1", "unknown scheme \"http\""),
             ("redis-cluster://h/1", "only the database 0"),
+            ("redis-cluster://h?db=1", "only the database 0"),
+            ("redis-cluster://:SECRET@h:1&node=b:2", "write ?node="),
+            (
+                "redis-cluster://h?password=SECRET",
+                "write redis-cluster://user:password@host",
+            ),
+            ("redis://h?node=b", "redis-cluster://"),
             ("redis://", "no host"),
             ("redis:///3", "no host"),
             ("redis://h:99999", "invalid port number"),

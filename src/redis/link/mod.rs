@@ -54,6 +54,8 @@ pub(super) struct Link {
     target: Target,
     warnings: Vec<String>,
     served: AtomicBool,
+    /// Whether a cluster has sent a request elsewhere.
+    is_redirected: AtomicBool,
     changed: CancellationToken,
 }
 
@@ -125,6 +127,7 @@ impl Link {
             target: self.target.clone(),
             warnings: self.warnings.clone(),
             served: AtomicBool::new(false),
+            is_redirected: AtomicBool::new(false),
             changed: CancellationToken::new(),
         })
     }
@@ -202,6 +205,7 @@ impl Link {
             target,
             warnings: findings.iter().map(Finding::to_string).collect(),
             served: AtomicBool::new(false),
+            is_redirected: AtomicBool::new(false),
             changed: CancellationToken::new(),
         };
         // A call without requests changes nothing. It shows whether the server runs the script for this user (R1).
@@ -323,6 +327,7 @@ impl Link {
     pub(super) fn result(&self, reply: Value) -> Result<Value, Fault> {
         match reply.into_result() {
             Err(Fault::Unfit(Unfit::ClusterMember)) if self.target.dialect != Dialect::Standalone => {
+                self.is_redirected.store(true, Relaxed);
                 self.reprobe();
                 Err(slot_is_moving())
             }
@@ -384,12 +389,18 @@ impl Link {
     /// Waits until the server must be probed again (R1).
     pub(super) async fn changed(&self) -> Fault {
         self.changed.cancelled().await;
-        may_have_changed()
+        match self.is_redirected.load(Relaxed) {
+            true => slot_is_moving(),
+            false => may_have_changed(),
+        }
     }
 }
 
 fn slot_is_moving() -> Fault {
-    fault::disconnected("the slot is moving to another master".into())
+    fault::disconnected(
+        "the slot is moving to another master; if that lasts, let redis-cli --cluster fix finish the move"
+            .into(),
+    )
 }
 
 fn may_have_changed() -> Fault {

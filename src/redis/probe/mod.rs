@@ -76,7 +76,7 @@ pub(super) fn is_still(info: &Info, process: &Process) -> bool {
 }
 
 /// Returns whether the server knows `SPUBLISH`, as Redis 7 and Valkey do.
-pub(super) fn has_sharded_channels(info: &Info) -> bool {
+pub(crate) fn has_sharded_channels(info: &Info) -> bool {
     info.version()
         .and_then(numbers)
         .is_some_and(|(major, _)| major >= 7)

@@ -64,6 +64,11 @@ pub(crate) fn read(text: &str) -> Result<NodeUrl, ConfigError> {
     if has_bare_ipv6(text) {
         return Err(wrong("an IPv6 address needs brackets: redis://[::1]:6379".into()));
     }
+    if text.contains("&node=") && !text.contains('?') {
+        return Err(wrong(
+            "the first parameter follows a '?': write ?node=HOST:PORT".into(),
+        ));
+    }
     let url = Url::parse(text).map_err(|error| match text.contains('@') {
         true => wrong(format!("{error}; {ENCODED}, %40 for a '@', %3A for a ':'")),
         false => wrong(error.to_string()),
@@ -100,6 +105,14 @@ fn of_cluster(text: &str, url: &Url, tls: bool) -> Result<Config, String> {
     for (name, value) in url.query_pairs() {
         match &*name {
             "node" => hosts.push(further_seed(&value, DEFAULT_PORT)?),
+            "db" if value == "0" => {}
+            "db" => return Err("a cluster has only the database 0".into()),
+            "user" | "username" | "pass" | "password" => {
+                return Err(format!(
+                    "the parameter {name:?} is for sockets; write {}://user:password@host",
+                    url.scheme()
+                ));
+            }
             _ => {
                 return Err(format!(
                     "{}; a cluster has only the parameter node",
@@ -324,6 +337,9 @@ fn unknown_parameter(name: &str) -> String {
         "user" | "username" | "pass" | "password" => {
             format!("the parameter {name:?} is for sockets; write redis://user:password@host")
         }
+        "node" => format!(
+            "the parameter {name:?} is for sentinels and clusters; write {CLUSTER_URL}, or {GROUP_URL}"
+        ),
         "sentinelServiceName" => format!("the parameter {name:?} is for sentinels; write {GROUP_URL}"),
         "master_name" | "sentinelMasterId" | "serviceName" => {
             format!("unknown parameter {name:?}; write {GROUP_URL}")

@@ -219,7 +219,7 @@ pub(crate) async fn handshake(
     let failed = |error: io::Error| fault::from_io(&error);
     let no_tls_port = || {
         refused(
-            "the server does not speak TLS on this port: write redis:// in its URL, or the port for TLS"
+            "the server does not speak TLS on this port: write redis:// in its URL (or redis-sentinel://, redis-cluster://), or the port for TLS"
                 .into(),
         )
     };

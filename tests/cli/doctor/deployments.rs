@@ -153,3 +153,21 @@ async fn a_cluster_is_fit_while_its_slots_are_on_three_shards() {
     ];
     finds("a weak cluster", &urls, &["--guard-window", "10m"], 0, &weak).await;
 }
+
+#[tokio::test]
+async fn a_clusters_user_needs_the_channels_that_its_servers_have() {
+    let cluster = common::cluster::Cluster::start(3, 0).await;
+    let [first, second, _] = cluster.0.nodes() else {
+        unreachable!()
+    };
+    let (needed, other): (&[&str], &[&str]) =
+        match common::info(first, "redis_version").await.starts_with("6.") {
+            true => (&["-publish", "-subscribe"], &[]),
+            false => (&["-spublish", "-ssubscribe"], &["-publish", "-subscribe"]),
+        };
+    for (server, rules) in [(first, needed), (second, other)] {
+        common::tell(server, &[&["ACL", "SETUSER", "default"], rules].concat()).await;
+    }
+    let lacking = ["0 cannot_publish", "0 cannot_subscribe", ON_ONE_HOST];
+    finds("a restricted user", &[cluster.url()], &[], 0, &lacking).await;
+}

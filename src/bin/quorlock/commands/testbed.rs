@@ -25,10 +25,11 @@ pub(crate) async fn testbed(mut arguments: args::Testbed, report: &Report) -> Re
     let mut signals = Signals::for_command()?;
     let shards = arguments.cluster.map(usize::from);
     arguments.nodes = shards.map_or(arguments.nodes, |shards| 2 * shards);
-    if arguments.dead > arguments.nodes {
+    let masters = shards.unwrap_or(arguments.nodes);
+    if arguments.dead > masters {
         return Err(Failure::usage(format!(
-            "--dead {} of {} nodes: there are too few",
-            arguments.dead, arguments.nodes
+            "--dead {} of {masters} nodes: there are too few",
+            arguments.dead
         )));
     }
     let work =
@@ -52,7 +53,9 @@ async fn on(
     signals: &mut Signals,
     report: &Report,
 ) -> Result<End, Failure> {
-    for node in testbed.nodes().iter().rev().take(arguments.dead) {
+    // A cluster's replicas come after its masters.
+    let masters = arguments.cluster.map_or(usize::MAX, usize::from);
+    for node in testbed.nodes().iter().take(masters).rev().take(arguments.dead) {
         node.kill()
             .await
             .map_err(|error| Failure::system("kill a node of the testbed", &error))?;

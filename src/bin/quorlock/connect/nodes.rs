@@ -88,7 +88,9 @@ fn refuse_slips(urls: &[String]) -> Result<(), &'static str> {
             .iter()
             .any(|url| url.contains("sentinel://") || url.contains("cluster://")) =>
         {
-            Err("a node's address contains a comma: write &node=HOST:PORT for each further sentinel or seed")
+            Err(
+                "a node's address contains a comma: write each further sentinel or seed as a parameter, ?node=HOST:PORT&node=HOST:PORT",
+            )
         }
         true => Err("a node's address contains a comma: write redis:// in front of every node"),
         false => Ok(()),
