@@ -3,11 +3,13 @@
 #   docker compose -f docker-compose.redlock.yml up -d
 #   docker compose -f docker-compose.redlock.yml --profile observability up -d     also Prometheus, Grafana, and quorlock exporter
 #   docker compose -f docker-compose.redlock.yml --profile observability down -v
+#   docker compose -f docker-compose.redlock.yml --profile sentinel up -d sentinel     a Sentinel group instead
+#   docker compose -f docker-compose.redlock.yml --profile cluster up -d cluster       a cluster instead
 #
 # Works with docker-compose 1.29 or newer and with docker compose (v2), neither of which needs a `version` here.
 # scripts/compose-test uses a project name of its own, and removes what it started.
 #
-# There is no replication, no sentinel and no cluster: a lock counts when a quorum of the five nodes grants it.
+# The five nodes have no replication: a lock counts when a quorum of them grants it.
 
 x-redis: &redis
   image: ${QUORLOCK_REDIS_IMAGE:-redis:7.4-alpine}
@@ -84,6 +86,58 @@ services:
     ports: ["127.0.0.1:6385:6379"]
     volumes: ["redis5-data:/data"]
 
+  # The servers of a group or a cluster announce their addresses to clients. In one container, with the same ports inside and outside,
+  # 127.0.0.1 is right for all.
+
+  # redis-sentinel://127.0.0.1:26391?sentinelServiceName=quorlock
+  sentinel:
+    <<: *redis
+    profiles: [sentinel]
+    user: "999"
+    ports: ["127.0.0.1:6391-6393:6391-6393", "127.0.0.1:26391-26393:26391-26393"]
+    volumes: ["sentinel-data:/data"]
+    entrypoint: [sh, -c]
+    command:
+      - |
+        cd /data
+        # The servers rewrite their files at each fail-over, so these are written only once.
+        for port in 6391 6392 6393; do
+          [ -f $$port.conf ] || if [ $$port = 6391 ]; then :; else echo "replicaof 127.0.0.1 6391"; fi >$$port.conf
+          [ -f 2$$port.conf ] || printf 'sentinel %s\n' "monitor quorlock 127.0.0.1 6391 2" "down-after-milliseconds quorlock 2000" >2$$port.conf
+          redis-server $$port.conf --port $$port --protected-mode no --dbfilename $$port.rdb &
+          redis-server 2$$port.conf --sentinel --port 2$$port --protected-mode no &
+        done
+        wait
+    healthcheck:
+      test: ["CMD-SHELL", "case $$(redis-cli -p 26391 info sentinel) in *status=ok*slaves=2,sentinels=3*) ;; *) exit 1 ;; esac"]
+      interval: 2s
+      timeout: 3s
+      retries: 15
+  # redis-cluster://127.0.0.1:6401
+  cluster:
+    <<: *redis
+    profiles: [cluster]
+    user: "999"
+    ports: ["127.0.0.1:6401-6406:6401-6406"]
+    volumes: ["cluster-data:/data"]
+    entrypoint: [sh, -c]
+    command:
+      - |
+        cd /data
+        for port in 6401 6402 6403 6404 6405 6406; do
+          redis-server --port $$port --protected-mode no --dbfilename $$port.rdb --cluster-enabled yes --cluster-config-file $$port.conf \
+            --cluster-announce-ip 127.0.0.1 --cluster-node-timeout 2000 --cluster-require-full-coverage no &
+          until [ "$$(redis-cli -p $$port ping 2>&1)" = PONG ]; do :; done
+          servers="$$servers 127.0.0.1:$$port"
+        done
+        [ -f created ] || { redis-cli --cluster create $$servers --cluster-replicas 1 --cluster-yes && : >created; }
+        wait
+    healthcheck:
+      test: ["CMD-SHELL", "[ -f /data/created ] && case $$(redis-cli -p 6401 cluster info) in *cluster_state:ok*) ;; *) exit 1 ;; esac"]
+      interval: 2s
+      timeout: 3s
+      retries: 15
+
   # Build the tool first: cargo build --release --features cli. Its page is at http://127.0.0.1:9654/.
   exporter:
     profiles: [observability]
@@ -142,4 +196,6 @@ volumes:
   redis3-data:
   redis4-data:
   redis5-data:
+  sentinel-data:
+  cluster-data:
   prometheus-data:
