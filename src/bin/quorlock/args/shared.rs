@@ -12,9 +12,9 @@ use super::variables::{ACKNOWLEDGED_BY, CREDENTIALS_COMMAND, NODES, PASSWORD_FIL
 #[derive(Clone, Debug, Args)]
 #[group(id = "nodes", multiple = true)]
 pub(crate) struct Nodes {
-    /// A node: redis://[[user]:password@]host[:port][/db], or redis-sentinel://host[:port]?sentinelServiceName=NAME&node=host2[:port]
-    /// for a Sentinel group, or redis-cluster://host[:port] for a whole cluster. Repeat it, or separate several by commas or blanks. The variable and
-    /// the configuration file keep passwords out of the process list
+    /// A node: redis://[[user]:password@]host[:port][/db]. For a Sentinel group, write redis-sentinel://host and the parameter
+    /// sentinelServiceName=NAME; for a whole cluster, redis-cluster://host. Repeat it, or separate several by commas or blanks. The
+    /// variable and the configuration file keep passwords out of the process list
     #[arg(long, visible_alias = "nodes", value_name = "URL,...", env = NODES)]
     pub(crate) node: Vec<String>,
     /// Read the nodes' password from this file, anew for each connection. The user name comes from the URL
