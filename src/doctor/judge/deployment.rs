@@ -141,6 +141,10 @@ pub(super) fn fail_over(server: &ServerFacts, node: &NodeFacts) -> Vec<Finding> 
     findings
 }
 
+fn with_failures(seen: String, failures: &[String]) -> String {
+    failures.iter().fold(seen, |all, one| format!("{all}; {one}"))
+}
+
 fn of_group(GroupFacts { count, failures }: &GroupFacts, node: &NodeFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
     if count.agreeing < count.size || !failures.is_empty() {
@@ -153,7 +157,7 @@ fn of_group(GroupFacts { count, failures }: &GroupFacts, node: &NodeFacts) -> Ve
         );
         findings.push(Finding::warning(
             "sentinels_missing",
-            failures.iter().fold(seen, |all, one| format!("{all}; {one}")),
+            with_failures(seen, failures),
             "let clients reach every sentinel at the address that it announces; SENTINEL RESET forgets one that is gone for good",
         ));
     }
@@ -198,10 +202,9 @@ fn of_slot(GroupFacts { count, failures }: &GroupFacts, server: &ServerFacts) ->
             count.size,
             count.needed()
         );
-        let seen = failures.iter().fold(seen, |all, one| format!("{all}; {one}"));
         findings.push(Finding::warning(
             "masters_missing",
-            seen,
+            with_failures(seen, failures),
             "start the missing masters, or let clients reach them at the addresses that they announce",
         ));
     }

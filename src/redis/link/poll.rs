@@ -117,7 +117,7 @@ impl Witnesses {
                     poll.least = poll.least.saturating_sub(1);
                 }
                 ids.extend(answer.witnesses.keys().cloned());
-                ours.extend(ids.iter().cloned());
+                ours.extend(answer.witnesses.keys().cloned());
                 let addresses = answer.witnesses.values().flatten().cloned();
                 named.extend(addresses.clone());
                 next.extend(addresses);
@@ -141,11 +141,11 @@ impl Witnesses {
                 .unwrap_or(None),
                 false => asking.next().await,
             };
-            heard.iter().for_each(|(address, _)| drop(unheard.take(address)));
-            match heard {
-                Some((address, Ok(answer))) => answers.push((address, answer)),
-                Some((address, Err(fault))) => poll.failures.push((address, fault)),
-                None => break,
+            let Some((address, outcome)) = heard else { break };
+            unheard.remove(&address);
+            match outcome {
+                Ok(answer) => answers.push((address, answer)),
+                Err(fault) => poll.failures.push((address, fault)),
             }
         }
         // Only a majority can tell that a witness has left.

@@ -27,6 +27,10 @@ pub const TEXT: &str = super::LOCK;
 #[derive(Clone, Debug)]
 pub struct Incarnation(Target, Guard);
 
+/// The name of [`Incarnation`] in 0.2.0.
+#[deprecated(since = "0.2.1", note = "use Incarnation")]
+pub type Memory = Incarnation;
+
 impl Incarnation {
     /// Returns the incarnation that this record names. `None` if the text is no record.
     ///
