@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
 use crate::support::terminal::Terminal;
-use crate::support::{Group, Running, eventually, free, holder, program, with};
+use crate::support::{Group, Running, WAIT_FOR_A_LINE, eventually, free, holder, program, with};
 use crate::testbed;
 
 const INTERRUPT: &str = "\x03";
@@ -173,15 +173,8 @@ async fn interrupted_while_it_waits_it_dies_of_the_signal() {
 #[tokio::test]
 async fn a_command_that_deals_with_the_interrupt_has_its_exit_code_passed_on() {
     let testbed = testbed().await;
-    let script = [
-        "-c",
-        "$LOCK sh -c 'trap \"exit 5\" INT; echo ready; read -r _'; echo $?",
-    ];
-    let script: Vec<String> = ["bash"]
-        .iter()
-        .chain(&script)
-        .map(|&word| word.to_owned())
-        .collect();
+    let script = format!("$LOCK bash -c 'trap \"exit 5\" INT; echo ready; {WAIT_FOR_A_LINE}'; echo $?");
+    let script = ["bash", "-c", &script].map(str::to_owned);
     let [_, quorlock] = locks(&testbed);
     let (status, shown) = on_a_terminal(&testbed, &quorlock, &script, INTERRUPT).await;
     assert_eq!((status.code(), shown.trim()), (Some(0), "^C5"));
@@ -193,8 +186,9 @@ async fn a_dash_script_ends_on_an_interrupt_that_the_command_catches() {
     let testbed = testbed().await;
     let [_, quorlock] = locks(&testbed);
     for (code, key, goes_on) in [(130, INTERRUPT, false), (0, INTERRUPT, false), (130, "\n", true)] {
-        let script =
-            format!("$LOCK sh -c 'trap \"exit {code}\" INT; echo ready; read -r _; exit {code}'; echo after");
+        let script = format!(
+            "$LOCK bash -c 'trap \"exit {code}\" INT; echo ready; {WAIT_FOR_A_LINE}; exit {code}'; echo after"
+        );
         let script = ["dash", "-c", &script].map(str::to_owned);
         let (status, shown) = on_a_terminal(&testbed, &quorlock, &script, key).await;
         assert_eq!(
@@ -209,6 +203,23 @@ async fn a_dash_script_ends_on_an_interrupt_that_the_command_catches() {
     let script = ["dash", "-c", script].map(str::to_owned);
     let (status, shown) = on_a_terminal(&testbed, &quorlock, &script, "\n").await;
     assert!(status.success() && shown.contains("after"), "{shown}");
+}
+
+/// The process that notices Ctrl-C joins the command's group while the command runs. A signal must not end it, or stop its start.
+#[tokio::test]
+async fn an_interrupt_is_noticed_after_the_command_has_signalled_its_group_at_its_start() {
+    let testbed = testbed().await;
+    let [_, quorlock] = locks(&testbed);
+    let signals = "i=0; while [ $((i += 1)) -lt 20000 ]; do kill -USR1 0; kill -TTIN 0; done";
+    let traps = r#"trap "" USR1 TTIN; trap "exit 0" INT"#;
+    let script =
+        format!("$LOCK sh -c '{traps}; {signals}; echo ready; while :; do sleep 0.02; done'; echo after");
+    let script = ["dash", "-c", &script].map(str::to_owned);
+    for _ in 0..5 {
+        let (status, shown) = on_a_terminal(&testbed, &quorlock, &script, INTERRUPT).await;
+        assert!(!status.success() && !shown.contains("after"), "{status}: {shown}");
+    }
+    free(&testbed).await;
 }
 
 #[tokio::test]

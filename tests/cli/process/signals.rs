@@ -3,7 +3,7 @@
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::terminal::Terminal;
-use crate::support::{Running, at_least, eventually, free, holder, numbers, program, with};
+use crate::support::{Running, WAIT_FOR_A_LINE, at_least, eventually, free, holder, numbers, program, with};
 use crate::testbed;
 
 #[tokio::test]
@@ -53,9 +53,9 @@ async fn workers_finish_if_only_the_command_gets_the_signal() {
 #[tokio::test]
 async fn a_signal_for_everybody_is_a_signal_for_the_command() {
     let testbed = testbed().await;
-    let script = "trap 'echo ending; exit 3' TERM; echo ready; read -r _";
+    let script = format!("trap 'echo ending; exit 3' TERM; echo ready; {WAIT_FOR_A_LINE}");
     let run = [
-        "run", "--json", "--signal", "command", "r", "--", "sh", "-c", script,
+        "run", "--json", "--signal", "command", "r", "--", "bash", "-c", &script,
     ];
     let mut running = Running::start(with(&testbed.urls(), &run));
     assert_eq!(running.line().await, "ready");
@@ -143,7 +143,7 @@ async fn a_new_size_of_the_terminal_reaches_a_command_in_a_pipe() {
     let testbed = testbed().await;
     let own = env!("CARGO_BIN_EXE_quorlock");
     let script = format!(
-        "mkfifo {0}/input; {own} run r -- sh -c 'trap \"echo resized; exit 6\" WINCH; echo ready; read -r _' <{0}/input",
+        "mkfifo {0}/input; {own} run r -- bash -c 'trap \"echo resized; exit 6\" WINCH; echo ready; {WAIT_FOR_A_LINE}' <{0}/input",
         testbed.folder().display()
     );
     let mut terminal = Terminal::start(&["bash", "-c", &script], |command| {

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use futures_util::FutureExt;
+use nix::sys::signal::{SigSet, SigmaskHow};
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
@@ -34,7 +35,17 @@ const FORWARDED: &[Signal] = &[
 
 /// Unblocks all signals, which a parent may have left blocked: TERM and CHLD (the command's end) must reach this process.
 pub(crate) fn unblock() {
-    let _ = nix::sys::signal::SigSet::all().thread_unblock();
+    let _ = SigSet::all().thread_unblock();
+}
+
+/// Runs `work` with these signals blocked in this thread.
+pub(super) fn with_blocked<T>(signals: SigSet, work: impl FnOnce() -> T) -> T {
+    let before = signals.thread_swap_mask(SigmaskHow::SIG_BLOCK);
+    let output = work();
+    if let Ok(before) = before {
+        let _ = before.thread_set_mask(); // cannot fail for a mask that was in use
+    }
+    output
 }
 
 /// The signals that this process listens to, since this value was created.

@@ -57,23 +57,12 @@ impl Terminal {
             return false;
         }
         // In the background, this raises TTOU unless it is blocked.
-        unstoppable(|| {
+        signals::with_blocked(mask::Signal::SIGTTOU.into(), || {
             let _ = tcsetpgrp(&self.tty, self.own_group); // fails if the terminal is gone
             if let (true, Some(modes)) = (repair, &self.modes) {
                 let _ = tcsetattr(&self.tty, OptionalActions::Drain, modes);
             }
         });
         true
-    }
-}
-
-/// Runs `work` with TTOU blocked, which would stop a background process that changes the terminal.
-fn unstoppable(work: impl FnOnce()) {
-    let mut stop = mask::SigSet::empty();
-    stop.add(mask::Signal::SIGTTOU);
-    let before = stop.thread_swap_mask(mask::SigmaskHow::SIG_BLOCK);
-    work();
-    if let Ok(before) = before {
-        let _ = before.thread_set_mask(); // cannot fail for a mask that was in use
     }
 }

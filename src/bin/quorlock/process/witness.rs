@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::orphans::{self, Awaited};
 use super::reaper::this_program;
+use super::signals::with_blocked;
 
 /// Makes this program a witness.
 const ARGUMENT: &str = "witness";
@@ -63,6 +64,9 @@ impl Witness {
     /// Returns `None` if the system refuses: the command runs all the same.
     pub(crate) fn start(group: Pid) -> Option<Witness> {
         let start = || this_program(ARGUMENT)?.process_group(group.as_raw_pid()).spawn();
+        // It inherits the mask. A command that reads the terminal at once gets its whole group stopped, and `spawn` would then
+        // never return.
+        let start = || with_blocked(SigSet::all(), start);
         let (child, awaited) = orphans::spawn(start, |child| Some(child.id())).ok()?;
         Some(Witness {
             child,
