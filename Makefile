@@ -102,7 +102,7 @@ stress: setup-tests
 matrix: setup-tests
 	scripts/matrix $(SERVERS)
 
-MODELS ?= fencing identity reconfiguration fail_overs
+MODELS ?= fencing identity reconfiguration fail_overs partitions
 
 model: setup-nextest
 	$(TRIAL) --test models --run-ignored all --filterset '$(foreach model,$(MODELS),test(/^$(model)::/) |) none()'

@@ -13,7 +13,7 @@ use super::{Acquire, log_acquired, reported};
 use crate::context::Context;
 use crate::error::AcquireError;
 use crate::lease::Lease;
-use crate::node::{begin_in_one_call, in_one_call};
+use crate::node::{Nodes, begin_in_one_call, in_one_call};
 use crate::options::LockSettings;
 use crate::sys::spans;
 use crate::sys::timer::sleep_until;
@@ -78,6 +78,9 @@ impl AcquireAll {
     }
 
     async fn acquire(mut self) -> Result<Vec<Lease>, AcquireError> {
+        for part in &self.parts {
+            part.context.connected().await;
+        }
         loop {
             let first_missing = self.missing().next();
             match first_missing {
@@ -97,6 +100,10 @@ impl AcquireAll {
 
     fn missing(&self) -> impl Iterator<Item = usize> {
         (0..self.parts.len()).filter(|part| !self.held.contains_key(part))
+    }
+
+    fn nodes(&self) -> Vec<Nodes> {
+        Nodes::distinct(self.parts.iter().map(|part| part.context.nodes()))
     }
 
     fn goes_in_order(&self) -> bool {
@@ -163,10 +170,10 @@ impl AcquireAll {
                 }
             }
         };
-        let Some(failure) = begin_in_one_call(&self.context.nodes(), first_failure).await else {
+        let Some(failure) = begin_in_one_call(&self.nodes(), first_failure).await else {
             return Ok(won);
         };
-        in_one_call(&self.context.nodes(), || drop((attempts, won)));
+        in_one_call(&self.nodes(), || drop((attempts, won)));
         Err(failure)
     }
 
@@ -205,14 +212,14 @@ impl AcquireAll {
                     renewals.push(renew(*part, lease));
                 }
             }
-            begin_in_one_call(&self.context.nodes(), try_join_all(renewals)).await?;
+            begin_in_one_call(&self.nodes(), try_join_all(renewals)).await?;
         }
         too_late(&leases, &self.settings).map_or(Ok(()), Err)
     }
 
     /// Releases the leases of this part and of all later ones.
     fn give_back_from(&mut self, part: usize) {
-        in_one_call(&self.context.nodes(), || drop(self.held.split_off(&part)));
+        in_one_call(&self.nodes(), || drop(self.held.split_off(&part)));
     }
 
     /// Counts a failed attempt. Returns when to make the next one; the error if waiting ends.

@@ -1,4 +1,4 @@
-//! The state that all parts of one manager share: its runtime, its clock and its nodes.
+//! The state that all parts of one manager share: its runtime, its clock and the nodes of one partition.
 
 mod history;
 
@@ -26,7 +26,9 @@ pub(crate) struct Shared {
     /// Cancelled once the manager takes no new locks.
     pub(crate) closed: CancellationToken,
     pub(crate) set: Arc<NodeSet>,
-    history: Mutex<History>,
+    /// For a partition that was started on its first use. Cancelled when the wait for its quorum has ended.
+    connecting: Option<CancellationToken>,
+    history: Arc<Mutex<History>>,
     owners: Owners,
     /// The number of this manager in its owner tokens.
     pub(crate) client: ClientId,
@@ -64,10 +66,38 @@ impl Context {
             clock,
             closed,
             set,
-            history: Mutex::default(),
+            connecting: None,
+            history: Arc::default(),
             owners,
             client,
         }))
+    }
+
+    /// Returns the context of another partition of the same manager.
+    pub(crate) fn with_set(&self, set: Arc<NodeSet>, connecting: Option<CancellationToken>) -> Context {
+        Context(Arc::new(Shared {
+            runtime: self.runtime.clone(),
+            clock: self.clock.clone(),
+            closed: self.closed.clone(),
+            set,
+            connecting,
+            history: self.history.clone(),
+            owners: self.owners.clone(),
+            client: self.client,
+        }))
+    }
+
+    pub(crate) fn is_connecting(&self) -> bool {
+        self.connecting
+            .as_ref()
+            .is_some_and(|connecting| !connecting.is_cancelled())
+    }
+
+    /// Waits until a quorum of the nodes is up, for the connect timeout at most. Only a partition's first users have to wait.
+    pub(crate) async fn connected(&self) {
+        if let Some(connecting) = &self.connecting {
+            connecting.cancelled().await;
+        }
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {

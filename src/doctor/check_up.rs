@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::examination::examine;
+use super::examination::{cluster, examine, home_slots};
 use super::judge::{Deployment, Endless, Lists, NodeFacts, SetFacts, deployment, judge};
 use crate::error::ConnectError;
 use crate::inspect::Leak;
@@ -12,7 +12,7 @@ use crate::manager::{NodeStatus, Redlock};
 use crate::node::{Fault, NodeState};
 use crate::protocol::quorum::quorum;
 use crate::redis::probe::finding::Finding;
-use crate::redis::registrations;
+use crate::redis::{AddressBook, registrations};
 use crate::sys::runtime::Runtime;
 
 /// Most locks whose expiry is checked. That many take about ten seconds.
@@ -26,6 +26,8 @@ pub struct CheckUp {
     pub nodes: Vec<CheckedNode>,
     /// The findings about each node, in the order of the nodes, then those about the set.
     pub findings: Vec<Finding>,
+    /// The number of partitions. Each has equally many nodes, and they follow each other in `nodes`.
+    pub partitions: usize,
     /// The kind of deployment. `None` if a node is unfit, or none could be examined.
     pub deployment: Option<Deployment>,
 }
@@ -45,9 +47,15 @@ pub struct CheckedNode {
 }
 
 impl CheckUp {
-    /// Returns whether a quorum of nodes answers at all.
+    /// Returns how many nodes have to grant a lock.
+    pub fn quorum(&self) -> usize {
+        quorum(self.nodes.len() / self.partitions)
+    }
+
+    /// Returns whether a quorum of nodes answers at all, in each partition.
     pub fn has_quorum_in_reach(&self) -> bool {
-        self.nodes.iter().filter(|node| node.is_in_reach).count() >= quorum(self.nodes.len())
+        let mut partitions = self.nodes.chunks(self.nodes.len() / self.partitions);
+        partitions.all(|nodes| nodes.iter().filter(|node| node.is_in_reach).count() >= self.quorum())
     }
 }
 
@@ -66,17 +74,27 @@ impl RedlockBuilder {
     /// # Cancel safety
     /// Cancel safe.
     #[doc(hidden)]
-    pub async fn check_up(self) -> Result<CheckUp, ConnectError> {
+    pub async fn check_up(mut self) -> Result<CheckUp, ConnectError> {
         Runtime::current_with_io()?;
-        let (book, _) = self.node_settings()?;
-        let configs = book.own.clone();
+        self.first_resources.clear();
+        let (books, _) = self.node_settings()?;
+        let book = AddressBook {
+            own: books.iter().flat_map(|book| book.own.clone()).collect(),
+            ..books[0].clone()
+        };
         let (limit, prefix): (_, Arc<str>) = (self.connect_timeout, (*self.prefix).into());
         let ttl = self.defaults.clone().of_manager().settings()?.ttl;
         // Examine first: connecting replaces a record that was copied from another node.
-        let mut servers = examine(&configs, &prefix, limit).await;
+        let cluster = cluster(&book.own, &prefix);
+        let mut servers = examine(&book.own, cluster.as_ref(), &prefix, limit).await;
+        // With one partition, the home slots are its nodes.
+        let home_slots = match cluster.filter(|_| books.len() > 1) {
+            Some(cluster) => home_slots(&cluster).await,
+            None => Vec::new(),
+        };
         // Wait for every node, not only for a quorum: each is reported.
         let (connected, mut registered) =
-            tokio::join!(self.observe().open(limit), registrations(configs, &prefix, limit));
+            tokio::join!(self.observe().open(limit), registrations(&books, &prefix, limit));
         let (redlock, _) = connected?;
         let writes = redlock.check_writes().await;
         let endless = endless(&redlock).await;
@@ -89,7 +107,7 @@ impl RedlockBuilder {
             let joined = statuses.iter().filter(|node| !examined.contains_key(&node.name));
             let joined: Vec<_> = joined.filter_map(|node| book.find(&node.name)).collect();
             let names = joined.iter().map(|config| config.name().clone());
-            examined.extend(names.zip(examine(&joined, &prefix, limit).await));
+            examined.extend(names.zip(examine(&joined, None, &prefix, limit).await));
             servers = statuses
                 .iter()
                 .map(|node| {
@@ -124,12 +142,18 @@ impl RedlockBuilder {
                 server,
             }
         });
+        let of_partitions = registered
+            .lists
+            .chunk_by(|one, other| one.partition == other.partition);
+        let most_lists = of_partitions.max_by_key(|lists| lists.len()).unwrap_or_default();
         let facts = SetFacts {
             nodes: nodes.collect(),
+            partitions: books.len(),
+            home_slots,
             ttl,
             prefix,
             lists: Lists {
-                in_use: registered.lists.into_iter().map(|list| list.nodes).collect(),
+                in_use: most_lists.iter().map(|list| list.nodes.clone()).collect(),
                 target: view.target(),
                 faults: registered.faults,
             },
@@ -148,6 +172,7 @@ impl RedlockBuilder {
         Ok(CheckUp {
             nodes: facts.nodes.iter().map(checked).collect(),
             findings: judge(&facts),
+            partitions: facts.partitions,
             deployment: deployment(&facts),
         })
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fred::types::config::{Config, ServerConfig};
-use futures_util::future::join_all;
+use futures_util::future::{FutureExt, join_all};
 use tokio::time::{Instant, timeout};
 use tokio_util::bytes::BytesMut;
 
@@ -13,8 +13,10 @@ use super::judge::{CHANNEL, Clock, GroupFacts, KEY, Lack, MISSING, Need, RIGHTS,
 use crate::node::Fault;
 use crate::options::{RECORD_SUFFIX, literal};
 use crate::protocol::set::incarnation::Record;
+use crate::protocol::set::poll::Count;
 use crate::redis::admin::write_probe::ProbeKey;
 use crate::redis::config::node_config::NodeConfig;
+use crate::redis::link::cluster::Cluster;
 use crate::redis::link::identify;
 use crate::redis::link::poll::Witnesses;
 use crate::redis::link::route::Route;
@@ -34,27 +36,53 @@ const SENTINELS: &str = "__sentinel__:hello";
 /// The host of all servers on this machine.
 const THIS_MACHINE: &str = "this machine";
 
+/// Returns the doctor's own connections to the cluster. `None` if the nodes are no slots.
+pub(crate) fn cluster(configs: &[NodeConfig], prefix: &str) -> Option<Cluster> {
+    let slot = configs.first().filter(|node| node.is_on_cluster())?;
+    Some(Cluster::new(slot, prefix, CLIENT_NAME, false))
+}
+
+/// Returns where a cluster's home slots are, as far as its masters agree.
+pub(crate) async fn home_slots(cluster: &Cluster) -> Vec<(Arc<str>, Count)> {
+    let polls = cluster.partition_count.witnesses().map(|(slot, witnesses)| {
+        witnesses
+            .poll(false)
+            .map(move |poll| Some((slot.name(), poll.count()?)))
+    });
+    join_all(Vec::from_iter(polls))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
 /// Examines all servers. Each one may take `limit`.
 pub(crate) async fn examine(
     configs: &[NodeConfig],
+    cluster: Option<&Cluster>,
     prefix: &str,
     limit: Duration,
 ) -> Vec<Result<ServerFacts, Fault>> {
     let one = |config: &NodeConfig| {
         let config = config.clone();
         async move {
-            let examined = timeout(limit, examine_one(&config, prefix)).await;
+            let examined = timeout(limit, examine_one(&config, cluster, prefix)).await;
             examined.unwrap_or_else(|_| Err(fault::disconnected("no answer in time".into())))
         }
     };
     join_all(configs.iter().map(one)).await
 }
 
-async fn examine_one(node: &NodeConfig, prefix: &str) -> Result<ServerFacts, Fault> {
+async fn examine_one(
+    node: &NodeConfig,
+    cluster: Option<&Cluster>,
+    prefix: &str,
+) -> Result<ServerFacts, Fault> {
     let prefix = &node.key_prefix(prefix);
     let addresses = Addresses::new(node.config());
     let found = addresses.find().await?;
-    let (route, group) = match Witnesses::of(node, CLIENT_NAME, None) {
+    let (route, group) = match Witnesses::of(node, CLIENT_NAME, cluster.map(|cluster| &cluster.witness_links))
+    {
         Some(witnesses) => {
             let poll = witnesses.poll(true).await;
             let route = Route::to_master(node, poll.master()?).await?;

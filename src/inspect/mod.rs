@@ -1,11 +1,12 @@
 //! Reads locks without taking them (H4), and breaks another client's lock (H5).
 //!
-//! Entry points: [`Inspector`] for one lock, [`Locks`] for those of all nodes, [`Observer`] for a leader. `inspection.rs` is what was
-//! read. Nothing here votes, or relies on what it has read.
+//! Entry points: [`Inspector`] for one lock, [`Locks`] for all (`listing.rs` lists one partition), [`Observer`] for a leader.
+//! `inspection.rs` is what was read. Nothing here votes, or relies on what it has read.
 
 pub(crate) mod breaking;
 mod inspection;
 mod inspector;
+mod listing;
 mod locks;
 mod observer;
 

@@ -93,6 +93,7 @@ impl Observer {
     }
 
     async fn follow_views(&mut self, sender: &watch::Sender<ElectionState>) {
+        self.inspector.context.connected().await;
         loop {
             self.inspector.nodes = self.inspector.context.nodes();
             tokio::select! {

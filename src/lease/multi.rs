@@ -149,7 +149,7 @@ impl MultiLeaseHandle {
         worst.map_or_else(|| Ok(self.remaining()), Err)
     }
 
-    fn nodes(&self) -> Nodes {
-        self.0[0].state.nodes()
+    fn nodes(&self) -> Vec<Nodes> {
+        Nodes::distinct(self.0.iter().map(|lease| lease.state.nodes()))
     }
 }

@@ -161,7 +161,9 @@ impl Election {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn state(&self) -> Result<ElectionState, ConfigError> {
-        Ok(self.observer()?.read().await)
+        let observer = self.observer()?;
+        observer.inspector.context.connected().await;
+        Ok(observer.read().await)
     }
 
     /// Returns a receiver of who leads. It needs no campaign. The value is [`Unknown`](ElectionState::Unknown) until the first
@@ -186,9 +188,9 @@ impl Election {
             ..
         } = &self.request;
         Ok(Observer {
-            inspector: redlock.inspector(),
-            resource: resources.0.clone(),
             key: options::key(&redlock.prefix, &resources.0)?,
+            inspector: redlock.inspector(redlock.partitions.of(&resources.0)),
+            resource: resources.0.clone(),
             guard: options.settings()?.guard,
         })
     }

@@ -5,17 +5,14 @@ use std::sync::Arc;
 
 use tokio_util::sync::DropGuard;
 
-use crate::acquire::SharedFailure;
+use super::partitions::{Partition, Partitions};
 use crate::acquire::reentry::ScopeLeases;
-use crate::clients::Clients;
 use crate::context::Context;
 use crate::error::AcquireError;
 use crate::inspect::Inspector;
-use crate::keys::cleanup::Cleanup;
 use crate::lease::Lease;
 use crate::options::LockOptions;
 use crate::sys::running_calls::{End, RunningCalls};
-use crate::waiting::Queues;
 
 tokio::task_local! {
     /// The scopes that are installed for the future that is being polled, with their managers. The innermost is last.
@@ -25,11 +22,10 @@ tokio::task_local! {
 pub(super) struct Inner {
     pub(super) prefix: String,
     defaults: LockOptions,
+    /// Of the partition that was connected first. It stands for the manager where no resource is named.
     pub(super) context: Context,
-    pub(super) cleanup: Cleanup,
+    pub(super) partitions: Partitions,
     pub(super) acquires: Arc<Acquires>,
-    pub(super) queues: Queues<Arc<SharedFailure>>,
-    pub(super) clients: Clients,
     _open: DropGuard,
 }
 
@@ -47,7 +43,12 @@ impl Acquires {
 }
 
 impl Inner {
-    pub(super) fn new(prefix: String, defaults: LockOptions, context: Context) -> Inner {
+    pub(super) fn new(
+        prefix: String,
+        defaults: LockOptions,
+        context: Context,
+        partitions: Partitions,
+    ) -> Inner {
         let acquires = Arc::new(Acquires {
             of_one: RunningCalls::new(),
             of_several: RunningCalls::new(),
@@ -60,18 +61,13 @@ impl Inner {
                 }
             }
         });
-        let queues = Queues::new(&context.set, &context.runtime, context.closed.clone());
-        let clients = Clients::new(&context);
-        let cleanup = Cleanup::new(context.clone());
         Inner {
             prefix,
             defaults,
+            _open: context.closed.clone().drop_guard(),
             context,
-            cleanup,
+            partitions,
             acquires,
-            _open: queues.until_closed(),
-            queues,
-            clients,
         }
     }
 
@@ -84,12 +80,19 @@ impl Inner {
         options.under(self.context.set.connector.window())
     }
 
-    pub(super) fn inspector(&self) -> Inspector {
+    /// Returns the inspector of a resource's partition, once that is connected.
+    pub(super) async fn inspector_of(&self, resource: &str) -> Inspector {
+        let partition = self.partitions.of(resource);
+        partition.context.connected().await;
+        self.inspector(partition)
+    }
+
+    pub(super) fn inspector(&self, partition: &Partition) -> Inspector {
         Inspector {
-            nodes: self.context.nodes(),
+            nodes: partition.context.nodes(),
             prefix: (*self.prefix).into(),
-            clients: self.clients.clone(),
-            context: self.context.clone(),
+            clients: partition.clients.clone(),
+            context: partition.context.clone(),
         }
     }
 

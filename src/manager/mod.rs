@@ -2,13 +2,14 @@
 //!
 //! `builder/` makes a manager. `request/` has the settings of an acquire, and starts it. `scope.rs` makes locks re-entrant, and
 //! `election.rs` chooses a leader. `ready.rs` waits out the restart guard. `operate.rs`, `init.rs` and `window.rs` are for operators.
-//! `inner.rs` is the state that all of these share.
+//! `inner.rs` is the state that all of these share, and `partitions.rs` has its sets of nodes.
 
 pub(crate) mod builder;
 pub(crate) mod election;
 pub(crate) mod init;
 mod inner;
 mod operate;
+mod partitions;
 pub(crate) mod ready;
 mod request;
 pub(crate) mod scope;
@@ -17,6 +18,7 @@ pub(crate) mod window;
 use std::fmt;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use crate::context::Context;
@@ -25,6 +27,7 @@ use crate::options::LockOptions;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::sys::running_calls::End;
 use inner::Inner;
+use partitions::{Partition, Partitions};
 pub use request::{LockRequest, One, Several};
 
 /// A set of independent Redis or Valkey masters that hold locks.
@@ -56,9 +59,14 @@ pub struct NodeStatus {
 }
 
 impl Redlock {
-    pub(crate) fn from_parts(prefix: String, defaults: LockOptions, context: Context) -> Redlock {
+    fn from_parts(
+        prefix: String,
+        defaults: LockOptions,
+        context: Context,
+        partitions: Partitions,
+    ) -> Redlock {
         Redlock {
-            inner: Arc::new(Inner::new(prefix, defaults, context)),
+            inner: Arc::new(Inner::new(prefix, defaults, context, partitions)),
         }
     }
 
@@ -88,10 +96,25 @@ impl Redlock {
     }
 
     /// Returns the nodes' states, in the order in which the nodes were configured. After a [change](crate::change), these are
-    /// the [members](AgreedView::members).
+    /// the [members](AgreedView::members). On a cluster, they are the slots of all [`partitions`](Self::partitions).
     pub fn nodes(&self) -> Vec<NodeStatus> {
+        self.partitions().concat()
+    }
+
+    /// Returns the [`nodes`](Self::nodes) of each [partition](crate::docs::deployments#partitions) that this manager
+    /// [is connected to](crate::RedlockBuilder::for_resources). A lock needs a quorum of its own partition. Nodes that are not a
+    /// cluster's slots are one partition.
+    pub fn partitions(&self) -> Vec<Vec<NodeStatus>> {
+        self.inner
+            .partitions
+            .started()
+            .map(|partition| self.nodes_of(partition))
+            .collect()
+    }
+
+    fn nodes_of(&self, partition: &Partition) -> Vec<NodeStatus> {
         let guard = self.inner.defaults().guard();
-        let nodes = self.inner.context.nodes();
+        let nodes = partition.context.nodes();
         let status = |number: usize| NodeStatus {
             name: nodes[number].name().clone(),
             state: nodes[number].status(),
@@ -104,7 +127,7 @@ impl Redlock {
     }
 
     /// Returns a receiver of the set of nodes that this manager uses. The manager learns of a [change](crate::change) with its next
-    /// request, and within five seconds if it is idle.
+    /// request, and within five seconds if it is idle. On a cluster, the set never changes, and is that of one partition.
     pub fn watch_nodes(&self) -> watch::Receiver<Arc<AgreedView>> {
         self.inner.context.set.watch()
     }
@@ -121,9 +144,9 @@ impl Redlock {
     /// Cancel safe; the deletions go on.
     pub async fn shutdown(&self) {
         self.inner.acquires.end(End::ShutDown);
-        self.inner.queues.close();
-        self.inner.cleanup.finished().await;
-        self.inner.context.set.connector.leave().await;
+        self.inner.context.closed.cancel();
+        let partitions = Vec::from_iter(self.inner.partitions.started());
+        join_all(partitions.into_iter().map(Partition::shut_down)).await;
     }
 }
 

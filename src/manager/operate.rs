@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, join_all};
 use super::Redlock;
 use crate::acquire::attach::Attach;
 use crate::error::{AttachError, ReleaseOutcome};
-use crate::inspect::{Inspection, Locks};
+use crate::inspect::{Inspection, Inspector, Locks};
 use crate::lease::{DetachedLease, Lease};
 use crate::node::{Fault, Holder, Node, OwnerToken};
 use crate::options::{self, ConfigError, LockOptions};
@@ -26,7 +26,11 @@ impl Redlock {
         ask: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<Vec<T>, (Arc<str>, Fault)> {
         let context = &self.inner.context;
-        let nodes = context.nodes();
+        let mut nodes = Vec::new();
+        for partition in self.inner.partitions.all() {
+            partition.context.connected().await;
+            nodes.extend_from_slice(&partition.context.nodes());
+        }
         let asked = nodes
             .iter()
             .map(|node| timeout(&context.runtime, BUDGET, ask(node)));
@@ -51,7 +55,12 @@ impl Redlock {
     pub async fn inspect(&self, resource: impl AsRef<str>) -> Result<Inspection, ConfigError> {
         let resource: Arc<str> = resource.as_ref().into();
         let key = options::key(&self.inner.prefix, &resource)?;
-        Ok(self.inner.inspector().inspect(resource, key).await)
+        Ok(self
+            .inner
+            .inspector_of(&resource)
+            .await
+            .inspect(resource, key)
+            .await)
     }
 
     /// Lists the locks under the prefix whose names match a pattern of Redis (`*` for all), from all nodes, without taking them.
@@ -68,12 +77,20 @@ impl Redlock {
     /// # }
     /// ```
     pub fn locks(&self, pattern: &str) -> Locks {
-        Locks::new(self.inner.inspector(), pattern, false)
+        Locks::new(self.inspectors(), pattern, false)
     }
 
     /// As [`locks`](Self::locks), but also lists free locks that still have a counter of fencing tokens.
     pub fn locks_and_counters(&self, pattern: &str) -> Locks {
-        Locks::new(self.inner.inspector(), pattern, true)
+        Locks::new(self.inspectors(), pattern, true)
+    }
+
+    fn inspectors(&self) -> impl Iterator<Item = Inspector> {
+        self.inner
+            .partitions
+            .all()
+            .into_iter()
+            .map(|partition| self.inner.inspector(partition))
     }
 
     /// Asks the holder `owner` to stop its work and release the lock, so that the next holder does not work beside it. Follow it with
@@ -95,12 +112,9 @@ impl Redlock {
         patience: std::time::Duration,
     ) -> Result<bool, ConfigError> {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
-        let resource = resource.as_ref().into();
-        Ok(self
-            .inner
-            .inspector()
-            .ask_to_stop(resource, key, owner, patience)
-            .await)
+        let resource: Arc<str> = resource.as_ref().into();
+        let inspector = self.inner.inspector_of(&resource).await;
+        Ok(inspector.ask_to_stop(resource, key, owner, patience).await)
     }
 
     /// Takes a lock away from its holder: deletes its keys where they hold `owner`, which [`inspect`](Self::inspect) has shown.
@@ -126,7 +140,13 @@ impl Redlock {
         owner: OwnerToken,
     ) -> Result<Votes, ConfigError> {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
-        Ok(self.inner.inspector().break_lock(key, owner).await)
+        let resource: Arc<str> = resource.as_ref().into();
+        Ok(self
+            .inner
+            .inspector_of(&resource)
+            .await
+            .break_lock(key, owner)
+            .await)
     }
 
     /// Deletes a lock's counters of fencing tokens where they are ten years or more ahead of the nodes' clocks. No client takes a token
@@ -143,7 +163,8 @@ impl Redlock {
     /// Dropping the future does not take the deletions back.
     pub async fn break_counter(&self, resource: impl AsRef<str>) -> Result<Votes, ConfigError> {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
-        Ok(self.inner.inspector().break_counter(key).await)
+        let resource: Arc<str> = resource.as_ref().into();
+        Ok(self.inner.inspector_of(&resource).await.break_counter(key).await)
     }
 
     /// Writes a key that expires to each node, and deletes it. Returns how long the write took, or why the node refuses writes now,
@@ -153,7 +174,11 @@ impl Redlock {
     /// Cancel safe: what was written expires within ten seconds.
     #[doc(hidden)]
     pub async fn check_writes(&self) -> Vec<Result<Duration, Fault>> {
-        self.inner.inspector().check_writes().await
+        let partitions = self.inner.partitions.started();
+        let inspectors = Vec::from_iter(partitions.map(|partition| self.inner.inspector(partition)));
+        join_all(inspectors.iter().map(Inspector::check_writes))
+            .await
+            .concat()
     }
 
     /// Resumes a lease that was [detached](Lease::detach), here or in another process: asks the nodes to keep the lock for its TTL from
@@ -179,7 +204,7 @@ impl Redlock {
             fencing: detached.fencing_token().is_some(),
             ..self.inner.defaults()
         };
-        self.detached(detached, &options)?.attach().await
+        self.detached(detached, &options).await?.attach().await
     }
 
     /// Releases a lease that was [detached](Lease::detach), here or in another process. The handle's TTL and fencing token are ignored.
@@ -194,7 +219,7 @@ impl Redlock {
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
     pub async fn release_detached(&self, detached: &DetachedLease) -> Result<ReleaseOutcome, ConfigError> {
-        let release = self.detached(detached, &self.inner.defaults())?;
+        let release = self.detached(detached, &self.inner.defaults()).await?;
         let pending = OutcomeGuard::release(None);
         let outcome = release.release().await;
         pending.ended(outcome.kind());
@@ -202,18 +227,23 @@ impl Redlock {
         Ok(outcome)
     }
 
-    fn detached<'a>(
+    async fn detached<'a>(
         &'a self,
         detached: &'a DetachedLease,
         options: &LockOptions,
     ) -> Result<Attach<'a>, ConfigError> {
-        let inner = &self.inner;
+        let (key, settings) = (
+            options::key(&self.inner.prefix, detached.resource())?,
+            options.settings()?,
+        );
+        let partition = self.inner.partitions.of(detached.resource());
+        partition.context.connected().await;
         Ok(Attach {
-            context: &inner.context,
-            cleanup: &inner.cleanup,
-            queues: &inner.queues,
-            key: options::key(&inner.prefix, detached.resource())?,
-            settings: options.settings()?,
+            context: &partition.context,
+            cleanup: &partition.cleanup,
+            queues: &partition.queues,
+            key,
+            settings,
             detached,
         })
     }
@@ -224,6 +254,10 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn identify(&self, holder: Holder) -> Holder {
-        self.inner.clients.identify(holder).await
+        // A client describes itself only in the partitions that it uses.
+        let partitions = self.inner.partitions.started();
+        let asked = Vec::from_iter(partitions.map(|partition| partition.clients.identify(holder.clone())));
+        let info = join_all(asked).await.into_iter().find_map(|found| found.info);
+        Holder { info, ..holder }
     }
 }

@@ -54,16 +54,21 @@ fn listed(faults: &[(Arc<str>, Fault)]) -> String {
 
 impl Redlock {
     /// Returns the time until a quorum of nodes gives locks: zero if one does now, `None` if waiting alone will not help. Sends nothing.
+    ///
+    /// Here and in [`ready`](Self::ready), each of the [`partitions`](Self::partitions) needs a quorum.
     pub fn ready_in(&self) -> Option<Duration> {
-        let nodes = self.nodes();
         let wait = |node: &NodeStatus| match fault(node) {
             None => Some(Duration::ZERO),
             Some(Fault::Unsettled { remaining }) => Some(remaining.min(SETTLING)),
             Some(fault) => fault.gives_locks_in(),
         };
-        let mut waits = Vec::from_iter(nodes.iter().filter_map(wait));
-        waits.sort_unstable();
-        waits.get(quorum(nodes.len()) - 1).copied()
+        self.partitions()
+            .iter()
+            .try_fold(Duration::ZERO, |longest, nodes| {
+                let mut waits = Vec::from_iter(nodes.iter().filter_map(wait));
+                waits.sort_unstable();
+                Some(longest.max(*waits.get(quorum(nodes.len()) - 1)?))
+            })
     }
 
     /// Waits until a quorum of nodes gives locks. Normally that is at once. New, restarted and emptied nodes first wait out the

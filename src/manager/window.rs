@@ -53,8 +53,9 @@ impl Redlock {
     /// Returns the guard window that the nodes store; the shortest, if they disagree. `None` if they store none, and each client
     /// uses its own [setting](crate::RedlockBuilder::guard_window).
     pub fn guard_window(&self) -> Option<Duration> {
-        let stored = self.inner.context.set.connector.window();
-        stored.map(|stored| stored.shortest)
+        let partitions = self.inner.partitions.started();
+        let stored = partitions.filter_map(|partition| partition.context.set.connector.window());
+        stored.map(|stored| stored.shortest).min()
     }
 
     /// Stores the guard window on all nodes, in whole milliseconds. Within five seconds, each client leaves restarted nodes out for that
@@ -100,7 +101,8 @@ impl Redlock {
         }
         let (states, registered) = check().await?;
         // Compare only lengths: addresses have many spellings, but a partial list is shorter.
-        let is_other = |lists: &&Vec<Vec<Arc<str>>>| lists.iter().all(|list| list.len() != states.len());
+        let length = self.inner.context.nodes().len();
+        let is_other = |lists: &&Vec<Vec<Arc<str>>>| lists.iter().all(|list| list.len() != length);
         let mut others = states.iter().map(|state| &state.used_lists).filter(is_other);
         let is_checked = !is_forced && self.inner.context.set.version() == 0;
         if let Some(list) = others

@@ -371,6 +371,18 @@ pub enum Unfit {
     /// No master of the cluster serves the node's hash slot.
     #[error("no master of the cluster serves this slot: assign it, or let redis-cli --cluster fix do that")]
     UncoveredSlot,
+    /// The cluster's locks are spread over another number of [partitions](crate::docs::deployments#partitions).
+    #[error(
+        "this key prefix has partitions={stored} on the cluster, and the URL means partitions={own}: write partitions={stored} in \
+         the URL, or use another key prefix"
+    )]
+    #[non_exhaustive]
+    OtherPartitions {
+        /// The number in this client's URL; one by default.
+        own: usize,
+        /// The number that the cluster stores.
+        stored: usize,
+    },
     /// The sentinels watch no master of this name.
     #[error("its sentinels watch no master called {name:?}: SENTINEL MASTERS lists their names")]
     UnknownService {

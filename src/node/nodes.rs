@@ -67,6 +67,17 @@ impl Nodes {
         }))
     }
 
+    /// Returns each of these sets once. Locks in different partitions have different nodes (G7).
+    pub(crate) fn distinct(all: impl Iterator<Item = Nodes>) -> Vec<Nodes> {
+        let mut sets: Vec<Nodes> = Vec::new();
+        for nodes in all {
+            if !sets.iter().any(|known| Arc::ptr_eq(&known.0, &nodes.0)) {
+                sets.push(nodes);
+            }
+        }
+        sets
+    }
+
     pub(crate) fn view(&self) -> &Arc<AgreedView> {
         &self.0.view
     }
@@ -153,16 +164,17 @@ pub(crate) fn listen_to_all(nodes: &Nodes, key: &Arc<str>, sink: Arc<dyn Release
 }
 
 /// Runs `send`. The requests that it makes go to each node in one call (C1).
-pub(crate) fn in_one_call<T>(nodes: &Nodes, send: impl FnOnce() -> T) -> T {
-    let _batches: Vec<_> = nodes.iter().filter_map(|node| node.batch()).collect();
+pub(crate) fn in_one_call<T>(sets: &[Nodes], send: impl FnOnce() -> T) -> T {
+    let nodes = sets.iter().flat_map(|nodes| nodes.iter());
+    let _batches: Vec<_> = nodes.filter_map(|node| node.batch()).collect();
     send()
 }
 
 /// Awaits `work`. The requests that it makes before it first waits go to each node in one call.
-pub(crate) async fn begin_in_one_call<W: Future>(nodes: &Nodes, work: W) -> W::Output {
-    let (mut work, mut nodes) = (pin!(work), Some(nodes));
-    poll_fn(|cx| match nodes.take() {
-        Some(nodes) => in_one_call(nodes, || work.as_mut().poll(cx)),
+pub(crate) async fn begin_in_one_call<W: Future>(sets: &[Nodes], work: W) -> W::Output {
+    let (mut work, mut sets) = (pin!(work), Some(sets));
+    poll_fn(|cx| match sets.take() {
+        Some(sets) => in_one_call(sets, || work.as_mut().poll(cx)),
         None => work.as_mut().poll(cx),
     })
     .await

@@ -8,6 +8,8 @@ pub(crate) const RECORD_SUFFIX: &str = "#node";
 pub(crate) const VIEWS_SUFFIX: &str = "#views";
 /// The end of the key of a node's set record, after the prefix. It ends in `#views`, so earlier versions do not list it as a lock.
 pub(crate) const SET_SUFFIX: &str = "#set#views";
+/// The end of the key of a cluster's number of partitions, after the prefix and a home slot's tag.
+pub(crate) const PARTITIONS_SUFFIX: &str = "#partitions#views";
 /// The end of the keys that describe clients.
 pub(crate) const CLIENT_SUFFIX: &str = "#client";
 /// The end of the key that tells until when a resource's work counts as done (`lock.lua`).

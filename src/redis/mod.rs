@@ -29,13 +29,14 @@ pub(crate) mod wire;
 
 pub(crate) use admin::registrations::registrations;
 pub use admin::registrations::{NodeList, Registrations};
+pub(crate) use config::address_book::AddressBook;
 pub use config::credentials::{Credentials, CredentialsProvider};
-pub(crate) use config::node_config::AddressBook;
 pub use config::node_config::NodeConfig;
 pub(crate) use config::rules::{Participation, Rules};
 pub(crate) use config::settings::Settings;
+pub(crate) use config::slots::partition_of;
 pub(crate) use master::RedisNode;
-pub(crate) use master::connector::RedisConnector;
+pub(crate) use master::connector::{RedisConnector, SharedBySlots};
 pub(crate) use scripts::client_info::this_process;
 #[cfg(feature = "tls")]
 pub use wire::tls::{TlsError, TlsOptions};

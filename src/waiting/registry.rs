@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 
 use crate::node::NodeSet;
 use crate::options::LockSettings;
@@ -73,16 +73,6 @@ impl<T: Send + 'static> Queues<T> {
             runtime: runtime.clone(),
             closed,
         }
-    }
-
-    /// Stops keeping queues for later waiters.
-    pub(crate) fn close(&self) {
-        self.closed.cancel();
-    }
-
-    /// Returns a guard whose drop acts as [`close`](Self::close).
-    pub(crate) fn until_closed(&self) -> DropGuard {
-        self.closed.clone().drop_guard()
     }
 
     /// Returns whether a new waiter would have to wait, as far as this process knows.

@@ -244,7 +244,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_turn_of_another_process_is_remembered_while_it_lasts_and_not_when_all_is_over() {
         let queues = queues();
-        let open = queues.until_closed();
+        let open = queues.closed.clone().drop_guard();
         let key: Arc<str> = "job".into();
         let slot = Duration::from_millis(400);
         let named = |count| {

@@ -1,14 +1,43 @@
 //! A cluster whose slots tests can move.
 
+use std::collections::HashMap;
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use quorlock::fred::util::redis_keyslot;
 use quorlock::testbed::{TestNode, Testbed, Value};
 use tokio::time::sleep;
 
-use crate::{eventually, tell};
+use crate::{eventually, tell, unique};
 
 /// The slots that are a client's nodes, and their tags.
 pub const SLOTS: [(i64, &str); 3] = [(2_730, "{21418}"), (8_192, "{8209}"), (13_653, "{16418}")];
+
+/// Returns the slots of a partition, and their tags, as `docs/formats.md` describes them.
+pub fn slots_of(partition: usize, partitions: usize) -> [(i64, String); 3] {
+    static TAGS: LazyLock<HashMap<u16, u32>> = LazyLock::new(|| {
+        let tags = (0..120_000_u32).rev();
+        tags.map(|tag| (redis_keyslot(tag.to_string().as_bytes()), tag))
+            .collect()
+    });
+    [0, 1, 2].map(|third| {
+        let slot = ((2 * (third * partitions + partition) + 1) * 16_384 / (6 * partitions)) as u16;
+        (slot.into(), format!("{{{}}}", TAGS[&slot]))
+    })
+}
+
+/// Returns the partition of a lock's name.
+pub fn partition_of(name: &str, partitions: usize) -> usize {
+    usize::from(redis_keyslot(name.as_bytes())) % partitions
+}
+
+/// Returns a new name in this partition.
+pub fn name_in(partition: usize, partitions: usize) -> String {
+    let mut names = std::iter::repeat_with(|| unique("job"));
+    names
+        .find(|name| partition_of(name, partitions) == partition)
+        .unwrap()
+}
 
 /// The servers of a cluster.
 pub struct Cluster(pub Testbed);

@@ -6,6 +6,7 @@
 mod fail_overs;
 mod fencing;
 mod identity;
+mod partitions;
 mod reconfiguration;
 
 /// The library's own module, not a copy.

@@ -7,6 +7,7 @@ mod calendar;
 mod cluster;
 mod data_loss;
 mod interop;
+mod partitions;
 mod sentinel;
 mod stores;
 mod testbed;

@@ -30,7 +30,7 @@ pub(crate) fn deployment(facts: &SetFacts) -> Option<Deployment> {
     let (kind, promise) = if nodes().any(|node| node.is_slot) {
         (
             "cluster",
-            "Cluster: three hash slots are the nodes. A lock has one holder through fail-overs and finished moves of slots, unless a majority \
+            "Cluster: the nodes of a lock are three hash slots. A lock has one holder through fail-overs and finished moves of slots, unless a majority \
              of the masters is replaced by force. Locks survive the loss of a shard if the slots are on different shards, \
              and cluster-require-full-coverage is no.",
         )
@@ -230,27 +230,4 @@ fn of_slot(GroupFacts { count, failures }: &GroupFacts, server: &ServerFacts) ->
         ));
     }
     findings
-}
-
-/// Returns the findings about slots that share their shard with an earlier one, although the cluster has enough shards.
-pub(super) fn shared_shards(facts: &SetFacts) -> Vec<Finding> {
-    let slots = facts.nodes.iter().filter(|node| node.is_slot);
-    let counts =
-        slots.filter_map(|node| Some((&node.name, &node.server.as_ref().ok()?.group.as_ref()?.count)));
-    let counts = Vec::from_iter(counts.filter(|(_, count)| count.size >= 3));
-    let shared = counts.iter().enumerate().filter_map(|(at, (name, count))| {
-        let (other, _) = counts[..at]
-            .iter()
-            .find(|(_, other)| other.master == count.master)?;
-        let seen = format!(
-            "{name} and {other} are both on {}: while that shard is down, there are no locks",
-            count.master
-        );
-        Some(Finding::warning(
-            "shared_shard",
-            seen,
-            format!("move {name} to a shard without another of these slots"),
-        ))
-    });
-    shared.collect()
 }

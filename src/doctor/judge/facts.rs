@@ -14,7 +14,11 @@ const BUDGET_IN_TTL: u32 = 10;
 
 #[derive(Debug)]
 pub(crate) struct SetFacts {
+    /// One partition after the other.
     pub(crate) nodes: Vec<NodeFacts>,
+    pub(crate) partitions: usize,
+    /// The slots that store the number of partitions, with their servers. Empty if there is one partition.
+    pub(crate) home_slots: Vec<(Arc<str>, Count)>,
     pub(crate) ttl: Duration,
     pub(crate) prefix: Arc<str>,
     pub(crate) lists: Lists,
@@ -24,6 +28,7 @@ pub(crate) struct SetFacts {
 /// The lists of nodes in use.
 #[derive(Debug, Default)]
 pub(crate) struct Lists {
+    /// In the partition that has the most.
     pub(crate) in_use: Vec<Vec<Arc<str>>>,
     /// The new list, while a change is under way.
     pub(crate) target: Option<Vec<Arc<str>>>,
@@ -108,6 +113,11 @@ pub(crate) struct Clock {
 }
 
 impl SetFacts {
+    /// Returns the nodes of each partition.
+    pub(crate) fn by_partition(&self) -> impl Iterator<Item = &[NodeFacts]> {
+        self.nodes.chunks(self.nodes.len() / self.partitions)
+    }
+
     /// Returns how long a node may take to answer.
     pub(crate) fn budget(&self) -> Duration {
         self.ttl / BUDGET_IN_TTL

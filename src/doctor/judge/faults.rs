@@ -34,6 +34,7 @@ fn code(fault: &Fault) -> &'static str {
         Unfit::NoSentinel => "no_sentinel",
         Unfit::NoCluster => "no_cluster",
         Unfit::UncoveredSlot => "uncovered_slot",
+        Unfit::OtherPartitions { .. } => "other_partitions",
         Unfit::UnknownService { .. } => "unknown_service",
         Unfit::Duplicate { .. } => "same_server_twice",
         Unfit::TooOld { .. } => "too_old",
@@ -50,6 +51,7 @@ fn advice(fault: &Fault) -> &'static str {
             Unfit::UncoveredSlot => "give the slot to a master",
             Unfit::ClusterMember
             | Unfit::NoCluster
+            | Unfit::OtherPartitions { .. }
             | Unfit::Sentinel
             | Unfit::NoSentinel
             | Unfit::UnknownService { .. } => "correct the URL",

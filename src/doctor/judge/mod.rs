@@ -1,7 +1,7 @@
 //! Judges from given facts whether a set of nodes is fit for locks. Pure: it sends no request and reads no clock.
 //!
-//! Entry point: [`judge`]. `facts.rs` has what was read. `node.rs` judges one node, `set.rs` all together, `rights.rs` the user, and
-//! `faults.rs` why a node does not vote.
+//! Entry point: [`judge`]. `facts.rs` has what was read. `node.rs` judges one node, `set.rs` all together, `shards.rs` where a
+//! cluster's slots are, `rights.rs` the user, and `faults.rs` why a node does not vote.
 
 mod deployment;
 mod facts;
@@ -9,6 +9,7 @@ mod faults;
 mod node;
 mod rights;
 mod set;
+mod shards;
 
 pub use deployment::Deployment;
 pub(crate) use deployment::deployment;

@@ -18,11 +18,18 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     let target = facts.lists.target.as_deref();
     // A group survives the loss of its master by itself.
     let is_one_group = target.is_none() && matches!(&facts.nodes[..], [node] if node.is_group);
-    let number = number(target.map_or(facts.nodes.len(), <[_]>::len));
+    let number = number(target.map_or(facts.nodes.len() / facts.partitions, <[_]>::len));
     let mut findings = Vec::from_iter(number.filter(|_| !is_one_group));
     findings.extend(target.map(unfinished_change));
-    findings.extend(hosts(facts));
-    findings.extend(super::deployment::shared_shards(facts));
+    // The next partition has the same machines, mostly.
+    findings.extend(
+        facts
+            .by_partition()
+            .map(hosts)
+            .find(|shared| !shared.is_empty())
+            .unwrap_or_default(),
+    );
+    findings.extend(super::shards::judge(facts));
     findings.extend(incarnations(facts));
     findings.extend(lists(facts));
     findings.extend(endless(facts));
@@ -61,9 +68,9 @@ fn number(nodes: usize) -> Option<Finding> {
 }
 
 /// Warns about machines with several nodes.
-fn hosts(facts: &SetFacts) -> Vec<Finding> {
+fn hosts(nodes: &[NodeFacts]) -> Vec<Finding> {
     let mut hosts: BTreeMap<&Arc<str>, Vec<&str>> = BTreeMap::new();
-    for node in &facts.nodes {
+    for node in nodes {
         // A server that is named twice has its own finding.
         let is_told = matches!(node.down, Some(Fault::Unfit(_)));
         let host = node.server.as_ref().ok().and_then(|server| server.host.as_ref());

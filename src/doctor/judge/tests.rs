@@ -45,6 +45,8 @@ fn set() -> SetFacts {
     };
     SetFacts {
         nodes: (0..3).map(node).collect(),
+        partitions: 1,
+        home_slots: Vec::new(),
         ttl: Duration::from_secs(30),
         prefix: "p:".into(),
         lists: Lists::default(),

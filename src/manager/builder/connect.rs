@@ -1,23 +1,26 @@
 //! Connects: turns the builder into a manager, or into a proposer.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::time::Instant;
+use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 
 use super::RedlockBuilder;
-use super::quorum_wait::wait_for_quorum;
-use crate::change::{Acceptors, AgreedView, Proposer, Times};
+use super::dialler::Dialler;
+use crate::change::{Acceptors, Proposer, Times};
 use crate::context::Context;
 use crate::error::{AcquireError, ConnectError, LossReason};
 use crate::manager::Redlock;
+use crate::manager::partitions::Partitions;
 use crate::node::owner::OwnerTokens;
 use crate::node::{ClientId, Connector, Fault, LocalClient, Node, NodeSet, Nodes};
 use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL, check_count};
 use crate::protocol::set::restart_guard::heartbeat_period;
 use crate::redis::{
-    AddressBook, NodeConfig, RedisConnector, Registrations, Rules, Settings, registrations, this_process,
+    AddressBook, NodeConfig, RedisConnector, Registrations, Rules, Settings, SharedBySlots, partition_of,
+    registrations, this_process,
 };
 use crate::sys::clock::Clock;
 use crate::sys::metrics;
@@ -41,23 +44,23 @@ impl RedlockBuilder {
             spare: Vec::new(),
             follows: false,
         };
-        let configs = book.with_slots(&self.prefix)?.own;
+        let books = book.partitions(&self.prefix)?;
         if let Err(unfit) = Runtime::current_with_io() {
             let reason: Arc<str> = ConnectError::from(unfit).to_string().into();
             let mut none = Registrations::default();
-            for config in configs {
+            for config in books.iter().flat_map(|book| &book.own) {
                 let reason = reason.clone();
                 none.faults
                     .push((config.name().clone(), Fault::Disconnected { reason }));
             }
             return Ok(none);
         }
-        Ok(registrations(configs, &self.prefix, self.connect_timeout).await)
+        Ok(registrations(&books, &self.prefix, self.connect_timeout).await)
     }
 
     /// Connects to all nodes. Returns when a quorum is up and every node has answered, or 250 ms after the quorum. Nodes that are down
     /// join when they come up. If no client has used this list before, slow nodes get 2.5 s to report a conflicting list, within the
-    /// timeout.
+    /// timeout. On a cluster, [each partition](Self::for_resources) needs a quorum.
     ///
     /// # Errors
     /// * [`ConnectError::Config`]: a setting or URL is invalid.
@@ -94,36 +97,35 @@ impl RedlockBuilder {
     pub(crate) async fn open(self, grace: Duration) -> Result<(Redlock, Option<ConnectError>), ConnectError> {
         metrics::describe(&LossReason::KINDS, &AcquireError::OF_NODES);
         let runtime = Runtime::current_with_io()?;
-        let (book, settings) = self.node_settings()?;
-        let view = Arc::new(AgreedView::initial(book.own_list().into_iter()));
-        let (clock, closed, client) = (
-            Clock::new(self.slept),
-            CancellationToken::new(),
-            settings.client.id,
-        );
-        let connector = Arc::new(RedisConnector::new(
-            book,
-            settings.clone(),
-            &runtime,
-            &clock,
-            closed.clone(),
-        ));
-        let nodes = Nodes::initial(connector.connect(&view.members(), &view));
-        let set = Arc::new(NodeSet::new(nodes, connector.clone()));
-        connector.start_heartbeats(Arc::downgrade(&set));
-        let started = Instant::now();
-        let waited = loop {
-            let nodes = set.current();
-            tokio::select! {
-                biased;
-                () = set.changed_since(&nodes) => {}
-                waited = wait_for_quorum(&nodes, connector.connected(), &settings, started, grace, &runtime) => break waited,
-            }
+        let (books, settings) = self.node_settings()?;
+        let (count, client) = (books.len(), settings.client.id);
+        let dialler = Dialler {
+            shared: SharedBySlots::new(&books[0], &settings),
+            books,
+            settings,
+            runtime: runtime.clone(),
+            clock: Clock::new(self.slept),
+            closed: CancellationToken::new(),
+            grace,
         };
-        let context = Context::new(runtime, clock, closed, set, client, owners(client));
+        let named = BTreeSet::from_iter(self.first_resources.iter().map(|name| partition_of(name, count)));
+        let numbers = Vec::from_iter((0..count).filter(|number| named.is_empty() || named.contains(number)));
+        let (sets, quorums): (Vec<_>, Vec<_>) = numbers.iter().map(|number| dialler.dial(*number)).unzip();
+        let errors = join_all(quorums).await.into_iter().filter_map(Result::err);
+        // A mistake goes before an outage.
+        let error = errors.min_by_key(|error| matches!(error, ConnectError::NoQuorum { .. }));
+        let (clock, closed) = (dialler.clock.clone(), dialler.closed.clone());
+        let first = Context::new(runtime, clock, closed, sets[0].clone(), client, owners(client));
+        let connected = numbers
+            .into_iter()
+            .zip(sets.into_iter().map(|set| first.with_set(set, None)));
+        let partitions = Partitions::new(count, connected.collect(), {
+            let first = first.clone();
+            Box::new(move |number| dialler.dial_later(number, &first))
+        });
         Ok((
-            Redlock::from_parts(self.prefix, self.defaults.of_manager(), context),
-            waited.err(),
+            Redlock::from_parts(self.prefix, self.defaults.of_manager(), first, partitions),
+            error,
         ))
     }
 
@@ -133,11 +135,15 @@ impl RedlockBuilder {
     /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
     pub fn proposer(self) -> Result<Proposer, ConnectError> {
         let (builder, runtime) = (self.observe(), Runtime::current_with_io()?);
-        let (book, settings) = builder.node_settings()?;
+        let (mut books, settings) = builder.node_settings()?;
+        // No partition can be changed, so one stands for all.
+        let book = books.swap_remove(0);
+        let shared = SharedBySlots::new(&book, &settings);
         let (own_list, clock) = (book.own_list(), Clock::new(builder.slept.clone()));
         let connector = Arc::new(RedisConnector::new(
             book,
             settings,
+            shared,
             &runtime,
             &clock,
             CancellationToken::new(),
@@ -169,8 +175,8 @@ impl RedlockBuilder {
         ))
     }
 
-    /// Checks all settings. Returns those of the nodes.
-    pub(crate) fn node_settings(&self) -> Result<(AddressBook, Settings), ConfigError> {
+    /// Checks all settings. Returns the nodes of each partition, and their settings.
+    pub(crate) fn node_settings(&self) -> Result<(Vec<AddressBook>, Settings), ConfigError> {
         let timeout = self.connect_timeout;
         if timeout.is_zero() || timeout > MAX_CONNECT_TIMEOUT {
             return Err(ConfigError::ConnectTimeout { timeout });
@@ -184,8 +190,10 @@ impl RedlockBuilder {
             spare: self.spare_nodes.iter().cloned().collect::<Result<_, _>>()?,
             follows: self.follows_changes,
         };
-        let book = book.with_slots(&self.prefix)?;
-        options::check_addresses(&book.own_list())?;
+        let books = book.partitions(&self.prefix)?;
+        books
+            .iter()
+            .try_for_each(|book| options::check_addresses(&book.own_list()))?;
         let settings = Settings {
             prefix: (*self.prefix).into(),
             timeout,
@@ -203,7 +211,7 @@ impl RedlockBuilder {
                 info: (!self.is_anonymous).then(|| this_process(self.name.clone())),
             },
         };
-        Ok((book, settings))
+        Ok((books, settings))
     }
 }
 
@@ -242,7 +250,12 @@ impl RedlockBuilder {
             client,
             owners,
         );
-        Ok(Redlock::from_parts(self.prefix, defaults, context))
+        Ok(Redlock::from_parts(
+            self.prefix,
+            defaults,
+            context.clone(),
+            Partitions::single(context),
+        ))
     }
 
     /// Returns a proposer for your own nodes. `addresses` is its list of nodes.

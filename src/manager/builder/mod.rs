@@ -1,6 +1,7 @@
 //! Builds a manager: its nodes and defaults. `connect.rs` connects, and `quorum_wait.rs` waits for a quorum.
 
 mod connect;
+mod dialler;
 mod quorum_wait;
 
 use std::fmt;
@@ -32,6 +33,8 @@ pub struct RedlockBuilder {
     nodes: Vec<Result<NodeConfig, ConfigError>>,
     spare_nodes: Vec<Result<NodeConfig, ConfigError>>,
     follows_changes: bool,
+    /// The resources whose partitions are connected at once. Empty: all partitions.
+    pub(crate) first_resources: Vec<String>,
     accepts_eviction: bool,
     pub(crate) prefix: String,
     pub(crate) connect_timeout: Duration,
@@ -73,6 +76,7 @@ impl RedlockBuilder {
             nodes: Vec::new(),
             spare_nodes: Vec::new(),
             follows_changes: false,
+            first_resources: Vec::new(),
             accepts_eviction: false,
             prefix: "quorlock:".to_owned(),
             connect_timeout: Duration::from_secs(5),
@@ -125,6 +129,17 @@ impl RedlockBuilder {
     /// its acquires fail with [`AcquireError::OtherNodes`](crate::AcquireError::OtherNodes).
     pub fn follow_changes(mut self, on: bool) -> Self {
         self.follows_changes = on;
+        self
+    }
+
+    /// Names the resources that this manager is for. On a cluster with [partitions](crate::docs::deployments#partitions), it then
+    /// connects to their partitions only, instead of all. That spares a short-lived client most of its start.
+    ///
+    /// Other resources work, too: the first call for another partition connects to it, which may add the
+    /// [`connect_timeout`](Self::connect_timeout) to that call's time. Without partitions, this changes nothing.
+    pub fn for_resources(mut self, resources: impl IntoIterator<Item: AsRef<str>>) -> Self {
+        self.first_resources
+            .extend(resources.into_iter().map(|name| name.as_ref().to_owned()));
         self
     }
 

@@ -177,14 +177,15 @@ impl<R> LockRequest<R> {
         resource: &Arc<str>,
         settings: LockSettings,
     ) -> Result<Acquire, ConfigError> {
-        let inner = &self.redlock;
+        let key = options::key(&self.redlock.prefix, resource)?;
+        let partition = self.redlock.partitions.of(resource);
         Ok(Acquire {
-            context: inner.context.clone(),
-            cleanup: inner.cleanup.clone(),
-            queues: inner.queues.clone(),
-            clients: inner.clients.clone(),
+            context: partition.context.clone(),
+            cleanup: partition.cleanup.clone(),
+            queues: partition.queues.clone(),
+            clients: partition.clients.clone(),
             resource: resource.clone(),
-            key: options::key(&inner.prefix, resource)?,
+            key,
             settings,
             retry: Retry::new(self.options.wait, self.options.backoff, settings.ttl),
             caller: Span::current(),

@@ -7,21 +7,25 @@ use std::time::Duration;
 use fred::clients::Client;
 use fred::interfaces::ClientLike;
 use fred::types::Value;
-use futures_util::future::{TryFutureExt, join_all, try_join_all};
+use futures_util::future::{FutureExt, TryFutureExt, join_all, try_join_all};
 use tokio::time::{Instant, timeout};
 
 use crate::node::Fault;
 use crate::options::{CLIENT_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::view::{Difference, View};
+use crate::redis::config::address_book::AddressBook;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::link::poll::Witnesses;
 use crate::redis::link::route::Route;
+use crate::redis::link::witness_links::WitnessLinks;
 use crate::redis::pubsub::fred_client::{self, command};
 use crate::redis::scripts::LISTS;
 use crate::redis::scripts::client_info::{readable, window};
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault;
 
+/// The name of the connections to witnesses.
+const CLIENT_NAME: &str = "quorlock/members";
 const SCAN_COUNT: i64 = 1_000;
 /// Listing the clients may take this many answer timeouts. `SCAN` walks over all keys, also those of other programs.
 const LISTING: u32 = 12;
@@ -30,7 +34,7 @@ const LISTING: u32 = 12;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Registrations {
-    /// One entry for each set of addresses. With several, clients use different nodes, or different names for the same nodes.
+    /// One entry for each set of addresses. With several in one partition, clients use different nodes, or different names for the same nodes.
     pub lists: Vec<NodeList>,
     /// Whether two of the lists have different nodes. Clients of the later one get no locks.
     pub has_conflict: bool,
@@ -46,6 +50,8 @@ pub struct Registrations {
 pub struct NodeList {
     /// The addresses in the list, as its clients write them.
     pub nodes: Vec<Arc<str>>,
+    /// The number of its [partition](crate::docs::deployments#partitions), from zero.
+    pub partition: usize,
     /// How long the list counts as in use, unless a client confirms it again.
     pub remaining: Duration,
     /// The queried nodes that know of it.
@@ -74,19 +80,33 @@ struct Merged {
     views: Vec<View>,
 }
 
-/// Queries all nodes.
+/// Queries the nodes of all partitions.
 pub(crate) async fn registrations(
-    configs: Vec<NodeConfig>,
+    books: &[AddressBook],
     prefix: &str,
     answer_timeout: Duration,
 ) -> Registrations {
-    let asked = configs.into_iter().map(|config| async move {
-        let name = config.name().clone();
-        (name, ask(config, prefix, answer_timeout).await)
+    let mut nodes = books.iter().flat_map(|book| &book.own);
+    let cluster = nodes
+        .find(|node| node.is_on_cluster())
+        .map(|node| WitnessLinks::new(node, CLIENT_NAME));
+    let asked = books.iter().map(|book| {
+        join_all(book.own.iter().map(|config| {
+            ask(config, cluster.as_ref(), prefix, answer_timeout)
+                .map(|answer| (config.name().clone(), answer))
+        }))
     });
     let mut found = Registrations::default();
+    for (partition, answers) in join_all(asked).await.into_iter().enumerate() {
+        add(&mut found, partition, answers);
+    }
+    found
+}
+
+/// Adds the answers of one partition's nodes.
+fn add(found: &mut Registrations, partition: usize, answers: Vec<(Arc<str>, Result<Known, Fault>)>) {
     let mut lists: BTreeMap<Vec<Arc<str>>, Merged> = BTreeMap::new();
-    for (name, answer) in join_all(asked).await {
+    for (name, answer) in answers {
         match answer {
             Ok(known) => {
                 for (view, remaining) in known.lists {
@@ -114,16 +134,16 @@ pub(crate) async fn registrations(
         .values()
         .flat_map(|list| &list.views)
         .any(|view| view.is_agreed);
-    found.has_conflict = !is_agreed && lists.values().any(differs);
+    found.has_conflict |= !is_agreed && lists.values().any(differs);
     let list = |(nodes, list): (Vec<Arc<str>>, Merged)| NodeList {
         nodes,
+        partition,
         remaining: list.remaining,
         registered_on: Vec::from_iter(list.registered_on),
         windows: list.clients.values().copied().collect(),
         clients: list.clients.into_keys().collect(),
     };
-    found.lists = lists.into_iter().map(list).collect();
-    found
+    found.lists.extend(lists.into_iter().map(list));
 }
 
 /// Returns whether two lists have different nodes, judged by the fullest view of each. A list that appears only in clients'
@@ -136,11 +156,16 @@ fn differ(one: &[View], other: &[View]) -> bool {
     }
 }
 
-async fn ask(config: NodeConfig, prefix: &str, answer_timeout: Duration) -> Result<Known, Fault> {
+async fn ask(
+    config: &NodeConfig,
+    cluster: Option<&Arc<WitnessLinks>>,
+    prefix: &str,
+    answer_timeout: Duration,
+) -> Result<Known, Fault> {
     let prefix = &config.key_prefix(prefix);
     let open = async {
-        let witnesses = Witnesses::of(&config, "quorlock/members", None);
-        let route = Route::find(&config, &Addresses::new(config.config()), witnesses.as_ref()).await?;
+        let witnesses = Witnesses::of(config, CLIENT_NAME, cluster);
+        let route = Route::find(config, &Addresses::new(config.config()), witnesses.as_ref()).await?;
         let client = fred_client::client(route.for_fred(), answer_timeout);
         Ok((fred_client::start(&client).await?, client))
     };

@@ -48,6 +48,8 @@ pub(super) struct Heartbeat {
     clock: Clock,
     /// Cancelled once the manager takes no new locks.
     closed: CancellationToken,
+    /// The moment from which the heartbeats of a client's partitions count, so that they share their polls (G9).
+    in_step_from: Option<Instant>,
     changed: Notify,
     /// Held during a heartbeat, so that none registers the client again after `leave`.
     beating: tokio::sync::Mutex<()>,
@@ -84,7 +86,12 @@ impl Participant {
 }
 
 impl Heartbeat {
-    pub(super) fn new(settings: &Settings, clock: Clock, closed: CancellationToken) -> Heartbeat {
+    pub(super) fn new(
+        settings: &Settings,
+        clock: Clock,
+        closed: CancellationToken,
+        in_step_from: Option<Instant>,
+    ) -> Heartbeat {
         let membership = Mutex::new(Membership::new(settings.rules));
         Heartbeat {
             roster: Mutex::default(),
@@ -93,6 +100,7 @@ impl Heartbeat {
             window: watch::Sender::default(),
             clock,
             closed,
+            in_step_from,
             changed: Notify::new(),
             beating: tokio::sync::Mutex::default(),
             membership,
@@ -152,12 +160,14 @@ impl Heartbeat {
         node: Participant,
         window: Window,
     ) -> Result<(), Fault> {
+        node.endpoint.store_partition_count().await?;
         self.edit_set_record(&node, |record| record.window = Some(window))
             .await
     }
 
     /// Backdates a node's records, as if it had always been in this client's list.
     pub(super) async fn declare_new(self: Arc<Self>, node: Participant) -> Result<(), Fault> {
+        node.endpoint.store_partition_count().await?;
         let known = |node: &Participant| (node.pipeline.incarnation(), node.address().clone());
         let view = View::new(self.roster().nodes.iter().map(known));
         self.edit_set_record(&node, |record| record.found(view.clone()))
@@ -203,8 +213,7 @@ impl Heartbeat {
             drop(beating);
             let measure = |node: &Participant| node.pipeline.measure(self.rules.guard(self.stored()));
             self.roster().nodes.iter().for_each(measure);
-            // Two to four times in a period, so that one heartbeat may fail or take long.
-            let mut pause = self.period().mul_f64(0.25 + fastrand::f64() / 4.0);
+            let mut pause = self.pause(started);
             if was_overtaken {
                 pause = pause.min(started.elapsed() + Duration::from_millis(fastrand::u64(50..250)));
             }
@@ -221,6 +230,16 @@ impl Heartbeat {
                 () = sleep_until(started + pause) => {}
             }
         }
+    }
+
+    /// Returns the time from one heartbeat to the next: two to four in a period, so that one may fail or take long.
+    fn pause(&self, started: Instant) -> Duration {
+        let Some(from) = self.in_step_from else {
+            return self.period().mul_f64(0.25 + fastrand::f64() / 4.0);
+        };
+        let step = self.period() * 3 / 8;
+        let past = (started - from).as_nanos() % step.as_nanos().max(1);
+        step.saturating_sub(Duration::from_nanos(u64::try_from(past).unwrap_or(0)))
     }
 
     /// Waits until each node has connected or failed to, but not longer than `GATHER` after the first has.

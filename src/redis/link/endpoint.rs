@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::cluster::Cluster;
 use super::poll::Witnesses;
 use super::route::Route;
 use super::time::ServerTime;
@@ -18,6 +19,7 @@ use crate::redis::config::rules::Rules;
 use crate::redis::probe::RunIds;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::connect_timeout::Patience;
+use crate::redis::wire::socket::Setup;
 use crate::sys::mutex::lock;
 
 pub(crate) struct Endpoint {
@@ -27,9 +29,13 @@ pub(crate) struct Endpoint {
     pub(crate) addresses: Addresses,
     /// `None` if the node is a single server.
     pub(crate) witnesses: Option<Witnesses>,
+    /// `None` if the node is no slot.
+    pub(crate) cluster: Option<Arc<Cluster>>,
     pub(crate) run_ids: Arc<RunIds>,
     /// What the node's keys begin with. On a cluster, it ends with the slot's tag.
     pub(crate) prefix: Arc<str>,
+    /// The key prefix that the client was given.
+    pub(crate) common_prefix: Arc<str>,
     pub(crate) timeout: Duration,
     /// For connections for locks, and for those for announcements.
     pub(crate) patience: Patience,
@@ -49,17 +55,12 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Returns the key prefix that the client was given.
-    pub(crate) fn common_prefix(&self) -> &str {
-        &self.prefix[..self.prefix.len() - self.node.slot().map_or(0, |slot| slot.tag.len())]
-    }
-
     /// Returns the key that a lock has on this node.
     pub(crate) fn key(&self, key: &Arc<str>) -> Arc<str> {
         match self
             .node
             .slot()
-            .and_then(|_| key.strip_prefix(self.common_prefix()))
+            .and_then(|_| key.strip_prefix(&*self.common_prefix))
         {
             Some(resource) => format!("{}{resource}", self.prefix).into(),
             None => key.clone(),
@@ -68,7 +69,38 @@ impl Endpoint {
 
     /// Finds out where the node is now.
     pub(crate) async fn route(&self) -> Result<Route, Fault> {
-        Route::find(&self.node, &self.addresses, self.witnesses.as_ref()).await
+        let route = Route::find(&self.node, &self.addresses, self.witnesses.as_ref());
+        self.with_partition_count(route).await
+    }
+
+    /// Awaits a poll. On a cluster, also fails unless the number of partitions is confirmed (G8).
+    pub(super) async fn with_partition_count<T>(
+        &self,
+        poll: impl Future<Output = Result<T, Fault>>,
+    ) -> Result<T, Fault> {
+        let Some(cluster) = &self.cluster else {
+            return poll.await;
+        };
+        // The poll's own fault says more about this slot.
+        let count = async { Ok(cluster.partition_count.confirm().await) };
+        let (found, count) = tokio::try_join!(poll, count)?;
+        count.map(|()| found)
+    }
+
+    /// Opens a connection for locks. On a cluster, it is a lane.
+    pub(super) async fn dial(&self, route: &Route) -> Result<Setup, Fault> {
+        match self.cluster.as_ref().zip(route.shared_server()) {
+            Some((cluster, server)) => cluster.open_lane(server, route, &self.client_name).await,
+            None => route.dial(&self.client_name).await,
+        }
+    }
+
+    /// Stores the number of partitions of a cluster, if it has none.
+    pub(crate) async fn store_partition_count(&self) -> Result<(), Fault> {
+        match &self.cluster {
+            Some(cluster) => cluster.partition_count.store().await,
+            None => Ok(()),
+        }
     }
 
     /// Returns the heartbeat period (P).

@@ -1,15 +1,19 @@
 //! Opens a connection for locks: a [`Link`]. It is used until it breaks; `master/reconnect.rs` opens the next one.
 //!
-//! `route.rs` chooses an address and dials it; `poll.rs` and `question.rs` find the master of a group or a slot.
+//! `route.rs` chooses an address and dials it. `poll.rs`, `question.rs` and `witness_links.rs` find the master of a group or a slot.
+//! `cluster.rs` is what a client's slots share, and `partition_count.rs` checks how many there are.
 //! `identify.rs` finds out whether the server still has its data. `endpoint.rs` is what
 //! the links to one node share, and `time.rs` the node's clock.
 
+pub(crate) mod cluster;
 pub(crate) mod endpoint;
 pub(crate) mod identify;
+mod partition_count;
 pub(crate) mod poll;
 mod question;
 pub(crate) mod route;
 pub(crate) mod time;
+pub(crate) mod witness_links;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -96,7 +100,7 @@ impl Link {
     }
 
     async fn connect(endpoint: &Endpoint, route: &Route, closed: Option<&Link>) -> Result<Opened, Fault> {
-        let mut setup = route.dial(&endpoint.client_name).await?;
+        let mut setup = endpoint.dial(route).await?;
         let info = setup.ask(resp::command(&["INFO"])).await?;
         let info = Info::read(info.as_str().unwrap_or_default());
         let link = match closed.and_then(|closed| closed.again(route, &info)) {
@@ -174,7 +178,7 @@ impl Link {
         let published = replies.next();
         let may_publish = matches!(published, Some(Ok(_)));
         let cannot_publish =
-            (!may_publish).then(|| settings::cannot_publish(publish, endpoint.common_prefix()));
+            (!may_publish).then(|| settings::cannot_publish(publish, &endpoint.common_prefix));
         let eviction = settings::eviction(info);
         // The restart guard covers the other findings. They are not logged, because a job may run every minute.
         let marks_at_risk = eviction.as_ref().filter(|_| settings::may_evict_marks(info));
@@ -264,7 +268,7 @@ impl Link {
         let Some(witnesses) = &endpoint.witnesses else {
             return Ok(());
         };
-        let master = witnesses.master().await?;
+        let master = endpoint.with_partition_count(witnesses.master()).await?;
         if self.master() == Some(&master) {
             return Ok(());
         }

@@ -1,41 +1,33 @@
 //! Asks the witnesses of a node which server it is now: the sentinels of a group, or the masters of a cluster (G1).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::question::{Answer, Question};
+use super::witness_links::{Ticket, WitnessLinks};
 use crate::node::{Fault, Unfit};
+use crate::protocol::quorum::quorum;
 use crate::protocol::set::poll::{Count, Master, Report};
 use crate::redis::config::node_config::NodeConfig;
-use crate::redis::wire::address::{Addresses, HostAndPort, shown};
+use crate::redis::config::slots::Slot;
+use crate::redis::wire::address::{HostAndPort, shown};
 use crate::redis::wire::fault;
-use crate::redis::wire::socket::Setup;
 use crate::sys::mutex::lock;
 
-/// How long a witness may take, with connecting. Two of them in a row fit into the default connect timeout.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// How long a kept connection may stay silent. A new one has the rest of the time.
-const KEPT_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// How long the first poll waits for listed witnesses once it has a majority. Those of another group then show the mistake.
 const LISTED_WITHIN: Duration = Duration::from_millis(250);
 /// Most witnesses that one poll asks, whatever the answers name. A cluster has no more masters.
 const MOST_ASKED: usize = 1_024;
 
-/// A connection that is kept between polls. It is taken out while in use, so that an unread reply never answers a later poll.
-type Kept = Arc<tokio::sync::Mutex<Option<Setup>>>;
-
 /// The witnesses of one node.
 pub(crate) struct Witnesses {
-    node: Arc<NodeConfig>,
     question: Question,
     listed: BTreeSet<HostAndPort>,
-    client_name: Arc<str>,
-    /// The addresses of the last poll. They are asked, too, so the listed ones may go. The slots of a cluster share them.
-    known: Arc<Mutex<BTreeMap<HostAndPort, Kept>>>,
+    links: Arc<WitnessLinks>,
     /// What the last confirming poll has found.
     last: Mutex<Option<(Count, BTreeSet<Arc<str>>)>>,
 }
@@ -53,23 +45,34 @@ pub(crate) struct Poll {
 }
 
 impl Witnesses {
-    /// Returns `None` if the node is a single server. Uses the connections of a `sibling` slot.
-    pub(crate) fn of(node: &NodeConfig, client_name: &str, sibling: Option<&Witnesses>) -> Option<Witnesses> {
-        let question = match (node.slot(), node.service()) {
-            (Some(slot), _) => Question::Slot(slot.number),
-            (None, service) => Question::Service(service?.into()),
-        };
-        Some(Witnesses {
-            node: Arc::new(node.clone()),
-            known: sibling
-                .filter(|_| node.slot().is_some())
-                .map(|sibling| sibling.known.clone())
-                .unwrap_or_default(),
+    /// Returns `None` if the node is a single server. A slot uses the connections of its `cluster`.
+    pub(crate) fn of(
+        node: &NodeConfig,
+        client_name: &str,
+        cluster: Option<&Arc<WitnessLinks>>,
+    ) -> Option<Witnesses> {
+        if let Some((slot, links)) = node.slot().zip(cluster) {
+            return Some(Witnesses::of_slot(node, slot, links));
+        }
+        let question = Question::Service(node.service()?.into());
+        Some(Witnesses::new(
+            node,
+            question,
+            WitnessLinks::new(node, client_name),
+        ))
+    }
+
+    pub(super) fn of_slot(cluster: &NodeConfig, slot: Slot, links: &Arc<WitnessLinks>) -> Witnesses {
+        Witnesses::new(cluster, Question::Slot(slot.number), links.clone())
+    }
+
+    fn new(node: &NodeConfig, question: Question, links: Arc<WitnessLinks>) -> Witnesses {
+        Witnesses {
             question,
             listed: node.seeds().collect(),
-            client_name: client_name.into(),
+            links,
             last: Mutex::default(),
-        })
+        }
     }
 
     /// Polls the witnesses. Returns the master as soon as a majority names it.
@@ -84,14 +87,18 @@ impl Witnesses {
 
     /// Asks all witnesses, and those that they name. Ends with a majority, unless `waits_for_all` is set.
     pub(crate) async fn poll(&self, waits_for_all: bool) -> Poll {
+        self.poll_since(self.links.ticket(), waits_for_all).await
+    }
+
+    /// As `poll`, for a poll that began with this ticket.
+    pub(super) async fn poll_since(&self, since: Ticket, waits_for_all: bool) -> Poll {
         let last = lock(&self.last).clone();
         let (last_size, mut former) = last.map(|(count, ids)| (count.reported, ids)).unwrap_or_default();
         let mut ours = former.clone();
         // A cluster's seeds may be replicas.
-        let listed = if self.node.slot().is_none() {
-            self.listed.len()
-        } else {
-            0
+        let listed = match self.question {
+            Question::Service(_) => self.listed.len(),
+            Question::Slot(_) => 0,
         };
         let mut poll = Poll {
             question: self.question.clone(),
@@ -102,8 +109,8 @@ impl Witnesses {
         };
         let (mut asking, mut asked) = (FuturesUnordered::new(), BTreeSet::new());
         let (mut named, mut ids) = (self.listed.clone(), BTreeSet::new());
-        let mut next = Vec::from_iter(named.iter().chain(lock(&self.known).keys()).cloned());
-        let mut answers: Vec<(HostAndPort, Answer)> = Vec::new();
+        let mut next = Vec::from_iter(named.iter().cloned().chain(self.links.addresses()));
+        let mut answers: Vec<(HostAndPort, Arc<Answer>)> = Vec::new();
         let (mut unheard, mut grace) = (self.listed.clone(), None);
         loop {
             // An address that was learned may lead into another group by now. So its answer counts only once ours names its id.
@@ -122,16 +129,18 @@ impl Witnesses {
                 named.extend(addresses.clone());
                 next.extend(addresses);
                 named.extend(answer.is_witness().then_some(address));
-                poll.is_uncovered |= answer.master.is_none();
-                poll.reports.extend(answer.report());
+                poll.is_uncovered |= answer.master(&self.question).is_none();
+                poll.reports.extend(answer.report(&self.question));
             }
             for address in next.drain(..) {
                 if asked.len() < MOST_ASKED && asked.insert(address.clone()) {
-                    let kept = lock(&self.known).entry(address.clone()).or_default().clone();
-                    asking.push(self.ask(address, kept));
+                    let answer = self.links.ask(address.clone(), self.question.clone(), since);
+                    asking.push(async { (address, answer.await) });
                 }
             }
-            let heard = match !waits_for_all && poll.confirmed().is_some() {
+            // Counting takes long on a large cluster.
+            let may_end = !waits_for_all && poll.reports.len() >= quorum(ids.len());
+            let heard = match may_end && poll.confirmed().is_some() {
                 true if last_size > 0 || unheard.is_empty() => None,
                 true => timeout_at(
                     *grace.get_or_insert(Instant::now() + LISTED_WITHIN),
@@ -145,50 +154,15 @@ impl Witnesses {
             unheard.remove(&address);
             match outcome {
                 Ok(answer) => answers.push((address, answer)),
-                Err(fault) => poll.failures.push((address, fault)),
+                Err(fault) => poll.failures.push((address, self.question.explain(fault))),
             }
         }
         // Only a majority can tell that a witness has left.
         if let Some(count) = poll.confirmed() {
-            lock(&self.known).retain(|address, _| named.contains(address));
+            self.links.retain(&named);
             *lock(&self.last) = Some((count, ids));
         }
         poll
-    }
-
-    /// Asks one witness, in a task: the slowest one keeps its connection although no poll waits for it.
-    fn ask(
-        &self,
-        address: HostAndPort,
-        kept: Kept,
-    ) -> impl Future<Output = (HostAndPort, Result<Answer, Fault>)> + use<> {
-        let (node, question, client_name) =
-            (self.node.clone(), self.question.clone(), self.client_name.clone());
-        let to = address.clone();
-        let asking = async move {
-            let mut kept = kept.lock().await;
-            if let Some(mut connection) = kept.take()
-                && let Ok(Ok(answer)) = timeout(KEPT_ANSWERS_WITHIN, question.ask(&mut connection, &to)).await
-            {
-                *kept = Some(connection);
-                return Ok(answer);
-            }
-            let config = node.for_witness(&to).await?;
-            let peer = Addresses::new(&config).resolve().await?;
-            let mut connection = Setup::open(&config, peer, &client_name).await?;
-            let answer = question.ask(&mut connection, &to).await?;
-            *kept = Some(connection);
-            Ok(answer)
-        };
-        let (task, question) = (
-            tokio::spawn(timeout(ANSWER_WITHIN, asking)),
-            self.question.clone(),
-        );
-        async move {
-            let answer = task.await.ok().and_then(Result::ok);
-            let answer = answer.unwrap_or_else(|| Err(fault::disconnected("no answer".into())));
-            (address, answer.map_err(|fault| question.explain(fault)))
-        }
     }
 }
 

@@ -1,13 +1,13 @@
 //! What a poll asks a sentinel or a cluster's node, and how its answer is read.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::node::{Fault, Unfit};
 use crate::protocol::set::poll::{Master, Report};
 use crate::redis::wire::address::HostAndPort;
-use crate::redis::wire::resp::{self, Value};
-use crate::redis::wire::socket::Setup;
+use crate::redis::wire::resp::Value;
 
 const SENTINEL_RIGHTS: &str =
     "+sentinel|master +sentinel|myid +sentinel|sentinels +sentinel|get-master-addr-by-name on the sentinels";
@@ -23,8 +23,8 @@ pub(super) enum Question {
 
 pub(super) struct Answer {
     pub(super) id: Arc<str>,
-    /// `None` if no master serves the slot.
-    pub(super) master: Option<Master>,
+    /// The masters, with their slots. A sentinel names one, whose slots mean nothing.
+    masters: Vec<(RangeInclusive<i64>, Master)>,
     /// All witnesses that it knows, by id, with their addresses. A cluster's replica is not among them.
     pub(super) witnesses: BTreeMap<Arc<str>, Option<HostAndPort>>,
     quorum: usize,
@@ -35,11 +35,21 @@ impl Answer {
         self.witnesses.contains_key(&self.id)
     }
 
+    /// Returns `None` if no master serves the slot.
+    pub(super) fn master(&self, question: &Question) -> Option<&Master> {
+        let mut masters = self.masters.iter();
+        let found = masters.find(|(slots, _)| match question {
+            Question::Service(_) => true,
+            Question::Slot(slot) => slots.contains(&i64::from(*slot)),
+        });
+        found.map(|(_, master)| master)
+    }
+
     /// Returns what counts in the poll. `None` if the answer only leads to witnesses, or names no master.
-    pub(super) fn report(&self) -> Option<Report> {
+    pub(super) fn report(&self, question: &Question) -> Option<Report> {
         Some(Report {
             id: self.is_witness().then(|| self.id.clone())?,
-            master: self.master.clone()?,
+            master: self.master(question)?.clone(),
             quorum: self.quorum,
             others: self.witnesses.keys().cloned().collect(),
         })
@@ -47,8 +57,8 @@ impl Answer {
 }
 
 impl Question {
-    /// Asks the server at `address` over this connection.
-    pub(super) async fn ask(&self, connection: &mut Setup, address: &HostAndPort) -> Result<Answer, Fault> {
+    /// Returns the commands that ask it. They are the same for all slots.
+    pub(super) fn commands(&self) -> Vec<Vec<String>> {
         let commands: &[&[&str]] = match self {
             // During its own fail-over, a sentinel has the new master's address only in the last reply.
             Question::Service(name) => &[
@@ -59,15 +69,20 @@ impl Question {
             ],
             Question::Slot(_) => &[&["CLUSTER", "MYID"], &["CLUSTER", "SLOTS"]],
         };
-        let commands = commands.iter().map(|words| resp::command(words)).collect();
-        let replies: Vec<Value> = connection
-            .ask_all(commands)
-            .await?
-            .into_iter()
-            .collect::<Result<_, _>>()?;
+        let owned = |words: &&[&str]| words.iter().map(|&word| word.to_owned()).collect();
+        commands.iter().map(owned).collect()
+    }
+
+    /// Reads the replies of the server at `address`.
+    pub(super) fn read(
+        &self,
+        replies: Vec<Result<Value, Fault>>,
+        address: &HostAndPort,
+    ) -> Result<Answer, Fault> {
+        let replies: Vec<Value> = replies.into_iter().collect::<Result<_, _>>()?;
         let answer = match self {
             Question::Service(_) => of_sentinel(&replies),
-            Question::Slot(slot) => of_cluster(&replies, *slot, &address.0),
+            Question::Slot(_) => of_cluster(&replies, &address.0),
         };
         answer.ok_or_else(|| Fault::Protocol {
             detail: "an answer that names no master".into(),
@@ -121,6 +136,11 @@ fn of_sentinel(replies: &[Value]) -> Option<Answer> {
             other.field("ip").map(Arc::from).zip(port),
         ))
     };
+    let master = Master {
+        host: host.as_str()?.into(),
+        port: port.as_str()?.parse().ok()?,
+        epoch: state.field("config-epoch")?.parse().ok()?,
+    };
     Some(Answer {
         witnesses: others
             .iter()
@@ -128,21 +148,17 @@ fn of_sentinel(replies: &[Value]) -> Option<Answer> {
             .chain([Some((id.clone(), None))])
             .collect::<Option<_>>()?,
         id,
-        master: Some(Master {
-            host: host.as_str()?.into(),
-            port: port.as_str()?.parse().ok()?,
-            epoch: state.field("config-epoch")?.parse().ok()?,
-        }),
+        masters: vec![(0..=0, master)],
         quorum: state.field("quorum")?.parse().ok()?,
     })
 }
 
 /// Reads `CLUSTER MYID` and `CLUSTER SLOTS`, as the server at `asked` gave them.
-fn of_cluster(replies: &[Value], slot: u16, asked: &Arc<str>) -> Option<Answer> {
+fn of_cluster(replies: &[Value], asked: &Arc<str>) -> Option<Answer> {
     let [id, Value::List(ranges)] = replies else {
         return None;
     };
-    let (mut witnesses, mut master) = (BTreeMap::new(), None);
+    let (mut witnesses, mut masters) = (BTreeMap::new(), Vec::new());
     for range in ranges {
         let Value::List(range) = range else { return None };
         let [first, last, Value::List(server), ..] = &range[..] else {
@@ -157,19 +173,18 @@ fn of_cluster(replies: &[Value], slot: u16, asked: &Arc<str>) -> Option<Answer> 
             .filter(|host| !host.is_empty())
             .map_or_else(|| asked.clone(), Arc::from);
         let port = port.as_i64()?.try_into().ok()?;
-        if (first.as_i64()?..=last.as_i64()?).contains(&slot.into()) {
-            // A master's epoch rises with each slot that it imports, so it says nothing of this one.
-            master = Some(Master {
-                host: host.clone(),
-                port,
-                epoch: 0,
-            });
-        }
+        // A master's epoch rises with each slot that it imports, so it says nothing of one slot.
+        let master = Master {
+            host: host.clone(),
+            port,
+            epoch: 0,
+        };
+        masters.push((first.as_i64()?..=last.as_i64()?, master));
         witnesses.insert(id.as_str()?.into(), Some((host, port)));
     }
     Some(Answer {
         id: id.as_str()?.into(),
-        master,
+        masters,
         witnesses,
         quorum: 0,
     })

@@ -10,6 +10,7 @@ use crate::node::Fault;
 use crate::protocol::set::poll::Master;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{Addresses, pinned};
+use crate::redis::wire::pool::Server;
 use crate::redis::wire::socket::Setup;
 
 /// One address of a node, with the credentials and certificates of this moment.
@@ -66,6 +67,12 @@ impl Route {
             master,
             is_slot: node.slot().is_some(),
         })
+    }
+
+    /// Returns the server of a slot, for which connections are shared. `None` for other nodes.
+    pub(crate) fn shared_server(&self) -> Option<Server> {
+        let master = self.master.as_ref().filter(|_| self.is_slot)?;
+        Some(((master.host.clone(), master.port), self.peer))
     }
 
     /// Opens a connection of our own, and logs in.

@@ -5,29 +5,57 @@ use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::RedisNode;
 use crate::node::{Connector, ListConflict, Node, NodeSet};
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::restart_guard::Window;
-use crate::redis::config::node_config::{AddressBook, NodeConfig};
+use crate::redis::config::address_book::AddressBook;
+use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::settings::Settings;
 use crate::redis::heartbeat::{Heartbeat, Roster};
+use crate::redis::link::cluster::Cluster;
 use crate::redis::link::endpoint::Endpoint;
 use crate::redis::link::poll::Witnesses;
 use crate::redis::link::time::ServerTime;
 use crate::redis::probe::RunIds;
+use crate::redis::pubsub::subscriber::Subscribers;
 use crate::redis::scripts::client_info;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::connect_timeout::Patience;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
 
-/// The masters of one client. No server may appear twice among them.
+/// What the connectors of one client's partitions share (G9). Empty unless the nodes are a cluster's slots.
+#[derive(Clone, Default)]
+pub(crate) struct SharedBySlots {
+    cluster: Option<Arc<Cluster>>,
+    subscribers: Subscribers,
+    in_step_from: Option<Instant>,
+}
+
+impl SharedBySlots {
+    pub(crate) fn new(book: &AddressBook, settings: &Settings) -> SharedBySlots {
+        let Some(slot) = book.own.first().filter(|node| node.is_on_cluster()) else {
+            return SharedBySlots::default();
+        };
+        let name = client_info::connection_name(&settings.client);
+        let takes_locks = settings.rules.participation.registers();
+        SharedBySlots {
+            cluster: Some(Arc::new(Cluster::new(slot, &settings.prefix, &name, takes_locks))),
+            subscribers: Subscribers::default(),
+            in_step_from: (slot.partitions() > 1).then(Instant::now),
+        }
+    }
+}
+
+/// The masters of one set of one client. No server may appear twice among them.
 pub(crate) struct RedisConnector {
     book: AddressBook,
     settings: Settings,
+    shared: SharedBySlots,
     runtime: Handle,
     clock: Clock,
     run_ids: Arc<RunIds>,
@@ -43,15 +71,22 @@ impl RedisConnector {
     pub(crate) fn new(
         book: AddressBook,
         settings: Settings,
+        shared: SharedBySlots,
         runtime: &Handle,
         clock: &Clock,
         closed: CancellationToken,
     ) -> RedisConnector {
         let stop = CancellationToken::new();
         RedisConnector {
-            heartbeat: Arc::new(Heartbeat::new(&settings, clock.clone(), closed)),
+            heartbeat: Arc::new(Heartbeat::new(
+                &settings,
+                clock.clone(),
+                closed,
+                shared.in_step_from,
+            )),
             book,
             settings,
+            shared,
             runtime: runtime.clone(),
             clock: clock.clone(),
             run_ids: Arc::default(),
@@ -72,7 +107,8 @@ impl RedisConnector {
         lock(&self.connected).clone()
     }
 
-    fn endpoint(&self, config: NodeConfig, sibling: Option<&Witnesses>) -> Endpoint {
+    fn endpoint(&self, config: NodeConfig) -> Endpoint {
+        let cluster = self.shared.cluster.as_ref();
         let (settings, name) = (&self.settings, config.name().clone());
         let client_name: Arc<str> = client_info::connection_name(&settings.client).into();
         Endpoint {
@@ -80,7 +116,12 @@ impl RedisConnector {
             time: Arc::new(ServerTime::new(name.clone(), self.clock.clone())),
             name,
             addresses: Addresses::new(config.config()),
-            witnesses: Witnesses::of(&config, &client_name, sibling),
+            witnesses: Witnesses::of(
+                &config,
+                &client_name,
+                cluster.map(|cluster| &cluster.witness_links),
+            ),
+            cluster: cluster.cloned(),
             // Two slots on one server are two nodes (G4).
             run_ids: if config.is_on_cluster() {
                 Arc::default()
@@ -88,6 +129,7 @@ impl RedisConnector {
                 self.run_ids.clone()
             },
             prefix: config.key_prefix(&settings.prefix),
+            common_prefix: settings.prefix.clone(),
             node: config,
             timeout: settings.timeout,
             patience: Patience::new(settings.timeout),
@@ -108,15 +150,19 @@ impl Connector for RedisConnector {
         // Retire first: the view may have the same server under another address.
         let leaving = connected.iter().filter(|node| !addresses.contains(node.name()));
         leaving.for_each(|node| node.retire());
-        let mut sibling: Option<Arc<Endpoint>> = None;
         let node_at = |address: &Arc<str>| {
             let known = connected.iter().find(|node| node.name() == address).cloned();
             known.or_else(|| {
-                let witnesses = sibling.as_ref().and_then(|sibling| sibling.witnesses.as_ref());
-                let endpoint = self.endpoint(self.book.find(address)?, witnesses);
-                let node = RedisNode::start(endpoint, &self.heartbeat, &self.runtime);
-                sibling = Some(node.participant.endpoint.clone());
-                Some(Arc::new(node))
+                let (endpoint, subscribers) = (
+                    self.endpoint(self.book.find(address)?),
+                    self.shared.subscribers.clone(),
+                );
+                Some(Arc::new(RedisNode::start(
+                    endpoint,
+                    &self.heartbeat,
+                    subscribers,
+                    &self.runtime,
+                )))
             })
         };
         *connected = addresses.iter().filter_map(node_at).collect();

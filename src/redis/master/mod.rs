@@ -21,6 +21,7 @@ use super::heartbeat::{Heartbeat, Participant, register};
 use super::link::endpoint::Endpoint;
 use super::pipeline::Pipeline;
 use super::pubsub::announcements::Announcements;
+use super::pubsub::subscriber::Subscribers;
 use crate::node::{
     Action, Agreement, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener, Listening, Node,
     NodeState, Reply, Request, StoredMark, Swap,
@@ -42,7 +43,12 @@ pub(crate) struct RedisNode {
 }
 
 impl RedisNode {
-    pub(super) fn start(endpoint: Endpoint, heartbeat: &Arc<Heartbeat>, runtime: &Handle) -> RedisNode {
+    pub(super) fn start(
+        endpoint: Endpoint,
+        heartbeat: &Arc<Heartbeat>,
+        subscribers: Subscribers,
+        runtime: &Handle,
+    ) -> RedisNode {
         let (pipeline, endpoint) = (Arc::new(Pipeline::new(endpoint.time.clone())), Arc::new(endpoint));
         let retired = CancellationToken::new();
         let stop = retired.child_token();
@@ -52,7 +58,7 @@ impl RedisNode {
             runtime.spawn(stop.clone().run_until_cancelled_owned(worker));
             replicas
         });
-        let (announcements, heard) = Announcements::new(endpoint.clone(), pipeline.clone());
+        let (announcements, heard) = Announcements::new(endpoint.clone(), pipeline.clone(), subscribers);
         let participant = Participant { endpoint, pipeline };
         let ended = Ended(participant.clone(), retired.clone());
         runtime.spawn(stop.clone().run_until_cancelled_owned(async move {
@@ -201,9 +207,9 @@ impl Node for RedisNode {
             return async move { inspection::scan(&pipeline, &pattern, from).await }.boxed();
         };
         // A slot has only the keys with its tag. The caller sees them without it.
-        let common = literal(endpoint.common_prefix());
+        let common = literal(&endpoint.common_prefix);
         if pattern.starts_with(&common) {
-            pattern.insert_str(common.len(), slot.tag);
+            pattern.insert_str(common.len(), &slot.tag());
         }
         let untagged = async move {
             let mut page = inspection::scan(&pipeline, &pattern, from).await?;
@@ -211,7 +217,7 @@ impl Node for RedisNode {
                 Some(
                     format!(
                         "{}{}",
-                        endpoint.common_prefix(),
+                        endpoint.common_prefix,
                         key.strip_prefix(&*endpoint.prefix)?
                     )
                     .into(),

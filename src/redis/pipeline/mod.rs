@@ -253,7 +253,7 @@ impl Pipeline {
             return answer_all(call.requests, &Err(fault));
         };
         let digest = link.digest().filter(|_| !by_text);
-        lock::encode(digest, link.target(), call.items(), writer.unsent());
+        lock::encode(digest, link.target(), call.items(), writer.next_command());
         state.watch(InFlight::call(call, now));
     }
 
@@ -412,7 +412,9 @@ impl Pipeline {
             let lost = std::mem::take(&mut state.in_flight);
             (lost, std::mem::take(&mut state.queue), state.up.take())
         };
-        drop(closed);
+        if let (Some((_, writer)), Fault::Protocol { .. }) = (closed, fault) {
+            writer.close_for_all(fault);
+        }
         self.set_suspect(false);
         self.set_status(NodeState::Down(fault.clone()));
         let closed = match fault {

@@ -109,7 +109,7 @@ impl State {
             return;
         }
         if let Some((_, writer)) = &mut self.up {
-            encode(writer.unsent());
+            encode(writer.next_command());
             self.watch(pending);
         }
     }

@@ -48,6 +48,7 @@ async fn an_acquire_that_is_sent_again_changes_the_number_of_the_connection() {
     let connector = RedisConnector::new(
         book,
         settings,
+        Default::default(),
         &Handle::current(),
         &clock,
         CancellationToken::new(),

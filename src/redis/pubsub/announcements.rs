@@ -2,7 +2,6 @@
 //! after the last has left. On the lock connection, any publisher could delay replies.
 
 use std::collections::HashMap;
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,18 +10,17 @@ use std::time::Duration;
 
 use fred::clients::Client;
 use fred::interfaces::{ClientLike, EventInterface, PubsubInterface};
-use fred::types::config::{Config, PerformanceConfig};
-use fred::types::{Message, RespVersion, Value};
+use fred::types::{Message, Value};
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::fred_client::{self, Task, command};
+use super::fred_client;
+use super::subscriber::{Subscriber, Subscribers};
 use crate::node::{Fault, Listener, Listening};
 use crate::protocol::backoff::Backoff;
-use crate::redis::config::credentials::renewed_after;
 use crate::redis::link::endpoint::Endpoint;
 use crate::redis::link::poll::Witnesses;
 use crate::redis::link::route::Route;
@@ -40,9 +38,6 @@ const SLOWEST: Duration = Duration::from_secs(10);
 const LASTING: u32 = 6;
 /// Interval of pings while there are listeners, and how long an answer may take. The connection may have died silently.
 const PING: Duration = Duration::from_secs(1);
-/// Most unread announcements: as many as one script call makes. Beyond that, all listeners are told that some are missing. The client
-/// library reserves this many slots in each of its nine channels.
-const MOST_WAITING: usize = 128;
 
 /// A handle that adds listeners to one node's announcements.
 #[derive(Clone, Debug)]
@@ -70,6 +65,7 @@ impl Announcements {
     pub(crate) fn new(
         endpoint: Arc<Endpoint>,
         pipeline: Arc<Pipeline>,
+        shared: Subscribers,
     ) -> (Announcements, impl Future<Output = ()>) {
         let (orders, inbox) = mpsc::unbounded_channel();
         let announcements = Announcements {
@@ -77,7 +73,10 @@ impl Announcements {
             database: endpoint.database(),
             next: Arc::default(),
         };
-        (announcements, run_subscriptions(endpoint, pipeline, inbox))
+        (
+            announcements,
+            run_subscriptions(endpoint, pipeline, shared, inbox),
+        )
     }
 
     pub(crate) fn listen(&self, key: &str, listener: Listener) -> Listening {
@@ -116,6 +115,7 @@ impl Drop for Leave {
 async fn run_subscriptions(
     endpoint: Arc<Endpoint>,
     pipeline: Arc<Pipeline>,
+    shared: Subscribers,
     mut inbox: mpsc::UnboundedReceiver<Order>,
 ) {
     let backoff = Backoff::new(FASTEST, SLOWEST);
@@ -129,11 +129,13 @@ async fn run_subscriptions(
             }
         }
         let since = Instant::now();
-        let fault = match Connection::open(&endpoint, &pipeline).await {
-            Ok(connection) => {
-                connection
+        let fault = match Connection::open(&endpoint, &pipeline, &shared).await {
+            Ok(mut connection) => {
+                let fault = connection
                     .serve(&endpoint.addresses, &mut listeners, &mut inbox)
-                    .await
+                    .await;
+                // After a fault, other slots could get this one's answers.
+                fault.inspect(|fault| connection.subscriber.close(fault.clone()))
             }
             Err(fault) => Some(fault),
         };
@@ -293,16 +295,14 @@ impl Drop for Listeners {
     }
 }
 
+/// One node's use of a connection.
 struct Connection {
-    client: Client,
+    subscriber: Arc<Subscriber>,
     is_sharded: bool,
     /// The address that the node's name was resolved to. `None` if it has no name.
     peer: Option<SocketAddr>,
-    task: Task,
     messages: Receiver<Message>,
     answer_timeout: Duration,
-    /// When the connection is replaced because its credentials expire. `None` if they do not.
-    expires: Option<Instant>,
 }
 
 /// The channels of one subscription, and whether the server has confirmed it.
@@ -310,19 +310,27 @@ type Confirmation = BoxFuture<'static, (Vec<Name>, Result<(), Fault>)>;
 
 impl Connection {
     /// Connects to the address that locks are taken at. Chooses one if there is none.
-    async fn open(endpoint: &Endpoint, pipeline: &Pipeline) -> Result<Connection, Fault> {
+    async fn open(
+        endpoint: &Endpoint,
+        pipeline: &Pipeline,
+        shared: &Subscribers,
+    ) -> Result<Connection, Fault> {
         // On a cluster, the connection for locks knows which kind of channels its server has.
         let is_sharded =
             endpoint.node.is_on_cluster() && pipeline.connected()?.target().dialect.has_sharded_channels();
         timeout(
             endpoint.timeout,
-            Connection::open_without_limit(endpoint, is_sharded),
+            Connection::open_without_limit(endpoint, is_sharded, shared),
         )
         .await
         .unwrap_or_else(|_| Err(fault::disconnected("no answer".into())))
     }
 
-    async fn open_without_limit(endpoint: &Endpoint, is_sharded: bool) -> Result<Connection, Fault> {
+    async fn open_without_limit(
+        endpoint: &Endpoint,
+        is_sharded: bool,
+        shared: &Subscribers,
+    ) -> Result<Connection, Fault> {
         let route = match endpoint.addresses.current() {
             None => endpoint.route().await?,
             current => {
@@ -330,45 +338,19 @@ impl Connection {
                 Route::to(&endpoint.node, current, master).await?
             }
         };
-        let (config, peer, valid_for) = (route.for_fred(), route.peer, route.valid_for);
-        let config = Config {
-            // Lets announcements come between answers.
-            version: RespVersion::RESP3,
-            username: config.username.as_deref().map(inline),
-            password: config.password.as_deref().map(inline),
-            ..config
-        };
-        let performance = PerformanceConfig {
-            default_command_timeout: endpoint.timeout,
-            broadcast_channel_capacity: MOST_WAITING,
-            ..Default::default()
-        };
-        let connection = fred_client::settings(endpoint.timeout);
-        let client = Client::new(config, Some(performance), Some(connection), None);
-        let messages = client.message_rx();
-        let started = async {
-            let task = fred_client::start(&client).await?;
-            // A user may lack the right to give the connection a name.
-            let name = format!("{}/announcements", endpoint.client_name);
-            let name = vec![Value::from_static_str("SETNAME"), Value::from(name)];
-            let _ = client.custom::<Value, Value>(command("CLIENT"), name).await;
-            Ok(task)
-        };
-        let task = endpoint.announcement_patience.wait_for(started).await?;
+        let subscriber = Subscriber::find(endpoint, &route, shared).await?;
         Ok(Connection {
-            client,
+            messages: subscriber.client.message_rx(),
+            subscriber,
             is_sharded,
-            peer,
-            task,
-            messages,
+            peer: route.peer,
             answer_timeout: endpoint.timeout,
-            expires: valid_for.and_then(|valid_for| Instant::now().checked_add(renewed_after(valid_for))),
         })
     }
 
     /// Receives announcements until the connection ends. Returns why; `None` if it was closed for lack of listeners.
     async fn serve(
-        mut self,
+        &mut self,
         addresses: &Addresses,
         listeners: &mut Listeners,
         inbox: &mut mpsc::UnboundedReceiver<Order>,
@@ -378,7 +360,7 @@ impl Connection {
         confirmations.push(confirmation);
         let mut idle_since = Instant::now();
         let mut elsewhere = pin!(addresses.wait_until_elsewhere(self.peer));
-        let expires = self.expires.unwrap_or(idle_since);
+        let expires = self.subscriber.expires.unwrap_or(idle_since);
         let mut next_ping = Instant::now() + PING;
         loop {
             let is_idle = listeners.channels.is_empty();
@@ -418,11 +400,11 @@ impl Connection {
                 }
                 () = sleep_until(next_ping), if !is_idle => {
                     next_ping = Instant::now() + PING;
-                    let alive = confirm(self.client.clone(), PING);
+                    let alive = confirm(self.subscriber.client.clone(), PING);
                     confirmations.push(alive.map(|outcome| (Vec::new(), outcome)).boxed());
                 }
-                fault = self.task.ended() => return Some(fault),
-                () = sleep_until(expires), if self.expires.is_some() => {
+                fault = self.subscriber.ended() => return Some(fault),
+                () = sleep_until(expires), if self.subscriber.expires.is_some() => {
                     return Some(fault::disconnected("its credentials expire".into()));
                 }
                 () = &mut elsewhere => return Some(fault::disconnected("the node has moved".into())),
@@ -434,8 +416,8 @@ impl Connection {
     /// An error needs no handling: the connection's end shows in its task.
     async fn unsubscribe(&self, channel: &str) {
         let _ = match self.is_sharded {
-            true => self.client.sunsubscribe(channel).await,
-            false => self.client.unsubscribe(channel).await,
+            true => self.subscriber.client.sunsubscribe(channel).await,
+            false => self.subscriber.client.unsubscribe(channel).await,
         };
     }
 
@@ -444,10 +426,10 @@ impl Connection {
     async fn subscribe(&self, channels: Vec<Name>) -> Confirmation {
         let names: Vec<String> = channels.iter().map(|(name, _)| (**name).to_owned()).collect();
         let subscribed = match self.is_sharded {
-            true => self.client.ssubscribe(names).await,
-            false => self.client.subscribe(names).await,
+            true => self.subscriber.client.ssubscribe(names).await,
+            false => self.subscriber.client.subscribe(names).await,
         };
-        let (client, answer_timeout) = (self.client.clone(), self.answer_timeout);
+        let (client, answer_timeout) = (self.subscriber.client.clone(), self.answer_timeout);
         Box::pin(async move {
             let outcome = match subscribed {
                 Ok(()) => confirm(client, answer_timeout).await,
@@ -456,19 +438,6 @@ impl Connection {
             (channels, outcome)
         })
     }
-}
-
-/// Quotes a word for an inline command, where needed. The client library sends `HELLO` as one, and quotes nothing.
-fn inline(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        return word.to_owned();
-    }
-    let mut quoted = String::from('"');
-    for byte in word.bytes() {
-        let _ = write!(quoted, "\\x{byte:02x}");
-    }
-    quoted + "\""
 }
 
 /// Pings the server. The answer shows that all earlier commands were executed.

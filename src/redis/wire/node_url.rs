@@ -14,6 +14,8 @@ const DEFAULT_PORT: u16 = 6379;
 #[cfg(not(feature = "tls"))]
 pub(crate) const NEEDS_TLS: &str = "TLS needs quorlock's feature \"tls\", which this build does not have";
 const CLUSTER_URL: &str = "redis-cluster://HOST:PORT?node=HOST:PORT";
+/// With more, the heartbeats of a client would be a load of their own.
+pub(crate) const MAX_PARTITIONS: usize = 64;
 const SENTINEL_PORT: u16 = 26379;
 const GROUP_URL: &str = "redis-sentinel://HOST:PORT?sentinelServiceName=NAME";
 const GROUP_PARAMETERS: &str = "sentinelServiceName, node, sentinelUsername, sentinelPassword and db";
@@ -22,6 +24,7 @@ const GROUP_PARAMETERS: &str = "sentinelServiceName, node, sentinelUsername, sen
 pub(crate) struct NodeUrl {
     pub(crate) config: Config,
     pub(crate) sentinel_login: Login,
+    pub(crate) partitions: usize,
 }
 
 /// The user and the password for a group's sentinels.
@@ -64,10 +67,12 @@ pub(crate) fn read(text: &str) -> Result<NodeUrl, ConfigError> {
     if has_bare_ipv6(text) {
         return Err(wrong("an IPv6 address needs brackets: redis://[::1]:6379".into()));
     }
-    if text.contains("&node=") && !text.contains('?') {
-        return Err(wrong(
-            "the first parameter follows a '?': write ?node=HOST:PORT".into(),
-        ));
+    for (name, value) in [("node", "HOST:PORT"), ("partitions", "NUMBER")] {
+        if text.contains(&format!("&{name}=")) && !text.contains('?') {
+            return Err(wrong(format!(
+                "the first parameter follows a '?': write ?{name}={value}"
+            )));
+        }
     }
     let url = Url::parse(text).map_err(|error| match text.contains('@') {
         true => wrong(format!("{error}; {ENCODED}, %40 for a '@', %3A for a ':'")),
@@ -84,8 +89,8 @@ fn parse(text: &str, url: &Url) -> Result<NodeUrl, String> {
         "redis-sentinel" | "valkey-sentinel" => return of_group(text, url, false),
         "rediss-sentinel" | "valkeys-sentinel" => return of_group(text, url, true),
         scheme if scheme.contains("sentinel") => Err(format!("unknown scheme {scheme:?}; write {GROUP_URL}")),
-        "redis-cluster" | "valkey-cluster" => of_cluster(text, url, false),
-        "rediss-cluster" | "valkeys-cluster" => of_cluster(text, url, true),
+        "redis-cluster" | "valkey-cluster" => return of_cluster(text, url, false),
+        "rediss-cluster" | "valkeys-cluster" => return of_cluster(text, url, true),
         scheme if scheme.contains("cluster") => {
             Err(format!("unknown scheme {scheme:?}; write {CLUSTER_URL}"))
         }
@@ -96,15 +101,30 @@ fn parse(text: &str, url: &Url) -> Result<NodeUrl, String> {
     Ok(NodeUrl {
         config: config?,
         sentinel_login: Login::default(),
+        partitions: 1,
     })
 }
 
 /// Reads a cluster's URL. Without its further seeds, it is a master's URL.
-fn of_cluster(text: &str, url: &Url, tls: bool) -> Result<Config, String> {
+fn of_cluster(text: &str, url: &Url, tls: bool) -> Result<NodeUrl, String> {
+    let mut partitions = None;
     let mut hosts = vec![(host(url)?, url.port().unwrap_or(DEFAULT_PORT))];
     for (name, value) in url.query_pairs() {
         match &*name {
             "node" => hosts.push(further_seed(&value, DEFAULT_PORT)?),
+            "partitions" if partitions.is_some() => {
+                return Err("the parameter \"partitions\" is given twice".into());
+            }
+            "partitions" => {
+                let number = value
+                    .parse()
+                    .ok()
+                    .filter(|number| (1..=MAX_PARTITIONS).contains(number));
+                let wrong = format!(
+                    "partitions is a number from 1 to {MAX_PARTITIONS}; write '&' in front of each further parameter"
+                );
+                partitions = Some(number.ok_or(wrong)?);
+            }
             "db" if value == "0" => {}
             "db" => return Err("a cluster has only the database 0".into()),
             "user" | "username" | "pass" | "password" => {
@@ -115,7 +135,7 @@ fn of_cluster(text: &str, url: &Url, tls: bool) -> Result<Config, String> {
             }
             _ => {
                 return Err(format!(
-                    "{}; a cluster has only the parameter node",
+                    "{}; a cluster has only the parameters node and partitions",
                     unknown_parameter(&name)
                 ));
             }
@@ -125,9 +145,13 @@ fn of_cluster(text: &str, url: &Url, tls: bool) -> Result<Config, String> {
     rest.set_query(None);
     let config = over_tcp(text, &rest, tls)?;
     match config.database {
-        None | Some(0) => Ok(Config {
-            server: ServerConfig::new_clustered(hosts),
-            ..config
+        None | Some(0) => Ok(NodeUrl {
+            config: Config {
+                server: ServerConfig::new_clustered(hosts),
+                ..config
+            },
+            sentinel_login: Login::default(),
+            partitions: partitions.unwrap_or(1),
         }),
         Some(_) => Err("a cluster has only the database 0".into()),
     }
@@ -184,6 +208,7 @@ fn of_group(text: &str, url: &Url, tls: bool) -> Result<NodeUrl, String> {
     Ok(NodeUrl {
         config,
         sentinel_login: login,
+        partitions: 1,
     })
 }
 
@@ -339,6 +364,9 @@ fn unknown_parameter(name: &str) -> String {
         }
         "node" => format!(
             "the parameter {name:?} is for sentinels and clusters; write {CLUSTER_URL}, or {GROUP_URL}"
+        ),
+        "partitions" => format!(
+            "the parameter {name:?} is for clusters; write redis-cluster://HOST:PORT?partitions=NUMBER"
         ),
         "sentinelServiceName" => format!("the parameter {name:?} is for sentinels; write {GROUP_URL}"),
         "master_name" | "sentinelMasterId" | "serviceName" => {

@@ -12,6 +12,7 @@ use futures_util::stream::Stream;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::mpsc::UnboundedReceiver;
 use tokio_util::bytes::{Buf, BytesMut};
 use tokio_util::codec::{Decoder, FramedRead};
 
@@ -39,12 +40,32 @@ thread_local! {
     pub(crate) static DIAL: std::cell::RefCell<Option<Dial>> = const { std::cell::RefCell::new(None) };
 }
 
-pub(crate) struct Reader(FramedRead<ReadHalf<BoxSocket>, Replies>);
+/// A share of a connection that others use, too (`trunk.rs`).
+pub(crate) trait Lane: Send {
+    /// Takes so many whole commands.
+    fn send(&self, bytes: &[u8], commands: usize) -> Result<(), Fault>;
+
+    /// Closes the whole connection.
+    fn close_for_all(&self, fault: &Fault);
+}
+
+pub(crate) struct Reader(Source);
+
+enum Source {
+    Socket(FramedRead<ReadHalf<BoxSocket>, Replies>),
+    Lane(UnboundedReceiver<Result<Value, Fault>>),
+}
 
 pub(crate) struct Writer {
-    half: WriteHalf<BoxSocket>,
+    sink: Sink,
     unsent: BytesMut,
-    is_flushed: bool,
+    /// How many commands were appended since the last flush that ended.
+    commands: usize,
+}
+
+enum Sink {
+    Socket(WriteHalf<BoxSocket>),
+    Lane(Box<dyn Lane>),
 }
 
 struct Replies;
@@ -73,38 +94,56 @@ impl From<io::Error> for Broken {
 impl Reader {
     /// Takes the next reply. An error ends the connection.
     pub(crate) fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<Value, Fault>> {
-        Poll::Ready(match ready!(Pin::new(&mut self.0).poll_next(cx)) {
-            Some(Ok(reply)) => Ok(reply),
-            Some(Err(Broken(fault))) => Err(fault),
-            None => Err(closed()),
-        })
+        let reply = match &mut self.0 {
+            Source::Socket(frames) => {
+                ready!(Pin::new(frames).poll_next(cx)).map(|reply| reply.map_err(|Broken(fault)| fault))
+            }
+            Source::Lane(replies) => ready!(replies.poll_recv(cx)),
+        };
+        Poll::Ready(reply.unwrap_or_else(|| Err(closed())))
     }
 }
 
 impl Writer {
-    /// Returns the buffer of commands: what is appended goes out with the next flush.
-    pub(crate) fn unsent(&mut self) -> &mut BytesMut {
-        self.is_flushed = false;
+    /// Returns the buffer to append one command to. It goes out with the next flush.
+    pub(crate) fn next_command(&mut self) -> &mut BytesMut {
+        self.commands += 1;
         &mut self.unsent
     }
 
     /// Returns whether there is nothing to flush.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.is_flushed
+        self.commands == 0
+    }
+
+    /// Ends the connection for all who share it, because their replies may be mismatched, too.
+    pub(crate) fn close_for_all(&self, fault: &Fault) {
+        if let Sink::Lane(lane) = &self.sink {
+            lane.close_for_all(fault);
+        }
     }
 
     /// Sends as much as the socket takes. If that is not all, wakes `cx` when the socket takes more.
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Fault>> {
         let broken = |error: io::Error| fault::from_io(&error);
-        while self.unsent.has_remaining() {
-            match ready!(Pin::new(&mut self.half).poll_write(cx, &self.unsent)).map_err(broken)? {
-                0 => return Poll::Ready(Err(closed())),
-                written => self.unsent.advance(written),
+        match &mut self.sink {
+            Sink::Socket(half) => {
+                while self.unsent.has_remaining() {
+                    match ready!(Pin::new(&mut *half).poll_write(cx, &self.unsent)).map_err(broken)? {
+                        0 => return Poll::Ready(Err(closed())),
+                        written => self.unsent.advance(written),
+                    }
+                }
+                // TLS may hold data that the socket below it has not taken.
+                ready!(Pin::new(half).poll_flush(cx)).map_err(broken)?;
             }
+            Sink::Lane(lane) if self.commands > 0 => {
+                lane.send(&self.unsent, self.commands)?;
+                self.unsent.clear();
+            }
+            Sink::Lane(_) => {}
         }
-        // TLS may hold data that the socket below it has not taken.
-        ready!(Pin::new(&mut self.half).poll_flush(cx)).map_err(broken)?;
-        self.is_flushed = true;
+        self.commands = 0;
         Poll::Ready(Ok(()))
     }
 }
@@ -143,17 +182,30 @@ impl Setup {
     pub(crate) async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<Setup, Fault> {
         let socket = connect(config, peer).await.map_err(fault::as_disconnected)?;
         let (read, write) = tokio::io::split(socket);
-        Ok(Setup {
-            reader: Reader(FramedRead::new(read, Replies)),
-            writer: Writer {
-                half: write,
-                unsent: BytesMut::new(),
-                is_flushed: true,
-            },
-        })
+        Ok(Setup::new(
+            Source::Socket(FramedRead::new(read, Replies)),
+            Sink::Socket(write),
+        ))
     }
 
-    async fn introduce(&mut self, config: &Config, client_name: &str) -> Result<(), Fault> {
+    /// Uses a lane as a connection.
+    pub(crate) fn over(lane: Box<dyn Lane>, replies: UnboundedReceiver<Result<Value, Fault>>) -> Setup {
+        Setup::new(Source::Lane(replies), Sink::Lane(lane))
+    }
+
+    fn new(source: Source, sink: Sink) -> Setup {
+        Setup {
+            reader: Reader(source),
+            writer: Writer {
+                sink,
+                unsent: BytesMut::new(),
+                commands: 0,
+            },
+        }
+    }
+
+    /// Logs in, selects the database, and names the connection.
+    pub(crate) async fn introduce(&mut self, config: &Config, client_name: &str) -> Result<(), Fault> {
         let mut commands = Vec::from_iter(authentication(config));
         if let Some(number) = config.database.filter(|number| *number > 0) {
             commands.push(resp::command(&["SELECT", &number.to_string()]));
@@ -191,7 +243,7 @@ impl Setup {
     pub(crate) async fn exchange(&mut self, commands: Vec<BytesMut>) -> Result<Vec<Value>, Fault> {
         let mut replies = Vec::with_capacity(commands.len());
         for command in &commands {
-            self.writer.unsent().extend_from_slice(command);
+            self.writer.next_command().extend_from_slice(command);
         }
         poll_fn(|cx| {
             while replies.len() < commands.len() {

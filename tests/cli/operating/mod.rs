@@ -2,6 +2,7 @@
 
 pub(crate) mod exporter;
 pub(crate) mod holders;
+mod partitions;
 pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod window;

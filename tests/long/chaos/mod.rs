@@ -133,7 +133,12 @@ pub(crate) fn trials() -> Vec<Trial> {
         .with_ignored_flag(true),
         test(
             "chaos::fail_overs::of_a_cluster",
-            fail_overs::trial::<common::cluster::Cluster>,
+            fail_overs::trial::<fail_overs::cluster::Sharded<1>>,
+        )
+        .with_ignored_flag(true),
+        test(
+            "chaos::fail_overs::of_partitions",
+            fail_overs::trial::<fail_overs::cluster::Sharded<4>>,
         )
         .with_ignored_flag(true),
         test(

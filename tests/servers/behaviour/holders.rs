@@ -283,16 +283,20 @@ async fn on_all_nodes(
         leases.extend(acquired.into_iter().map(Result::unwrap));
     }
     for url in world.live() {
-        let tag = world.tag(url);
-        let keys = Vec::from_iter(names.iter().map(|name| format!("{prefix}{tag}{name}")));
-        let count: Vec<&[u8]> = [&b"EXISTS"[..]]
-            .into_iter()
-            .chain(keys.iter().map(String::as_bytes))
-            .collect();
-        eventually("the keys are on each node", async || {
-            ask::<usize>(url, &count).await.unwrap() == keys.len()
-        })
-        .await;
+        let key = |name: &String| format!("{prefix}{}{name}", world.tag(url, name));
+        // One command takes the keys of one slot.
+        let mut keys = Vec::from_iter(names.iter().map(|name| (world.tag(url, name), key(name))));
+        keys.sort();
+        for keys in keys.chunk_by(|one, other| one.0 == other.0) {
+            let count = [&b"EXISTS"[..]]
+                .into_iter()
+                .chain(keys.iter().map(|(_, key)| key.as_bytes()));
+            let count = Vec::from_iter(count);
+            eventually("the keys are on each node", async || {
+                ask::<usize>(url, &count).await.unwrap() == keys.len()
+            })
+            .await;
+        }
     }
     leases
 }
@@ -349,7 +353,7 @@ async fn a_list_goes_on_after_a_dropped_call(world: &World) {
 
 /// A key without an expiry, one on too few nodes, one of another type, and a counter without an expiry.
 async fn leftovers_are_told_apart(world: &World, looks: &Redlock) {
-    let key = |url: &str, name: &str| format!("list[1]*:{}{name}", world.tag(url));
+    let key = |url: &str, name: &str| format!("list[1]*:{}{name}", world.tag(url, name));
     let tell = async |url: &String, words: &[&str]| {
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         let _: redis::Value = ask(url, &words).await.unwrap();

@@ -20,13 +20,16 @@ on_own_nodes![
     without_a_quorum_connecting_fails_in_time_and_names_each_node,
 ];
 
-/// Kills as many nodes as it takes to leave no quorum. Returns their names.
-async fn kill_the_quorum(world: &World) -> Vec<String> {
+/// Kills as many nodes as it takes to leave no quorum. Returns their names, as nodes of `resource`.
+async fn kill_the_quorum(world: &World, resource: &str) -> Vec<String> {
     let killed = world.quorum() - 1..world.live().len();
-    for node in &world.servers()[killed.clone()] {
+    for node in world.servers()[killed.clone()]
+        .iter()
+        .filter(|node| node.pid().is_some())
+    {
         node.kill().await.unwrap();
     }
-    world.names()[killed].to_vec()
+    world.names(resource)[killed].to_vec()
 }
 
 fn assert_named(votes: &Votes, killed: &[String], text: &str) {
@@ -46,11 +49,12 @@ fn assert_named(votes: &Votes, killed: &[String], text: &str) {
 
 async fn without_a_quorum_it_says_so_at_once_and_names_each_node(world: &World) {
     let redlock = world.redlock().await;
-    let killed = kill_the_quorum(world).await;
     for _ in 0..2 {
+        let resource = world.resource("job");
+        let killed = kill_the_quorum(world, &resource).await;
         // An attempt that waited for a dead node would outlast the test.
         let request = redlock
-            .lock(world.resource("job"))
+            .lock(&resource)
             .ttl(Duration::from_secs(3_600))
             .node_budget(Duration::from_secs(600));
         let error = request.try_acquire().await.unwrap_err();
@@ -77,7 +81,7 @@ async fn without_a_quorum_waiting_ends_and_names_each_node(world: &World) {
         .unwrap();
     let limit = Duration::from_secs(2);
     let waiting = redlock.lock(resource.as_str()).within(limit).acquire();
-    let (outcome, killed) = tokio::join!(waiting, kill_the_quorum(world));
+    let (outcome, killed) = tokio::join!(waiting, kill_the_quorum(world, &resource));
     let error = outcome.unwrap_err();
     match &error {
         AcquireError::NoQuorum { votes, waited, .. } => {
@@ -91,8 +95,9 @@ async fn without_a_quorum_waiting_ends_and_names_each_node(world: &World) {
 
 async fn a_quorum_that_returns_is_used_again(world: &World) {
     let redlock = world.redlock().await;
-    kill_the_quorum(world).await;
-    let request = redlock.lock(world.resource("job"));
+    let resource = world.resource("job");
+    kill_the_quorum(world, &resource).await;
+    let request = redlock.lock(resource);
     let error = request.clone().try_acquire().await.unwrap_err();
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
     let waiting = request.within(Duration::from_secs(60)).acquire();
@@ -112,7 +117,7 @@ async fn a_lease_whose_nodes_die_is_lost_at_its_deadline_with_the_reason(world: 
     let ttl = Duration::from_secs(8);
     let request = redlock.lock(world.resource("job")).ttl(ttl).node_budget(ttl / 2);
     let lease = request.acquire().await.unwrap();
-    let killed = kill_the_quorum(world).await;
+    let killed = kill_the_quorum(world, lease.resource()).await;
     match lease.extend().await {
         Err(ExtendError::NoQuorum { votes }) => {
             assert!(votes.faults() >= killed.len());
@@ -192,7 +197,7 @@ async fn without_a_quorum_a_release_is_uncertain(world: &World) {
         .acquire()
         .await
         .unwrap();
-    let killed = kill_the_quorum(world).await;
+    let killed = kill_the_quorum(world, lease.resource()).await;
     match lease.release().await {
         ReleaseOutcome::Uncertain(votes) => assert_named(&votes, &killed, &votes.to_string()),
         other => panic!("{other:?}"),
@@ -210,7 +215,8 @@ async fn without_a_quorum_a_release_is_uncertain(world: &World) {
 }
 
 async fn without_a_quorum_connecting_fails_in_time_and_names_each_node(world: &World) {
-    let killed = kill_the_quorum(world).await;
+    // The error is that of the first partition.
+    let killed = kill_the_quorum(world, &common::cluster::name_in(0, world.partitions())).await;
     let timeout = Duration::from_millis(300);
     let error = world
         .builder()

@@ -12,6 +12,7 @@ use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{Lease, LockRequest, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
 use redis::FromRedisValue;
 
+use common::cluster::{partition_of, slots_of};
 use common::{PATIENCE, ask, eventually, unique};
 
 /// How to start a world.
@@ -22,6 +23,7 @@ struct Spec {
     sentinels: usize,
     /// If there are any, the nodes are the masters of a cluster.
     shards: usize,
+    partitions: usize,
     missing: usize,
     /// Missing nodes accept connections and stay silent.
     silent: bool,
@@ -35,6 +37,7 @@ const ALL_UP: Spec = Spec {
     nodes: 3,
     sentinels: 0,
     shards: 0,
+    partitions: 1,
     missing: 0,
     silent: false,
     plain: false,
@@ -49,6 +52,7 @@ fn spec(name: &str) -> Spec {
         "n1_sentinel" => Spec { nodes: 1, sentinels: 3, ..ALL_UP },
         "n3" => ALL_UP,
         "n3_cluster" => Spec { shards: 3, ..ALL_UP },
+        "n3_partitions" => Spec { shards: 3, partitions: 2, ..ALL_UP },
         "n4" => Spec { nodes: 4, ..ALL_UP },
         "n5" => Spec { nodes: 5, ..ALL_UP },
         "n5_two_dead" => Spec { nodes: 5, missing: 2, ..ALL_UP },
@@ -66,6 +70,7 @@ pub(crate) struct World {
     missing: usize,
     plain: bool,
     is_cluster: bool,
+    partitions: usize,
     bed: Option<Testbed>,
     resources: Mutex<Vec<String>>,
 }
@@ -98,6 +103,7 @@ impl World {
             missing: spec.missing,
             plain: spec.plain,
             is_cluster: spec.shards > 0,
+            partitions: spec.partitions,
             bed: Some(bed),
             resources: Mutex::default(),
         }
@@ -117,6 +123,7 @@ impl World {
             missing,
             plain: false,
             is_cluster: false,
+            partitions: 1,
             bed: None,
             resources: Mutex::default(),
         }
@@ -165,32 +172,41 @@ impl World {
         self.bed.as_ref().unwrap().nodes()
     }
 
-    /// Returns the names by which clients know the nodes.
-    pub(crate) fn names(&self) -> Vec<String> {
-        let nodes = self
-            .client_urls()
-            .into_iter()
-            .flat_map(|url| NodeConfig::from_url(&url).unwrap().nodes());
-        nodes.map(|node| node.name().to_string()).collect()
+    pub(crate) fn partitions(&self) -> usize {
+        self.partitions
+    }
+
+    /// Returns the names by which clients know the nodes of a resource.
+    pub(crate) fn names(&self, resource: &str) -> Vec<String> {
+        let urls = self.client_urls().into_iter();
+        let nodes = urls.flat_map(|url| NodeConfig::from_url(&url).unwrap().nodes());
+        let own = nodes
+            .skip(partition_of(resource, self.partitions) * self.nodes())
+            .take(self.nodes());
+        own.map(|node| node.name().to_string()).collect()
     }
 
     /// Returns the key that a name has on the server at this URL.
     pub(crate) fn key(&self, url: &str, name: &str) -> String {
-        format!("quorlock:{}{name}", self.tag(url))
+        format!("quorlock:{}{name}", self.tag(url, name))
     }
 
-    /// Returns what stands behind the prefix in the keys of the server at this URL.
-    pub(crate) fn tag(&self, url: &str) -> &str {
+    /// Returns what stands behind the prefix in the keys of a name on the server at this URL. The name may have a suffix.
+    pub(crate) fn tag(&self, url: &str, name: &str) -> String {
         let number = self.urls.iter().position(|known| known == url).unwrap();
-        if self.is_cluster {
-            common::cluster::SLOTS[number].1
-        } else {
-            ""
+        let partition = partition_of(name.split('#').next().unwrap(), self.partitions);
+        match self.is_cluster {
+            true => slots_of(partition, self.partitions)[number].1.clone(),
+            false => String::new(),
         }
     }
 
     fn client_urls(&self) -> Vec<String> {
-        self.bed.as_ref().map_or_else(|| self.urls.clone(), Testbed::urls)
+        let urls = self.bed.as_ref().map_or_else(|| self.urls.clone(), Testbed::urls);
+        match self.partitions {
+            1 => urls,
+            partitions => vec![format!("{}&partitions={partitions}", urls[0])],
+        }
     }
 
     pub(crate) fn builder(&self) -> RedlockBuilder {
@@ -217,9 +233,11 @@ impl World {
     /// Waits until the client is connected to all live nodes. Connecting returns once a quorum is up.
     pub(crate) async fn all_up(&self, redlock: &Redlock) {
         eventually("the nodes are up", || async {
-            let nodes = redlock.nodes();
             let up = |node: &NodeStatus| matches!(node.state, NodeState::Up { .. });
-            nodes[..self.live().len()].iter().all(up)
+            redlock
+                .partitions()
+                .iter()
+                .all(|nodes| nodes[..self.live().len()].iter().all(up))
         })
         .await;
     }
@@ -373,7 +391,7 @@ fn on_a_runtime<T>(threads: bool, work: impl Future<Output = T>) -> T {
 macro_rules! in_worlds {
     ($run:ident $name:ident; all; $($external:ident)?) => {
         $crate::behaviour::world::in_worlds!(
-            $run $name; n1, n1_sentinel, n3, n3_cluster, n4, n5, n5_two_dead, n5_two_silent, n3_plain_set, n3_threads; $($external)?
+            $run $name; n1, n1_sentinel, n3, n3_cluster, n3_partitions, n4, n5, n5_two_dead, n5_two_silent, n3_plain_set, n3_threads; $($external)?
         );
     };
     ($run:ident $name:ident; $($world:ident),*; $($external:ident)?) => {

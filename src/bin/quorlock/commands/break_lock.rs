@@ -16,7 +16,7 @@ use crate::survey::lock_text::text;
 
 pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, Failure> {
     let given = arguments.owner.as_deref().map(owner).transpose()?;
-    let redlock = connect(&arguments.existing).await?;
+    let redlock = connect(&arguments.existing, Some(&arguments.resource)).await?;
     let resource = &*arguments.resource;
     let owner = match given {
         None if !arguments.counter => match confirmed(&redlock, resource, report).await? {

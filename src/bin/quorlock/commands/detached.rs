@@ -29,7 +29,14 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     let mut signals = Signals::for_command()?;
     let connecting = async {
         let name = "a handle of quorlock acquire".to_owned();
-        connect(locking::builder(&arguments.nodes, &urls, &arguments.lock, name)?).await
+        connect(locking::builder(
+            &arguments.nodes,
+            &urls,
+            &arguments.resource,
+            &arguments.lock,
+            name,
+        )?)
+        .await
     };
     let redlock = match signals.or(connecting).await {
         Ok(redlock) => redlock?,
@@ -119,7 +126,7 @@ fn exported(detached: &DetachedLease) -> String {
 pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Failure> {
     let handle = &arguments.handle.lease()?;
     check_ttl(&arguments.handle, handle).await?;
-    let builder = builder(&arguments.handle)?
+    let builder = builder(&arguments.handle, handle)?
         .name("quorlock extend")
         .ttl(handle.ttl());
     let redlock = connect(builder.restart_guard(!arguments.no_restart_guard)).await?;
@@ -154,7 +161,7 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
     if handle.ttl() <= arguments.guard_window.unwrap_or(locking::USUAL_WINDOW) {
         return Ok(());
     }
-    let observer = nodes::connect(&arguments.existing).await?;
+    let observer = nodes::connect(&arguments.existing, Some(handle.resource())).await?;
     // A stored window limits the TTL by itself.
     if observer.guard_window().is_some() {
         return Ok(());
@@ -192,7 +199,7 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
 pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Failure> {
     let handle = &arguments.lease()?;
     // A client that only deletes need not register.
-    let redlock = connect(builder(&arguments)?.observe()).await?;
+    let redlock = connect(builder(&arguments, handle)?.observe()).await?;
     let outcome = redlock.release_detached(handle).await.map_err(Failure::usage)?;
     let code = match outcome {
         ReleaseOutcome::Released => exit::OK,
@@ -213,8 +220,8 @@ fn lost(what: &str) -> Failure {
 }
 
 /// Returns a builder for the handle's nodes.
-fn builder(arguments: &Handle) -> Result<RedlockBuilder, Failure> {
-    let builder = nodes::builder_for(&arguments.existing)?;
+fn builder(arguments: &Handle, handle: &DetachedLease) -> Result<RedlockBuilder, Failure> {
+    let builder = nodes::builder_for(&arguments.existing)?.for_resources([handle.resource()]);
     Ok(arguments
         .guard_window
         .into_iter()

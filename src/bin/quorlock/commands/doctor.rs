@@ -52,7 +52,7 @@ fn document(found: &CheckUp) -> Value {
         .map(|found| json!({"kind": found.kind, "promise": found.promise}));
     json!({
         "deployment": deployment,
-        "nodes": nodes, "findings": findings, "quorum": nodes::quorum(found.nodes.len()),
+        "nodes": nodes, "findings": findings, "quorum": found.quorum(), "partitions": found.partitions,
         "quorum_in_reach": found.has_quorum_in_reach(), "errors": count(found, Severity::Error),
         "warnings": count(found, Severity::Warning), "unknown": count(found, Severity::Unknown),
     })

@@ -30,6 +30,7 @@ pub(crate) async fn hold(arguments: Hold, report: &Report) -> Result<End, Failur
     let builder = locking::builder(
         &arguments.nodes,
         &urls,
+        &arguments.resource,
         &arguments.lock,
         "quorlock hold".to_owned(),
     )?;

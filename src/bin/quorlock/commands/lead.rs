@@ -32,7 +32,9 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
         .name
         .unwrap_or_else(|| command::client_name("lead", &job.command));
     let builder = locking::with_times(
-        nodes::builder_for(&arguments.existing)?.name(client),
+        nodes::builder_for(&arguments.existing)?
+            .name(client)
+            .for_resources([name]),
         &arguments.times,
     );
     builder.check_resource(name).map_err(Failure::usage)?;

@@ -17,7 +17,7 @@ use crate::survey::lock_text::require_known_format;
 
 pub(crate) async fn leader(arguments: Leader, report: &Report) -> Result<u8, Failure> {
     let name = &arguments.election;
-    let redlock = nodes::observe_nodes(&arguments.inspected).await?;
+    let redlock = nodes::observe_nodes(&arguments.inspected, Some(name)).await?;
     let election = redlock.election(name);
     let print = |state: &ElectionState| {
         let line = || format!("{}\n", escape_control_characters(&words(name, state)));

@@ -7,7 +7,7 @@ use quorlock::{ClientId, Holder, Inspection, Leak, LockStatus};
 use serde_json::{Value, json};
 
 use crate::args::Locks;
-use crate::connect::nodes::{self, observe_nodes, quorum};
+use crate::connect::nodes::{self, have_quorums, observe_nodes};
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, Weight};
 use crate::output::format::counted;
@@ -19,7 +19,7 @@ use crate::survey::lock_text::{leak_name, line};
 const UNKNOWN: &str = "clients that their keys do not name (quorlock 0.1, or another library)";
 
 pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failure> {
-    let redlock = observe_nodes(&arguments.inspected).await?;
+    let redlock = observe_nodes(&arguments.inspected, None).await?;
     let mut locks = match arguments.leaked {
         true => redlock.locks_and_counters(&arguments.pattern),
         false => redlock.locks(&arguments.pattern),
@@ -62,7 +62,6 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
     let mut forgetful = nodes::forgetful(&redlock);
     forgetful.retain(|(node, _)| locks.faults().all(|(faulty, _)| faulty != node));
     nodes::warn_of_forgetful(&forgetful, report);
-    let nodes = redlock.nodes().len();
     if !faults.is_empty() {
         report.event(&Event::Log {
             weight: Weight::Warning,
@@ -72,7 +71,12 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
             ),
         });
     }
-    if nodes < quorum(nodes) + faults.len() + forgetful.len() {
+    let unread = locks
+        .faults()
+        .map(|(node, _)| node)
+        .chain(forgetful.iter().map(|(node, _)| node));
+    let unread = Vec::from_iter(unread);
+    if !have_quorums(&redlock.partitions(), |node| !unread.contains(&&node.name)) {
         return Ok(exit::NO_QUORUM);
     }
     if found == 0 && !report.is_json() {

@@ -10,7 +10,7 @@ use crate::output::{holder, out};
 use crate::survey::lock_text::{require_known_format, text};
 
 pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure> {
-    let redlock = observe_nodes(&arguments.inspected).await?;
+    let redlock = observe_nodes(&arguments.inspected, Some(&arguments.resource)).await?;
     let lock = redlock
         .inspect(&arguments.resource)
         .await

@@ -32,7 +32,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
             format_duration(window)
         )));
     }
-    let redlock = nodes::connect(existing).await?;
+    let redlock = nodes::connect(existing, None).await?;
     let stored = match arguments.window {
         Some(window) if arguments.force => redlock.force_guard_window(window).await,
         Some(window) => redlock.set_guard_window(window).await,

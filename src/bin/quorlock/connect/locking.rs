@@ -25,10 +25,11 @@ pub(crate) struct Patience {
     pub(crate) guard: Option<Wait>,
 }
 
-/// Returns a builder for clients that acquire locks. `name` is the default name.
+/// Returns a builder for a client that acquires `resource`. `name` is its default name.
 pub(crate) fn builder(
     nodes: &Nodes,
     urls: &[String],
+    resource: &str,
     lock: &Locking,
     name: String,
 ) -> Result<RedlockBuilder, Failure> {
@@ -38,6 +39,7 @@ pub(crate) fn builder(
         Wait::Forever => lock.times.ttl.max(SHORTEST_OUTAGE),
     };
     let builder = nodes::builder(nodes, urls)?
+        .for_resources([resource])
         .connect_within(outage)
         .name(lock.name.clone().unwrap_or(name))
         .fencing(!lock.no_fencing)

@@ -116,12 +116,19 @@ pub(crate) fn quorum(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
+/// Returns whether the nodes that `count` are a quorum in each partition.
+pub(crate) fn have_quorums(partitions: &[Vec<NodeStatus>], count: impl Fn(&NodeStatus) -> bool) -> bool {
+    let has_quorum =
+        |nodes: &Vec<NodeStatus>| nodes.iter().filter(|node| count(node)).count() >= quorum(nodes.len());
+    partitions.iter().all(has_quorum)
+}
+
 /// Returns a builder with the nodes and the options to connect.
 pub(crate) fn builder(nodes: &Nodes, urls: &[String]) -> Result<RedlockBuilder, Failure> {
     Ok(builder_of(nodes, configs(nodes, urls)?))
 }
 
-/// Returns each node of the set. A cluster's URL stands for three.
+/// Returns each node of the set. A cluster's URL stands for three in each partition.
 pub(crate) fn each(nodes: &Nodes, urls: &[String]) -> Result<Vec<NodeConfig>, Failure> {
     Ok(configs(nodes, urls)?.iter().flat_map(NodeConfig::nodes).collect())
 }
@@ -163,9 +170,9 @@ pub(crate) fn builder_for(existing: &Existing) -> Result<RedlockBuilder, Failure
     Ok(builder.key_prefix(&existing.key_prefix))
 }
 
-/// Connects as an observer, to inspect locks. Fewer nodes than a quorum are enough.
-pub(crate) async fn observe_nodes(inspected: &Inspected) -> Result<Redlock, Failure> {
-    let (builder, window) = (observer(&inspected.existing)?, inspected.guard_window);
+/// Connects as an observer, to inspect locks. Fewer nodes than a quorum are enough. `resource` is `None` for all locks.
+pub(crate) async fn observe_nodes(inspected: &Inspected, resource: Option<&str>) -> Result<Redlock, Failure> {
+    let (builder, window) = (observer(&inspected.existing, resource)?, inspected.guard_window);
     connect_to_any(window.into_iter().fold(builder, RedlockBuilder::guard_window)).await
 }
 
@@ -181,15 +188,15 @@ pub(crate) async fn connect_to_any(builder: RedlockBuilder) -> Result<Redlock, F
     }
 }
 
-/// Connects to a quorum of nodes, as an observer.
-pub(crate) async fn connect(existing: &Existing) -> Result<Redlock, Failure> {
-    let connected = observer(existing)?.connect().await;
+/// Connects to a quorum of nodes, as an observer. `resource` is `None` for all locks.
+pub(crate) async fn connect(existing: &Existing, resource: Option<&str>) -> Result<Redlock, Failure> {
+    let connected = observer(existing, resource)?.connect().await;
     connected.map_err(|error| not_connected(&error))
 }
 
 /// As [`connect`], but also waits for the other nodes.
 pub(crate) async fn connect_to_all(existing: &Existing) -> Result<Redlock, Failure> {
-    let redlock = connect(existing).await?;
+    let redlock = connect(existing, None).await?;
     let is_connecting = || {
         redlock
             .nodes()
@@ -206,8 +213,8 @@ pub(crate) async fn connect_to_all(existing: &Existing) -> Result<Redlock, Failu
     Ok(redlock)
 }
 
-fn observer(existing: &Existing) -> Result<RedlockBuilder, Failure> {
-    Ok(builder_for(existing)?.observe())
+fn observer(existing: &Existing, resource: Option<&str>) -> Result<RedlockBuilder, Failure> {
+    Ok(builder_for(existing)?.observe().for_resources(resource))
 }
 
 #[cfg(feature = "tls")]

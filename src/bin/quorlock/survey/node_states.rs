@@ -14,6 +14,7 @@ use crate::output::format::{millis, short};
 /// A node's state, and how long a write took.
 pub(crate) struct Line {
     pub(crate) node: String,
+    pub(crate) partition: usize,
     pub(crate) up: bool,
     /// Why the node is down, or gives no locks.
     pub(crate) fault: Option<Fault>,
@@ -50,24 +51,50 @@ impl Line {
 
 /// Whether the nodes give locks.
 pub(crate) struct Verdict {
+    /// How many nodes of its partition a lock needs.
     quorum: usize,
+    partitions: usize,
+    /// How many partitions give no locks now.
+    unready: usize,
     up: usize,
     /// How many nodes give locks now.
     pub(crate) ready: usize,
-    /// The time until a quorum gives locks. `None` if too few nodes will.
+    /// The time until a quorum gives locks in each partition. `None` if too few nodes will.
     quorum_in: Option<Duration>,
 }
 
 impl Verdict {
     pub(crate) fn of(lines: &[Line]) -> Verdict {
-        let quorum = nodes::quorum(lines.len());
-        let mut ready_in: Vec<Duration> = lines.iter().filter_map(Line::ready_in).collect();
-        ready_in.sort_unstable();
+        let quorum_in = |lines: &[Line]| {
+            let mut ready_in: Vec<Duration> = lines.iter().filter_map(Line::ready_in).collect();
+            ready_in.sort_unstable();
+            ready_in.get(nodes::quorum(lines.len()) - 1).copied()
+        };
+        let times = Vec::from_iter(
+            lines
+                .chunk_by(|one, other| one.partition == other.partition)
+                .map(quorum_in),
+        );
+        let longest = times.iter().copied().reduce(|one, other| Some(one?.max(other?)));
         Verdict {
-            quorum,
+            quorum: nodes::quorum(lines.len() / times.len().max(1)),
+            partitions: times.len(),
+            unready: times.iter().filter(|time| **time != Some(Duration::ZERO)).count(),
             up: lines.iter().filter(|line| line.up).count(),
-            ready: ready_in.iter().filter(|time| time.is_zero()).count(),
-            quorum_in: ready_in.get(quorum - 1).copied(),
+            ready: lines
+                .iter()
+                .filter_map(Line::ready_in)
+                .filter(Duration::is_zero)
+                .count(),
+            quorum_in: longest.flatten(),
+        }
+    }
+
+    /// Returns how many nodes a lock needs, in words.
+    pub(crate) fn needed(&self) -> String {
+        match self.partitions {
+            0 | 1 => format!("{} needed", self.quorum),
+            partitions => format!("{} needed in each of {partitions} partitions", self.quorum),
         }
     }
 
@@ -90,6 +117,16 @@ impl Verdict {
     pub(crate) fn words(&self) -> String {
         match self.quorum_in {
             Some(Duration::ZERO) => "quorum".to_owned(),
+            time if self.partitions > 1 => {
+                let which = format!("in {} of {} partitions", self.unready, self.partitions);
+                match time {
+                    Some(time) => format!(
+                        "NO QUORUM YET {which}: all have one in {} (restart guard)",
+                        short(time)
+                    ),
+                    None => format!("NO QUORUM {which}"),
+                }
+            }
             Some(time) => format!(
                 "NO QUORUM YET: {} locks now, a quorum does in {} (restart guard)",
                 self.gives(),
@@ -117,11 +154,16 @@ impl Verdict {
 pub(crate) async fn lines(redlock: &Redlock) -> Vec<Line> {
     // Write first, so that a node that is down shows no write time.
     let written = redlock.check_writes().await;
-    let nodes = redlock.nodes().into_iter().zip(written);
-    nodes.map(|(node, written)| line(node, written)).collect()
+    let partitions = redlock.partitions().into_iter().enumerate();
+    let nodes =
+        partitions.flat_map(|(partition, nodes)| nodes.into_iter().map(move |node| (partition, node)));
+    nodes
+        .zip(written)
+        .map(|((partition, node), written)| line(node, partition, written))
+        .collect()
 }
 
-fn line(node: NodeStatus, written: Result<Duration, Fault>) -> Line {
+fn line(node: NodeStatus, partition: usize, written: Result<Duration, Fault>) -> Line {
     let write = written.as_ref().ok().copied();
     let (up, fault, warnings) = match nodes::warnings(node.state) {
         // A refused write is reported first: the restart guard and other clients' lists end by themselves.
@@ -130,6 +172,7 @@ fn line(node: NodeStatus, written: Result<Duration, Fault>) -> Line {
     };
     Line {
         node: node.name.to_string(),
+        partition,
         up,
         fault,
         warnings,
@@ -140,29 +183,32 @@ fn line(node: NodeStatus, written: Result<Duration, Fault>) -> Line {
 pub(crate) fn document(lines: &[Line], verdict: &Verdict) -> Value {
     let node = |line: &Line| {
         json!({
-            "node": line.node, "up": line.up, "reason": line.fault.as_ref().map(Fault::kind),
+            "node": line.node, "partition": line.partition, "up": line.up, "reason": line.fault.as_ref().map(Fault::kind),
             "trouble": line.fault.as_ref().map(Fault::to_string), "warnings": line.warnings,
         })
     };
     let nodes: Vec<_> = lines.iter().map(node).collect();
     json!({
         "nodes": nodes, "up": verdict.up, "ready": verdict.ready, "quorum": verdict.quorum,
-        "verdict": verdict.name(), "quorum_in_ms": verdict.quorum_in.map(millis),
+        "partitions": verdict.partitions, "verdict": verdict.name(), "quorum_in_ms": verdict.quorum_in.map(millis),
     })
 }
 
 pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
     let mut text = String::new();
     for line in lines {
+        if verdict.partitions > 1 {
+            let _ = write!(text, "partition {}, ", line.partition);
+        }
         let _ = writeln!(text, "{}: {}", line.node, line.words());
         for warning in &line.warnings {
             let _ = writeln!(text, "  warning: {warning}");
         }
     }
-    let (up, quorum) = (verdict.up, verdict.quorum);
+    let (up, needed) = (verdict.up, verdict.needed());
     let _ = writeln!(
         text,
-        "{up} of {} nodes up, {quorum} needed: {}",
+        "{up} of {} nodes up, {needed}: {}",
         lines.len(),
         verdict.words()
     );

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use quorlock::{CheckUp, Inspection, LockStatus, Redlock, RedlockBuilder};
+use quorlock::{CheckUp, Inspection, LockStatus, NodeStatus, Redlock, RedlockBuilder};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::lock_text::leak_name;
@@ -35,7 +35,7 @@ pub(crate) struct Survey {
 impl Survey {
     /// Returns whether every held lock was seen. A held lock is on a quorum of nodes, which overlaps any quorum that was read.
     pub(crate) fn knows_locks(&self) -> bool {
-        self.locks.read >= nodes::quorum(self.locks.nodes())
+        self.locks.is_known
     }
 
     /// Returns how many locks are held, in words.
@@ -89,6 +89,8 @@ pub(crate) struct Locks {
     pub(crate) leaks: BTreeMap<&'static str, u64>,
     /// How many nodes' lists count. The set may have changed since the nodes' states were read.
     read: usize,
+    /// Whether they are a quorum in each partition.
+    is_known: bool,
     /// The nodes whose lists do not count, and why.
     pub(crate) unread: BTreeMap<Arc<str>, String>,
     /// The list was not read to the end in time.
@@ -198,8 +200,11 @@ impl Surveyor {
             found.unread.entry(node).or_insert_with(why);
         }
         let listed: BTreeSet<&Arc<str>> = list.listed().collect();
-        let members = self.redlock.nodes().into_iter().map(|node| node.name);
-        found.count_nodes(&members.collect(), &listed);
+        let names = |nodes: Vec<NodeStatus>| nodes.into_iter().map(|node| node.name).collect();
+        found.count_nodes(
+            &Vec::from_iter(self.redlock.partitions().into_iter().map(names)),
+            &listed,
+        );
         found
     }
 
@@ -238,14 +243,24 @@ impl Locks {
         self.read + self.unread.len()
     }
 
-    /// Divides the `members` into read and unread ones. Nodes that left the set during the listing are neither.
-    fn count_nodes(&mut self, members: &BTreeSet<Arc<str>>, listed: &BTreeSet<&Arc<str>>) {
+    /// Divides the nodes of all `partitions` into read and unread ones. Nodes that left the set during the listing are neither.
+    fn count_nodes(&mut self, partitions: &[Vec<Arc<str>>], listed: &BTreeSet<&Arc<str>>) {
+        let members = partitions.concat();
         self.unread.retain(|node, _| members.contains(node));
         for node in members.iter().filter(|node| !listed.contains(node)) {
             let why = || format!("not read: not to the end within {}", short(LISTING));
             self.unread.entry(node.clone()).or_insert_with(why);
         }
         self.read = members.len() - self.unread.len();
+        let read = |members: &[Arc<str>]| {
+            members
+                .iter()
+                .filter(|node| !self.unread.contains_key(*node))
+                .count()
+        };
+        self.is_known = partitions
+            .iter()
+            .all(|members| read(members) >= nodes::quorum(members.len()));
     }
 
     fn add(&mut self, lock: Inspection) {
@@ -292,7 +307,7 @@ mod tests {
             unread: [a, b].map(|left| (left, String::new())).into(),
             ..Locks::default()
         };
-        locks.count_nodes(&[c.clone(), d, e].into(), &[&c].into());
+        locks.count_nodes(&[vec![c.clone(), d, e]], &[&c].into());
         let survey = Survey {
             at: Instant::now(),
             nodes: Arc::default(),

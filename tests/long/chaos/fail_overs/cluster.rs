@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use common::cluster::{Cluster, SLOTS, id};
+use common::cluster::{Cluster, SLOTS, id, partition_of, slots_of};
 use common::group::SENTINELS_TAKE;
 use common::{info, open, tell, within};
 use quorlock::testbed::{Data, TestNode};
 use tokio::time::sleep;
 
-use super::{Deployment, LASTS, builder};
+use super::{Deployment, LASTS, LOCK, builder};
 
 const SHARDS: usize = 4;
 /// The slots that the second shard has at first. It keeps the first one.
@@ -26,7 +26,10 @@ pub(in crate::chaos) enum Fault {
     ShardRemovedAndAdded,
 }
 
-impl Deployment for Cluster {
+/// The cluster, with so many partitions.
+pub(in crate::chaos) struct Sharded<const PARTITIONS: usize>(Cluster);
+
+impl<const PARTITIONS: usize> Deployment for Sharded<PARTITIONS> {
     type Fault = Fault;
 
     const FAULTS: [Fault; 6] = [
@@ -39,7 +42,7 @@ impl Deployment for Cluster {
     ];
     const PLAIN: (&str, Duration) = ("{21418}plain", Duration::from_secs(1));
 
-    async fn start() -> Cluster {
+    async fn start() -> Self {
         let cluster = Cluster::start(SHARDS, SHARDS).await;
         let (first, second) = (&cluster.0.nodes()[0], &cluster.0.nodes()[1]);
         let (to, from, mut moves) = (id(first).await, id(second).await, redis::pipe());
@@ -52,29 +55,34 @@ impl Deployment for Cluster {
             .await
             .unwrap();
         cluster.watch().await;
-        cluster
+        Sharded(cluster)
     }
 
     fn urls(&self) -> [String; 2] {
-        [self.url_of(0), self.url()]
+        [format!("{}?", self.0.url_of(0)), format!("{}&", self.0.url())]
+            .map(|url| format!("{url}partitions={PARTITIONS}"))
     }
 
     async fn plain_master(&self, client: usize) -> Option<String> {
-        Some(self.0.nodes()[self.owner(SLOTS[0].0, client).await?].url())
+        Some(self.0.0.nodes()[self.0.owner(SLOTS[0].0, client).await?].url())
     }
 
     async fn strike(&self, fault: Fault, random: &mut fastrand::Rng) {
+        let cluster = &self.0;
+        // The lock's slots, and the home slots. With one partition, they are the same.
+        let of_lock = slots_of(partition_of(LOCK, PARTITIONS), PARTITIONS).map(|(slot, _)| slot);
+        let slots = random.choice([of_lock, SLOTS.map(|(slot, _)| slot)]).unwrap();
         let slot = if fault == Fault::TakeOver {
             SLOTS[0].0
         } else {
-            random.choice(SLOTS).unwrap().0
+            random.choice(slots).unwrap()
         };
-        let (old, heir) = settled(self, slot).await;
-        let (master, replica) = (&self.0.nodes()[old], &self.0.nodes()[heir]);
+        let (old, heir) = settled(cluster, slot).await;
+        let (master, replica) = (&cluster.0.nodes()[old], &cluster.0.nodes()[heir]);
         let replaces = format!("{fault:?}: server {heir} replaces {old}");
         let replaced = || {
             within(SENTINELS_TAKE, &replaces, async || {
-                self.owner(slot, heir).await == Some(heir)
+                cluster.owner(slot, heir).await == Some(heir)
             })
         };
         match fault {
@@ -90,7 +98,7 @@ impl Deployment for Cluster {
                 within(SENTINELS_TAKE, &replaces, async || {
                     let _ = replica.command(&["CLUSTER", "FAILOVER"]).await;
                     sleep(Duration::from_secs(1)).await;
-                    self.owner(slot, heir).await == Some(heir)
+                    cluster.owner(slot, heir).await == Some(heir)
                 })
                 .await;
             }
@@ -101,7 +109,7 @@ impl Deployment for Cluster {
                     .restart(if random.bool() { Data::Keep } else { Data::Wipe })
                     .await
                     .unwrap();
-                self.watch().await;
+                cluster.watch().await;
             }
             Fault::MasterStopped => {
                 master.stop().unwrap();
@@ -111,29 +119,19 @@ impl Deployment for Cluster {
             }
             Fault::SlotMoved => {
                 // There and back, so that it shares a shard for a while.
-                let (other, _) = settled(
-                    self,
-                    random
-                        .choice(
-                            SLOTS
-                                .map(|(slot, _)| slot)
-                                .into_iter()
-                                .filter(|other| *other != slot)
-                                .collect::<Vec<_>>(),
-                        )
-                        .unwrap(),
-                )
-                .await;
+                let others = Vec::from_iter(slots.into_iter().filter(|other| *other != slot));
+                let (other, _) = settled(cluster, random.choice(others).unwrap()).await;
                 for (from, to) in [(old, other), (other, old)] {
-                    self.move_slot(slot, from, to, Duration::from_millis(random.u64(..10)))
+                    cluster
+                        .move_slot(slot, from, to, Duration::from_millis(random.u64(..10)))
                         .await;
                     sleep(LASTS.mul_f64(random.f64())).await;
                 }
             }
             Fault::ShardRemovedAndAdded => {
-                let (spare, _) = settled(self, SPARE.start).await;
+                let (spare, _) = settled(cluster, SPARE.start).await;
                 for (from, to) in [(spare, old), (old, spare)] {
-                    self.move_slot(SPARE.start, from, to, Duration::ZERO).await;
+                    cluster.move_slot(SPARE.start, from, to, Duration::ZERO).await;
                     sleep(LASTS / 2).await;
                 }
             }

@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{seconds, seed};
 
+const LOCK: &str = "job";
 const TTL: Duration = Duration::from_secs(2);
 /// How long a fault lasts after its fail-over: longer than the restart guard, so that the new master grants locks during it.
 const LASTS: Duration = Duration::from_secs(5);
@@ -48,7 +49,11 @@ struct Hold {
 type History = RefCell<Vec<Hold>>;
 
 fn builder(url: &str) -> RedlockBuilder {
-    Redlock::builder().urls([url]).ttl(TTL).guard_window(TTL)
+    Redlock::builder()
+        .urls([url])
+        .for_resources([LOCK])
+        .ttl(TTL)
+        .guard_window(TTL)
 }
 
 /// Mostly short, and sometimes longer than a fail-over.
@@ -61,7 +66,7 @@ fn work() -> Duration {
 }
 
 async fn hold_once(redlock: &Redlock, history: &History) {
-    if let Ok(lease) = redlock.lock("job").within(TTL).acquire().await {
+    if let Ok(lease) = redlock.lock(LOCK).within(TTL).acquire().await {
         let from = Instant::now();
         let (mut until, end) = (from, from + work());
         // The client may rely on the whole time that the lease has left, unless it releases the lease.

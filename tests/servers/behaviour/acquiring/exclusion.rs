@@ -185,11 +185,14 @@ pub(crate) fn difference(after: &[u64], before: &[u64]) -> Vec<u64> {
 /// it does if a node is slow (T4): the probe of that connection is a call, too.
 pub(crate) async fn undisturbed<T>(world: &World, count: impl AsyncFn(Redlock) -> T) -> T {
     set_up("the client has one connection to each node", async || {
-        // Each connection loads the script.
+        // Each connection loads the script, once for each partition.
         let before = calls(world, "script|load").await;
         let counted = count(world.redlock().await).await;
         let connections = difference(&calls(world, "script|load").await, &before);
-        connections.iter().all(|opened| *opened == 1).then_some(counted)
+        connections
+            .iter()
+            .all(|opened| *opened == world.partitions() as u64)
+            .then_some(counted)
     })
     .await
 }

@@ -260,18 +260,28 @@ async fn acquiring_is_one_call_to_each_node_from_the_first_use_on(world: &World)
 async fn a_set_is_one_call_to_each_node_however_large(world: &World) {
     settled(world).await;
     for count in [1, 2, 8, 64] {
-        let made = undisturbed(world, async |redlock| {
-            let names: Vec<String> = (0..count).map(|_| world.resource("job")).collect();
-            let last = names.iter().max().unwrap();
+        let (made, partitions) = undisturbed(world, async |redlock| {
+            let mut names: Vec<String> = (0..count).map(|_| world.resource("job")).collect();
+            names.sort();
+            let partition = |name: &String| common::cluster::partition_of(name, world.partitions());
+            let last =
+                std::collections::BTreeMap::from_iter(names.iter().map(|name| (partition(name), name)));
             let before = calls(world, "evalsha").await;
             let lease = redlock.lock_all(&names).watchdog(false).acquire().await.unwrap();
-            world.spread(last).await;
+            futures_util::future::join_all(last.values().map(|name| world.spread(name))).await;
             assert_eq!(lease.release().await, ReleaseOutcome::Released);
-            world.gone(last).await;
-            difference(&calls(world, "evalsha").await, &before)
+            futures_util::future::join_all(last.values().map(|name| world.gone(name))).await;
+            (
+                difference(&calls(world, "evalsha").await, &before),
+                last.len() as u64,
+            )
         })
         .await;
-        // One call acquires, and one releases.
-        assert_eq!(made, vec![2; world.live().len()], "{count} resources");
+        // In each partition, one call acquires, and one releases.
+        assert_eq!(
+            made,
+            vec![2 * partitions; world.live().len()],
+            "{count} resources"
+        );
     }
 }

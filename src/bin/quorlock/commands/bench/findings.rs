@@ -38,15 +38,23 @@ pub(crate) fn findings(results: &Results) -> Vec<Finding> {
         let text = "This build is not optimised and several times slower: build quorlock with --release.";
         all.push(advice("unoptimised_build", text));
     }
-    let mut voting = Vec::new();
-    for node in &results.nodes {
-        match trouble(results, node) {
-            Some(trouble) => all.push(trouble),
-            None => voting.push(node),
+    let mut of_partitions = Vec::new();
+    for nodes in results.nodes.chunks(results.nodes_of_a_lock()) {
+        let mut voting = Vec::new();
+        for node in nodes {
+            match trouble(results, node) {
+                Some(trouble) => all.push(trouble),
+                None => voting.push(node),
+            }
         }
+        of_partitions.push(voting);
     }
-    all.push(spare(results, voting.len()));
-    all.extend(slow(results, &voting));
+    all.push(spare(
+        results,
+        of_partitions.iter().map(Vec::len).min().unwrap_or(0),
+    ));
+    all.extend(of_partitions.iter().flat_map(|voting| slow(results, voting)));
+    let voting = of_partitions.concat();
     all.extend(budget(results, &voting));
     let of_loads = results.loads.iter().map(|load| (load.name(), &load.failures));
     let of_nodes = voting.iter().map(|node| (node.name.to_string(), &node.failures));
@@ -85,8 +93,13 @@ fn trouble(results: &Results, node: &Node) -> Option<Finding> {
 
 /// Says how many nodes may fail.
 fn spare(results: &Results, voting: usize) -> Finding {
-    let (all, quorum) = (results.nodes.len(), results.quorum());
-    let counted = format!("{voting} of {all} nodes vote in time, and a lock needs {quorum}");
+    let (all, quorum) = (results.nodes_of_a_lock(), results.quorum());
+    let place = if results.partitions > 1 {
+        " in the weakest partition"
+    } else {
+        ""
+    };
+    let counted = format!("{voting} of {all} nodes vote in time{place}, and a lock needs {quorum}");
     match voting.checked_sub(quorum) {
         None => advice("no_quorum", format!("{counted}: that is no quorum.")),
         Some(0) => advice("spare_nodes", format!("{counted}: none of them may fail.")),

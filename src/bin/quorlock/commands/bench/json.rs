@@ -43,6 +43,7 @@ pub(crate) fn document(results: &Results) -> Value {
         "duration_ms": millis(plan.args.duration),
         "hold_ms": hold_ms,
         "quorum": results.quorum(),
+        "partitions": results.partitions,
         "nodes": nodes.collect::<Vec<_>>(),
         "throughput": throughput,
         "hand_over": contended.first().map(|load| of_hand_over(load, hold_ms)),

@@ -92,7 +92,7 @@ pub(crate) async fn load(
     }
     std::mem::take(&mut running).join_all().await;
 
-    let window = Window::open(plan, stop);
+    let window = Window::open(plan.args.duration, stop);
     let cpu = time(ClockId::ProcessCPUTime);
     for number in 0..tasks {
         let (task, window) = (task(number), window.clone());

@@ -45,7 +45,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(crate) struct Results {
     pub(crate) plan: Arc<Plan>,
+    /// One partition after the other.
     pub(crate) nodes: Vec<Node>,
+    pub(crate) partitions: usize,
     /// One task first, then more tasks, then the hand-over.
     pub(crate) loads: Vec<Load>,
     /// The signal that ended the benchmark early.
@@ -54,7 +56,11 @@ pub(crate) struct Results {
 
 impl Results {
     pub(crate) fn quorum(&self) -> usize {
-        nodes::quorum(self.nodes.len())
+        nodes::quorum(self.nodes_of_a_lock())
+    }
+
+    pub(crate) fn nodes_of_a_lock(&self) -> usize {
+        self.nodes.len() / self.partitions
     }
 
     /// Returns why no lock could be acquired. `None` if one was, or if none was tried.
@@ -115,6 +121,7 @@ async fn with_nodes(
     plan.fit(redlock.guard_window());
     let mut results = Results {
         nodes: redlock.nodes().into_iter().map(Node::new).collect(),
+        partitions: redlock.partitions().len(),
         loads: Vec::new(),
         interrupted: None,
         plan: Arc::new(plan),
@@ -193,7 +200,15 @@ async fn measure(
     };
 
     begin(1, "round trips");
-    round_trips::round_trips(&plan, &mut results.nodes, alone, stop).await;
+    // One partition at a time: each node has a manager of its own here, with connections to all masters.
+    let (size, length) = (
+        results.nodes_of_a_lock(),
+        plan.args.duration / results.partitions as u32,
+    );
+    let mut alone = alone.into_iter();
+    for nodes in results.nodes.chunks_mut(size) {
+        round_trips::round_trips(&plan, nodes, alone.by_ref().take(size).collect(), length, stop).await;
+    }
     for (number, load) in Load::planned(&plan).enumerate() {
         // If one task acquires no lock, more tasks do not either.
         if stop.is_cancelled() || results.no_lock_reason().is_some() {

@@ -102,11 +102,11 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    pub(crate) fn open(plan: &Plan, stop: &CancellationToken) -> Window {
+    pub(crate) fn open(length: Duration, stop: &CancellationToken) -> Window {
         let from = Instant::now();
         Window {
             from,
-            until: from + plan.args.duration,
+            until: from + length,
             stop: stop.clone(),
         }
     }

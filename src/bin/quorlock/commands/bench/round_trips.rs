@@ -56,6 +56,7 @@ pub(crate) async fn round_trips(
     plan: &Plan,
     measured: &mut [Node],
     alone: Vec<RedlockBuilder>,
+    length: Duration,
     stop: &CancellationToken,
 ) {
     let connecting = alone.into_iter().zip(measured).enumerate();
@@ -82,18 +83,18 @@ pub(crate) async fn round_trips(
         return;
     };
     let mut asked: Vec<Asked<'_>> = asked.into_iter().flatten().collect();
-    in_turns(plan, &mut asked, stop).await;
+    in_turns(plan, &mut asked, length, stop).await;
     let redlocks = asked.iter().map(|asked| &asked.redlock);
     join_all(redlocks.map(|redlock| nodes::clean_up(redlock, nodes::CLEAN_UP))).await;
 }
 
 /// Gives each turn to the node that has had the least time. So near nodes answer many times while a far one answers once.
-async fn in_turns(plan: &Plan, asked: &mut [Asked<'_>], stop: &CancellationToken) {
+async fn in_turns(plan: &Plan, asked: &mut [Asked<'_>], length: Duration, stop: &CancellationToken) {
     let warming = asked.iter_mut().map(|asked| asked.warm_up(plan));
     if stop.run_until_cancelled(join_all(warming)).await.is_none() {
         return;
     }
-    let window = Window::open(plan, stop);
+    let window = Window::open(length, stop);
     // Near nodes first: the first turn of a far one may use up the time.
     asked.sort_by_key(|asked| asked.warm_after);
     while !window.is_over()

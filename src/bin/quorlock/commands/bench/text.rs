@@ -27,8 +27,12 @@ pub(crate) fn text(results: &Results) -> String {
 /// Returns a line that says what was measured.
 pub(crate) fn title(results: &Results) -> String {
     let args = &results.plan.args;
+    let partitions = match results.partitions {
+        1 => String::new(),
+        partitions => format!(" in {partitions} partitions"),
+    };
     format!(
-        "{}{}, {} needed for a lock; {} fencing tokens; TTL {}",
+        "{}{}{partitions}, {} needed for a lock; {} fencing tokens; TTL {}",
         results.interrupted.map_or("", |_| "PARTIAL (interrupted): "),
         counted(results.nodes.len(), "node"),
         results.quorum(),

@@ -5,7 +5,6 @@ use std::time::SystemTime;
 
 use quorlock::{Finding, Inspection};
 
-use crate::connect::nodes::quorum;
 use crate::output::format::{counted, tenths, utc};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
@@ -32,11 +31,11 @@ pub(super) fn html(survey: &Survey) -> String {
     let mut page = HEAD.to_owned();
     let _ = writeln!(
         page,
-        "<h1>quorlock: <span class=\"{}\">{}</span></h1>\n<p><small>{}, {} needed; {}</small></p>",
+        "<h1>quorlock: <span class=\"{}\">{}</span></h1>\n<p><small>{}, {}; {}</small></p>",
         class(verdict.is_quorum()),
         escaped(&verdict.words()),
         counted(survey.nodes.len(), "node"),
-        quorum(survey.nodes.len()),
+        verdict.needed(),
         utc(SystemTime::now()),
     );
     list(&mut page, "Nodes", survey.nodes.iter().map(node));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quorlock::change::Survey;
 use quorlock::node::{Fault, Unfit};
-use quorlock::{NodeList, Registrations};
+use quorlock::{NodeConfig, NodeList, Registrations};
 use serde_json::{Value, json};
 
 use crate::args::Members;
@@ -23,14 +23,17 @@ pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, F
         return change::act(action, &arguments, report).await;
     }
     let existing = &arguments.existing;
-    let asked = nodes::each(&existing.nodes, &nodes::urls(&existing.nodes)?)?.len();
+    let each = nodes::each(&existing.nodes, &nodes::urls(&existing.nodes)?)?;
+    let (asked, partitions) = (each.len(), each.first().map_or(1, NodeConfig::partitions));
     let mut proposer = change::proposer(&arguments, Vec::new(), report)?;
     let (found, survey) = tokio::join!(nodes::builder_for(existing)?.registrations(), proposer.survey());
     let mut found = found.map_err(Failure::usage)?;
     // A node with an unreadable or foreign record may not show all lists.
     for node in survey.nodes() {
-        if let Some(fault @ (Fault::UnknownFormat { .. } | Fault::Unfit(Unfit::OtherRecord { .. }))) =
-            &node.fault
+        if let Some(
+            fault @ (Fault::UnknownFormat { .. }
+            | Fault::Unfit(Unfit::OtherRecord { .. } | Unfit::OtherPartitions { .. })),
+        ) = &node.fault
             && found.faults.iter().all(|(other, _)| *other != node.address)
         {
             found.faults.push((node.address.clone(), fault.clone()));
@@ -39,24 +42,30 @@ pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, F
     out::print(
         report,
         || document(&found, &survey),
-        || text(&found, &survey, asked),
+        || text(&found, &survey, asked, partitions),
     )?;
     Ok(code(&found, asked))
 }
 
 fn code(found: &Registrations, asked: usize) -> u8 {
-    match found.lists.len() {
-        _ if found.faults.len() >= asked => exit::NO_QUORUM,
-        _ if found.has_conflict => exit::MISCONFIGURED,
-        _ => exit::OK,
+    match () {
+        () if has_other_partitions(found) => exit::MISCONFIGURED,
+        () if found.faults.len() >= asked => exit::NO_QUORUM,
+        () if found.has_conflict => exit::MISCONFIGURED,
+        () => exit::OK,
     }
+}
+
+fn has_other_partitions(found: &Registrations) -> bool {
+    let mut faults = found.faults.iter();
+    faults.any(|(_, fault)| matches!(fault, Fault::Unfit(Unfit::OtherPartitions { .. })))
 }
 
 fn document(found: &Registrations, survey: &Survey) -> Value {
     let list = |list: &NodeList| {
         json!({
             "nodes": words(&list.nodes), "clients": words(&list.clients), "registered_on": words(&list.registered_on),
-            "remaining_ms": millis(list.remaining),
+            "remaining_ms": millis(list.remaining), "partition": list.partition,
         })
     };
     let lists: Vec<_> = found.lists.iter().map(list).collect();
@@ -77,9 +86,12 @@ fn words(list: &[Arc<str>]) -> Vec<&str> {
     list.iter().map(|word| &**word).collect()
 }
 
-fn text(found: &Registrations, survey: &Survey, asked: usize) -> String {
+fn text(found: &Registrations, survey: &Survey, asked: usize, partitions: usize) -> String {
     let mut text = String::new();
     for list in &found.lists {
+        if partitions > 1 {
+            let _ = write!(text, "partition {}, ", list.partition);
+        }
         let _ = writeln!(
             text,
             "{}: {}",
@@ -88,8 +100,9 @@ fn text(found: &Registrations, survey: &Survey, asked: usize) -> String {
         );
         let _ = writeln!(
             text,
-            "  registered on {} of {asked}, expires in {} unless renewed",
+            "  registered on {} of {}, expires in {} unless renewed",
             list.registered_on.len(),
+            asked / partitions,
             short(list.remaining)
         );
         for client in &list.clients {
@@ -105,9 +118,14 @@ fn text(found: &Registrations, survey: &Survey, asked: usize) -> String {
     if !found.has_conflict && (survey.view().version() > 0 || survey.proposed().is_some()) {
         return text + &set::text(survey);
     }
-    let verdict = match found.lists.len() {
+    let of_partitions = found
+        .lists
+        .chunk_by(|one, other| one.partition == other.partition);
+    let verdict = match of_partitions.map(<[_]>::len).max().unwrap_or(0) {
+        _ if has_other_partitions(found) => "clients with this number of partitions get no locks",
         _ if found.faults.len() >= asked => "no node could be asked",
         0 => "no list of nodes is in use: no client takes locks on these nodes",
+        1 if partitions > 1 => "one list of nodes is in use in each of these partitions",
         1 => "one list of nodes is in use",
         _ if found.has_conflict => {
             "MORE THAN ONE LIST OF NODES IS IN USE: two lists could give one lock to two clients, so clients of the later list \

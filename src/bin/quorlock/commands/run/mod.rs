@@ -140,6 +140,7 @@ async fn connect(arguments: &Run, urls: &[String]) -> Result<Redlock, Failure> {
     let mut builder = locking::builder(
         &arguments.nodes,
         urls,
+        &arguments.resource,
         &arguments.lock,
         command::client_name("run", &arguments.job.command),
     )?;

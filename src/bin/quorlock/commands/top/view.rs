@@ -12,7 +12,6 @@ use ratatui::widgets::{Cell, Paragraph, Row, Table, TableState};
 
 use super::fit;
 use super::state::{HISTORY, Mode, State, question};
-use crate::connect::nodes::quorum;
 use crate::output::format::{counted, tenths};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
@@ -53,8 +52,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
     frame.render_widget(Paragraph::new(foot_lines).style(foot_style), foot);
 
     let verdict = Verdict::of(&survey.nodes);
-    let (count, needed) = (counted(survey.nodes.len(), "node"), quorum(survey.nodes.len()));
-    let words = format!("quorlock: {} ({count}, {needed} needed)", verdict.words());
+    let (count, needed) = (counted(survey.nodes.len(), "node"), verdict.needed());
+    let words = format!("quorlock: {} ({count}, {needed})", verdict.words());
     let head_lines = fit::wrap(&words, columns);
     let unread = escape_control_characters(&survey.unread_in_words());
     let mut lock_lines = fit::wrap(&unread, columns);

@@ -7,9 +7,9 @@ use std::time::Duration;
 use fred::types::config::{Config, Server, ServerConfig};
 
 use super::credentials::CredentialsProvider;
+use super::slots::Slot;
 use crate::node::Fault;
 use crate::options::ConfigError;
-use crate::protocol::set::slots::{SLOTS, Slot};
 use crate::redis::wire::address::{HostAndPort, shown};
 use crate::redis::wire::fault;
 use crate::redis::wire::node_url::{self, Login, NodeUrl};
@@ -30,6 +30,7 @@ use crate::redis::wire::{
 /// | `redis+unix:///run/redis.sock?db=1&username=u&password=p` | also `unix://`, and `user` and `pass` |
 /// | `redis-sentinel://a:26379?sentinelServiceName=NAME&node=b:26379` | a [Sentinel group](crate::docs::deployments#a-sentinel-group); `rediss-sentinel://` for TLS |
 /// | `redis-cluster://a:6379?node=b:6379` | a [cluster](crate::docs::deployments#a-cluster), which is a whole set; `rediss-cluster://` for TLS |
+/// | `redis-cluster://a:6379?partitions=4` | the same, with the names spread over [partitions](crate::docs::deployments#partitions) |
 ///
 /// Anything else is refused, such as an unknown scheme or parameter. `Debug` shows no credentials.
 #[derive(Clone)]
@@ -40,6 +41,7 @@ pub struct NodeConfig {
     sentinel_login: Login,
     /// Set for one of the nodes that a cluster stands for.
     slot: Option<Slot>,
+    partitions: usize,
     pub(crate) acknowledgement: Option<Acknowledgement>,
     #[cfg(feature = "tls")]
     tls: Option<TlsOptions>,
@@ -68,9 +70,11 @@ impl NodeConfig {
         let NodeUrl {
             config,
             sentinel_login,
+            partitions,
         } = node_url::read(text)?;
         let node = NodeConfig {
             sentinel_login,
+            partitions,
             ..NodeConfig::from_fred(config)?
         };
         #[cfg(feature = "tls")]
@@ -103,6 +107,7 @@ impl NodeConfig {
             credentials: None,
             sentinel_login: Login::default(),
             slot: None,
+            partitions: 1,
             acknowledgement: None,
             #[cfg(feature = "tls")]
             tls: None,
@@ -225,7 +230,7 @@ impl NodeConfig {
     }
 
     /// Returns the same credentials and settings for another node. `None` if `name` is no address.
-    fn at(&self, name: &str) -> Option<NodeConfig> {
+    pub(super) fn at(&self, name: &str) -> Option<NodeConfig> {
         let with_database = name
             .rsplit_once('/')
             .and_then(|(address, database)| Some((address, Some(database.parse().ok()?))));
@@ -259,17 +264,28 @@ impl NodeConfig {
         &self.config
     }
 
-    /// Returns the nodes that this configuration stands for: the three hash slots of a cluster, or else itself.
+    /// Returns the nodes that this configuration stands for: the hash slots of a cluster, one partition after the other,
+    /// or else itself.
     pub fn nodes(&self) -> Vec<NodeConfig> {
         let at = |slot: Slot| NodeConfig {
-            name: format!("slot:{}", slot.number).into(),
+            name: slot.name(),
             slot: Some(slot),
             ..self.clone()
         };
         match self.is_on_cluster() && self.slot.is_none() {
-            true => SLOTS.map(at).into(),
+            true => Slot::all(self.partitions).into_iter().map(at).collect(),
             false => vec![self.clone()],
         }
+    }
+
+    /// Returns the number of [partitions](crate::docs::deployments#partitions) of a cluster. Other nodes have one.
+    pub fn partitions(&self) -> usize {
+        self.partitions
+    }
+
+    /// Returns the number of the partition that this node belongs to.
+    pub(crate) fn partition(&self) -> usize {
+        self.slot.map_or(0, |slot| slot.partition)
     }
 
     pub(crate) fn is_on_cluster(&self) -> bool {
@@ -282,7 +298,7 @@ impl NodeConfig {
 
     /// Returns what this node's keys begin with.
     pub(crate) fn key_prefix(&self, prefix: &str) -> Arc<str> {
-        format!("{prefix}{}", self.slot.map_or("", |slot| slot.tag)).into()
+        format!("{prefix}{}", self.slot.map(Slot::tag).unwrap_or_default()).into()
     }
 
     /// Returns the name of a Sentinel group's master. `None` if the node is no group.
@@ -375,62 +391,6 @@ impl fmt::Debug for NodeConfig {
     }
 }
 
-/// The nodes that a client may connect to.
-#[derive(Clone)]
-pub(crate) struct AddressBook {
-    pub(crate) own: Vec<NodeConfig>,
-    pub(crate) spare: Vec<NodeConfig>,
-    /// Whether an unknown address gets the credentials and settings of the first node in `own`.
-    pub(crate) follows: bool,
-}
-
-impl AddressBook {
-    /// Replaces a cluster by its slots. Fails if there are other nodes, or if the key prefix would decide on the keys' slot.
-    pub(crate) fn with_slots(self, prefix: &str) -> Result<AddressBook, ConfigError> {
-        let all = || self.own.iter().chain(&self.spare);
-        let Some(cluster) = all().find(|node| node.is_on_cluster()) else {
-            return Ok(self);
-        };
-        // Slots are given one by one to measure them.
-        let is_alone = all().count() == 1 || all().all(|node| node.slot.is_some());
-        let reason = match () {
-            () if !is_alone => {
-                "a cluster is a whole set: it takes no other node, and its slots are not changed. Further seeds are ?node=HOST:PORT&node=HOST:PORT"
-            }
-            () if prefix.contains('{') => {
-                "on a cluster, a key prefix cannot contain '{': it would choose the slot"
-            }
-            () => {
-                let own = self.own.iter().flat_map(NodeConfig::nodes).collect();
-                return Ok(AddressBook {
-                    own,
-                    follows: false,
-                    ..self
-                });
-            }
-        };
-        Err(ConfigError::Url {
-            shown: cluster.name.clone(),
-            reason: reason.into(),
-        })
-    }
-
-    pub(crate) fn own_list(&self) -> Vec<Arc<str>> {
-        self.own.iter().map(|config| config.name.clone()).collect()
-    }
-
-    pub(crate) fn find(&self, name: &str) -> Option<NodeConfig> {
-        let known = self
-            .own
-            .iter()
-            .chain(&self.spare)
-            .find(|config| *config.name == *name);
-        known
-            .cloned()
-            .or_else(|| self.own.first().filter(|_| self.follows)?.at(name))
-    }
-}
-
 fn host_and_port(server: &Server) -> HostAndPort {
     ((*server.host).into(), server.port)
 }
@@ -459,162 +419,4 @@ fn name_of(config: &Config) -> Option<Arc<str>> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn config(url: &str) -> Config {
-        NodeConfig::from_url(url)
-            .unwrap_or_else(|error| panic!("{error}"))
-            .config
-    }
-
-    fn tcp(url: &str) -> (String, u16) {
-        match config(url).server {
-            ServerConfig::Centralized { server } => (server.host.to_string(), server.port),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn addresses() {
-        assert_eq!(tcp("redis://db1.example"), ("db1.example".into(), 6379));
-        assert_eq!(tcp("valkey://10.0.0.1:7000"), ("10.0.0.1".into(), 7000));
-        assert_eq!(tcp("redis://[::1]:7001/3"), ("::1".into(), 7001));
-        for url in ["redis://h/3", "redis://h?db=3", "redis://h/3?db=3"] {
-            assert_eq!(config(url).database, Some(3));
-        }
-        assert_eq!(
-            &**NodeConfig::from_url("redis://:pw@[::1]/2").unwrap().name(),
-            "[::1]:6379/2"
-        );
-    }
-
-    #[test]
-    fn credentials_are_decoded_and_never_shown() {
-        let url = "redis://us%65r:p%40ss%3Aw@h:1";
-        let parsed = config(url);
-        assert_eq!(parsed.username.as_deref(), Some("user"));
-        assert_eq!(parsed.password.as_deref(), Some("p@ss:w"));
-        let node = NodeConfig::from_url(url).unwrap();
-        assert_eq!(
-            format!("{node:?} {}", node.name()),
-            "NodeConfig { name: \"h:1\", .. } h:1"
-        );
-        assert_eq!(config("redis://:pw@h").password.as_deref(), Some("pw"));
-        assert_eq!(config("redis://:pw@h").username, None);
-    }
-
-    #[test]
-    fn sockets() {
-        for url in [
-            "redis+unix:///run/r.sock?db=2&password=p%40",
-            "unix:///run/r.sock?password=p%40&db=2",
-            "unix:///run/r.sock?user=u&pass=p%40&db=2",
-        ] {
-            let parsed = config(url);
-            assert!(
-                matches!(parsed.server, ServerConfig::Unix { ref path } if path.as_os_str() == "/run/r.sock")
-            );
-            assert_eq!(
-                (parsed.database, parsed.password.as_deref()),
-                (Some(2), Some("p@"))
-            );
-        }
-    }
-
-    #[test]
-    fn unusable_urls_are_refused_with_the_reason_and_without_secrets() {
-        for (url, reason) in [
-            ("", "empty"),
-            ("10.0.0.1:6379", "no scheme; write redis://host:port"),
-            ("localhost:6379", "no scheme"),
-            ("db1", "no scheme"),
-            ("redis://:s3/SECRET@h", "write %2F"),
-            ("h:6379", "no scheme"),
-            ("redis//:SECRET@h", "no ':' before"),
-            ("redis://user:SECRET", "invalid port number"),
-            ("redis://u:SECRET/x", "invalid port number"),
-            ("app:SECRET", "no scheme"),
-            ("redis://u:SECRET:1", "invalid port number"),
-            ("app:SECRET@a;redis://b;redis://c", "more than one URL"),
-            ("redis://u:SECRET@a;redis://b", "separate URLs"),
-            ("http://h:1", "unknown scheme \"http\""),
-            ("redis-cluster://h/1", "only the database 0"),
-            ("redis-cluster://h?db=1", "only the database 0"),
-            ("redis-cluster://:SECRET@h:1&node=b:2", "write ?node="),
-            (
-                "redis-cluster://h?password=SECRET",
-                "write redis-cluster://user:password@host",
-            ),
-            ("redis://h?node=b", "redis-cluster://"),
-            ("redis://", "no host"),
-            ("redis:///3", "no host"),
-            ("redis://h:99999", "invalid port number"),
-            ("redis://h/x", "not the number of a database"),
-            ("redis://h/300", "not the number of a database"),
-            ("redis://h?protocol=resp3", "unknown parameter \"protocol\""),
-            ("redis://h/2?db=3", "two databases"),
-            ("redis://u:1?db=SECRET@h", "not the number of a database"),
-            ("redis://h?password=SECRET", "write redis://user:password@host"),
-            ("redis://h?ssl=true", "write rediss://"),
-            ("\"redis://:SECRET@h\"", "a quote"),
-            ("[redis://:SECRET@h]", "a bracket"),
-            ("\u{feff}redis://:SECRET@h", "byte-order mark"),
-            ("redis://user@h", "a user name without a password"),
-            ("redis://:SECRET#x@h", ""),
-            ("redis://:x@SECRET#x@h", ""),
-            ("redis://:x@SECRET?x@h", ""),
-            ("redis://:SECRET", ""),
-            ("redis://u:SECRET?@h", ""),
-            ("redis://user:123/SECRET@db1:6379", "write %2F"),
-            ("redis://user:1?SECRET@h", "unknown parameter"),
-            ("redis://tok?SECRET@h", "unknown parameter"),
-            ("redis://u:12/SECRET", "not the number"),
-            ("unix:///r.sock?password=abc&SECRET", "unknown parameter"),
-            ("unix:///r.sock?x=1&password=@SECRET", "unknown parameter"),
-            ("redis://u:SECRET@h:port", "invalid port number"),
-            ("redis://::1:6379", "needs brackets: redis://[::1]:6379"),
-            ("redis://:SECRET@fe80::1:6379/2", "needs brackets"),
-            ("redis://:@h", "an empty password"),
-            ("redis://u:@h/1", "an empty password"),
-            ("unix:///r.sock?password=", "an empty password"),
-            ("redis+unix://host/path", "absolute"),
-            ("unix:///", "no path"),
-            ("unix:///r.sock?password=SECRET&x=1", "unknown parameter"),
-        ] {
-            let checked = NodeConfig::from_url(url).and_then(NodeConfig::check);
-            let error = checked.expect_err(url).to_string();
-            assert!(error.contains(reason), "{url}: {error}");
-            assert!(!error.contains("SECRET"), "{error}");
-        }
-    }
-
-    #[cfg(not(feature = "tls"))]
-    #[test]
-    fn tls_without_the_feature_says_so() {
-        assert!(
-            NodeConfig::from_url("rediss://h")
-                .unwrap_err()
-                .to_string()
-                .contains("feature \"tls\"")
-        );
-    }
-
-    #[test]
-    fn ready_made_configurations_name_one_server() {
-        assert_eq!(
-            &**NodeConfig::from_fred(Config::default()).unwrap().name(),
-            "127.0.0.1:6379"
-        );
-        let cluster = Config {
-            server: ServerConfig::new_clustered(Vec::<(String, u16)>::new()),
-            ..Config::default()
-        };
-        assert!(
-            NodeConfig::from_fred(cluster)
-                .unwrap_err()
-                .to_string()
-                .contains("it names no server")
-        );
-    }
-}
+mod tests;

@@ -1,0 +1,111 @@
+//! The servers' processor time for a lock, and their memory for a counter.
+
+use std::time::Instant;
+
+use futures_util::future::try_join_all;
+use quorlock::Redlock;
+
+use crate::common::release;
+use crate::common::report::{Report, Row};
+use crate::common::stats::median;
+use crate::{Bench, Case, Outcome, builder};
+
+/// The load grows with the cluster, as its users' does.
+const TASKS_FOR_A_SHARD: usize = 64;
+/// How many names the counters' memory is measured with, for each round.
+const NAMES: usize = 20_000;
+
+pub(crate) async fn cpu(bench: &Bench, report: &mut Report) -> Outcome {
+    let mut samples = vec![Vec::new(); bench.cases.len()];
+    for _ in 0..bench.rounds {
+        for (case, samples) in bench.cases.iter().zip(&mut samples) {
+            samples.push(round(bench, case).await?);
+        }
+    }
+    let row = |(case, rounds): (&Case, &Vec<Sample>)| {
+        let mut row = Row::new(case.name());
+        let of = |figure: fn(&Sample) -> f64| median(rounds.iter().map(figure));
+        let ratios = rounds
+            .iter()
+            .zip(&samples[0])
+            .map(|(own, base)| own.busiest / base.busiest);
+        let in_use = case.servers().len().min(3 * case.partitions);
+        row.show("us: busiest server", "busiest_us", of(|sample| sample.busiest), 2);
+        row.show("x first row", "ratio", median(ratios), 2);
+        row.show("in proportion", "ideal_ratio", 3.0 / in_use as f64, 2);
+        row.show("us: all servers", "all_us", of(|sample| sample.all), 1);
+        row.keep("pairs_per_s", of(|sample| sample.rate));
+        row
+    };
+    let rows = bench.cases.iter().zip(&samples).map(row).collect();
+    report.table("processor time for an acquire and its release", "cluster", rows);
+    Ok(())
+}
+
+/// Microseconds for a pair, and pairs a second.
+#[derive(Clone)]
+struct Sample {
+    busiest: f64,
+    all: f64,
+    rate: f64,
+}
+
+async fn round(bench: &Bench, case: &Case) -> Outcome<Sample> {
+    let redlock = builder(&case.url()).connect().await?;
+    let (before, started) = (seconds(case).await?, Instant::now());
+    let task = async |task: usize| {
+        let mut pairs = 0_u32;
+        while started.elapsed() < bench.round_length {
+            pair(&redlock, &format!("order:{task}:{}", pairs % 16)).await?;
+            pairs += 1;
+        }
+        Outcome::Ok(pairs)
+    };
+    let tasks = (0..TASKS_FOR_A_SHARD * case.servers().len()).map(task);
+    let pairs = f64::from(try_join_all(tasks).await?.into_iter().sum::<u32>());
+    let (rate, after) = (pairs / started.elapsed().as_secs_f64(), seconds(case).await?);
+    let micros = after
+        .iter()
+        .zip(before)
+        .map(|(after, before)| (after - before) * 1e6 / pairs);
+    Ok(Sample {
+        busiest: micros.clone().fold(0.0, f64::max),
+        all: micros.sum(),
+        rate,
+    })
+}
+
+async fn pair(redlock: &Redlock, resource: &str) -> Outcome {
+    Ok(release(redlock.lock(resource).acquire().await?).await?)
+}
+
+/// Returns each server's processor time so far.
+async fn seconds(case: &Case) -> Outcome<Vec<f64>> {
+    let (user, system) = (
+        case.info("used_cpu_user").await?,
+        case.info("used_cpu_sys").await?,
+    );
+    Ok(user
+        .iter()
+        .zip(system)
+        .map(|(user, system)| user + system)
+        .collect())
+}
+
+pub(crate) async fn counters(bench: &Bench, report: &mut Report) -> Outcome {
+    let (case, names) = (&bench.cases[0], NAMES * bench.rounds);
+    let redlock = builder(&case.url()).connect().await?;
+    let before = case.info("used_memory").await?[0];
+    let task = async |task: usize| {
+        for name in (task..names).step_by(TASKS_FOR_A_SHARD) {
+            pair(&redlock, &format!("order:{name:014}")).await?;
+        }
+        Outcome::Ok(())
+    };
+    try_join_all((0..TASKS_FOR_A_SHARD).map(task)).await?;
+    let mut row = Row::new("a name of 20 bytes");
+    let bytes = (case.info("used_memory").await?[0] - before) / names as f64;
+    row.show("bytes on each of its three slots", "bytes", bytes, 0);
+    report.table("memory of a counter", "counter", vec![row]);
+    Ok(())
+}

@@ -1,0 +1,167 @@
+//! How URLs are read, and why they are refused.
+
+use super::*;
+
+fn config(url: &str) -> Config {
+    NodeConfig::from_url(url)
+        .unwrap_or_else(|error| panic!("{error}"))
+        .config
+}
+
+fn tcp(url: &str) -> (String, u16) {
+    match config(url).server {
+        ServerConfig::Centralized { server } => (server.host.to_string(), server.port),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn addresses() {
+    assert_eq!(tcp("redis://db1.example"), ("db1.example".into(), 6379));
+    assert_eq!(tcp("valkey://10.0.0.1:7000"), ("10.0.0.1".into(), 7000));
+    assert_eq!(tcp("redis://[::1]:7001/3"), ("::1".into(), 7001));
+    for url in ["redis://h/3", "redis://h?db=3", "redis://h/3?db=3"] {
+        assert_eq!(config(url).database, Some(3));
+    }
+    assert_eq!(
+        &**NodeConfig::from_url("redis://:pw@[::1]/2").unwrap().name(),
+        "[::1]:6379/2"
+    );
+}
+
+#[test]
+fn credentials_are_decoded_and_never_shown() {
+    let url = "redis://us%65r:p%40ss%3Aw@h:1";
+    let parsed = config(url);
+    assert_eq!(parsed.username.as_deref(), Some("user"));
+    assert_eq!(parsed.password.as_deref(), Some("p@ss:w"));
+    let node = NodeConfig::from_url(url).unwrap();
+    assert_eq!(
+        format!("{node:?} {}", node.name()),
+        "NodeConfig { name: \"h:1\", .. } h:1"
+    );
+    assert_eq!(config("redis://:pw@h").password.as_deref(), Some("pw"));
+    assert_eq!(config("redis://:pw@h").username, None);
+}
+
+#[test]
+fn sockets() {
+    for url in [
+        "redis+unix:///run/r.sock?db=2&password=p%40",
+        "unix:///run/r.sock?password=p%40&db=2",
+        "unix:///run/r.sock?user=u&pass=p%40&db=2",
+    ] {
+        let parsed = config(url);
+        assert!(
+            matches!(parsed.server, ServerConfig::Unix { ref path } if path.as_os_str() == "/run/r.sock")
+        );
+        assert_eq!(
+            (parsed.database, parsed.password.as_deref()),
+            (Some(2), Some("p@"))
+        );
+    }
+}
+
+#[test]
+fn unusable_urls_are_refused_with_the_reason_and_without_secrets() {
+    for (url, reason) in [
+        ("", "empty"),
+        ("10.0.0.1:6379", "no scheme; write redis://host:port"),
+        ("localhost:6379", "no scheme"),
+        ("db1", "no scheme"),
+        ("redis://:s3/SECRET@h", "write %2F"),
+        ("h:6379", "no scheme"),
+        ("redis//:SECRET@h", "no ':' before"),
+        ("redis://user:SECRET", "invalid port number"),
+        ("redis://u:SECRET/x", "invalid port number"),
+        ("app:SECRET", "no scheme"),
+        ("redis://u:SECRET:1", "invalid port number"),
+        ("app:SECRET@a;redis://b;redis://c", "more than one URL"),
+        ("redis://u:SECRET@a;redis://b", "separate URLs"),
+        ("http://h:1", "unknown scheme \"http\""),
+        ("redis-cluster://h/1", "only the database 0"),
+        ("redis-cluster://h?db=1", "only the database 0"),
+        ("redis-cluster://:SECRET@h:1&node=b:2", "write ?node="),
+        (
+            "redis-cluster://h?password=SECRET",
+            "write redis-cluster://user:password@host",
+        ),
+        ("redis-cluster://h?partitions=0", "from 1 to 64"),
+        ("redis-cluster://h?partitions=65", "from 1 to 64"),
+        ("redis-cluster://h?partitions=", "from 1 to 64"),
+        ("redis-cluster://h?partitions=4?node=b", "from 1 to 64"),
+        ("redis-cluster://h?partitions=2&partitions=2", "given twice"),
+        ("redis-cluster://h:1&partitions=2", "follows a '?'"),
+        ("redis-cluster://h?partition=2", "node and partitions"),
+        ("redis://h?partitions=2", "redis-cluster://"),
+        ("redis://h?node=b", "redis-cluster://"),
+        ("redis://", "no host"),
+        ("redis:///3", "no host"),
+        ("redis://h:99999", "invalid port number"),
+        ("redis://h/x", "not the number of a database"),
+        ("redis://h/300", "not the number of a database"),
+        ("redis://h?protocol=resp3", "unknown parameter \"protocol\""),
+        ("redis://h/2?db=3", "two databases"),
+        ("redis://u:1?db=SECRET@h", "not the number of a database"),
+        ("redis://h?password=SECRET", "write redis://user:password@host"),
+        ("redis://h?ssl=true", "write rediss://"),
+        ("\"redis://:SECRET@h\"", "a quote"),
+        ("[redis://:SECRET@h]", "a bracket"),
+        ("\u{feff}redis://:SECRET@h", "byte-order mark"),
+        ("redis://user@h", "a user name without a password"),
+        ("redis://:SECRET#x@h", ""),
+        ("redis://:x@SECRET#x@h", ""),
+        ("redis://:x@SECRET?x@h", ""),
+        ("redis://:SECRET", ""),
+        ("redis://u:SECRET?@h", ""),
+        ("redis://user:123/SECRET@db1:6379", "write %2F"),
+        ("redis://user:1?SECRET@h", "unknown parameter"),
+        ("redis://tok?SECRET@h", "unknown parameter"),
+        ("redis://u:12/SECRET", "not the number"),
+        ("unix:///r.sock?password=abc&SECRET", "unknown parameter"),
+        ("unix:///r.sock?x=1&password=@SECRET", "unknown parameter"),
+        ("redis://u:SECRET@h:port", "invalid port number"),
+        ("redis://::1:6379", "needs brackets: redis://[::1]:6379"),
+        ("redis://:SECRET@fe80::1:6379/2", "needs brackets"),
+        ("redis://:@h", "an empty password"),
+        ("redis://u:@h/1", "an empty password"),
+        ("unix:///r.sock?password=", "an empty password"),
+        ("redis+unix://host/path", "absolute"),
+        ("unix:///", "no path"),
+        ("unix:///r.sock?password=SECRET&x=1", "unknown parameter"),
+    ] {
+        let checked = NodeConfig::from_url(url).and_then(NodeConfig::check);
+        let error = checked.expect_err(url).to_string();
+        assert!(error.contains(reason), "{url}: {error}");
+        assert!(!error.contains("SECRET"), "{error}");
+    }
+}
+
+#[cfg(not(feature = "tls"))]
+#[test]
+fn tls_without_the_feature_says_so() {
+    assert!(
+        NodeConfig::from_url("rediss://h")
+            .unwrap_err()
+            .to_string()
+            .contains("feature \"tls\"")
+    );
+}
+
+#[test]
+fn ready_made_configurations_name_one_server() {
+    assert_eq!(
+        &**NodeConfig::from_fred(Config::default()).unwrap().name(),
+        "127.0.0.1:6379"
+    );
+    let cluster = Config {
+        server: ServerConfig::new_clustered(Vec::<(String, u16)>::new()),
+        ..Config::default()
+    };
+    assert!(
+        NodeConfig::from_fred(cluster)
+            .unwrap_err()
+            .to_string()
+            .contains("it names no server")
+    );
+}

@@ -1,0 +1,67 @@
+//! What all slots of one client on a cluster share (G9).
+
+use std::sync::Arc;
+
+use super::partition_count::PartitionCount;
+use super::route::Route;
+use super::witness_links::WitnessLinks;
+use crate::node::Fault;
+use crate::redis::config::node_config::NodeConfig;
+use crate::redis::wire::fault;
+use crate::redis::wire::pool::{Pool, Server};
+use crate::redis::wire::socket::Setup;
+use crate::redis::wire::trunk::Trunk;
+
+pub(crate) struct Cluster {
+    pub(crate) witness_links: Arc<WitnessLinks>,
+    pub(crate) partition_count: PartitionCount,
+    trunks: Pool<Trunk>,
+}
+
+impl Cluster {
+    /// A client that `takes_locks` stores its number of partitions.
+    pub(crate) fn new(node: &NodeConfig, prefix: &str, client_name: &str, takes_locks: bool) -> Cluster {
+        let witness_links = WitnessLinks::new(node, client_name);
+        Cluster {
+            partition_count: PartitionCount::new(node, prefix, &witness_links, takes_locks),
+            witness_links,
+            trunks: Pool::default(),
+        }
+    }
+
+    /// Opens a lane in the connection to a server, and logs in. Dials if there is no connection, or if it is silent (T4).
+    pub(super) async fn open_lane(
+        &self,
+        server: Server,
+        route: &Route,
+        client_name: &str,
+    ) -> Result<Setup, Fault> {
+        let mut entry = self.trunks.entry(server).await;
+        let trunk = match entry.upgrade().filter(|trunk| trunk.is_open()) {
+            Some(trunk) if !trunk.is_silent() => trunk,
+            old => {
+                let replies = old.as_ref().map(|old| old.replies());
+                let connection = route.dial(client_name).await?;
+                match old.filter(|old| old.is_open()) {
+                    Some(old) if Some(old.replies()) != replies => old,
+                    old => {
+                        let replaced = "no answer, and another connection has taken its place";
+                        old.inspect(|old| {
+                            old.close(&Fault::ConnectionLost {
+                                reason: replaced.into(),
+                            })
+                        });
+                        let trunk = Trunk::new(connection);
+                        *entry = Arc::downgrade(&trunk);
+                        return trunk.lane().map_err(fault::as_disconnected);
+                    }
+                }
+            }
+        };
+        drop(entry);
+        // Each lane renews the login in time for its own credentials, so the connection must have the latest ones.
+        let mut lane = trunk.lane().map_err(fault::as_disconnected)?;
+        lane.introduce(&route.config, client_name).await?;
+        Ok(lane)
+    }
+}

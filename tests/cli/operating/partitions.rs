@@ -1,0 +1,99 @@
+//! The commands on a cluster with partitions.
+
+use common::cluster::{Cluster, name_in};
+
+use crate::support::{finish, holder, json, text, with};
+
+async fn run(urls: &[String], arguments: &[&str]) -> (Option<i32>, String) {
+    let output = finish(with(urls, arguments)).await;
+    (output.status.code(), text(&output.stdout) + &text(&output.stderr))
+}
+
+#[tokio::test]
+async fn operators_see_all_partitions() {
+    let cluster = Cluster::start(6, 0).await;
+    let urls = [format!("{}&partitions=2", cluster.url())];
+    let (code, said) = run(&urls, &["status"]).await;
+    assert!(
+        code == Some(69) && said.contains("NO QUORUM YET in 2 of 2 partitions"),
+        "{said}"
+    );
+    assert_eq!(json(&urls, &["init", "--yes"]).await["outcome"], "declared");
+    let (code, said) = run(&[cluster.url()], &["run", "job", "--", "true"]).await;
+    assert!(code == Some(78) && said.contains("write partitions=2"), "{said}");
+    assert_eq!(run(&[cluster.url()], &["members"]).await.0, Some(78));
+
+    let names = [0, 1].map(|partition| name_in(partition, 2));
+    let _holders = [holder(&urls, &names[0]).await, holder(&urls, &names[1]).await];
+    let (code, listed) = run(&urls, &["locks"]).await;
+    assert!(
+        code == Some(0) && names.iter().all(|name| listed.contains(name)),
+        "{listed}"
+    );
+    assert_eq!(json(&urls, &["show", &names[1]]).await["status"], "held");
+    let status = json(&urls, &["status"]).await;
+    assert_eq!(
+        [&status["partitions"], &status["up"], &status["quorum"]],
+        [2, 6, 2]
+    );
+    let members = json(&urls, &["members"]).await;
+    assert_eq!(
+        (
+            members["lists"].as_array().unwrap().len(),
+            &members["has_conflict"]
+        ),
+        (2, &false.into())
+    );
+    assert_eq!(json(&urls, &["window", "30s"]).await["window_ms"], 30_000);
+    let doctor = json(&urls, &["doctor"]).await;
+    assert_eq!(
+        [&doctor["partitions"], &doctor["quorum"], &doctor["errors"]],
+        [2, 2, 0],
+        "{doctor:#}"
+    );
+
+    // Two slots of the first partition. Four of the six nodes are up, and so are two of the home slots.
+    for shard in [0, 4] {
+        cluster.0.nodes()[shard].kill().await.unwrap();
+    }
+    let (code, said) = run(&urls, &["status"]).await;
+    assert!(
+        code == Some(69) && said.contains("NO QUORUM in 1 of 2 partitions"),
+        "{said}"
+    );
+    assert_eq!(run(&urls, &["locks"]).await.0, Some(69));
+    assert_eq!(run(&urls, &["doctor"]).await.0, Some(69));
+    assert_eq!(run(&urls, &["show", &names[1]]).await.0, Some(0));
+    assert_eq!(
+        run(&urls, &["run", &name_in(1, 2), "--", "true"]).await.0,
+        Some(0)
+    );
+}
+
+#[tokio::test]
+async fn the_doctor_finds_slots_that_are_badly_spread() {
+    let cluster = Cluster::start(6, 0).await;
+    let urls = [format!("{}&partitions=2", cluster.url())];
+    let findings = async |code: &str| {
+        let told = json(&urls, &["doctor"]).await;
+        let found = told["findings"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|finding| finding["code"] == code);
+        Vec::from_iter(found.map(|finding| finding["seen"].as_str().unwrap().to_owned()))
+    };
+    assert_eq!(
+        (findings("shared_shard").await, findings("uneven_shards").await),
+        (vec![], vec![])
+    );
+    for (slot, from, to) in [(6_826, 2, 0), (4_096, 1, 0), (8_192, 3, 1)] {
+        cluster.move_slot(slot, from, to, std::time::Duration::ZERO).await;
+    }
+    let shared = findings("shared_shard").await;
+    assert!(
+        shared[0].starts_with("slot:6826 and slot:1365") && shared[1].starts_with("slot:8192 and slot:2730"),
+        "{shared:?}"
+    );
+    assert!(findings("uneven_shards").await[0].contains("has 3 of the 6 slots"));
+}

@@ -1,0 +1,417 @@
+//! Names that are spread over several quorums of a cluster (G7 to G9). `behaviour` has such a cluster among its worlds.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use common::cluster::{Cluster, SLOTS, name_in, slots_of};
+use common::{PATIENCE, acquire_on_all, eventually, tell, unguarded};
+use futures_util::future::join_all;
+use quorlock::node::{Fault, NodeState, Unfit};
+use quorlock::testbed::TestNode;
+use quorlock::{AcquireError, ConnectError, LockStatus, NodeConfig, Redlock, RedlockBuilder, ReleaseOutcome};
+use tokio::time::timeout;
+
+/// The heartbeat period is then a second.
+const WINDOW: Duration = Duration::from_secs(6);
+
+fn client(cluster: &Cluster, partitions: usize) -> RedlockBuilder {
+    unguarded([format!("{}&partitions={partitions}", cluster.url())])
+}
+
+fn with_quick_heartbeats(builder: RedlockBuilder) -> RedlockBuilder {
+    builder.ttl(WINDOW).guard_window(WINDOW)
+}
+
+fn count_key(home: usize) -> String {
+    format!("quorlock:{}#partitions#views", SLOTS[home].1)
+}
+
+/// Returns the stored number, if a client is refused for its own.
+fn stored(error: &ConnectError) -> Option<usize> {
+    let ConnectError::Misconfigured(votes) = error else {
+        panic!("{error}")
+    };
+    votes.iter().find_map(|vote| match vote.answer {
+        Some(Err(Fault::Unfit(Unfit::OtherPartitions { stored, .. }))) => Some(stored),
+        _ => None,
+    })
+}
+
+/// Returns the lines of `CLIENT LIST` about the connections of managers.
+async fn connections(server: &TestNode) -> Vec<String> {
+    let list = tell(server, &["CLIENT", "LIST"]).await;
+    let lines = list.as_str().unwrap().lines();
+    lines
+        .filter(|line| line.contains("name=quorlock"))
+        .map(String::from)
+        .collect()
+}
+
+#[tokio::test]
+async fn a_lock_is_on_the_three_slots_of_its_partition_only() {
+    let cluster = Cluster::start(6, 0).await;
+    let redlock = client(&cluster, 2).connect().await.unwrap();
+    let names = Vec::from_iter(redlock.nodes().iter().map(|node| node.name.to_string()));
+    let expected = [1365, 6826, 12288, 4096, 9557, 15018].map(|slot| format!("slot:{slot}"));
+    assert_eq!(names, expected);
+    for partition in 0..2 {
+        let name = name_in(partition, 2);
+        let lease = acquire_on_all(&redlock, &name).await;
+        for (third, (_, tag)) in slots_of(partition, 2).into_iter().enumerate() {
+            let (server, key) = (
+                &cluster.0.nodes()[2 * third + partition],
+                format!("quorlock:{tag}{name}"),
+            );
+            eventually(&key, async || {
+                tell(server, &["EXISTS", &key]).await.as_int() == Some(1)
+            })
+            .await;
+        }
+        for server in cluster.0.nodes().iter().skip(1 - partition).step_by(2) {
+            let keys = tell(server, &["KEYS", &format!("*{name}*")]).await;
+            assert_eq!(keys.as_array().unwrap().len(), 0);
+        }
+        assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    }
+}
+
+#[tokio::test]
+async fn a_client_with_another_number_is_refused_also_when_nobody_runs_and_a_shard_is_down() {
+    let cluster = Cluster::start(3, 0).await;
+    // An observer decides nothing.
+    client(&cluster, 2)
+        .observe()
+        .connect()
+        .await
+        .unwrap()
+        .shutdown()
+        .await;
+    client(&cluster, 4).connect().await.unwrap().shutdown().await;
+    for is_down in [false, true] {
+        if is_down {
+            cluster.0.nodes()[0].kill().await.unwrap();
+        }
+        for other in [
+            unguarded([cluster.url()]),
+            client(&cluster, 2),
+            client(&cluster, 8).observe(),
+        ] {
+            let error = timeout(PATIENCE, other.connect_timeout(10 * PATIENCE).connect())
+                .await
+                .unwrap()
+                .unwrap_err();
+            assert_eq!(stored(&error), Some(4), "{error}");
+            assert!(error.to_string().contains("write partitions=4"), "{error}");
+        }
+        for fit in [
+            client(&cluster, 4),
+            client(&cluster, 2).key_prefix(format!("{is_down}:")),
+        ] {
+            assert!(
+                fit.connect()
+                    .await
+                    .unwrap()
+                    .lock("job")
+                    .acquire()
+                    .await
+                    .unwrap()
+                    .is_held()
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn of_clients_that_start_together_those_of_one_number_connect() {
+    let cluster = Cluster::start(3, 0).await;
+    for round in 0..10 {
+        let numbers = [1, 2, 3, 2, 1, 3];
+        let connect = |number: usize| client(&cluster, number).key_prefix(format!("{round}:")).connect();
+        let outcomes = join_all(numbers.map(connect)).await;
+        let winner = numbers[outcomes.iter().position(Result::is_ok).unwrap()];
+        for (number, outcome) in numbers.into_iter().zip(&outcomes) {
+            let refusal = outcome.as_ref().err().map(stored);
+            assert_eq!(refusal, (number != winner).then_some(Some(winner)));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_lost_number_is_stored_again_and_a_replaced_one_ends_the_leases() {
+    let cluster = Cluster::start(3, 0).await;
+    let redlock = with_quick_heartbeats(client(&cluster, 2)).restart_guard(true);
+    let redlock = redlock.connect().await.unwrap();
+    redlock.ready().await.unwrap();
+    let lease = redlock.lock("job").acquire().await.unwrap();
+    let servers = cluster.0.nodes();
+    tell(&servers[1], &["DEL", &count_key(1)]).await;
+    eventually("the number is back", async || {
+        tell(&servers[1], &["GET", &count_key(1)]).await.as_str() == Some("1 2")
+    })
+    .await;
+    assert!(lease.is_held());
+    for (home, server) in servers.iter().enumerate() {
+        tell(server, &["SET", &count_key(home), "1 4"]).await;
+    }
+    timeout(PATIENCE, lease.lost()).await.unwrap();
+    assert!(redlock.lock("other").try_acquire().await.is_err());
+}
+
+#[tokio::test]
+async fn a_number_of_an_unknown_format_stays_and_gives_no_locks() {
+    let cluster = Cluster::start(3, 0).await;
+    for (home, server) in cluster.0.nodes().iter().enumerate() {
+        tell(server, &["SET", &count_key(home), "2 4 more"]).await;
+    }
+    for builder in [client(&cluster, 4), client(&cluster, 1).observe()] {
+        let error = builder.connect().await.unwrap_err().to_string();
+        assert!(
+            error.contains("#partitions#views\" holds data of an unknown format"),
+            "{error}"
+        );
+    }
+    let kept = tell(&cluster.0.nodes()[0], &["GET", &count_key(0)]).await;
+    assert_eq!(kept.as_str(), Some("2 4 more"));
+}
+
+#[tokio::test]
+async fn partitions_share_their_connections_and_waiters_are_woken() {
+    let cluster = Cluster::start(3, 0).await;
+    let names = Vec::from_iter((0..8).map(|partition| name_in(partition, 8)));
+    let hour = Duration::from_secs(3_600);
+    let redlock = client(&cluster, 8).ttl(hour).connect().await.unwrap();
+    let held = acquire_on_all(&redlock, "first").await.release().await;
+    assert_eq!(held, ReleaseOutcome::Released);
+    // One for locks, and one for polls.
+    let at_most = async |most: usize| {
+        for server in cluster.0.nodes() {
+            eventually("connections are shared", async || {
+                connections(server).await.len() <= most
+            })
+            .await;
+        }
+    };
+    at_most(2).await;
+    let held = redlock.lock_all(&names).watchdog(false).acquire().await.unwrap();
+    let other = client(&cluster, 8).ttl(hour).connect().await.unwrap();
+    let waiters = names
+        .iter()
+        .map(|name| tokio::spawn(other.lock(name).forever().acquire()));
+    let waiters = Vec::from_iter(waiters);
+    for server in cluster.0.nodes() {
+        let subscribes_to_all = |line: &String| line.contains(" ssub=8 ") || line.contains(" sub=8 ");
+        eventually("one connection listens for all", async || {
+            connections(server).await.iter().any(subscribes_to_all)
+        })
+        .await;
+    }
+    at_most(5).await;
+    assert_eq!(held.release().await, ReleaseOutcome::Released);
+    for waiter in waiters {
+        assert!(
+            timeout(PATIENCE, waiter)
+                .await
+                .unwrap()
+                .unwrap()
+                .unwrap()
+                .is_held()
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_shared_connection_that_is_killed_or_hangs_is_replaced_for_all() {
+    let cluster = Cluster::start(3, 0).await;
+    let redlock = client(&cluster, 4).connect().await.unwrap();
+    let all_nodes_grant = async || {
+        for partition in 0..4 {
+            let name = name_in(partition, 4);
+            eventually("all three slots have the lock", async || {
+                let Ok(lease) = redlock.lock(&name).acquire().await else {
+                    return false;
+                };
+                let keys = redlock.inspect(&name).await.unwrap().keys();
+                lease.release().await == ReleaseOutcome::Released && keys == 3
+            })
+            .await;
+        }
+    };
+    all_nodes_grant().await;
+    for server in cluster.0.nodes() {
+        tell(server, &["CLIENT", "KILL", "TYPE", "normal"]).await;
+    }
+    all_nodes_grant().await;
+    let hung = &cluster.0.nodes()[1];
+    hung.stop().unwrap();
+    eventually("its slots are down", async || {
+        redlock
+            .partitions()
+            .iter()
+            .all(|nodes| matches!(nodes[1].state, NodeState::Down(_)))
+    })
+    .await;
+    let names = (0..4).map(|partition| name_in(partition, 4));
+    let _ = redlock.lock_all(names).acquire().await.unwrap().release().await;
+    hung.resume().unwrap();
+    all_nodes_grant().await;
+    eventually("connections are shared", async || {
+        connections(hung).await.len() <= 2
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn partitions_share_their_polls() {
+    let cluster = Cluster::start(3, 0).await;
+    let _redlock = with_quick_heartbeats(client(&cluster, 16))
+        .connect()
+        .await
+        .unwrap();
+    let server = &cluster.0.nodes()[0];
+    tell(server, &["CONFIG", "RESETSTAT"]).await;
+    let calls = async |commands: &[&str]| {
+        let stats = tell(server, &["INFO", "commandstats"]).await;
+        let calls = |line: &str| {
+            let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
+            rest.split(',')
+                .next()
+                .filter(|_| commands.contains(&name))?
+                .parse::<u32>()
+                .ok()
+        };
+        stats.as_str().unwrap().lines().filter_map(calls).sum::<u32>()
+    };
+    eventually("each slot has had ten heartbeats", async || {
+        calls(&["eval", "evalsha"]).await >= 160
+    })
+    .await;
+    let (polls, heartbeats) = (
+        calls(&["cluster", "cluster|slots"]).await,
+        calls(&["eval", "evalsha"]).await,
+    );
+    assert!(
+        polls > 0 && polls < heartbeats / 2,
+        "{polls} polls, {heartbeats} heartbeats"
+    );
+}
+
+#[tokio::test]
+async fn a_client_for_one_name_connects_to_other_partitions_when_it_uses_them() {
+    let cluster = Cluster::start(3, 0).await;
+    let names = Vec::from_iter((0..8).map(|partition| name_in(partition, 8)));
+    let name = |partition: usize| &names[partition];
+    let all = client(&cluster, 8).connect().await.unwrap();
+    let held = all.lock(name(2)).acquire().await.unwrap();
+    let detached = [3, 4].map(async |partition| {
+        all.lock(name(partition))
+            .acquire()
+            .await
+            .unwrap()
+            .detach()
+            .unwrap()
+    });
+    let detached = join_all(detached).await;
+    let leader = all.election(name(5)).campaign().await.unwrap();
+    eventually("it leads", async || {
+        all.election(name(5)).state().await.unwrap().leader().is_some()
+    })
+    .await;
+
+    let one = client(&cluster, 8)
+        .for_resources([name(0)])
+        .connect()
+        .await
+        .unwrap();
+    assert_eq!(one.partitions().len(), 1);
+    assert!(one.lock(name(1)).try_acquire().await.unwrap().is_held());
+    assert_eq!(one.inspect(name(2)).await.unwrap().owner(), Some(held.owner()));
+    assert_eq!(
+        one.release_detached(&detached[0]).await.unwrap(),
+        ReleaseOutcome::Released
+    );
+    let state = one.election(name(5)).state().await.unwrap();
+    assert_eq!(state.leader().unwrap().term, leader.term());
+    assert!(
+        one.lock_all([name(6), name(7)])
+            .try_acquire()
+            .await
+            .unwrap()
+            .is_held()
+    );
+    assert_eq!(one.partitions().len(), 7);
+    assert!(one.attach(&detached[1]).await.unwrap().is_held());
+    one.shutdown().await;
+    assert!(matches!(
+        one.lock(name(0)).acquire().await,
+        Err(AcquireError::ShutDown)
+    ));
+}
+
+#[tokio::test]
+async fn a_set_across_partitions_is_acquired_whole_or_not_at_all_and_is_listed() {
+    let cluster = Cluster::start(3, 0).await;
+    let names = BTreeSet::from_iter((0..4).map(|partition| name_in(partition, 4)));
+    let (redlock, other) = (
+        client(&cluster, 4).connect().await.unwrap(),
+        client(&cluster, 4).connect().await.unwrap(),
+    );
+    let listed = async || {
+        let (mut locks, mut held) = (other.locks("*"), BTreeSet::new());
+        while let Some(lock) = locks.next().await {
+            held.extend((lock.status == LockStatus::Held).then(|| lock.resource.to_string()));
+        }
+        assert_eq!((locks.faults().count(), locks.listed().count()), (0, 12));
+        held
+    };
+    let one = acquire_on_all(&other, names.last().unwrap()).await;
+    let refused = redlock.lock_all(&names).try_acquire().await;
+    assert!(matches!(refused, Err(AcquireError::Held { .. })));
+    eventually("the others are given back", async || listed().await.len() == 1).await;
+    let waiter = tokio::spawn(redlock.lock_all(&names).forever().acquire());
+    assert_eq!(one.release().await, ReleaseOutcome::Released);
+    let set = timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap();
+    set.extend().await.unwrap();
+    assert_eq!(listed().await, names);
+    assert_eq!(set.release().await, ReleaseOutcome::Released);
+    assert_eq!(listed().await.len(), 0);
+}
+
+#[tokio::test]
+async fn leases_and_the_number_of_partitions_go_with_their_slots() {
+    let cluster = Cluster::start(3, 0).await;
+    let redlock = client(&cluster, 2).connect().await.unwrap();
+    let names = [0, 1].map(|partition| name_in(partition, 2));
+    let leases = [
+        acquire_on_all(&redlock, &names[0]).await,
+        acquire_on_all(&redlock, &names[1]).await,
+    ];
+    for slot in [slots_of(0, 2)[0].0, SLOTS[0].0] {
+        cluster.move_slot(slot, 0, 2, Duration::from_millis(20)).await;
+    }
+    for (lease, name) in leases.iter().zip(&names) {
+        let confirms_all =
+            async || lease.extend().await.is_ok() && redlock.inspect(name).await.unwrap().keys() == 3;
+        eventually("the slot is followed", confirms_all).await;
+    }
+    assert_eq!(stored(&client(&cluster, 1).connect().await.unwrap_err()), Some(2));
+}
+
+#[tokio::test]
+async fn some_of_a_clusters_slots_are_no_set() {
+    let slots = NodeConfig::from_url("redis-cluster://127.0.0.1:1?partitions=2")
+        .unwrap()
+        .nodes();
+    let builder = slots
+        .into_iter()
+        .skip(1)
+        .take(3)
+        .fold(Redlock::builder(), RedlockBuilder::node);
+    assert!(
+        builder
+            .connect()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("only some of a cluster's slots")
+    );
+}
