@@ -39,6 +39,9 @@ pub mod benchmarks {
     #[doc = chart!("contended-wait")]
     #[doc = chart!("contended-grants")]
     pub mod contended {}
+    #[doc = "[partitions.json]: #method\n\n"]
+    #[doc = include_str!("../docs/benchmarks/partitions.md")]
+    pub mod partitions {}
     #[doc = "[uncontended.json]: #method"]
     #[doc = "[threads.json]: #method"]
     #[doc = concat!("[growth]: ", elsewhere!())]
