@@ -50,12 +50,6 @@ pub(crate) struct Acquire {
 impl Acquire {
     /// Acquires the lock, or waits for it as long as its settings say, and logs the outcome.
     pub(crate) fn run(mut self, is_queued: bool) -> BoxFuture<'static, Result<Lease, AcquireError>> {
-        if self.context.is_connecting() {
-            return Box::pin(async move {
-                self.context.connected().await;
-                self.run(is_queued).await
-            });
-        }
         let label = self.settings.label;
         let span = spans::acquire(&self.resource, label);
         match is_queued {

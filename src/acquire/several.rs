@@ -78,9 +78,6 @@ impl AcquireAll {
     }
 
     async fn acquire(mut self) -> Result<Vec<Lease>, AcquireError> {
-        for part in &self.parts {
-            part.context.connected().await;
-        }
         loop {
             let first_missing = self.missing().next();
             match first_missing {

@@ -87,12 +87,6 @@ impl Context {
         }))
     }
 
-    pub(crate) fn is_connecting(&self) -> bool {
-        self.connecting
-            .as_ref()
-            .is_some_and(|connecting| !connecting.is_cancelled())
-    }
-
     /// Waits until a quorum of the nodes is up, for the connect timeout at most. Only a partition's first users have to wait.
     pub(crate) async fn connected(&self) {
         if let Some(connecting) = &self.connecting {

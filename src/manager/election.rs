@@ -161,9 +161,12 @@ impl Election {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn state(&self) -> Result<ElectionState, ConfigError> {
-        let observer = self.observer()?;
-        observer.inspector.context.connected().await;
-        Ok(observer.read().await)
+        self.request
+            .redlock
+            .partitions
+            .connected(&self.request.resources.0)
+            .await;
+        Ok(self.observer()?.read().await)
     }
 
     /// Returns a receiver of who leads. It needs no campaign. The value is [`Unknown`](ElectionState::Unknown) until the first
@@ -187,11 +190,13 @@ impl Election {
             options,
             ..
         } = &self.request;
+        let key = options::key(&redlock.prefix, &resources.0)?;
+        let partition = redlock.partitions.of(&resources.0);
         Ok(Observer {
-            key: options::key(&redlock.prefix, &resources.0)?,
-            inspector: redlock.inspector(redlock.partitions.of(&resources.0)),
+            key,
+            inspector: redlock.inspector(partition),
             resource: resources.0.clone(),
-            guard: options.settings()?.guard,
+            guard: partition.under_window(options.clone()).settings()?.guard,
         })
     }
 }

@@ -57,7 +57,11 @@ impl Redlock {
     /// Cancel safe.
     pub async fn check_new(&self) -> Result<(), InitError> {
         let pattern = format!("{}*", literal(&self.inner.prefix));
-        let guard = self.inner.defaults().guard();
+        let guard = self
+            .inner
+            .defaults()
+            .under(self.inner.context.set.connector.window())
+            .guard();
         let signs = self.ask_all_nodes(|node| Box::pin(sign_of_use(node.clone(), pattern.clone(), guard)));
         match signs.await.map_err(unavailable)?.into_iter().flatten().next() {
             Some((node, sign)) => Err(InitError::InUse { node, sign }),

@@ -71,20 +71,14 @@ impl Inner {
         }
     }
 
-    /// Returns the defaults of a request that is made now.
+    /// Returns the defaults of a request, without the guard window of its partition.
     pub(super) fn defaults(&self) -> LockOptions {
-        self.under_window(self.defaults.clone())
-    }
-
-    pub(super) fn under_window(&self, options: LockOptions) -> LockOptions {
-        options.under(self.context.set.connector.window())
+        self.defaults.clone()
     }
 
     /// Returns the inspector of a resource's partition, once that is connected.
     pub(super) async fn inspector_of(&self, resource: &str) -> Inspector {
-        let partition = self.partitions.of(resource);
-        partition.context.connected().await;
-        self.inspector(partition)
+        self.inspector(self.partitions.connected(resource).await)
     }
 
     pub(super) fn inspector(&self, partition: &Partition) -> Inspector {

@@ -113,7 +113,7 @@ impl Redlock {
     }
 
     fn nodes_of(&self, partition: &Partition) -> Vec<NodeStatus> {
-        let guard = self.inner.defaults().guard();
+        let guard = partition.under_window(self.inner.defaults()).guard();
         let nodes = partition.context.nodes();
         let status = |number: usize| NodeStatus {
             name: nodes[number].name().clone(),

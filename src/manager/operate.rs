@@ -232,12 +232,9 @@ impl Redlock {
         detached: &'a DetachedLease,
         options: &LockOptions,
     ) -> Result<Attach<'a>, ConfigError> {
-        let (key, settings) = (
-            options::key(&self.inner.prefix, detached.resource())?,
-            options.settings()?,
-        );
-        let partition = self.inner.partitions.of(detached.resource());
-        partition.context.connected().await;
+        let key = options::key(&self.inner.prefix, detached.resource())?;
+        let partition = self.inner.partitions.connected(detached.resource()).await;
+        let settings = partition.under_window(options.clone()).settings()?;
         Ok(Attach {
             context: &partition.context,
             cleanup: &partition.cleanup,

@@ -6,6 +6,7 @@ use crate::acquire::SharedFailure;
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::keys::cleanup::Cleanup;
+use crate::options::LockOptions;
 use crate::redis::partition_of;
 use crate::waiting::Queues;
 
@@ -25,6 +26,11 @@ impl Partition {
             cleanup: Cleanup::new(context.clone()),
             context,
         }
+    }
+
+    /// Returns `options` under the guard window that these nodes store.
+    pub(super) fn under_window(&self, options: LockOptions) -> LockOptions {
+        options.under(self.context.set.connector.window())
     }
 
     /// Waits until leftover keys are gone, and withdraws the registration.
@@ -60,6 +66,13 @@ impl Partitions {
     /// Returns the partition of a resource. It may still be [connecting](Context::connected).
     pub(super) fn of(&self, resource: &str) -> &Partition {
         self.get(partition_of(resource, self.all.len()))
+    }
+
+    /// Returns the partition of a resource, once it is connected.
+    pub(super) async fn connected(&self, resource: &str) -> &Partition {
+        let partition = self.of(resource);
+        partition.context.connected().await;
+        partition
     }
 
     /// Returns all partitions. They may still be [connecting](Context::connected).

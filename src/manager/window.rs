@@ -50,12 +50,12 @@ pub enum WindowError {
 }
 
 impl Redlock {
-    /// Returns the guard window that the nodes store; the shortest, if they disagree. `None` if they store none, and each client
-    /// uses its own [setting](crate::RedlockBuilder::guard_window).
+    /// Returns the guard window that the nodes store; the shortest, if they disagree. `None` if they, or the nodes of one
+    /// partition, store none: each client then uses its own [setting](crate::RedlockBuilder::guard_window).
     pub fn guard_window(&self) -> Option<Duration> {
         let partitions = self.inner.partitions.started();
-        let stored = partitions.filter_map(|partition| partition.context.set.connector.window());
-        stored.map(|stored| stored.shortest).min()
+        let stored = partitions.map(|partition| Some(partition.context.set.connector.window()?.shortest));
+        stored.min().flatten()
     }
 
     /// Stores the guard window on all nodes, in whole milliseconds. Within five seconds, each client leaves restarted nodes out for that

@@ -167,6 +167,15 @@ pub enum Fault {
     /// The server is a cluster node, and its cluster is down.
     #[error("cluster member, and the cluster is down (CLUSTERDOWN)")]
     ClusterDown,
+    /// Too few of a cluster's home slots have confirmed the number of [partitions](crate::docs::deployments#partitions).
+    #[error(
+        "no partition gives locks until two of the three home slots confirm the number of partitions ({reason})"
+    )]
+    #[non_exhaustive]
+    HomeSlots {
+        /// What each of the failing slots has answered.
+        reason: Arc<str>,
+    },
     /// The script could not be run by its digest nor by its text.
     #[error("server does not keep the script (NOSCRIPT)")]
     NoScript,
@@ -283,6 +292,7 @@ impl Fault {
             Fault::Auth { .. } => "auth",
             Fault::NoPermission { .. } => "no_permission",
             Fault::ClusterDown => "cluster_down",
+            Fault::HomeSlots { .. } => "home_slots",
             Fault::NoScript => "no_script",
             Fault::Server { .. } => "server_error",
             Fault::Protocol { .. } => "protocol",

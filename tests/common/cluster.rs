@@ -1,7 +1,7 @@
 //! A cluster whose slots tests can move.
 
-use std::collections::HashMap;
-use std::sync::LazyLock;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use quorlock::fred::util::redis_keyslot;
@@ -15,14 +15,24 @@ pub const SLOTS: [(i64, &str); 3] = [(2_730, "{21418}"), (8_192, "{8209}"), (13_
 
 /// Returns the slots of a partition, and their tags, as `docs/formats.md` describes them.
 pub fn slots_of(partition: usize, partitions: usize) -> [(i64, String); 3] {
-    static TAGS: LazyLock<HashMap<u16, u32>> = LazyLock::new(|| {
-        let tags = (0..120_000_u32).rev();
-        tags.map(|tag| (redis_keyslot(tag.to_string().as_bytes()), tag))
-            .collect()
-    });
+    static TAGS: Mutex<BTreeMap<(usize, u16), String>> = Mutex::new(BTreeMap::new());
+    let head = if partitions > 1 {
+        format!("{partitions}/")
+    } else {
+        String::new()
+    };
     [0, 1, 2].map(|third| {
         let slot = ((2 * (third * partitions + partition) + 1) * 16_384 / (6 * partitions)) as u16;
-        (slot.into(), format!("{{{}}}", TAGS[&slot]))
+        let mut tags = (0..).map(|number| format!("{{{head}{number}}}"));
+        let search = || tags.find(|tag| redis_keyslot(tag.as_bytes()) == slot).unwrap();
+        (
+            slot.into(),
+            TAGS.lock()
+                .unwrap()
+                .entry((partitions, slot))
+                .or_insert_with(search)
+                .clone(),
+        )
     })
 }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use common::cluster::{Cluster, SLOTS, name_in, slots_of};
 use common::{PATIENCE, acquire_on_all, eventually, tell, unguarded};
-use futures_util::future::join_all;
+use futures_util::future::{FutureExt, join_all};
 use quorlock::node::{Fault, NodeState, Unfit};
-use quorlock::testbed::TestNode;
+use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{AcquireError, ConnectError, LockStatus, NodeConfig, Redlock, RedlockBuilder, ReleaseOutcome};
 use tokio::time::timeout;
 
@@ -414,4 +414,154 @@ async fn some_of_a_clusters_slots_are_no_set() {
             .to_string()
             .contains("only some of a cluster's slots")
     );
+}
+
+/// Each partition of 2 has the slots of a partition of 6.
+#[tokio::test]
+async fn another_number_waits_out_the_guard_after_the_stored_one_was_lost() {
+    let cluster = Cluster::start(3, 0).await;
+    let operator = client(&cluster, 2)
+        .restart_guard(true)
+        .observe()
+        .connect()
+        .await
+        .unwrap();
+    eventually("all slots are declared new", async || {
+        operator.declare_new().await.is_ok()
+    })
+    .await;
+    operator.shutdown().await;
+    for (home, server) in cluster.0.nodes().iter().enumerate() {
+        tell(server, &["SET", &count_key(home), "1 6"]).await;
+    }
+    let other = client(&cluster, 6).restart_guard(true).connect().await.unwrap();
+    for partition in 0..6 {
+        let refused = other.lock(name_in(partition, 6)).try_acquire().await;
+        assert!(
+            matches!(refused, Err(AcquireError::NoQuorum { .. })),
+            "{refused:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_lock_is_limited_by_the_window_of_its_own_partition() {
+    let cluster = Cluster::start(3, 0).await;
+    let url = [format!("{}&partitions=2", cluster.url())];
+    let builder = || {
+        Redlock::builder()
+            .urls(&url)
+            .restart_guard(false)
+            .connect_timeout(PATIENCE)
+    };
+    let (hour, names) = (Duration::from_secs(3_600), [name_in(0, 2), name_in(1, 2)]);
+    let operator = builder().observe().connect().await.unwrap();
+    // From a thread without a runtime (T6).
+    eventually("the window is stored", async || {
+        let operator = operator.clone();
+        let storing = std::thread::spawn(move || {
+            let mut storing = std::pin::pin!(operator.set_guard_window(hour));
+            std::iter::repeat_with(|| storing.as_mut().now_or_never())
+                .inspect(|_| std::thread::yield_now())
+                .flatten()
+                .next()
+        });
+        tokio::task::spawn_blocking(|| storing.join().unwrap().unwrap())
+            .await
+            .unwrap()
+            .is_ok()
+    })
+    .await;
+    operator.shutdown().await;
+    let later = builder().for_resources([&names[0]]).connect().await.unwrap();
+    let lease = later.lock(&names[1]).ttl(hour).acquire().await.unwrap();
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    later.shutdown().await;
+    drop((operator, later));
+    for (server, (_, tag)) in cluster.0.nodes().iter().zip(slots_of(1, 2)) {
+        tell(server, &["DEL", &format!("quorlock:{tag}#set#views")]).await;
+    }
+    let redlock = builder().connect().await.unwrap();
+    assert_eq!(redlock.guard_window(), None);
+    assert!(matches!(
+        redlock.lock(&names[1]).ttl(hour).acquire().await,
+        Err(AcquireError::Config(_))
+    ));
+    assert!(matches!(
+        redlock.lock_all(&names).ttl(hour).acquire().await,
+        Err(AcquireError::Config(_))
+    ));
+    assert!(
+        redlock
+            .lock(&names[0])
+            .ttl(hour)
+            .acquire()
+            .await
+            .unwrap()
+            .is_held()
+    );
+}
+
+#[tokio::test]
+async fn an_observer_sees_the_healthy_slots_while_two_home_slots_hang() {
+    let cluster = Cluster::start(6, 0).await;
+    client(&cluster, 2).connect().await.unwrap().shutdown().await;
+    // The first partition is on the other shards.
+    [1, 3]
+        .iter()
+        .for_each(|shard| cluster.0.nodes()[*shard].stop().unwrap());
+    let name = name_in(0, 2);
+    let observer = client(&cluster, 2)
+        .observe()
+        .for_resources([&name])
+        .connect()
+        .await
+        .unwrap();
+    eventually("it reads the lock", async || {
+        observer.inspect(&name).await.unwrap().status == LockStatus::Free
+    })
+    .await;
+}
+
+/// The request's second copy goes over the new connection (T4, A8). A slot that is down in between never gets the key.
+#[tokio::test]
+async fn a_shared_connection_that_has_died_silently_is_replaced_during_a_request() {
+    let builder = Testbed::builder().nodes(3).cluster(3).proxies(true);
+    let cluster = Cluster(
+        builder
+            .arg("cluster-node-timeout", "600000")
+            .start()
+            .await
+            .unwrap(),
+    );
+    let server = &cluster.0.nodes()[0];
+    let port = server.proxy().unwrap().addr().port();
+    let bus = (server.direct_addr().port() + 10_000).to_string();
+    tell(server, &["CONFIG", "SET", "cluster-announce-bus-port", &bus]).await;
+    tell(
+        server,
+        &["CONFIG", "SET", "cluster-announce-port", &port.to_string()],
+    )
+    .await;
+    for other in cluster.0.nodes() {
+        let is_told = async || {
+            tell(other, &["CLUSTER", "NODES"])
+                .await
+                .as_str()
+                .unwrap()
+                .contains(&format!(":{port}@"))
+        };
+        eventually("all name the proxy", is_told).await;
+    }
+    let redlock = client(&cluster, 2).watchdog(false).connect().await.unwrap();
+    eventually("the slot gets the key", async || {
+        let name = name_in(0, 2);
+        let _ = acquire_on_all(&redlock, &name_in(0, 2)).await.release().await;
+        server.proxy().unwrap().strand();
+        let _lease = redlock.lock(&name).acquire().await.unwrap();
+        let key = format!("quorlock:{}{name}", slots_of(0, 2)[0].1);
+        let has_key = async { while tell(server, &["EXISTS", &key]).await.as_int() != Some(1) {} };
+        timeout(Duration::from_secs(3), has_key).await.is_ok()
+    })
+    .await;
 }

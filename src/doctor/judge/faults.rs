@@ -76,6 +76,7 @@ fn advice(fault: &Fault) -> &'static str {
         }
         Fault::Tls { .. } => "correct the certificates, or the scheme and port in the URL",
         Fault::NoPermission { .. } => "give the user these rights",
+        Fault::HomeSlots { .. } => "bring the shards of these slots back, or let their replicas take over",
         Fault::ClusterDown => {
             "bring the cluster's masters back; cluster-require-full-coverage no lets the other shards go on"
         }

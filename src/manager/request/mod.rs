@@ -11,6 +11,7 @@ use std::time::Duration;
 use tracing::Span;
 
 use super::inner::Inner;
+use super::partitions::Partition;
 use crate::acquire::Acquire;
 use crate::acquire::reentry::ScopeLeases;
 use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
@@ -158,13 +159,12 @@ impl<R> LockRequest<R> {
         self
     }
 
-    pub(super) fn settings(&self) -> Result<LockSettings, ConfigError> {
+    pub(super) fn settings(&self, partition: &Partition) -> Result<LockSettings, ConfigError> {
         let mut options = self.options.clone();
         if options.uses_history {
             options.learned_ttl = self.redlock.context.history().ttl(options.label);
         }
-        // The stored window may have changed since the request was made: a campaign reuses its request for ever.
-        self.redlock.under_window(options).settings()
+        partition.under_window(options).settings()
     }
 
     pub(super) fn scope(&self) -> Option<ScopeLeases> {
@@ -175,10 +175,10 @@ impl<R> LockRequest<R> {
     pub(super) fn prepare(
         &self,
         resource: &Arc<str>,
+        partition: &Partition,
         settings: LockSettings,
     ) -> Result<Acquire, ConfigError> {
         let key = options::key(&self.redlock.prefix, resource)?;
-        let partition = self.redlock.partitions.of(resource);
         Ok(Acquire {
             context: partition.context.clone(),
             cleanup: partition.cleanup.clone(),

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use super::{LockRequest, One};
+use crate::acquire::Acquire;
 use crate::error::{AcquireError, RunError};
 use crate::lease::scoped::run_under;
 use crate::lease::{Lease, LeaseHandle};
@@ -30,14 +31,19 @@ impl LockRequest<One> {
         let Some(scope) = self.scope() else {
             return self.acquire_unscoped().await;
         };
-        let acquire = self.prepare(&self.resources.0, self.settings()?)?;
+        let acquire = self.prepared().await?;
         let acquiring = Box::pin(scope.acquire(vec![acquire]));
         let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
         Ok(leases.remove(0))
     }
 
+    async fn prepared(&self) -> Result<Acquire, ConfigError> {
+        let partition = self.redlock.partitions.connected(&self.resources.0).await;
+        self.prepare(&self.resources.0, partition, self.settings(partition)?)
+    }
+
     pub(crate) async fn acquire_unscoped(&self) -> Result<Lease, AcquireError> {
-        let acquire = self.prepare(&self.resources.0, self.settings()?)?;
+        let acquire = self.prepared().await?;
         let acquiring = acquire.run(self.options.wait != Wait::Try);
         self.redlock.acquires.of_one.run(acquiring).await?
     }
@@ -145,8 +151,9 @@ impl LockRequest<One> {
         // Only the current period can be in doubt: a caller names any other on purpose.
         let is_current = |now: &SystemTime| occurrence.start() <= Some(*now) && Some(*now) < occurrence.end();
         let started = Some(SystemTime::now()).filter(is_current);
+        let partition = self.redlock.partitions.connected(&self.resources.0).await;
         let settings = self
-            .settings()
+            .settings(partition)
             .map_err(AcquireError::Config)
             .map_err(RunError::Acquire)?;
         // Fix the TTL before `min_hold` is taken out: the TTL may depend on it.

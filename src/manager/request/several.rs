@@ -29,8 +29,19 @@ impl LockRequest<Several> {
             }
             .into());
         }
-        let settings = self.settings()?;
-        let parts: Result<_, _> = names.iter().map(|name| self.prepare(name, settings)).collect();
+        let partitions = Vec::from_iter(names.iter().map(|name| self.redlock.partitions.of(name)));
+        partitions[0].context.connected().await;
+        let mut settings = self.settings(partitions[0])?;
+        for partition in partitions
+            .iter()
+            .filter(|other| !std::ptr::eq(**other, partitions[0]))
+        {
+            partition.context.connected().await;
+            // Each partition stores a guard window of its own, which limits the TTL.
+            settings = std::cmp::min_by_key(settings, self.settings(partition)?, |settings| settings.ttl);
+        }
+        let prepare = |(name, partition)| self.prepare(name, partition, settings);
+        let parts: Result<_, _> = names.iter().zip(partitions).map(prepare).collect();
         let acquiring = match self.scope() {
             Some(scope) => Box::pin(scope.acquire(parts?)),
             None => AcquireAll::new(parts?).run(),

@@ -14,7 +14,8 @@ pub(crate) const SLOTS_IN_A_PARTITION: usize = 3;
 pub(crate) struct Slot {
     pub(crate) number: u16,
     pub(crate) partition: usize,
-    /// The smallest number whose digits hash to this slot.
+    partitions: usize,
+    /// The smallest number with which the slot's tag hashes to it.
     tag: u32,
 }
 
@@ -30,6 +31,7 @@ impl Slot {
         Slot {
             number,
             partition: 0,
+            partitions: 1,
             tag,
         }
     }
@@ -53,6 +55,7 @@ impl Slot {
             Slot {
                 number: ((2 * part + 1) * ALL_SLOTS / (2 * count)) as u16,
                 partition,
+                partitions,
                 tag: 0,
             }
         };
@@ -61,9 +64,12 @@ impl Slot {
         for (at, slot) in slots.iter().enumerate() {
             wanted[usize::from(slot.number)] = Some(at);
         }
-        let mut digits = itoa::Buffer::new();
+        let (mut text, mut digits) = (head(partitions), itoa::Buffer::new());
+        let head = text.len();
         let found = (0_u32..).filter_map(|tag| {
-            let number = redis_keyslot(digits.format(tag).as_bytes());
+            text.truncate(head);
+            text.push_str(digits.format(tag));
+            let number = redis_keyslot(text.as_bytes());
             Some((wanted[usize::from(number)].take()?, tag))
         });
         found.take(count).for_each(|(at, tag)| slots[at].tag = tag);
@@ -77,7 +83,15 @@ impl Slot {
 
     /// Returns what the slot's keys have behind their prefix, with its braces.
     pub(crate) fn tag(self) -> String {
-        format!("{{{}}}", self.tag)
+        format!("{{{}{}}}", head(self.partitions), self.tag)
+    }
+}
+
+/// Returns what tags begin with. Two numbers of partitions may share a slot, but no record: each must wait out its own guard (G8).
+fn head(partitions: usize) -> String {
+    match partitions {
+        1 => String::new(),
+        _ => format!("{partitions}/"),
     }
 }
 
@@ -103,7 +117,7 @@ mod tests {
 
     #[test]
     fn each_tag_leads_to_its_slot() {
-        for slot in [2, 7, MAX_PARTITIONS].into_iter().flat_map(Slot::all) {
+        for slot in (1..=MAX_PARTITIONS).step_by(7).flat_map(Slot::all) {
             assert_eq!(
                 redis_keyslot(format!("p:{}job", slot.tag()).as_bytes()),
                 slot.number

@@ -1,5 +1,6 @@
 //! One heartbeat: asks all nodes, has their answers judged, and tells each pipeline whether its votes count.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -117,7 +118,9 @@ impl Heartbeat {
             .window
             .send_if_modified(|known| std::mem::replace(known, stored) != stored);
         let own = self.rules.window;
-        if let Some(Window { shortest, longest }) = stored.filter(|_| is_new) {
+        if let Some(Window { shortest, longest }) =
+            stored.filter(|_| is_new && !self.has_stored_window.load(Relaxed))
+        {
             if shortest != longest {
                 tracing::warn!(
                     "the set's guard window is being changed between {shortest:?} and {longest:?}: if that lasts, store it again (quorlock window)"

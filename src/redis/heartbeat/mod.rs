@@ -9,6 +9,7 @@ mod beat;
 mod decide;
 pub(crate) mod register;
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -50,6 +51,8 @@ pub(super) struct Heartbeat {
     closed: CancellationToken,
     /// The moment from which the heartbeats of a client's partitions count, so that they share their polls (G9).
     in_step_from: Option<Instant>,
+    /// Whether this client has stored a window. It then knows why that is being changed.
+    has_stored_window: AtomicBool,
     changed: Notify,
     /// Held during a heartbeat, so that none registers the client again after `leave`.
     beating: tokio::sync::Mutex<()>,
@@ -101,6 +104,7 @@ impl Heartbeat {
             clock,
             closed,
             in_step_from,
+            has_stored_window: AtomicBool::new(false),
             changed: Notify::new(),
             beating: tokio::sync::Mutex::default(),
             membership,
@@ -161,6 +165,7 @@ impl Heartbeat {
         window: Window,
     ) -> Result<(), Fault> {
         node.endpoint.store_partition_count().await?;
+        self.has_stored_window.store(true, Relaxed);
         self.edit_set_record(&node, |record| record.window = Some(window))
             .await
     }

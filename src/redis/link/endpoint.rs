@@ -98,7 +98,7 @@ impl Endpoint {
     /// Stores the number of partitions of a cluster, if it has none.
     pub(crate) async fn store_partition_count(&self) -> Result<(), Fault> {
         match &self.cluster {
-            Some(cluster) => cluster.partition_count.store().await,
+            Some(cluster) => cluster.clone().store_partition_count().await,
             None => Ok(()),
         }
     }

@@ -1,7 +1,7 @@
 //! Reads and stores the number of partitions on a cluster's home slots (G8).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -16,11 +16,14 @@ use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::slots::Slot;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::Value;
+use crate::sys::mutex::lock;
 
 /// The first word of the stored value.
 const FORMAT: &str = "1 ";
-/// How long the last slot may take once the others have answered without a majority. It may know better.
-const LAST_WITHIN: Duration = Duration::from_millis(250);
+/// How long further slots may take once enough have answered to go on without them. They may know better.
+const LAST_WITHIN: Duration = Duration::from_millis(100);
+/// How long the slots may take for a report. An operator waits two seconds for a node.
+const REPORT_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// One client's number of partitions, and its checks of it.
 pub(crate) struct PartitionCount {
@@ -28,11 +31,32 @@ pub(crate) struct PartitionCount {
     links: Arc<WitnessLinks>,
     /// Each home slot's witnesses, and its key.
     home: [(Witnesses, String); Slot::HOME.len()],
-    /// Whether the client needs its number stored. Otherwise it is enough that no slot objects.
+    /// Whether the client needs its number stored.
     is_needed: AtomicBool,
     was_confirmed: AtomicBool,
-    /// The last check's outcome, and when it began. Locked during a check.
-    last: tokio::sync::Mutex<Option<(Ticket, Result<(), Fault>)>>,
+    /// For each purpose.
+    last: [Last; 3],
+}
+
+/// The last check's outcome, and when its oldest answer was asked for. Locked during a check.
+type Last = tokio::sync::Mutex<Option<(Ticket, Result<(), Fault>)>>;
+
+/// What a check is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// For locks: the number must be stored.
+    Voting,
+    /// For an observer's reads: it is enough that no slot objects at once.
+    Reading,
+    /// For an operator: whether a client could take locks.
+    Reporting,
+}
+
+/// One check. Its polls begin with `since`, and it counts for all callers from before `asked`.
+struct Check {
+    purpose: Purpose,
+    since: Ticket,
+    asked: Mutex<Option<Ticket>>,
 }
 
 /// The home slots that have answered, in their order, and why the others have not.
@@ -54,12 +78,12 @@ impl PartitionCount {
             home: Slot::HOME.map(home),
             is_needed: is_needed.into(),
             was_confirmed: false.into(),
-            last: tokio::sync::Mutex::default(),
+            last: Default::default(),
         }
     }
 
     /// Stores the number for an operator who prepares the cluster, and takes no lock.
-    pub(crate) async fn store(&self) -> Result<(), Fault> {
+    pub(super) async fn store(&self) -> Result<(), Fault> {
         self.is_needed.store(true, Relaxed);
         self.confirm().await
     }
@@ -71,27 +95,45 @@ impl PartitionCount {
             .zip(self.home.iter().map(|(witnesses, _)| witnesses))
     }
 
-    /// Fails unless a check that begins after this call confirms the number. Callers that come together share one check.
+    /// Fails unless a check that begins after this call confirms the number. An observer fails only for another number.
     pub(super) async fn confirm(&self) -> Result<(), Fault> {
-        let since = self.links.ticket();
-        let mut last = self.last.lock().await;
-        if let Some((_, outcome)) = last.as_ref().filter(|(began, _)| since < *began) {
-            return outcome.clone();
+        match self.is_needed.load(Relaxed) {
+            true => self.shared_check(Purpose::Voting).await,
+            false => self.shared_check(Purpose::Reading).await,
         }
-        let began = self.links.ticket();
-        let outcome = self.check(since).await;
-        last.insert((began, outcome)).1.clone()
     }
 
-    async fn check(&self, since: Ticket) -> Result<(), Fault> {
-        let is_needed = self.is_needed.load(Relaxed);
+    /// Fails if a client with this number would take no locks. Stores nothing.
+    pub(super) async fn report(&self) -> Result<(), Fault> {
+        self.shared_check(Purpose::Reporting).await
+    }
+
+    /// Callers that come together share one check.
+    async fn shared_check(&self, purpose: Purpose) -> Result<(), Fault> {
+        let since = self.links.ticket();
+        let mut last = self.last[purpose as usize].lock().await;
+        if let Some((_, outcome)) = last.as_ref().filter(|(asked, _)| since < *asked) {
+            return outcome.clone();
+        }
+        let check = Check {
+            purpose,
+            since,
+            asked: Mutex::default(),
+        };
+        let outcome = self.check(&check).await;
+        let asked = lock(&check.asked).unwrap_or(since);
+        last.insert((asked, outcome)).1.clone()
+    }
+
+    async fn check(&self, check: &Check) -> Result<(), Fault> {
+        let is_needed = check.purpose == Purpose::Voting;
         // A slot that has lost the number gets it back.
         let mends = is_needed && self.was_confirmed.load(Relaxed);
-        let mut reading = self.read_all(since, mends).await;
+        let mut reading = self.read_all(check, mends).await;
         if is_needed && self.judge(&reading) == Verdict::Open {
             // One after the other: of two clients that start together, the loser then stores nothing.
             for (slot, _) in std::mem::take(&mut reading.stored) {
-                reading.add(slot, self.read(slot, since, true).await);
+                reading.add(slot, self.read(slot, check, true).await);
                 if matches!(self.judge(&reading), Verdict::Other(_)) {
                     break;
                 }
@@ -105,6 +147,7 @@ impl PartitionCount {
                     stored,
                 }));
             }
+            Verdict::Unknown if check.purpose == Purpose::Reporting => return Err(reading.into_fault()),
             Verdict::Open | Verdict::Unknown if is_needed => return Err(reading.into_fault()),
             Verdict::Open | Verdict::Unknown => return reading.unreadable().map_or(Ok(()), Err),
         }
@@ -116,16 +159,21 @@ impl PartitionCount {
         judge(self.own, &stored, self.home.len())
     }
 
-    async fn read_all(&self, since: Ticket, stores: bool) -> Reading {
-        let read = |slot| async move { (slot, self.read(slot, since, stores).await) };
+    async fn read_all(&self, check: &Check, stores: bool) -> Reading {
+        let read = |slot| async move { (slot, self.read(slot, check, stores).await) };
         let mut asking: FuturesUnordered<_> = (0..self.home.len()).map(read).collect();
-        let (mut reading, mut end) = (Reading::default(), None);
-        let is_needed = self.is_needed.load(Relaxed);
-        let is_enough = |verdict| verdict == Verdict::Confirmed || verdict == Verdict::Open && !is_needed;
+        let mut reading = Reading::default();
+        let mut end = (check.purpose == Purpose::Reporting).then(|| Instant::now() + REPORT_WITHIN);
+        let is_enough = |verdict| {
+            verdict == Verdict::Confirmed || verdict == Verdict::Open && check.purpose != Purpose::Voting
+        };
         while !is_enough(self.judge(&reading)) {
-            let next = match reading.stored.len() > 1 {
-                true => timeout_at(*end.get_or_insert(Instant::now() + LAST_WITHIN), asking.next()).await,
-                false => Ok(asking.next().await),
+            if reading.stored.len() > usize::from(check.purpose == Purpose::Voting) {
+                end.get_or_insert(Instant::now() + LAST_WITHIN);
+            }
+            let next = match end {
+                Some(end) => timeout_at(end, asking.next()).await,
+                None => Ok(asking.next().await),
             };
             let Ok(Some((slot, outcome))) = next else { break };
             reading.add(slot, outcome);
@@ -134,9 +182,14 @@ impl PartitionCount {
     }
 
     /// Returns the number that a home slot stores. If there is none and `stores` is set, stores this client's first.
-    async fn read(&self, slot: usize, since: Ticket, stores: bool) -> Result<Option<usize>, Fault> {
+    async fn read(&self, slot: usize, check: &Check, stores: bool) -> Result<Option<usize>, Fault> {
         let (witnesses, key) = &self.home[slot];
-        let master = witnesses.poll_since(since, false).await.master()?;
+        let poll = witnesses.poll_since(check.since, false).await;
+        {
+            let mut oldest = lock(&check.asked);
+            *oldest = oldest.iter().chain(&poll.asked).min().copied();
+        }
+        let master = poll.master()?;
         let set = ["SET", key, &format!("{FORMAT}{}", self.own), "NX"].map(String::from);
         let commands = stores
             .then(|| set.into())
@@ -189,14 +242,19 @@ impl Reading {
         if let Some(mistake) = self.unreadable().or(faults.find(is_mistake).cloned()) {
             return mistake;
         }
-        let empty = self.stored.iter().filter(|(_, stored)| stored.is_none());
-        let empty = empty.map(|(slot, _)| (*slot, "it has not stored the number".to_owned()));
-        let failed = self.faults.iter().map(|(slot, fault)| (*slot, fault.to_string()));
-        let why = |(slot, why): (usize, String)| format!("; slot {}: {why}", Slot::HOME[slot].number);
-        let whys: String = empty.chain(failed).map(why).collect();
-        fault::disconnected(
-            format!("two of the three slots that store the number of partitions must confirm it{whys}")
-                .into(),
-        )
+        let why = |slot: usize| {
+            let fault = self.faults.iter().find(|(failed, _)| *failed == slot);
+            let why = match (self.stored.iter().find(|(answered, _)| *answered == slot), fault) {
+                (Some((_, None)), _) if self.stored.len() > 1 => "refuses to store it".to_owned(),
+                (Some(_), _) => return None,
+                (None, Some((_, fault))) => fault.to_string(),
+                (None, None) => "no answer".to_owned(),
+            };
+            Some(format!("{}: {why}", Slot::HOME[slot].name()))
+        };
+        let reason = Vec::from_iter((0..Slot::HOME.len()).filter_map(why))
+            .join("; ")
+            .into();
+        Fault::HomeSlots { reason }
     }
 }

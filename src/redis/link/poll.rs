@@ -41,6 +41,8 @@ pub(crate) struct Poll {
     reports: Vec<Report>,
     /// Whether a cluster's node has answered that no master serves the slot.
     is_uncovered: bool,
+    /// When the oldest answer was asked for.
+    pub(super) asked: Option<Ticket>,
     pub(crate) failures: Vec<(HostAndPort, Fault)>,
 }
 
@@ -105,6 +107,7 @@ impl Witnesses {
             least: listed.max(last_size),
             reports: Vec::new(),
             is_uncovered: false,
+            asked: None,
             failures: Vec::new(),
         };
         let (mut asking, mut asked) = (FuturesUnordered::new(), BTreeSet::new());
@@ -153,7 +156,10 @@ impl Witnesses {
             let Some((address, outcome)) = heard else { break };
             unheard.remove(&address);
             match outcome {
-                Ok(answer) => answers.push((address, answer)),
+                Ok((asked, answer)) => {
+                    poll.asked = Some(poll.asked.map_or(asked, |oldest| oldest.min(asked)));
+                    answers.push((address, answer));
+                }
                 Err(fault) => poll.failures.push((address, self.question.explain(fault))),
             }
         }

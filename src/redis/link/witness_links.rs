@@ -25,6 +25,7 @@ const KEPT_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ticket(u64);
 
+type Outcome = Result<(Ticket, Arc<Answer>), Fault>;
 type Replies = Vec<Result<Value, Fault>>;
 
 pub(crate) struct WitnessLinks {
@@ -40,7 +41,7 @@ struct Witness {
     /// It is taken out while in use, so that an unread reply never answers a later poll.
     connection: Option<Setup>,
     /// The last outcome, and when it was asked for.
-    last: Option<(Ticket, Result<Arc<Answer>, Fault>)>,
+    last: Option<(Ticket, Outcome)>,
 }
 
 impl WitnessLinks {
@@ -66,13 +67,13 @@ impl WitnessLinks {
         lock(&self.known).retain(|address, _| addresses.contains(address));
     }
 
-    /// Returns an answer that the witness gave after `since`.
+    /// Returns an answer that was asked for after `since`, and when that was.
     pub(super) fn ask(
         self: &Arc<Self>,
         to: HostAndPort,
         question: Question,
         since: Ticket,
-    ) -> impl Future<Output = Result<Arc<Answer>, Fault>> + use<> {
+    ) -> impl Future<Output = Outcome> + use<> {
         let (links, witness) = (self.clone(), self.witness(&to));
         in_a_task(async move {
             let mut witness = witness.lock().await;
@@ -80,7 +81,11 @@ impl WitnessLinks {
                 return outcome.clone();
             }
             let (asked, commands) = (links.ticket(), question.commands());
-            let read = |replies| question.read(replies, &to).map(Arc::new);
+            let read = |replies| {
+                question
+                    .read(replies, &to)
+                    .map(|answer| (asked, Arc::new(answer)))
+            };
             let outcome = links.exchange(&mut witness, &to, &commands, read).await;
             witness.last.insert((asked, outcome)).1.clone()
         })

@@ -230,11 +230,20 @@ impl Node for RedisNode {
     }
 
     fn check_write(&self) -> BoxFuture<'static, Result<Duration, Fault>> {
-        let (pipeline, prefix) = (
-            self.participant.pipeline.clone(),
-            self.participant.endpoint.prefix.clone(),
-        );
-        async move { write_probe::check(&pipeline, &prefix).await }.boxed()
+        let Participant { endpoint, pipeline } = self.participant.clone();
+        let checked = async move {
+            let took = write_probe::check(&pipeline, &endpoint.prefix).await?;
+            // With one partition, the nodes' own states show as much.
+            if let Some(cluster) = endpoint
+                .cluster
+                .clone()
+                .filter(|_| endpoint.node.partitions() > 1)
+            {
+                cluster.check_home_slots().await?;
+            }
+            Ok(took)
+        };
+        checked.boxed()
     }
 
     fn memory(&self) -> Option<IncarnationId> {

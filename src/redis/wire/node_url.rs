@@ -120,9 +120,12 @@ fn of_cluster(text: &str, url: &Url, tls: bool) -> Result<NodeUrl, String> {
                     .parse()
                     .ok()
                     .filter(|number| (1..=MAX_PARTITIONS).contains(number));
-                let wrong = format!(
-                    "partitions is a number from 1 to {MAX_PARTITIONS}; write '&' in front of each further parameter"
-                );
+                let hint = if value.contains('=') {
+                    "; write '&' in front of each further parameter"
+                } else {
+                    ""
+                };
+                let wrong = format!("partitions is a number from 1 to {MAX_PARTITIONS}{hint}");
                 partitions = Some(number.ok_or(wrong)?);
             }
             "db" if value == "0" => {}
@@ -345,7 +348,9 @@ fn database(text: &str, place: &str) -> Result<u8, String> {
 
 /// Shows only well-known names: another name may be part of a password with a '?' or '&' that is not encoded.
 fn unknown_parameter(name: &str) -> String {
-    const KNOWN_ELSEWHERE: [&str; 11] = [
+    const KNOWN_ELSEWHERE: [&str; 13] = [
+        "partition",
+        "shards",
         "database",
         "decode_responses",
         "dial_timeout",

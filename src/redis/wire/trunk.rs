@@ -79,7 +79,7 @@ impl Trunk {
     }
 
     /// Closes the connection, and ends each lane with `fault`.
-    pub(crate) fn close(&self, fault: &Fault) {
+    fn close(&self, fault: &Fault) {
         self.state().close(fault);
     }
 

@@ -97,3 +97,31 @@ async fn the_doctor_finds_slots_that_are_badly_spread() {
     );
     assert!(findings("uneven_shards").await[0].contains("has 3 of the 6 slots"));
 }
+
+#[tokio::test]
+async fn without_two_home_slots_operators_see_that_there_are_no_locks() {
+    for is_hung in [false, true] {
+        let cluster = Cluster::start(6, 0).await;
+        let urls = [format!("{}&partitions=2", cluster.url())];
+        assert_eq!(json(&urls, &["init", "--yes"]).await["outcome"], "declared");
+        assert_eq!(
+            run(&urls, &["window", "40s"]).await,
+            (Some(0), "the set's guard window is 40s\n".to_owned())
+        );
+        // Each partition keeps two of its slots.
+        cluster.move_slot(2_730, 1, 0, std::time::Duration::ZERO).await;
+        for server in [&cluster.0.nodes()[0], &cluster.0.nodes()[3]] {
+            match is_hung {
+                true => server.stop().unwrap(),
+                false => server.kill().await.unwrap(),
+            }
+        }
+        for command in ["status", "doctor"] {
+            let (code, said) = run(&urls, &[command]).await;
+            assert!(
+                code != Some(0) && said.contains("two of the three home slots"),
+                "{said}"
+            );
+        }
+    }
+}

@@ -1,5 +1,6 @@
 //! The nodes, and how to connect to them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -272,6 +273,15 @@ pub(crate) fn warnings(state: NodeState) -> Result<Vec<String>, Fault> {
             reason: "no answer yet".into(),
         }),
     }
+}
+
+/// Returns each warning once, with the number of slots that have it. With partitions, many slots share a server.
+pub(crate) fn of_slots<'a>(warnings: impl Iterator<Item = &'a String>) -> Vec<String> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    warnings.for_each(|warning| *counts.entry(warning).or_default() += 1);
+    let line =
+        |(warning, slots)| format!("the servers of {slots} slots (`quorlock doctor` names them): {warning}");
+    counts.into_iter().map(line).collect()
 }
 
 /// Returns the nodes that may have forgotten locks, and why. They give no locks until the forgotten ones have expired.

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use quorlock::node::Fault;
+use quorlock::node::{Fault, Unfit};
 use quorlock::{NodeStatus, Redlock};
 use serde_json::{Value, json};
 
@@ -201,9 +201,13 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
             let _ = write!(text, "partition {}, ", line.partition);
         }
         let _ = writeln!(text, "{}: {}", line.node, line.words());
-        for warning in &line.warnings {
+        for warning in line.warnings.iter().filter(|_| verdict.partitions == 1) {
             let _ = writeln!(text, "  warning: {warning}");
         }
+    }
+    let warnings = lines.iter().flat_map(|line| &line.warnings);
+    for warning in nodes::of_slots(warnings.filter(|_| verdict.partitions > 1)) {
+        let _ = writeln!(text, "warning: {warning}");
     }
     let (up, needed) = (verdict.up, verdict.needed());
     let _ = writeln!(
@@ -212,9 +216,10 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
         lines.len(),
         verdict.words()
     );
+    let is_of_server = |unfit: &Unfit| !unfit.is_passing() && !matches!(unfit, Unfit::OtherPartitions { .. });
     if lines
         .iter()
-        .any(|line| matches!(line.fault, Some(Fault::Unfit(ref unfit)) if !unfit.is_passing()))
+        .any(|line| matches!(&line.fault, Some(Fault::Unfit(unfit)) if is_of_server(unfit)))
     {
         let _ = writeln!(
             text,

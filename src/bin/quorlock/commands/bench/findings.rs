@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Results;
 use super::round_trips::Node;
 use super::tally::{Failures, ms};
+use crate::connect::nodes::of_slots;
 use humantime::format_duration as shown;
 
 /// A slow node takes at least this many times as long as the usual node.
@@ -59,6 +60,15 @@ pub(crate) fn findings(results: &Results) -> Vec<Finding> {
     let of_loads = results.loads.iter().map(|load| (load.name(), &load.failures));
     let of_nodes = voting.iter().map(|node| (node.name.to_string(), &node.failures));
     all.extend(of_loads.chain(of_nodes).flat_map(failures));
+    if results.partitions > 1 {
+        let warnings = results.nodes.iter().flat_map(|node| node.state.iter().flatten());
+        all.extend(
+            of_slots(warnings)
+                .into_iter()
+                .map(|warning| advice("node_settings", warning)),
+        );
+        return all;
+    }
     for node in &results.nodes {
         let warnings = node.state.iter().flatten();
         all.extend(warnings.map(|warning| advice("node_settings", format!("{}: {warning}", node.name))));

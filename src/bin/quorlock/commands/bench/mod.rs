@@ -39,6 +39,8 @@ use tally::Parts;
 
 /// How long a measurement may take to end after a signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Enough for a turn of each of its slots.
+const SHORTEST_FOR_A_PARTITION: Duration = Duration::from_millis(50);
 /// How often the nodes' states are read while some are unknown. Reading them sends nothing.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -205,6 +207,7 @@ async fn measure(
         results.nodes_of_a_lock(),
         plan.args.duration / results.partitions as u32,
     );
+    let length = length.max(SHORTEST_FOR_A_PARTITION.min(plan.args.duration));
     let mut alone = alone.into_iter();
     for nodes in results.nodes.chunks_mut(size) {
         round_trips::round_trips(&plan, nodes, alone.by_ref().take(size).collect(), length, stop).await;
