@@ -7,7 +7,10 @@ use crate::contender::{Failure, TTL};
 pub(crate) const UNLOCK: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) else return 0 end";
 
-const LOCK: &str = include_str!("../../src/redis/scripts/lock.lua");
+const LOCK: &str = concat!(
+    include_str!("../../src/redis/scripts/short.lua"),
+    include_str!("../../src/redis/scripts/lock.lua")
+);
 
 pub(crate) fn command(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
@@ -53,12 +56,13 @@ impl Requests {
         let (latest, earliest) = (9e15, 0.0);
         match self {
             Requests::Plain => command(&["SET", key, token, "NX", "PX", &ttl.to_string()]),
-            Requests::Unfenced => scripted(digest, key, format!("s{token}{ttl}"), &[latest, earliest]),
+            Requests::Unfenced => scripted(digest, key, format!("s{token}{ttl}"), &[latest, earliest], ""),
             Requests::Scripted => {
                 let seed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
                 let (oldest, retention) = (2.0, 24.0 * 3_600_000.0);
                 let numbers = [latest, earliest, seed.as_micros() as f64, oldest, retention];
-                scripted(digest, key, format!("a{token}{ttl}"), &numbers)
+                let texts = format!("{}\0{retention}\0", seed.as_micros());
+                scripted(digest, key, format!("a{token}{ttl}"), &numbers, &texts)
             }
         }
     }
@@ -68,14 +72,20 @@ impl Requests {
             Requests::Plain => command(&["EVALSHA", digest, "1", key, token]),
             Requests::Scripted | Requests::Unfenced => {
                 // Announced as free by a process with this number.
-                scripted(digest, key, format!("r{token}f{token}{:016x}{:08x}", 1, 1), &[])
+                scripted(
+                    digest,
+                    key,
+                    format!("r{token}f{token}{:016x}{:08x}", 1, 1),
+                    &[],
+                    "",
+                )
             }
         }
     }
 }
 
 /// Returns a call with one request, which raises no counter.
-fn scripted(digest: &str, key: &str, text: String, numbers: &[f64]) -> Vec<u8> {
+fn scripted(digest: &str, key: &str, text: String, numbers: &[f64], texts: &str) -> Vec<u8> {
     let mut item = text.into_bytes();
     item.push(0);
     item.extend(
@@ -84,6 +94,7 @@ fn scripted(digest: &str, key: &str, text: String, numbers: &[f64]) -> Vec<u8> {
             .chain(numbers)
             .flat_map(|number| number.to_le_bytes()),
     );
+    item.extend(texts.as_bytes());
     let [call, digest, keys, key, record, stamp] =
         ["EVALSHA", digest, "2", key, RECORD_KEY, STAMP].map(str::as_bytes);
     command(&[call, digest, keys, key, record, &item, stamp])

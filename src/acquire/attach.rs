@@ -119,7 +119,7 @@ impl Attach<'_> {
     }
 
     /// Sends one extension, and waits until enough nodes have answered. The claim deletes nothing if it is dropped.
-    async fn extension(&self) -> (Claim, Round) {
+    async fn extension(&self) -> (Box<Claim>, Round) {
         let mut claim = self.claim(self.detached.token);
         let mut round = claim.extend_detached(&self.settings);
         round.settle(|tally| tally.standing() != Standing::Pending).await;
@@ -207,7 +207,7 @@ impl Attach<'_> {
         Duration::from_millis(limit_ms).saturating_sub(time)
     }
 
-    fn claim(&self, token: Option<FencingToken>) -> Claim {
+    fn claim(&self, token: Option<FencingToken>) -> Box<Claim> {
         Claim::of_detached(
             self.context,
             self.cleanup,

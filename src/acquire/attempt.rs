@@ -63,7 +63,7 @@ impl Acquire {
     }
 
     /// Waits for the verdict on an attempt.
-    async fn judge(&self, mut claim: Claim) -> Result<Lease, AttemptFailure> {
+    async fn judge(&self, mut claim: Box<Claim>) -> Result<Lease, AttemptFailure> {
         let (cleanup, settings) = (&self.cleanup, &self.settings);
         // A lost claim is dropped on return, and so cleaned up (A6).
         if split_vote::verdict(&mut claim).await != Verdict::Won {

@@ -93,8 +93,10 @@ impl RedlockBuilder {
             None => Vec::new(),
         };
         // Wait for every node, not only for a quorum: each is reported.
-        let (connected, mut registered) =
-            tokio::join!(self.observe().open(limit), registrations(&books, &prefix, limit));
+        let (connected, mut registered) = tokio::join!(
+            self.observe().connect_grace(limit).connect_without_quorum(),
+            registrations(&books, &prefix, limit)
+        );
         let (redlock, _) = connected?;
         let writes = redlock.check_writes().await;
         let endless = endless(&redlock).await;

@@ -14,7 +14,11 @@ use crate::sys::timer::timeout;
 const BUDGET: Duration = Duration::from_secs(1);
 
 /// Releases a claim, whose keys stay until `kept_until`. With `may_have_copies`, a quorum of a change's target must answer, too.
-pub(crate) async fn on_all_lists(claim: Claim, may_have_copies: bool, kept_until: Instant) -> ReleaseOutcome {
+pub(crate) async fn on_all_lists(
+    claim: Box<Claim>,
+    may_have_copies: bool,
+    kept_until: Instant,
+) -> ReleaseOutcome {
     if !may_have_copies || !claim.context().nodes().lists().is_joint() {
         return claim.release().await;
     }

@@ -320,7 +320,7 @@ async fn where_no_lock_is_to_be_had_it_says_why() {
     for node in testbed.nodes() {
         // No lock with a token can be granted.
         let rights = [
-            "ACL", "SETUSER", "app", "on", ">sEcReT", "~*", "&*", "+@all", "-incr",
+            "ACL", "SETUSER", "app", "on", ">sEcReT", "~*", "&*", "+@all", "-pttl",
         ];
         assert_eq!(node.command(&rights).await.unwrap().as_str(), Some("OK"));
         urls.push(format!("redis://app:sEcReT@{}", node.addr()));

@@ -104,10 +104,43 @@ pub async fn keys(node: &TestNode) -> i64 {
     answer.as_int().unwrap()
 }
 
+/// Returns a section of `INFO`. It is read in a transaction, so that [`heartbeats`] can tell it from a client's.
+pub async fn read_info(node: &TestNode, section: &str) -> String {
+    let (mut connection, mut reading) = (open(&node.direct_url()).await.unwrap(), redis::pipe());
+    let (info,) = reading
+        .atomic()
+        .cmd("INFO")
+        .arg(section)
+        .query_async(&mut connection)
+        .await
+        .unwrap();
+    info
+}
+
 /// Returns how often the server has executed a command, from scripts too. Redis 6.2 counts `SCRIPT LOAD` as `SCRIPT`.
 pub async fn calls(node: &TestNode, command: &str) -> u64 {
-    let stats = node.command(&["INFO", "commandstats"]).await.unwrap();
-    let stats = stats.as_str().unwrap();
+    counted(&read_info(node, "commandstats").await, command)
+}
+
+/// Returns how many heartbeats and probes the server has had. Each begins with `INFO`.
+pub async fn heartbeats(node: &TestNode) -> u64 {
+    let stats = read_info(node, "commandstats").await;
+    counted(&stats, "info") - counted(&stats, "exec")
+}
+
+/// Returns a number that rises with each call of the lock script, and with no heartbeat. A probe moves it, too.
+pub async fn lock_calls(node: &TestNode) -> u64 {
+    let stats = read_info(node, "commandstats").await;
+    // Only differences count, so the constant keeps it positive.
+    1_000 + counted(&stats, "evalsha") + counted(&stats, "exec") - counted(&stats, "info")
+}
+
+/// Returns how many connections for locks the server has had. Each probe reads the server's settings.
+pub async fn probes(node: &TestNode) -> u64 {
+    calls(node, "config|get").await
+}
+
+fn counted(stats: &str, command: &str) -> u64 {
     let counted = |command| {
         let prefix = format!("cmdstat_{command}:calls=");
         stats.lines().find_map(|line| line.strip_prefix(&prefix))
@@ -119,8 +152,8 @@ pub async fn calls(node: &TestNode, command: &str) -> u64 {
 
 /// Returns a value from `INFO`; empty without one.
 pub async fn info(node: &TestNode, name: &str) -> String {
-    let info = node.command(&["INFO"]).await.unwrap();
-    let mut lines = info.as_str().unwrap().lines();
+    let info = read_info(node, "default").await;
+    let mut lines = info.lines();
     let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     value.unwrap_or_default().trim().to_owned()
 }

@@ -28,6 +28,8 @@ pub fn isolate(command: &mut Command) {
         }
     }
     command.env("QUORLOCK_CONFIG", "/dev/null");
+    // Tests count on a lock being on all nodes, also on a busy machine.
+    command.env("QUORLOCK_CONNECT_GRACE", "250ms");
 }
 
 /// A script's background job ignores INT and QUIT, `nohup` ignores HUP, and children inherit that. They do not inherit a handler,

@@ -14,7 +14,7 @@ use crate::round::Round;
 impl Claim {
     /// Deletes the key on all nodes where it holds this owner token (L1). Returns when the outcome is known. Deletions that are not
     /// confirmed by then go on in the background, also if this future is dropped.
-    pub(crate) async fn release(mut self) -> ReleaseOutcome {
+    pub(crate) async fn release(mut self: Box<Self>) -> ReleaseOutcome {
         self.acquire.abandon();
         self.collecting = None;
         self.move_to_latest_view();

@@ -90,7 +90,7 @@ impl Claim {
         key: Arc<str>,
         owner: OwnerToken,
         settings: &LockSettings,
-    ) -> Claim {
+    ) -> Box<Claim> {
         let nodes = &context.nodes();
         let action = Action::Acquire {
             ttl: settings.ttl,
@@ -113,12 +113,13 @@ impl Claim {
         owner: OwnerToken,
         action: Action,
         settings: &LockSettings,
-    ) -> Claim {
+    ) -> Box<Claim> {
         // Nodes that are joining are asked after the members.
         let round_trips = if nodes.members().len() < nodes.len() { 2 } else { 1 };
         let budget = (round_trips * settings.node_budget).min(settings.ttl);
         let acquire = Round::new(nodes, budget, context);
-        Claim {
+        // Boxed: it is large, and is moved from future to future.
+        Box::new(Claim {
             nodes: nodes.clone(),
             cleanup: cleanup.clone(),
             key,
@@ -137,7 +138,7 @@ impl Claim {
             announcement: Announcing::Undecided,
             span: Span::none(),
             observer: None,
-        }
+        })
     }
 
     /// Returns a claim on the keys of a lease that another process has detached. Deletes nothing until it is taken over.
@@ -148,7 +149,7 @@ impl Claim {
         owner: OwnerToken,
         token: Option<FencingToken>,
         settings: &LockSettings,
-    ) -> Claim {
+    ) -> Box<Claim> {
         let nodes = &context.nodes();
         let unsent = Action::Extend {
             ttl: settings.ttl,
@@ -175,7 +176,7 @@ impl Claim {
     }
 
     /// Leaves the keys to another process: deletes nothing. Acquires of slow nodes go on.
-    pub(crate) fn detach(mut self) {
+    pub(crate) fn detach(mut self: Box<Self>) {
         self.won_on = Some(Vec::new());
         self.collecting.take().map(AbortOnDropHandle::detach);
     }

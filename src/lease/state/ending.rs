@@ -79,7 +79,7 @@ impl LeaseState {
     }
 
     /// Ends the lease as released. Returns the claim on its keys; `None` if the lease had ended already.
-    pub(crate) fn end(&self) -> Option<Claim> {
+    pub(crate) fn end(&self) -> Option<Box<Claim>> {
         self.expire_if_due();
         if self.leave_held(Phase::Released) {
             self.take_claim()
@@ -139,7 +139,7 @@ impl LeaseState {
     }
 
     /// Takes the claim out. Its drop sends requests, so it must run outside the mutex.
-    fn take_claim(&self) -> Option<Claim> {
+    fn take_claim(&self) -> Option<Box<Claim>> {
         self.claim().take()
     }
 

@@ -51,7 +51,7 @@ pub(crate) struct LeaseState {
     /// The version of the view that numbers the nodes in `late_grants`.
     first_version: u64,
     /// The keys on the nodes. Taken out when the lease ends: from then on, no extension can be sent (E2).
-    claim: Mutex<Option<Claim>>,
+    claim: Mutex<Option<Box<Claim>>>,
     context: Context,
     state: watch::Sender<State>,
     /// Whether the log says that renewals fail.
@@ -110,7 +110,7 @@ impl LeaseState {
         votes: Votes,
         token: Option<FencingToken>,
         expiries: Expiries,
-        mut claim: Claim,
+        mut claim: Box<Claim>,
         taken: Taken,
     ) -> Self {
         let started = claim.t0();
@@ -404,7 +404,7 @@ impl LeaseState {
         millis(self.now().since(self.started))
     }
 
-    fn claim(&self) -> MutexGuard<'_, Option<Claim>> {
+    fn claim(&self) -> MutexGuard<'_, Option<Box<Claim>>> {
         lock(&self.claim)
     }
 }

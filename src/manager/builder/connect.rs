@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
@@ -25,9 +24,6 @@ use crate::redis::{
 use crate::sys::clock::Clock;
 use crate::sys::metrics;
 use crate::sys::runtime::Runtime;
-
-/// The time to find other nodes misconfigured, once a quorum is up.
-const GRACE: Duration = Duration::from_millis(250);
 
 impl RedlockBuilder {
     /// Asks the nodes which clients use them, and with which lists of nodes. Registers nothing itself.
@@ -58,7 +54,7 @@ impl RedlockBuilder {
         Ok(registrations(&books, &self.prefix, self.connect_timeout).await)
     }
 
-    /// Connects to all nodes. Returns when a quorum is up and every node has answered, or 250 ms after the quorum. Nodes that are down
+    /// Connects to all nodes. Returns when a quorum is up and every node has answered, or [250 ms](Self::connect_grace) after the quorum. Nodes that are down
     /// join when they come up. If no client has used this list before, slow nodes get 2.5 s to report a conflicting list, within the
     /// timeout. On a cluster, [each partition](Self::for_resources) needs a quorum.
     ///
@@ -89,12 +85,6 @@ impl RedlockBuilder {
     /// Dropping the future closes the connections.
     #[doc(hidden)]
     pub async fn connect_without_quorum(self) -> Result<(Redlock, Option<ConnectError>), ConnectError> {
-        self.open(GRACE).await
-    }
-
-    /// Connects as [`connect_without_quorum`](Self::connect_without_quorum) does. Once a quorum is up, the other nodes have
-    /// `grace` to answer.
-    pub(crate) async fn open(self, grace: Duration) -> Result<(Redlock, Option<ConnectError>), ConnectError> {
         metrics::describe(&LossReason::KINDS, &AcquireError::OF_NODES);
         let runtime = Runtime::current_with_io()?;
         let (books, settings) = self.node_settings()?;
@@ -106,7 +96,6 @@ impl RedlockBuilder {
             runtime: runtime.clone(),
             clock: Clock::new(self.slept),
             closed: CancellationToken::new(),
-            grace,
         };
         let named = BTreeSet::from_iter(self.first_resources.iter().map(|name| partition_of(name, count)));
         let numbers = Vec::from_iter((0..count).filter(|number| named.is_empty() || named.contains(number)));
@@ -198,6 +187,7 @@ impl RedlockBuilder {
             prefix: (*self.prefix).into(),
             timeout,
             connect_within: self.connect_within.min(MAX_TTL),
+            grace: self.connect_grace.min(timeout),
             rules: Rules {
                 window: defaults.own_window(),
                 is_window_set: defaults.guard_window.is_some(),

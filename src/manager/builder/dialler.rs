@@ -1,7 +1,6 @@
 //! Connects to the nodes of one partition: when a manager connects, or when it first uses the partition.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -23,8 +22,6 @@ pub(super) struct Dialler {
     pub(super) runtime: Runtime,
     pub(super) clock: Clock,
     pub(super) closed: CancellationToken,
-    /// How long the other nodes may take once a quorum is up.
-    pub(super) grace: Duration,
 }
 
 impl Dialler {
@@ -37,7 +34,7 @@ impl Dialler {
         impl Future<Output = Result<(), ConnectError>> + Send + use<>,
     ) {
         let (book, settings) = (self.books[partition].clone(), self.settings.clone());
-        let (runtime, grace) = (self.runtime.clone(), self.grace);
+        let runtime = self.runtime.clone();
         let view = Arc::new(AgreedView::initial(book.own_list().into_iter()));
         let (shared, closed) = (self.shared.clone(), self.closed.clone());
         let connector = Arc::new(RedisConnector::new(
@@ -59,7 +56,7 @@ impl Dialler {
                 tokio::select! {
                     biased;
                     () = watched.changed_since(&nodes) => {}
-                    waited = wait_for_quorum(&nodes, connector.connected(), &settings, started, grace, &runtime) => return waited,
+                    waited = wait_for_quorum(&nodes, connector.connected(), &settings, started, &runtime) => return waited,
                 }
             }
         };

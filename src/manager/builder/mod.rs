@@ -39,6 +39,7 @@ pub struct RedlockBuilder {
     pub(crate) prefix: String,
     pub(crate) connect_timeout: Duration,
     connect_within: Duration,
+    connect_grace: Duration,
     participation: Participation,
     pub(crate) defaults: LockOptions,
     slept: Slept,
@@ -81,6 +82,7 @@ impl RedlockBuilder {
             prefix: "quorlock:".to_owned(),
             connect_timeout: Duration::from_secs(5),
             connect_within: Duration::ZERO,
+            connect_grace: Duration::from_millis(250),
             participation: Participation::Full,
             defaults: LockOptions::default(),
             slept: clock::machine(),
@@ -129,6 +131,16 @@ impl RedlockBuilder {
     /// its acquires fail with [`AcquireError::OtherNodes`](crate::AcquireError::OtherNodes).
     pub fn follow_changes(mut self, on: bool) -> Self {
         self.follows_changes = on;
+        self
+    }
+
+    /// Sets how long [`connect`](Self::connect) waits for the other nodes once a quorum is there. Default 250 ms. They also get half of
+    /// the time that the quorum took, up to 100 ms. The first client of a list of nodes waits longer in any case.
+    ///
+    /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. The price: a lock is on such a node
+    /// only from its first [renewal](crate::LeaseHandle::extend), and a mistake on that node is not reported by `connect`.
+    pub fn connect_grace(mut self, grace: Duration) -> Self {
+        self.connect_grace = grace;
         self
     }
 

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::error::ConnectError;
 use crate::node::{Fault, Node, NodeState, Nodes};
 use crate::protocol::quorum::quorum;
-use crate::redis::{Participation, RedisNode, Settings};
+use crate::redis::{GATHER, Participation, RedisNode, Settings};
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 use crate::votes::{NodeVote, Votes};
@@ -21,10 +21,13 @@ pub(super) async fn wait_for_quorum(
     connected: Vec<Arc<RedisNode>>,
     settings: &Settings,
     started: Instant,
-    grace: Duration,
     runtime: &Runtime,
 ) -> Result<(), ConnectError> {
     let (timeout, participation) = (settings.timeout, settings.rules.participation);
+    // A short grace was spent before the first heartbeat.
+    let grace = Some(settings.grace)
+        .filter(|grace| *grace > GATHER)
+        .unwrap_or_default();
     let guard = settings.rules.is_guarded.then_some(Duration::ZERO);
     let (mut end, last) = (started + timeout, started + settings.connect_within);
     // Cleared if the quorum is lost again, so that a brief quorum does not shorten the wait.

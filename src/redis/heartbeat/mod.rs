@@ -24,6 +24,7 @@ use super::config::settings::Settings;
 use super::link::endpoint::Endpoint;
 use super::pipeline::Pipeline;
 use crate::node::{Fault, ListConflict, NodeSet, NodeState};
+use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::record::SetRecord;
 use crate::protocol::set::restart_guard::Window;
@@ -34,7 +35,7 @@ use decide::Membership;
 use register::{Act, Registrar, Registration, date_back};
 
 /// How long the first registration waits for other nodes after the first one has connected.
-const GATHER: Duration = Duration::from_millis(100);
+pub(crate) const GATHER: Duration = Duration::from_millis(100);
 const SHORTEST_ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
 /// Most times that lists are judged in one heartbeat. Another client may register one meanwhile.
 const MOST_TRIES: u32 = 4;
@@ -44,6 +45,8 @@ pub(super) struct Heartbeat {
     roster: Mutex<Arc<Roster>>,
     registrar: Registrar,
     rules: Rules,
+    /// How long the other nodes may take once a quorum has connected.
+    grace: Duration,
     /// The guard window that the nodes store (M8).
     pub(super) window: watch::Sender<Option<Window>>,
     clock: Clock,
@@ -100,6 +103,7 @@ impl Heartbeat {
             roster: Mutex::default(),
             registrar: Registrar::new(settings.client.clone()),
             rules: settings.rules,
+            grace: settings.grace,
             window: watch::Sender::default(),
             clock,
             closed,
@@ -247,21 +251,27 @@ impl Heartbeat {
         step.saturating_sub(Duration::from_nanos(u64::try_from(past).unwrap_or(0)))
     }
 
-    /// Waits until each node has connected or failed to, but not longer than `GATHER` after the first has.
+    /// Waits until each node has connected or failed to, but not longer than `GATHER` after the first has, or than the grace
+    /// after a quorum has.
     async fn gather(&self) {
         let settled = |Participant { pipeline, .. }: &Participant| {
             pipeline.link().is_some() || matches!(*pipeline.status().borrow(), NodeState::Down(_))
         };
-        let mut end = None;
+        let (started, mut end) = (Instant::now(), None::<Instant>);
         while !self.roster().nodes.iter().all(settled) {
-            if self
-                .roster()
+            let (roster, now) = (self.roster(), Instant::now());
+            let connected = roster
                 .nodes
                 .iter()
-                .any(|node| node.pipeline.link().is_some())
-            {
-                end = end.or(Some(Instant::now() + GATHER));
-            }
+                .filter(|node| node.pipeline.link().is_some())
+                .count();
+            let left = match connected {
+                0 => None,
+                _ if connected < quorum(roster.nodes.len()) => Some(GATHER),
+                // On a slow network or machine, all nodes are further apart.
+                _ => Some(self.grace.max((now - started) / 2).min(GATHER)),
+            };
+            end = end.into_iter().chain(left.map(|left| now + left)).min();
             let over = async {
                 match end {
                     Some(end) => sleep_until(end).await,

@@ -121,8 +121,15 @@ impl Registrar {
             registration.fresh.as_millis().to_string(),
         ];
         args.extend(registration.compatible.iter().cloned());
-        let commands = [resp::command(&["INFO"]), resp::eval(VIEWS, &keys, &args)];
-        let mut replies = pipeline.ask(link, &commands).await?.into_iter();
+        let ask = async |call| pipeline.ask(link, &[resp::command(&["INFO"]), call]).await;
+        let by_digest = match link.digest() {
+            Some(_) => ask(VIEWS.by_digest(&keys, &args)).await,
+            None => Err(Fault::NoScript),
+        };
+        let mut replies = match by_digest {
+            Err(Fault::NoScript) => ask(VIEWS.by_text(&keys, &args)).await?.into_iter(),
+            replies => replies?.into_iter(),
+        };
         let info = replies.next().unwrap_or(Value::Nil);
         let info = Info::read(info.as_str().unwrap_or_default());
         link.check_process(&info)?;
@@ -239,7 +246,7 @@ pub(crate) async fn date_back(pipeline: &Pipeline, prefix: &str) -> Result<(), F
         link.incarnation().to_string(),
         link.incarnation().dated_back().to_string(),
     ];
-    let command = resp::eval(RECORD, &[format!("{prefix}{RECORD_SUFFIX}")], &args);
+    let command = RECORD.by_text(&[format!("{prefix}{RECORD_SUFFIX}")], &args);
     let is_written = match pipeline.ask_one(command).await? {
         Value::List(parts) => parts.first().and_then(Value::as_str) == Some(&args[1]),
         _ => false,

@@ -111,7 +111,13 @@ struct Seen {
 async fn exchange(setup: &mut Setup, endpoint: &Endpoint, args: Vec<String>) -> Result<Seen, Fault> {
     let sent = endpoint.time.now();
     let keys = [format!("{}{RECORD_SUFFIX}", endpoint.prefix)];
-    let answer = setup.ask(resp::eval(RECORD, &keys, &args)).await;
+    let answer = match setup.ask(RECORD.by_digest(&keys, &args)).await {
+        // A user may lack the right to call a script by its digest.
+        Err(Fault::NoScript | Fault::NoPermission { .. } | Fault::Server { .. }) => {
+            setup.ask(RECORD.by_text(&keys, &args)).await
+        }
+        answer => answer,
+    };
     let Value::List(parts) = answer.map_err(fault::of_first_script)? else {
         return Err(nonsense());
     };

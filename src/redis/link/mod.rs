@@ -48,8 +48,8 @@ pub(super) struct Link {
     peer: Option<SocketAddr>,
     /// For a Sentinel group: the configuration that named this server, and the addresses of its host.
     named: Option<Arc<(Master, Addresses)>>,
-    /// The script's digest on this server; `None` if the server would not load it ahead.
-    digest: Option<String>,
+    /// Whether the server knows the lock script by its digest.
+    has_script: bool,
     time: Arc<ServerTime>,
     /// Our times before and after the server's clock was read, and its reading. `None` if the clock is known already.
     first_time: Option<(i64, i64, i64)>,
@@ -123,7 +123,7 @@ impl Link {
         (is_same && self.master() == route.master.as_ref()).then(|| Link {
             peer: route.peer,
             named: self.named.clone(),
-            digest: self.digest.clone(),
+            has_script: self.has_script,
             time: self.time.clone(),
             first_time: None,
             rejected_incarnation: self.rejected_incarnation.clone(),
@@ -170,12 +170,29 @@ impl Link {
             "PUBLISH"
         };
         let channel = lock::channel(&endpoint.prefix, endpoint.database());
-        let replies = setup.ask_all(vec![
+        let script = target.dialect.script();
+        // A call without requests changes nothing. It shows whether the server runs the script for this user (R1).
+        let empty_call = |digest| {
+            let mut call = BytesMut::new();
+            lock::encode(digest, &target, std::iter::empty(), &mut call);
+            call
+        };
+        let commands = vec![
             resp::command(&[publish, &channel, ""]),
-            resp::command(&["SCRIPT", "LOAD", target.dialect.script()]),
-        ]);
-        let mut replies = replies.await?.into_iter();
+            empty_call(Some(script.digest())),
+        ];
+        let mut replies = setup.ask_all(commands).await?.into_iter();
         let published = replies.next();
+        let mut has_script = matches!(replies.next(), Some(Ok(_)));
+        if !has_script {
+            // Without the right to load the script, each call carries its text.
+            let loaded = setup
+                .ask_all(vec![resp::command(&["SCRIPT", "LOAD", script.text()])])
+                .await?;
+            has_script = matches!(&loaded[..], [Ok(digest)] if digest.as_str() == Some(script.digest()));
+            let call = empty_call(has_script.then(|| script.digest()));
+            setup.ask(call).await.map_err(fault::of_first_script)?;
+        }
         let may_publish = matches!(published, Some(Ok(_)));
         let cannot_publish =
             (!may_publish).then(|| settings::cannot_publish(publish, &endpoint.common_prefix));
@@ -189,19 +206,13 @@ impl Link {
                 .map(Finding::to_string),
         );
         let findings = Vec::from_iter([eviction, shortcoming, cannot_publish].into_iter().flatten());
-        // Without the right to load the script, each call carries its text.
-        let digest = match replies.next() {
-            // Checked, because the digest becomes part of every call.
-            Some(Ok(digest)) => digest.as_str().filter(|text| is_digest(text)).map(str::to_owned),
-            _ => None,
-        };
         let link = Link {
             peer: route.peer,
             named: route
                 .master
                 .clone()
                 .map(|master| Arc::new((master, Addresses::new(&route.config)))),
-            digest,
+            has_script,
             time: endpoint.time.clone(),
             first_time: Some(time),
             rejected_incarnation: endpoint.rejected_incarnation.clone(),
@@ -212,10 +223,6 @@ impl Link {
             is_redirected: AtomicBool::new(false),
             changed: CancellationToken::new(),
         };
-        // A call without requests changes nothing. It shows whether the server runs the script for this user (R1).
-        let mut call = BytesMut::new();
-        lock::encode(link.digest(), &link.target, std::iter::empty(), &mut call);
-        setup.ask(call).await.map_err(fault::of_first_script)?;
         for warning in logged {
             endpoint.warn_once(warning.clone(), &warning);
         }
@@ -300,7 +307,7 @@ impl Link {
 
     /// Returns the script's digest on this server. `None` if calls must carry its text.
     pub(super) fn digest(&self) -> Option<&str> {
-        self.digest.as_deref()
+        self.has_script.then(|| self.target.dialect.script().digest())
     }
 
     /// Decodes the script's answer to the call that was sent at `sent`. Learns the node's clock from it.
@@ -433,8 +440,4 @@ async fn in_time<T>(
     timeout(endpoint.timeout, opening)
         .await
         .unwrap_or_else(|_| Err(too_late(endpoint.timeout)))
-}
-
-fn is_digest(text: &str) -> bool {
-    text.len() == 40 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -16,7 +16,7 @@ pub(crate) struct Admission {
     pub(crate) conflict: Option<Arc<ListConflict>>,
     /// Set if the last heartbeat found data of an unknown format, which may describe another list.
     pub(crate) unreadable: Option<Fault>,
-    pub(crate) guard: Guard,
+    pub(crate) guard: Arc<Guard>,
     /// Until when the list waits for its first use, because not all nodes have answered (M8).
     pub(crate) settles_at: Option<Moment>,
     /// Until when another client's lease on the previous incarnation may live.
@@ -33,7 +33,7 @@ impl Admission {
             fresh_until: None,
             conflict: None,
             unreadable: None,
-            guard: Guard::default(),
+            guard: Arc::default(),
             settles_at: None,
             replaced_until: None,
             in_use_until: None,
@@ -207,10 +207,10 @@ mod tests {
             ),
             (
                 Admission {
-                    guard: Guard {
+                    guard: Arc::new(Guard {
                         window: Some(Window::from(window).and(SECOND.into())),
-                        ..good.guard
-                    },
+                        ..*good.guard
+                    }),
                     ..good.clone()
                 },
                 [beyond.clone(), beyond.clone(), beyond],

@@ -1,5 +1,6 @@
 //! A call in flight on a connection: the script with one or several requests, or a command.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -23,9 +24,9 @@ pub(crate) struct PendingRequest {
     /// The last moment, on the node's clock, at which the node may execute it (A9).
     pub(crate) latest: i64,
     pub(crate) budget: Duration,
-    pub(crate) guard: Guard,
-    /// Why this node's confirmation of an extension does not count. `None` if it does.
-    pub(crate) objection: Option<Fault>,
+    pub(crate) guard: Arc<Guard>,
+    /// Why this node's confirmation of an extension does not count. `None` if it does. Boxed, because requests are moved often.
+    pub(crate) objection: Option<Box<Fault>>,
     pub(crate) reply: oneshot::Sender<Result<Reply, Fault>>,
 }
 
@@ -38,7 +39,7 @@ impl PendingRequest {
     pub(crate) fn answer(self, reply: Result<Reply, Fault>) {
         let reply = match (reply, self.objection) {
             // A stale heartbeat cuts the budget to zero. Report the objection, which tells whether a retry can help.
-            (Ok(Reply::Extended) | Err(Fault::TooLate), Some(fault)) => Err(fault),
+            (Ok(Reply::Extended) | Err(Fault::TooLate), Some(fault)) => Err(*fault),
             (reply, _) => reply,
         };
         // The caller may have given up.
@@ -183,8 +184,8 @@ mod tests {
                 request,
                 latest: 0,
                 budget: Duration::from_secs(1),
-                guard: Guard::default(),
-                objection,
+                guard: Arc::default(),
+                objection: objection.map(Box::new),
                 reply: sender,
             };
             request.answer(reply);

@@ -89,8 +89,8 @@ impl Pipeline {
             request,
             latest: self.time.latest(self.time.at(now), limit),
             budget,
-            guard: state.admission.guard,
-            objection,
+            guard: state.admission.guard.clone(),
+            objection: objection.map(Box::new),
             reply,
         };
         // An idle pipeline sends at once, from the caller's task (T2). A release that hands the lock over waits for the acquire

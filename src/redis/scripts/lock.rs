@@ -1,12 +1,12 @@
 //! Encodes requests as arguments of the lock script, and decodes its answers.
 
 use std::fmt::Write;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_util::bytes::{BufMut, BytesMut};
 
-use super::LOCK;
+use super::{LOCK, Script};
 use crate::node::{
     Action, Announcement, Fault, Fencing, LONGEST_SLOT, OwnerToken, ReleaseKind, ReleaseNotice, Reply,
     Request, Sender, Successor, Turn, WaitNotice, WaiterId,
@@ -44,13 +44,16 @@ pub(crate) enum Dialect {
 }
 
 impl Dialect {
-    pub(crate) fn script(self) -> &'static str {
+    pub(crate) fn script(self) -> &'static Script {
         /// Behind the record, each request has one more key.
-        static DECLARING: LazyLock<String> =
-            LazyLock::new(|| LOCK.replace("answer = #KEYS,", "answer = (#KEYS + 1) / 2,"));
-        static SHARDED: LazyLock<String> = LazyLock::new(|| DECLARING.replace("'PUBLISH'", "'SPUBLISH'"));
+        fn declaring() -> String {
+            LOCK.replace("local last = #KEYS", "local last = (#KEYS + 1) / 2")
+        }
+        static STANDALONE: Script = Script::new(|| LOCK.into());
+        static DECLARING: Script = Script::new(declaring);
+        static SHARDED: Script = Script::new(|| declaring().replace("'PUBLISH'", "'SPUBLISH'"));
         match self {
-            Dialect::Standalone => LOCK,
+            Dialect::Standalone => &STANDALONE,
             _ if self.has_sharded_channels() => &SHARDED,
             Dialect::Cluster { .. } => &DECLARING,
         }
@@ -195,7 +198,7 @@ pub(crate) fn encode<'a>(
         }
         None => {
             resp::word(b"EVAL", to);
-            resp::word(target.dialect.script().as_bytes(), to);
+            resp::word(target.dialect.script().text().as_bytes(), to);
         }
     }
     let mut packed = BytesMut::with_capacity(LONGEST);
@@ -227,8 +230,8 @@ pub(crate) fn encode<'a>(
     }
 }
 
-/// Room for any packed request, in bytes. The longest is a release that keeps the key and names a successor.
-const LONGEST: usize = 144;
+/// Room for any packed request, in bytes.
+const LONGEST: usize = 160;
 
 /// Appends a request as `lock.lua` describes it: the operation's letter, the owner token, a text, and numbers.
 fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
@@ -259,7 +262,10 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             ..
         } => {
             timed(b'a', ttl, above_floor, to);
-            counting(fencing, target, to);
+            for number in counting(fencing, target, to) {
+                resp::digits(number, to);
+                to.put_u8(0);
+            }
         }
         Action::Heal {
             ttl,
@@ -334,11 +340,13 @@ fn numbers(numbers: impl IntoIterator<Item = u64>, to: &mut BytesMut) {
         .for_each(|number| to.put_f64_le(number as f64));
 }
 
-/// Appends how a counter moves: the proposed time, the end of the incarnation's first second, the retention (F5).
-fn counting(fencing: Fencing, target: &Target, to: &mut BytesMut) {
+/// Appends how a counter moves: the proposed time, the end of the incarnation's first second, the retention (F5). Returns
+/// the first and the last.
+fn counting(fencing: Fencing, target: &Target, to: &mut BytesMut) -> [u64; 2] {
     let first_second = target.record.oldest_counter().clamp(0, LATEST) as u64;
     let retention = fencing.retention.map_or(0, millis).min(LATEST) as u64;
     numbers([fencing.seed.get(), first_second, retention], to);
+    [fencing.seed.get(), retention]
 }
 
 fn letter(kind: ReleaseKind) -> u8 {

@@ -1,19 +1,22 @@
 //! All Lua, and the encoding of its arguments and replies. Each script documents its keys and arguments in its first lines.
 //!
-//! `lock.rs` encodes for `lock.lua`, and `exchange.rs` offers that to tests. `client_info.rs` encodes a client's description.
+//! `lock.rs` encodes for `short.lua` and `lock.lua`, which are one script, and `exchange.rs` offers that to tests. `client_info.rs` encodes a client's description. `script.rs` prepares the scripts that each client runs.
 //! `docs/design/README.md` says what a change to a script may touch.
 
 pub(crate) mod client_info;
 #[cfg(feature = "simulation")]
 pub mod exchange;
 pub(crate) mod lock;
+mod script;
+
+pub(crate) use script::Script;
 
 /// Acquires, renews and releases locks.
-pub(crate) const LOCK: &str = include_str!("lock.lua");
+pub(crate) const LOCK: &str = concat!(include_str!("short.lua"), include_str!("lock.lua"));
 /// Creates or replaces a node's record (M1).
-pub(crate) const RECORD: &str = include_str!("record.lua");
+pub(crate) static RECORD: Script = Script::new(|| include_str!("record.lua").into());
 /// Registers a list of nodes (M4).
-pub(crate) const VIEWS: &str = include_str!("views.lua");
+pub(crate) static VIEWS: Script = Script::new(|| include_str!("views.lua").into());
 /// Lets registrations end earlier (M4).
 pub(crate) const SHORTEN: &str = include_str!("shorten.lua");
 /// Compares and sets the set record (M8).

@@ -103,9 +103,17 @@ pub(crate) fn head(words: usize, to: &mut BytesMut) {
 }
 
 pub(crate) fn word(bytes: &[u8], to: &mut BytesMut) {
-    to.extend_from_slice(b"$");
-    digits(bytes.len() as u64, to);
-    to.extend_from_slice(b"\r\n");
+    match u8::try_from(bytes.len()) {
+        // Most words are short, and each append has a fixed cost.
+        Ok(length @ 10..100) => {
+            to.extend_from_slice(&[b'$', b'0' + length / 10, b'0' + length % 10, b'\r', b'\n'])
+        }
+        _ => {
+            to.extend_from_slice(b"$");
+            digits(bytes.len() as u64, to);
+            to.extend_from_slice(b"\r\n");
+        }
+    }
     to.extend_from_slice(bytes);
     to.extend_from_slice(b"\r\n");
 }

@@ -5,6 +5,7 @@ pub(crate) mod first_lock;
 pub(crate) mod leading;
 pub(crate) mod occurrences;
 pub(crate) mod periods;
+mod quick_start;
 mod replicas;
 pub(crate) mod running;
 pub(crate) mod silent;

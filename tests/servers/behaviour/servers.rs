@@ -58,7 +58,7 @@ async fn assert_refused(url: &str) {
 /// A script that a missing right stops half way leaves no lock.
 #[tokio::test]
 async fn a_user_who_may_not_count_is_told_what_is_missing() {
-    let (testbed, url) = with_rights("~quorlock:*", &without(&["+incr"])).await;
+    let (testbed, url) = with_rights("~quorlock:*", &without(&["+pttl"])).await;
     assert_refused(&url).await;
     assert_eq!(keys(&testbed.nodes()[0]).await, 0);
 }

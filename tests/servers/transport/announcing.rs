@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::transport::{PATIENCE, calls, connect, eventually, testbed};
+use crate::transport::{PATIENCE, connect, eventually, testbed};
 use common::log::Log;
 use common::{MOMENT, ask, unguarded};
 
@@ -32,11 +32,11 @@ async fn all_listen(testbed: &Testbed, listeners_each: i64) {
     }
 }
 
-/// Returns how often the nodes have run the lock script. Heartbeats use `EVAL`, which is not counted.
+/// Returns a number that rises whenever a node runs the lock script.
 async fn asked(testbed: &Testbed) -> u64 {
     let mut asked = 0;
     for node in testbed.nodes() {
-        asked += calls(node, "evalsha").await;
+        asked += common::lock_calls(node).await;
     }
     asked
 }
@@ -71,7 +71,10 @@ async fn a_process_that_is_heard_listens_for_a_while() {
     all_listen(&testbed, 0).await;
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     for node in testbed.nodes() {
-        eventually("holder subscribed", async || calls(node, "subscribe").await == 1).await;
+        eventually("holder subscribed", async || {
+            common::calls(node, "subscribe").await == 1
+        })
+        .await;
     }
     all_listen(&testbed, 0).await;
 }
@@ -185,7 +188,7 @@ async fn connections_for_announcements_may_be_cut_at_any_time() {
         contend(managers.clone(), 50).await;
         eventually("waiters subscribe again and again", async || {
             contend(managers.clone(), 5).await;
-            calls(&testbed.nodes()[0], "subscribe").await > 10
+            common::calls(&testbed.nodes()[0], "subscribe").await > 10
         })
         .await;
     };
@@ -226,7 +229,7 @@ async fn users_without_the_right_to_listen_or_to_announce_have_locks_all_the_sam
             contend(managers, 5).await;
         }
         for node in testbed.nodes() {
-            assert!(calls(node, "subscribe").await < 20, "{missing}");
+            assert!(common::calls(node, "subscribe").await < 20, "{missing}");
         }
     }
 }

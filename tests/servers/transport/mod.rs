@@ -13,7 +13,7 @@ mod stopped;
 
 use std::time::Duration;
 
-use common::{calls, connect, eventually, keys};
+use common::{connect, eventually, keys};
 use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{AcquireError, Redlock};
@@ -34,9 +34,10 @@ pub(crate) async fn testbed(nodes: usize, proxies: bool) -> Testbed {
     testbed
 }
 
-/// Returns how many locks with a token were granted. The library uses `INCR` for nothing else.
+/// Returns how many names were granted with a token: each has left a counter.
 pub(crate) async fn grants(node: &TestNode) -> u64 {
-    calls(node, "incr").await
+    let counters = common::tell(node, &["KEYS", "*#fence"]).await;
+    counters.as_array().unwrap().len() as u64
 }
 
 pub(crate) fn is_up(redlock: &Redlock, number: usize) -> bool {

@@ -12,7 +12,7 @@ use quorlock::testbed::{TestNode, Testbed, Value};
 use quorlock::{AcquireError, NodeVote, ReleaseOutcome};
 use tokio::task::JoinSet;
 
-use crate::transport::{PATIENCE, calls, connect, eventually, grants, is_up, keys, only_fault, testbed};
+use crate::transport::{PATIENCE, connect, eventually, grants, is_up, keys, only_fault, testbed};
 use common::unguarded;
 
 /// The bytes wait in the stopped server's receive buffer (A9).
@@ -21,7 +21,7 @@ async fn a_request_that_a_stopped_server_finds_later_refuses_itself() {
     let testbed = testbed(1, false).await;
     let node = &testbed.nodes()[0];
     let redlock = connect(&testbed).await;
-    let before = calls(node, "evalsha").await;
+    let before = common::lock_calls(node).await;
     node.stop().unwrap();
     let request = redlock
         .lock("late")
@@ -33,7 +33,7 @@ async fn a_request_that_a_stopped_server_finds_later_refuses_itself() {
     node.resume().unwrap();
     redlock.shutdown().await;
     assert!(
-        calls(node, "evalsha").await > before,
+        common::lock_calls(node).await > before,
         "the request never arrived, so this test shows nothing"
     );
     assert_eq!(grants(node).await, 0, "the old acquire took effect");
@@ -71,12 +71,12 @@ async fn an_extension_that_a_stopped_server_finds_later_refuses_itself() {
         let lock = redlock.lock("late").ttl(Duration::from_secs(60)).watchdog(false);
         let lock = lock.node_budget(Duration::from_millis(100)).fencing(fencing);
         let lease = lock.acquire().await.unwrap();
-        let before = calls(node, "evalsha").await;
+        let before = common::lock_calls(node).await;
         node.stop().unwrap();
         lease.extend().await.unwrap_err();
         tokio::time::sleep(Duration::from_millis(300)).await;
         node.resume().unwrap();
-        eventually("extension read", async || calls(node, "evalsha").await > before).await;
+        eventually("extension read", async || common::lock_calls(node).await > before).await;
         let left = node.command(&["PTTL", "quorlock:late"]).await.unwrap();
         assert!(left.as_int().unwrap() < 59_800, "{left:?}");
         // An extension in time takes effect.
@@ -91,6 +91,7 @@ async fn asked_for(node: &TestNode) -> usize {
     let acquires = |entry: &&Value| {
         let command = entry.as_array().unwrap()[3].as_array().unwrap();
         command[0].as_str() == Some("EVALSHA")
+            && command[2].as_str() == Some("2")
             && matches!(command.get(5), Some(Value::Bulk(Some(item))) if matches!(item[..], [b'a' | b's', ..]))
     };
     log.as_array().unwrap().iter().filter(acquires).count()
@@ -189,7 +190,7 @@ async fn requests_that_queue_up_go_out_in_one_call() {
             leases.push_back(lock(number, fencing).acquire().await.unwrap());
         }
     }
-    let before = calls(node, "evalsha").await;
+    let before = common::lock_calls(node).await;
     node.stop().unwrap();
     let mut others = JoinSet::new();
     for number in EACH..2 * EACH {
@@ -211,7 +212,7 @@ async fn requests_that_queue_up_go_out_in_one_call() {
     assert!(leases.iter().all(|lease| lease.is_held()));
     assert_eq!(keys(node).await, 2 * EACH as i64);
     // The first requests found the pipeline idle.
-    let sent = calls(node, "evalsha").await - before;
+    let sent = common::lock_calls(node).await - before;
     assert!(sent <= 4, "{} requests in {sent} calls", 4 * EACH);
 }
 
@@ -233,7 +234,7 @@ async fn an_acquire_overtaken_by_its_deletion_is_deleted_once_more() {
     proxy.delay(Duration::ZERO);
     // "Down" may be too short to be seen, so the second probe is counted.
     eventually("the client is connected again", async || {
-        calls(node, "script|load").await == 2
+        common::probes(node).await == 2
     })
     .await;
     assert_eq!(

@@ -91,9 +91,9 @@ async fn an_evicted_registration_costs_the_node_no_new_incarnation() {
     let record = tell(node, &["GET", "quorlock:#node"]).await;
     fill(node).await;
     tell(node, &["CONFIG", "SET", "maxmemory", "64mb"]).await;
-    let looks = calls(node, "eval").await;
+    let looks = common::heartbeats(node).await;
     eventually("the client has looked again", async || {
-        calls(node, "eval").await > looks + 2
+        common::heartbeats(node).await > looks + 2
     })
     .await;
     assert_eq!(tell(node, &["GET", "quorlock:#node"]).await, record);

@@ -59,7 +59,7 @@ async fn clients_of_old_and_new_servers_do_not_both_get_a_lock() {
         let lease = first.try_acquire("job", &holders).await;
         // A connection that was slow is replaced by one to the new server.
         for new in &testbed.nodes()[3..] {
-            (common::calls(new, "script|load").await == 0).then_some(())?;
+            (common::probes(new).await == 0).then_some(())?;
         }
         let lease = lease.unwrap();
         let taken = second.contest(&lease, &holders).await;

@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
 
 use crate::node_model::{Keyspace, Resp, Runner};
@@ -103,11 +102,9 @@ impl Server {
         }
     }
 
-    /// Returns the script's digest. It is no SHA-1: clients take it from `SCRIPT LOAD`.
+    /// Returns the script's digest.
     fn load(&mut self, text: &[u8]) -> String {
-        let mut hasher = DefaultHasher::new();
-        text.hash(&mut hasher);
-        let digest = format!("{:040x}", hasher.finish());
+        let digest = sha1_smol::Sha1::from(text).digest().to_string();
         SCRIPTS.with_borrow_mut(|scripts| {
             let compile = || Runner::new(str::from_utf8(text).unwrap());
             scripts.entry(digest.clone()).or_insert_with(compile);

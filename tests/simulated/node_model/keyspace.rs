@@ -230,11 +230,13 @@ impl Keyspace {
     }
 
     fn set(&mut self, key: &[u8], value: &[u8], options: &[impl AsRef<[u8]>]) -> Result<Resp, Error> {
-        let (mut only_if_free, mut expires) = (false, None);
+        let (mut only_if_free, mut gets, mut expires) = (false, false, None);
         let mut options = options.iter().map(AsRef::as_ref);
         while let Some(option) = options.next() {
             if option.eq_ignore_ascii_case(b"NX") {
                 only_if_free = true;
+            } else if option.eq_ignore_ascii_case(b"GET") {
+                gets = true;
             } else if option.eq_ignore_ascii_case(b"PX") {
                 let ttl = integer(options.next().ok_or(SYNTAX)?).ok_or(NOT_AN_INTEGER)?;
                 let at = self.millis().checked_add(ttl).filter(|_| ttl > 0);
@@ -246,9 +248,13 @@ impl Keyspace {
         if self.live(key).is_some() && only_if_free {
             return Ok(Resp::Nil);
         }
+        let reply = match gets {
+            true => self.text(key)?.map_or(Resp::Nil, Resp::Bulk),
+            false => Resp::Status("OK"),
+        };
         let value = Data::Text(value.into());
         self.entries_mut().insert(key.into(), Entry { value, expires });
-        Ok(Resp::Status("OK"))
+        Ok(reply)
     }
 
     fn text(&mut self, key: &[u8]) -> Result<Option<Bytes>, Error> {

@@ -136,12 +136,14 @@ fn unpack(
             "c" => behind[..behind.len() - format.len()].parse().unwrap(),
             "s" => rest.iter().position(|byte| *byte == 0).expect("a zero byte") + 1,
             "d" => 8,
+            "B" => 1,
             _ => panic!("an unknown format: {kind}"),
         };
         let field = rest.split_off(..length).expect("data for the format");
         values.push_back(match kind {
             "c" => Value::String(lua.create_string(field)?),
             "s" => Value::String(lua.create_string(&field[..length - 1])?),
+            "B" => Value::Number(field[0].into()),
             _ => Value::Number(f64::from_le_bytes(field.try_into().unwrap())),
         });
     }

@@ -347,7 +347,7 @@ impl Membership {
                 fresh_until: Some(started + period * FRESH_PERCENT / 100),
                 conflict: conflict.clone(),
                 unreadable: None,
-                guard,
+                guard: guard.into(),
                 settles_at: settles_at.filter(|_| !guard.is_used),
                 replaced_until: dispute.map(|dispute| dispute.replaced_until),
                 in_use_until: dispute.map(|dispute| dispute.in_use_until),

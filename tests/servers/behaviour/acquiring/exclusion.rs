@@ -164,11 +164,17 @@ async fn clients_that_collide_never_both_win(world: &World) {
     futures_util::future::join_all(waits).await;
 }
 
+/// Stands for the lock script in [`calls`].
+pub(crate) const LOCK_SCRIPT: &str = "lock script";
+
 /// Returns how often each live server has executed `command`.
 pub(crate) async fn calls(world: &World, command: &str) -> Vec<u64> {
     let mut counts = Vec::new();
     for node in &world.servers()[..world.live().len()] {
-        counts.push(common::calls(node, command).await);
+        counts.push(match command {
+            LOCK_SCRIPT => common::lock_calls(node).await,
+            _ => common::calls(node, command).await,
+        });
     }
     counts
 }
@@ -185,10 +191,10 @@ pub(crate) fn difference(after: &[u64], before: &[u64]) -> Vec<u64> {
 /// it does if a node is slow (T4): the probe of that connection is a call, too.
 pub(crate) async fn undisturbed<T>(world: &World, count: impl AsyncFn(Redlock) -> T) -> T {
     set_up("the client has one connection to each node", async || {
-        // Each connection loads the script, once for each partition.
-        let before = calls(world, "script|load").await;
+        // Each probe reads the settings, once for each partition.
+        let before = calls(world, "config|get").await;
         let counted = count(world.redlock().await).await;
-        let connections = difference(&calls(world, "script|load").await, &before);
+        let connections = difference(&calls(world, "config|get").await, &before);
         connections
             .iter()
             .all(|opened| *opened == world.partitions() as u64)
@@ -203,10 +209,10 @@ async fn trying_is_one_call_to_each_node(world: &World) {
         let stranger = world.tell::<String>("SET", &resource, &["stranger"]).await;
         assert_eq!(stranger.len(), world.live().len());
 
-        let before = calls(world, "evalsha").await;
+        let before = calls(world, LOCK_SCRIPT).await;
         let error = redlock.lock(resource.as_str()).try_acquire().await.unwrap_err();
         redlock.shutdown().await;
-        (difference(&calls(world, "evalsha").await, &before), error)
+        (difference(&calls(world, LOCK_SCRIPT).await, &before), error)
     })
     .await;
     assert!(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorlock::{AcquireError, Lease, LockRequest, ReleaseOutcome};
 
-use super::exclusion::{calls, difference, undisturbed};
+use super::exclusion::{LOCK_SCRIPT, calls, difference, undisturbed};
 use crate::behaviour::world::{World, behaviours, on_own_nodes, short};
 use common::{ask, eventually};
 
@@ -224,8 +224,8 @@ async fn counters_that_are_no_numbers_are_a_fault_and_leave_no_lock(world: &Worl
 /// How many calls the nodes have refused that name a script which they do not know.
 async fn unknown(world: &World) -> Vec<String> {
     let mut refused = Vec::new();
-    for url in world.live() {
-        let info: String = ask(url, &[b"INFO", b"errorstats"]).await.unwrap();
+    for node in &world.servers()[..world.live().len()] {
+        let info = common::read_info(node, "errorstats").await;
         refused.extend(
             info.lines()
                 .filter(|line| line.contains("NOSCRIPT"))
@@ -242,10 +242,10 @@ async fn acquiring_is_one_call_to_each_node_from_the_first_use_on(world: &World)
         let request = redlock.lock(resource.as_str()).fencing(true);
         let mut made = Vec::new();
         for _ in 0..3 {
-            let before = (calls(world, "evalsha").await, unknown(world).await);
+            let before = (calls(world, LOCK_SCRIPT).await, unknown(world).await);
             let lease = request.clone().acquire().await.unwrap();
             agreed(world, &resource, value(&lease)).await;
-            made.extend(difference(&calls(world, "evalsha").await, &before.0));
+            made.extend(difference(&calls(world, LOCK_SCRIPT).await, &before.0));
             // Otherwise, the text would have been sent as well.
             assert_eq!(unknown(world).await, before.1, "a node did not know the script");
             assert_eq!(lease.release().await, ReleaseOutcome::Released);
@@ -266,13 +266,13 @@ async fn a_set_is_one_call_to_each_node_however_large(world: &World) {
             let partition = |name: &String| common::cluster::partition_of(name, world.partitions());
             let last =
                 std::collections::BTreeMap::from_iter(names.iter().map(|name| (partition(name), name)));
-            let before = calls(world, "evalsha").await;
+            let before = calls(world, LOCK_SCRIPT).await;
             let lease = redlock.lock_all(&names).watchdog(false).acquire().await.unwrap();
             futures_util::future::join_all(last.values().map(|name| world.spread(name))).await;
             assert_eq!(lease.release().await, ReleaseOutcome::Released);
             futures_util::future::join_all(last.values().map(|name| world.gone(name))).await;
             (
-                difference(&calls(world, "evalsha").await, &before),
+                difference(&calls(world, LOCK_SCRIPT).await, &before),
                 last.len() as u64,
             )
         })

@@ -4,6 +4,7 @@ mod announcements;
 mod counters;
 mod incarnations;
 mod keys;
+mod short_way;
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! `quorlock run`: runs a command under a lock.
 
+mod latecomers;
 pub(crate) mod once;
 
 use std::time::Duration;
@@ -73,6 +74,7 @@ async fn with_nodes(
         !arguments.lock.no_restart_guard,
         report,
     );
+    let late = latecomers::of(&redlock);
     // The reaper gets ready while the lock is being acquired.
     let reaper = Reaper::start(times.kill_after)?;
     let lease = match signals.or(lock(arguments, &redlock, report)).await {
@@ -94,6 +96,7 @@ async fn with_nodes(
             return Err(failure);
         }
     };
+    let spreading = latecomers::give_lock(&redlock, lease.handle(), late);
     let held = Held {
         arguments,
         urls,
@@ -114,6 +117,7 @@ async fn with_nodes(
         Ok(outcome) => matches!(outcome, Outcome::Lost { .. }),
         Err(failure) => failure.code == exit::LOST,
     };
+    drop(spreading);
     let handle = lease.handle();
     let released = lease.release().await;
     // A loss has been reported already.
@@ -152,6 +156,7 @@ async fn connect(arguments: &Run, urls: &[String]) -> Result<Redlock, Failure> {
         builder = builder.max_hold(max_hold);
     }
     builder
+        .connect_grace(arguments.connect_grace)
         .connect()
         .await
         .map_err(|error| nodes::not_connected(&error))

@@ -1,0 +1,169 @@
+//! The short way does what the general script does, on random nodes and calls.
+
+use fastrand::Rng;
+
+use super::*;
+use crate::node_model::Runner;
+
+const KEYS: [&str; 3] = ["a", "b", "c"];
+const RETENTION: Duration = ms(100_000);
+
+/// Returns the script without its short way, or with nothing else.
+fn variant(has_short_way: bool) -> Runner {
+    let text = lock_script::TEXT;
+    let [begin, end, general] =
+        ["if open == 1 and", "if open == 0 then", "local NOTIFIED"].map(|line| text.find(line).unwrap());
+    Runner::new(&match has_short_way {
+        true => format!("{} return 'general'", &text[..general]),
+        false => format!("{}{}", &text[..begin], &text[end..]),
+    })
+}
+
+/// Mostly returns the first.
+fn mostly<T: Copy>(random: &mut Rng, choices: &[T]) -> T {
+    choices[if random.u8(..4) > 0 {
+        0
+    } else {
+        random.usize(..choices.len())
+    }]
+}
+
+fn node(random: &mut Rng) -> Script {
+    let mut script = Script::since(mostly(random, &[0, NOW - 2 * SECOND, NOW - SECOND / 2]));
+    for key in KEYS {
+        let holder = owner(random.u128(1..3)).value();
+        let usual = random.u8(..2);
+        match mostly(random, &[usual, 2, 3]) {
+            0 => {}
+            1 => drop(script.command(&["SET", key, &holder, "PX", "5000"])),
+            2 => drop(script.command(&["SET", key, "stranger"])),
+            _ => drop(script.command(&["RPUSH", key, "item"])),
+        }
+        let counts =
+            [NOW - SECOND, NOW - 1, NOW, NOW + SECOND, 2 * NOW, 7, -NOW / 10].map(|count| count.to_string());
+        let odd = ["v2 1234567890123", "0000000000000007", "1.5"];
+        let values = Vec::from_iter(counts.iter().map(String::as_str).chain(odd));
+        let (counter, value) = (format!("{key}#fence"), mostly(random, &values));
+        match mostly(
+            random,
+            &["50000", "100000", "100001", "for ever", "none", "a list"],
+        ) {
+            "none" => {}
+            "a list" => drop(script.command(&["RPUSH", &counter, "item"])),
+            "for ever" => drop(script.command(&["SET", &counter, value])),
+            life => drop(script.command(&["SET", &counter, value, "PX", life])),
+        }
+        script
+            .keyspace
+            .subscribers
+            .insert(lock_script::channel(key), random.u32(..2));
+    }
+    match mostly(random, &[0, 1, 2]) {
+        0 => {}
+        1 => drop(script.command(&["DEL", &lock_script::record_key()])),
+        _ => drop(script.command(&["SET", &lock_script::record_key(), &lock_script::record(2, 0)])),
+    }
+    // Not GET and INCR, which the short way may do without, nor DEL, with which it takes a grant back.
+    let forbidden = Trouble::Forbidden(["SET", "PTTL", "PUBLISH", "MGET"][random.usize(..4)]);
+    script.keyspace.trouble = mostly(
+        random,
+        &[Trouble::None, Trouble::ReadOnly, Trouble::OutOfMemory, forbidden],
+    );
+    script
+}
+
+fn exchange(random: &mut Rng) -> Exchange {
+    let counting = fencing(
+        mostly(random, &[NOW, NOW - 3 * SECOND, NOW + 3 * SECOND]),
+        mostly(random, &[Some(RETENTION), None]),
+    );
+    let guarded = Action::Acquire {
+        ttl: TTL,
+        fencing: Some(counting),
+        guard: Some(TTL),
+    };
+    let unannounced = Action::Release {
+        counter: None,
+        notice: None,
+        keep_until: None,
+    };
+    let common = [
+        acquire(counting),
+        release(None),
+        plain_acquire(),
+        guarded,
+        unannounced,
+    ];
+    let common = common[random.usize(..common.len())];
+    let action = mostly(
+        random,
+        &[
+            common,
+            extend(2 * TTL),
+            heal(counting, NOW + 5),
+            heal_without_tokens(),
+        ],
+    );
+    Exchange {
+        request: lock_script::request(KEYS[random.usize(..KEYS.len())], owner(random.u128(1..3)), action),
+        latest: mostly(random, &[NOW, NOW - 1]),
+    }
+}
+
+/// Runs the call of this seed. Returns the answer, and all that it has left on the node.
+fn run(runner: &Runner, seed: u64) -> (Resp, String) {
+    let random = &mut Rng::with_seed(seed);
+    let mut script = node(random);
+    let exchanges = Vec::from_iter((0..random.usize(1..5)).map(|_| exchange(random)));
+    let (keys, args) = lock_script::arguments(&script.incarnation, &exchanges);
+    let answer = runner.run(
+        &mut script.keyspace,
+        keys.iter().map(Vec::as_slice),
+        args.iter().map(Vec::as_slice),
+    );
+    let published = &mut script.keyspace.effects.published;
+    // Only the order within a channel counts.
+    published.sort_by_key(|(channel, _)| channel.clone());
+    let published = format!("{published:?}");
+    (answer, format!("{published} {:?}", script.keyspace.snapshot()))
+}
+
+#[test]
+fn the_short_way_answers_and_writes_as_the_general_script_does() {
+    let (whole, general) = (Runner::new(lock_script::TEXT), variant(false));
+    for seed in 0..20_000 {
+        assert_eq!(run(&whole, seed), run(&general, seed), "seed {seed}");
+    }
+}
+
+#[test]
+fn the_short_way_answers_acquires_and_releases_alone_and_together() {
+    let (short, mut script) = (variant(true), Script::new());
+    let mut call = |requests: &[(&str, Action)]| {
+        let exchange = |(key, action): &(&str, Action)| Exchange {
+            request: lock_script::request(key, owner(1), *action),
+            latest: NOW,
+        };
+        let (keys, args) = lock_script::arguments(
+            &script.incarnation,
+            &Vec::from_iter(requests.iter().map(exchange)),
+        );
+        short.run(
+            &mut script.keyspace,
+            keys.iter().map(Vec::as_slice),
+            args.iter().map(Vec::as_slice),
+        )
+    };
+    let numbers = |numbers: &[i64]| Resp::Array(numbers.iter().copied().map(Resp::Integer).collect());
+    let counted = |seed| acquire(fencing(seed, Some(RETENTION)));
+    assert_eq!(call(&[("a", counted(NOW))]), numbers(&[NOW, NOW]));
+    // A hand-over, and another lock.
+    let three = [
+        ("b", plain_acquire()),
+        ("a", release(None)),
+        ("a", counted(NOW + 1)),
+    ];
+    assert_eq!(call(&three), numbers(&[0, 0, NOW + 1, NOW]));
+    assert_eq!(call(&[("a", release(None))]), numbers(&[0]));
+    assert_eq!(call(&[("b", extend(TTL))]), Resp::Bulk(b"general"[..].into()));
+}
