@@ -134,11 +134,13 @@ impl RedlockBuilder {
         self
     }
 
-    /// Sets how long [`connect`](Self::connect) waits for the other nodes once a quorum is there. Default 250 ms. They also get half of
-    /// the time that the quorum took, up to 100 ms. The first client of a list of nodes waits longer in any case.
+    /// Sets how long [`connect`](Self::connect) waits for the other nodes once a quorum is there. Default 250 ms. A grace of 100 ms or
+    /// less ends 100 ms after the first node at the latest, and grows on a slow network. With the restart guard, the first client of a
+    /// list of nodes waits longer.
     ///
-    /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. The price: a lock is on such a node
-    /// only from its first [renewal](crate::LeaseHandle::extend), and a mistake on that node is not reported by `connect`.
+    /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. That node then counts as down for
+    /// the first calls. So `connect` does not report a mistake there, [`run_once`](crate::LockRequest::run_once) does not see its
+    /// marks, and a lock is on it only from its first [renewal](crate::LeaseHandle::extend).
     pub fn connect_grace(mut self, grace: Duration) -> Self {
         self.connect_grace = grace;
         self

@@ -180,10 +180,15 @@ impl Link {
         let commands = vec![
             resp::command(&[publish, &channel, ""]),
             empty_call(Some(script.digest())),
+            // Other scripts go by their text, and so does this one after the server has lost it.
+            resp::eval("return 0", &[], &[]),
         ];
         let mut replies = setup.ask_all(commands).await?.into_iter();
         let published = replies.next();
         let mut has_script = matches!(replies.next(), Some(Ok(_)));
+        replies
+            .try_for_each(|reply| reply.map(drop))
+            .map_err(fault::of_first_script)?;
         if !has_script {
             // Without the right to load the script, each call carries its text.
             let loaded = setup

@@ -69,7 +69,7 @@ for i = 1, (open == 0 or ARGV[last + 2]) and 0 or last - 1 do
       local counter = key .. '#fence'
       local left = try('PTTL', counter)
       local old = (type(left) ~= 'number' or left == -1 or left > retention) or try('SET', counter, count, 'PX', life, 'GET')
-      local before = type(old) == 'string' and #old == 16 and tonumber(old)
+      local before = type(old) == 'string' and #old == 16 and not old:find('%D') and tonumber(old)
       if old and not (before and before >= 1e15 and before < proposed) then
         if type(old) == 'string' then try('SET', counter, old, 'PX', ('%.0f'):format(math.max(left, 1))) end
         try('DEL', key)

@@ -30,7 +30,7 @@ async fn missing_rights_are_named() {
             &["0 missing_rights"],
         ),
         (&["-evalsha"], 1, "+evalsha", &["0 missing_rights"]),
-        (&["-eval"], 1, "+eval", &["0 missing_rights", "0 not_checked"]),
+        (&["-eval"], 1, "+eval", &["0 missing_rights"]),
         (&["-info"], 1, "+info", &["0 missing_rights", "0 not_checked"]),
         (&["-time"], 1, "+time", &["0 missing_rights"]),
         (

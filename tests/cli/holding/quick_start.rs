@@ -1,5 +1,7 @@
 //! `run` does not wait for a node that is slow to connect, and sends little.
 
+use std::time::Duration;
+
 use common::{calls, info};
 use quorlock::testbed::Testbed;
 use tokio::process::Command;
@@ -15,7 +17,7 @@ fn run(testbed: &Testbed, arguments: &[&str]) -> Command {
 
 /// Uses the list of nodes once. Its first client waits for all nodes.
 async fn used_testbed() -> Testbed {
-    let testbed = Testbed::start(3).await.unwrap();
+    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
     let output = finish(with(&testbed.urls(), &["run", "job", "--", "true"])).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
     testbed
@@ -30,6 +32,8 @@ async fn a_node_that_connects_late_gets_the_lock_before_the_first_renewal() {
         "--ttl",
         "1h",
         "--no-restart-guard",
+        "--connect-grace",
+        "3ms",
         "--connect-timeout",
         "10m",
         "job",
@@ -70,6 +74,37 @@ async fn no_script_is_sent_to_a_server_that_knows_it() {
         // Reading the state sends bytes, too.
         let sent = (after.0 - before.0) - (idle.0 - after.0);
         (after.2 - before.2 == 3).then(|| assert!(sent < 3_000, "{sent} bytes"))
+    })
+    .await;
+}
+
+/// The node is 30 ms slower to connect: too slow for the short grace, and well within the long one.
+#[tokio::test]
+async fn a_slow_node_is_waited_for_where_it_decides() {
+    let testbed = used_testbed().await;
+    let [stale, emptied, slow] = testbed.nodes() else {
+        unreachable!()
+    };
+    let once = ["--once-for", "today", "job", "--", "echo", "ran"];
+    let first = finish(run(&testbed, &once)).await;
+    assert_eq!(text(&first.stdout), "ran\n", "{}", text(&first.stderr));
+    slow.proxy().unwrap().delay(Duration::from_millis(3));
+    // On a busy machine, it may miss the long grace, too. With the short one, it misses each time.
+    eventually("its mark is seen", async || {
+        let drop_marks = "for _, key in ipairs(redis.call('KEYS', '*#done')) do redis.call('DEL', key) end";
+        for node in [stale, emptied] {
+            common::tell(node, &["EVAL", drop_marks, "0"]).await;
+        }
+        let output = finish(run(&testbed, &once)).await;
+        output.status.success() && output.stdout.is_empty()
+    })
+    .await;
+    common::tell(stale, &["SET", "quorlock:other", "somebody"]).await;
+    eventually("its vote is counted", async || {
+        finish(run(&testbed, &["--no-wait", "other", "--", "true"]))
+            .await
+            .status
+            .success()
     })
     .await;
 }

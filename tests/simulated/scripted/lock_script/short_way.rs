@@ -41,7 +41,7 @@ fn node(random: &mut Rng) -> Script {
         }
         let counts =
             [NOW - SECOND, NOW - 1, NOW, NOW + SECOND, 2 * NOW, 7, -NOW / 10].map(|count| count.to_string());
-        let odd = ["v2 1234567890123", "0000000000000007", "1.5"];
+        let odd = ["v2 1234567890123", "0000000000000007", "1.5", "1.0000000000e+15"];
         let values = Vec::from_iter(counts.iter().map(String::as_str).chain(odd));
         let (counter, value) = (format!("{key}#fence"), mostly(random, &values));
         match mostly(

@@ -1,5 +1,4 @@
-//! Gives the lock to nodes that connect after it was acquired. Otherwise they get it only with the first renewal, and until then the
-//! lease may not survive the loss of one node.
+//! Nodes that are slow to connect: whether to start without them, and how they get the lock afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +8,24 @@ use quorlock::{LeaseHandle, Redlock};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::args::{Run, Wait};
+
+/// Lets a node in the same network catch up, and adds little to a short job.
+const SHORT_GRACE: Duration = Duration::from_millis(3);
+/// A wait of this length has attempts that a slow node takes part in.
+const LONG_WAIT: Duration = Duration::from_secs(1);
 /// How often the nodes' states are read. Reading them sends nothing.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns how long to wait for slow nodes. `None` for the library's default, where such a node could change the outcome.
+pub(super) fn grace(arguments: &Run, is_once: bool) -> Option<Duration> {
+    let lock = &arguments.lock;
+    // It may be the deciding vote, if another node has a stale key.
+    let is_hasty = lock.no_wait || matches!(lock.wait, Wait::Within(limit) if limit < LONG_WAIT);
+    // It may be the only node that has the period's mark. Without the guard, a new list does not wait for it either (M8).
+    let needs_all = is_once || is_hasty || lock.no_restart_guard;
+    arguments.connect_grace.or((!needs_all).then_some(SHORT_GRACE))
+}
 
 /// Returns the nodes whose first attempt to connect has not ended.
 pub(super) fn of(redlock: &Redlock) -> Vec<Arc<str>> {
@@ -21,7 +36,8 @@ pub(super) fn of(redlock: &Redlock) -> Vec<Arc<str>> {
     connecting.map(|node| node.name).collect()
 }
 
-/// Renews the lease whenever one of the `late` nodes has answered, until the returned task is dropped.
+/// Renews the lease whenever one of the `late` nodes has answered, until the returned task is dropped. Otherwise they get the
+/// key only with the first renewal, and until then the lease may not survive the loss of one node.
 pub(super) fn give_lock(
     redlock: &Redlock,
     lease: LeaseHandle,

@@ -64,7 +64,7 @@ async fn with_nodes(
     signals: &mut Signals,
     report: &Report,
 ) -> Result<End, Failure> {
-    let redlock = match signals.or(connect(arguments, urls)).await {
+    let redlock = match signals.or(connect(arguments, urls, due.is_some())).await {
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
@@ -140,7 +140,7 @@ async fn with_nodes(
     })
 }
 
-async fn connect(arguments: &Run, urls: &[String]) -> Result<Redlock, Failure> {
+async fn connect(arguments: &Run, urls: &[String], is_once: bool) -> Result<Redlock, Failure> {
     let mut builder = locking::builder(
         &arguments.nodes,
         urls,
@@ -155,8 +155,10 @@ async fn connect(arguments: &Run, urls: &[String]) -> Result<Redlock, Failure> {
     if let Some(max_hold) = arguments.max_hold {
         builder = builder.max_hold(max_hold);
     }
+    if let Some(grace) = latecomers::grace(arguments, is_once) {
+        builder = builder.connect_grace(grace);
+    }
     builder
-        .connect_grace(arguments.connect_grace)
         .connect()
         .await
         .map_err(|error| nodes::not_connected(&error))
