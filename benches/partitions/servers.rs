@@ -34,6 +34,12 @@ pub(crate) async fn cpu(bench: &Bench, report: &mut Report) -> Outcome {
         row.show("x first row", "ratio", median(ratios), 2);
         row.show("in proportion", "ideal_ratio", 3.0 / in_use as f64, 2);
         row.show("us: all servers", "all_us", of(|sample| sample.all), 1);
+        row.show(
+            "requests in a read",
+            "requests_in_a_read",
+            of(|sample| sample.batch),
+            0,
+        );
         row.keep("pairs_per_s", of(|sample| sample.rate));
         row
     };
@@ -42,16 +48,18 @@ pub(crate) async fn cpu(bench: &Bench, report: &mut Report) -> Outcome {
     Ok(())
 }
 
-/// Microseconds for a pair, and pairs a second.
+/// Microseconds for a pair, requests in a server's read, and pairs a second.
 #[derive(Clone)]
 struct Sample {
     busiest: f64,
     all: f64,
+    batch: f64,
     rate: f64,
 }
 
 async fn round(bench: &Bench, case: &Case) -> Outcome<Sample> {
     let redlock = builder(&case.url()).connect().await?;
+    let reads = case.info("total_reads_processed").await?;
     let (before, started) = (seconds(case).await?, Instant::now());
     let task = async |task: usize| {
         let mut pairs = 0_u32;
@@ -68,7 +76,10 @@ async fn round(bench: &Bench, case: &Case) -> Outcome<Sample> {
         .iter()
         .zip(before)
         .map(|(after, before)| (after - before) * 1e6 / pairs);
+    let reads = case.info("total_reads_processed").await?.iter().sum::<f64>() - reads.iter().sum::<f64>();
     Ok(Sample {
+        // An acquire and a release, on three slots.
+        batch: 6.0 * pairs / reads,
         busiest: micros.clone().fold(0.0, f64::max),
         all: micros.sum(),
         rate,
