@@ -223,6 +223,8 @@ async fn an_acquire_overtaken_by_its_deletion_is_deleted_once_more() {
     let node = &testbed.nodes()[0];
     let proxy = node.proxy().unwrap();
     let redlock = connect(&testbed).await;
+    // Redis 6.2 counts all subcommands of CONFIG together, and so also the testbed's.
+    let probes = common::probes(node).await;
     proxy.delay(Duration::from_millis(2_500));
     let lock = redlock.lock("overtaken").ttl(Duration::from_secs(60));
     let mut attempt = Box::pin(lock.node_budget(Duration::from_secs(5)).try_acquire());
@@ -232,9 +234,9 @@ async fn an_acquire_overtaken_by_its_deletion_is_deleted_once_more() {
     hasty.try_acquire().await.unwrap_err();
     drop(attempt);
     proxy.delay(Duration::ZERO);
-    // "Down" may be too short to be seen, so the second probe is counted.
+    // "Down" may be too short to be seen, so the next probe is counted.
     eventually("the client is connected again", async || {
-        common::probes(node).await == 2
+        common::probes(node).await > probes
     })
     .await;
     assert_eq!(
