@@ -5,6 +5,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::node::Fault;
@@ -126,31 +127,41 @@ async fn serve<'a>(
             true => End::Served,
             false => End::Dropped,
         };
-        opened = tokio::select! {
-            biased; // first take in what has come
-            fault = pipeline.serve(&link, &mut reader) => return (closed(), fault::as_disconnected(fault), None),
-            fault = link.changed() => return (closed(), fault, None),
-            // The next iteration drops the old connection, which resets it.
-            replaced = replacement(endpoint, pipeline, &link, only_passed_probe) => match replaced {
-                Ok(next) => {
-                    only_passed_probe = !pipeline.has_answered();
-                    next
+        let successor = async {
+            tokio::select! {
+                biased;
+                fault = link.changed() => Err((closed(), fault, None)),
+                // The next iteration drops the old connection, which resets it.
+                replaced = replacement(endpoint, pipeline, &link, only_passed_probe) => match replaced {
+                    Ok(next) => Ok((next, !pipeline.has_answered())),
+                    Err(next) => {
+                        let end = if pipeline.has_answered() { End::Served } else { End::Hung };
+                        Err((end, fault::disconnected("no answer for too long".into()), next))
+                    }
+                },
+                never = reauthenticate(endpoint, pipeline, &link, valid_for) => match never {},
+                next = follow(endpoint, &link) => {
+                    if let (Some(from), Some(to)) = (link.peer(), next.link.peer()) {
+                        tracing::info!(node = &*endpoint.name, %from, %to, "node moved: its name leads to another address, which is used now");
+                    }
+                    // Requests in flight on the old connection fail.
+                    pipeline.down(&fault::disconnected("the node's name leads elsewhere".into()));
+                    Ok((next, only_passed_probe))
                 }
-                Err(next) => {
-                    let end = if pipeline.has_answered() { End::Served } else { End::Hung };
-                    return (end, fault::disconnected("no answer for too long".into()), next);
-                }
-            },
-            never = reauthenticate(endpoint, pipeline, &link, valid_for) => match never {},
-            next = follow(endpoint, &link) => {
-                if let (Some(from), Some(to)) = (link.peer(), next.link.peer()) {
-                    tracing::info!(node = &*endpoint.name, %from, %to, "node moved: its name leads to another address, which is used now");
-                }
-                // Requests in flight on the old connection fail.
-                pipeline.down(&fault::disconnected("the node's name leads elsewhere".into()));
-                next
             }
         };
+        // In a set, the future has a waker of its own. So it is not polled with each reply.
+        let mut successor = FuturesUnordered::from_iter([successor]);
+        let next = tokio::select! {
+            biased; // first take in what has come
+            fault = pipeline.serve(&link, &mut reader) => Err((closed(), fault::as_disconnected(fault), None)),
+            Some(next) = successor.next() => next,
+        };
+        drop(successor);
+        match next {
+            Ok(next) => (opened, only_passed_probe) = next,
+            Err(ended) => return ended,
+        }
     }
 }
 

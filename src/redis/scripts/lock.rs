@@ -201,9 +201,7 @@ pub(crate) fn encode<'a>(
             resp::word(target.dialect.script().text().as_bytes(), to);
         }
     }
-    let mut packed = BytesMut::with_capacity(LONGEST);
-    resp::digits((keys + declared) as u64, &mut packed);
-    resp::word(&packed, to);
+    resp::number_word((keys + declared) as u64, to);
     items
         .clone()
         .for_each(|item| resp::word(item.request.key.as_bytes(), to));
@@ -212,26 +210,17 @@ pub(crate) fn encode<'a>(
         resp::word(item.second_key().as_bytes(), to);
     }
     for item in items {
-        packed.clear();
-        pack(&item, target, &mut packed);
-        resp::word(&packed, to);
+        resp::word_with(|to| pack(&item, target, to), to);
     }
     resp::word(target.stamp.as_bytes(), to);
     if has_view {
-        packed.clear();
         let (view, origin) = view.unwrap_or_default();
-        let _ = write!(packed, "{:016}{origin}", view.0);
-        resp::word(&packed, to);
+        resp::word_with(|to| _ = write!(to, "{:016}{origin}", view.0), to);
     }
     if let Some(evictions) = evictions {
-        packed.clear();
-        resp::digits(evictions, &mut packed);
-        resp::word(&packed, to);
+        resp::number_word(evictions, to);
     }
 }
-
-/// Room for any packed request, in bytes.
-const LONGEST: usize = 160;
 
 /// Appends a request as `lock.lua` describes it: the operation's letter, the owner token, a text, and numbers.
 fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {

@@ -102,10 +102,12 @@ pub(crate) fn head(words: usize, to: &mut BytesMut) {
     to.extend_from_slice(b"\r\n");
 }
 
+#[inline]
 pub(crate) fn word(bytes: &[u8], to: &mut BytesMut) {
     match u8::try_from(bytes.len()) {
         // Most words are short, and each append has a fixed cost.
-        Ok(length @ 10..100) => {
+        Ok(length @ ..10) => to.extend_from_slice(&[b'$', b'0' + length, b'\r', b'\n']),
+        Ok(length @ ..100) => {
             to.extend_from_slice(&[b'$', b'0' + length / 10, b'0' + length % 10, b'\r', b'\n'])
         }
         _ => {
@@ -115,6 +117,31 @@ pub(crate) fn word(bytes: &[u8], to: &mut BytesMut) {
         }
     }
     to.extend_from_slice(bytes);
+    to.extend_from_slice(b"\r\n");
+}
+
+pub(crate) fn number_word(number: u64, to: &mut BytesMut) {
+    word(itoa::Buffer::new().format(number).as_bytes(), to);
+}
+
+/// Appends the word that `write` appends, without a buffer of its own.
+pub(crate) fn word_with(write: impl FnOnce(&mut BytesMut), to: &mut BytesMut) {
+    // Most words have a length of two digits. The others are moved.
+    const HEAD: &[u8] = b"$00\r\n";
+    let start = to.len();
+    to.extend_from_slice(HEAD);
+    write(to);
+    let (end, mut digits) = (to.len(), itoa::Buffer::new());
+    let length = digits.format(end - start - HEAD.len()).as_bytes();
+    let first = start + 1 + length.len() + 2;
+    if first != start + HEAD.len() {
+        let moved_end = first + (end - start - HEAD.len());
+        to.resize(end.max(moved_end), 0);
+        to.copy_within(start + HEAD.len()..end, first);
+        to.truncate(moved_end);
+        to[first - 2..first].copy_from_slice(b"\r\n");
+    }
+    to[start + 1..first - 2].copy_from_slice(length);
     to.extend_from_slice(b"\r\n");
 }
 
@@ -243,6 +270,21 @@ fn length(line: &[u8], most: usize) -> Result<Option<usize>, Stop> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_word_is_the_same_however_it_is_written() {
+        for length in [0, 1, 9, 10, 99, 100, 999, 1_000] {
+            let bytes = Vec::from_iter((0..length).map(|number| number as u8));
+            let (mut copied, mut in_place) = (BytesMut::from("before"), BytesMut::from("before"));
+            word(&bytes, &mut copied);
+            word_with(|to| to.extend_from_slice(&bytes), &mut in_place);
+            assert_eq!(
+                copied,
+                [format!("before${length}\r\n").as_bytes(), &bytes, b"\r\n"].concat()
+            );
+            assert_eq!(in_place, copied);
+        }
+    }
 
     fn text(text: &str) -> Value {
         Value::Text(text.into())
