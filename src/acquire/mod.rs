@@ -74,11 +74,11 @@ impl Acquire {
 
     /// Waits for the lock. Only the first waiter of this process asks the nodes (W1).
     async fn queued(&mut self) -> Result<Lease, AcquireError> {
-        let context = self.context.clone();
         let mut ticket = self.queues.enter(self.queue_id());
         let mut waits = None;
         let in_front = {
-            let mut turn = pin!(ticket.wait_for_front(self.retry.end(), &context.runtime));
+            let runtime = self.context.runtime.clone();
+            let mut turn = pin!(ticket.wait_for_front(self.retry.end(), &runtime));
             match turn.as_mut().now_or_never() {
                 Some(in_front) => in_front,
                 None => {
@@ -88,17 +88,28 @@ impl Acquire {
                 }
             }
         };
-        if !in_front {
-            return self.final_attempt(&ticket).await;
+        // Boxed, so that the waiters behind the first one are small.
+        match in_front {
+            true => Box::pin(self.ask_until_won(&ticket, waits)).await,
+            false => Box::pin(self.final_attempt(&ticket)).await,
         }
-        if let Some(shared) = self.recent_failure(&ticket) {
+    }
+
+    /// Makes attempts as the first waiter of the queue. `waits` counts it as a waiter, if it has waited already.
+    async fn ask_until_won(
+        &mut self,
+        ticket: &Ticket<Arc<SharedFailure>>,
+        mut waits: Option<GaugeGuard>,
+    ) -> Result<Lease, AcquireError> {
+        let context = self.context.clone();
+        if let Some(shared) = self.recent_failure(ticket) {
             // The last attempt was made for every waiter whose time is up.
             if self.retry.is_over() {
                 return Err(self.failed(shared.failure_now()));
             }
             self.retry.learn(shared.out_of_reach_since);
         }
-        let mut front = FrontWaiter::new(&ticket, &context);
+        let mut front = FrontWaiter::new(ticket, &context);
         let has_answer = ticket.shared_failure().is_some();
         if let Some(wait) = front.wait_to_begin(has_answer, &mut self.retry) {
             waits.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
@@ -108,7 +119,7 @@ impl Acquire {
             front.attempt_starts();
             let failure = match self.attempt().await {
                 Ok(lease) => {
-                    forget_outage(&ticket);
+                    forget_outage(ticket);
                     return Ok(lease);
                 }
                 Err(failure) => failure,
@@ -116,7 +127,7 @@ impl Acquire {
             let moment = self
                 .retry
                 .next_attempt(failure.quorum_reachable(), fastrand::u32(..));
-            self.share(&ticket, &failure);
+            self.share(ticket, &failure);
             if failure.is_held() {
                 self.contended();
             }
