@@ -31,8 +31,6 @@ pub struct Request {
     pub(crate) mark_key: Option<Arc<MarkKey>>,
     /// For the extension of a detached lease: the client's guard window (G6).
     pub(crate) guard_of_handle: Option<Duration>,
-    /// For a release: whether the acquire of another task follows at once (W1).
-    pub(crate) is_handed_over: bool,
 }
 
 impl Request {
@@ -47,7 +45,6 @@ impl Request {
             floor: 0,
             mark_key: None,
             guard_of_handle: None,
-            is_handed_over: false,
         }
     }
 

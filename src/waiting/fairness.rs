@@ -65,8 +65,6 @@ struct OwnTurn {
     began: Instant,
     /// Hand-overs left, while another process waits.
     left: usize,
-    /// Whether all listed processes have heard a hand-over of this turn.
-    is_known: bool,
 }
 
 impl Fairness {
@@ -100,7 +98,6 @@ impl Fairness {
         self.turn.get_or_insert(OwnTurn {
             began: now,
             left: waiting.min(MOST_IN_A_ROW),
-            is_known: false,
         });
     }
 
@@ -112,9 +109,8 @@ impl Fairness {
     /// Returns the announcement of a release: whether the lock stays in this process, and which process is next.
     ///
     /// A hand-over within this process is announced, too. Otherwise waiters in other processes would starve: a process that keeps
-    /// the lock starts to listen for them only when its announcement reaches a subscriber. `None` for further hand-overs of a turn:
-    /// they would wake each waiting process once for each node, and tell it nothing new.
-    pub(crate) fn given_up(&mut self, anybody_waits: bool, now: Instant) -> Option<ReleaseNotice> {
+    /// the lock starts to listen for them only when its announcement reaches a subscriber.
+    pub(crate) fn given_up(&mut self, anybody_waits: bool, now: Instant) -> ReleaseNotice {
         let is_over = |turn: &OwnTurn| turn.left == 0 || now - turn.began >= LONGEST_TURN;
         let is_over = self.turn.as_ref().is_none_or(is_over);
         let stays = anybody_waits && (self.list.is_empty() || !is_over);
@@ -122,9 +118,6 @@ impl Fairness {
             let next = self.list.front().copied();
             if let Some(turn) = self.turn.as_mut().filter(|_| next.is_some()) {
                 turn.left -= 1;
-                if std::mem::replace(&mut turn.is_known, true) {
-                    return None;
-                }
             }
             (ReleaseKind::HandedOver, next)
         } else {
@@ -137,7 +130,7 @@ impl Fairness {
             from: self.sender(),
             next,
         });
-        Some(ReleaseNotice { kind, turn })
+        ReleaseNotice { kind, turn }
     }
 
     /// Lists a process that has said that it waits.
@@ -151,9 +144,6 @@ impl Fairness {
             return;
         }
         heard.waits = from.count;
-        if let Some(turn) = &mut self.turn {
-            turn.is_known = false;
-        }
         let slot = slot.min(LONGEST_SLOT);
         let successor = Successor { id: from.id, slot };
         if let Some(listed) = self.list.iter_mut().find(|listed| listed.id == from.id) {
@@ -357,11 +347,11 @@ mod tests {
         let (mut fairness, start) = (Fairness::new(), Instant::now());
         fairness.got(0, start);
         for millis in 0..10_000 {
-            let notice = fairness.given_up(true, start + MILLI * millis).unwrap();
+            let notice = fairness.given_up(true, start + MILLI * millis);
             assert_eq!((notice.kind, next(notice)), (ReleaseKind::HandedOver, None));
             fairness.got(3, start + MILLI * millis);
         }
-        assert_eq!(fairness.given_up(false, start).unwrap().kind, ReleaseKind::Free);
+        assert_eq!(fairness.given_up(false, start).kind, ReleaseKind::Free);
         assert_eq!(fairness.gate(0), None);
     }
 
@@ -372,15 +362,15 @@ mod tests {
             let mut fairness = knowing(&[1, 2, 3]);
             for named in 1..=3 {
                 fairness.got(waiting, start);
-                for earlier in 0..waiting.min(MOST_IN_A_ROW) {
+                for _ in 0..waiting.min(MOST_IN_A_ROW) {
                     let notice = fairness.given_up(true, start);
                     assert_eq!(
-                        notice.map(|notice| (notice.kind, next(notice))),
-                        (earlier == 0).then_some((ReleaseKind::HandedOver, Some(named)))
+                        (notice.kind, next(notice)),
+                        (ReleaseKind::HandedOver, Some(named))
                     );
                     fairness.got(40, start);
                 }
-                let notice = fairness.given_up(true, start).unwrap();
+                let notice = fairness.given_up(true, start);
                 assert_eq!(
                     (notice.kind, next(notice)),
                     (ReleaseKind::Free, Some(named)),
@@ -390,10 +380,7 @@ mod tests {
                 fairness.heard_release(free(named, 2, None), start);
             }
             fairness.got(0, start);
-            assert_eq!(
-                fairness.given_up(true, start).unwrap().kind,
-                ReleaseKind::HandedOver
-            );
+            assert_eq!(fairness.given_up(true, start).kind, ReleaseKind::HandedOver);
         }
     }
 
@@ -402,20 +389,14 @@ mod tests {
         let (mut fairness, start) = (knowing(&[1, 2]), Instant::now());
         fairness.got(10, start);
         let end = start + LONGEST_TURN - MILLI;
-        assert_eq!(
-            fairness.given_up(true, end).unwrap().kind,
-            ReleaseKind::HandedOver
-        );
+        assert_eq!(fairness.given_up(true, end).kind, ReleaseKind::HandedOver);
         fairness.got(10, end);
-        assert_eq!(
-            fairness.given_up(true, end + MILLI).unwrap().kind,
-            ReleaseKind::Free
-        );
+        assert_eq!(fairness.given_up(true, end + MILLI).kind, ReleaseKind::Free);
         fairness.got(10, start);
         fairness.refused();
         fairness.got(10, end);
         assert_eq!(
-            fairness.given_up(true, end + LONGEST_TURN - MILLI).unwrap().kind,
+            fairness.given_up(true, end + LONGEST_TURN - MILLI).kind,
             ReleaseKind::HandedOver
         );
     }
@@ -429,11 +410,11 @@ mod tests {
         assert_eq!(listed(&fairness), [3, 1, 2]);
         assert_eq!(fairness.list[1].slot, 7 * MILLI);
         for named in [Some(3), Some(1), Some(2), None] {
-            assert_eq!(next(fairness.given_up(false, now).unwrap()), named);
+            assert_eq!(next(fairness.given_up(false, now)), named);
         }
         // A late copy, from another node.
         fairness.heard_waits(waits(3, 1, 20));
-        assert_eq!(next(fairness.given_up(false, now).unwrap()), None);
+        assert_eq!(next(fairness.given_up(false, now)), None);
         // Announcements may arrive in another order than they were sent.
         fairness.heard_waits(waits(3, 4, 20));
         fairness.heard_release(free(3, 3, None), now);
@@ -441,7 +422,7 @@ mod tests {
         fairness.heard_release(free(1, 5, None), now);
         fairness.heard_waits(waits(1, 4, 20));
         for named in [Some(3), None] {
-            assert_eq!(next(fairness.given_up(false, now).unwrap()), named);
+            assert_eq!(next(fairness.given_up(false, now)), named);
         }
     }
 
@@ -543,10 +524,7 @@ mod tests {
         fairness.heard_release(free(1, 1, successor(2, 250)), start);
         assert!(fairness.gate(0).is_some());
         fairness.got(3, start);
-        assert_eq!(
-            fairness.given_up(true, start).unwrap().kind,
-            ReleaseKind::HandedOver
-        );
+        assert_eq!(fairness.given_up(true, start).kind, ReleaseKind::HandedOver);
         assert_eq!(fairness.gate(0), None);
     }
 
@@ -584,10 +562,7 @@ mod tests {
         let start = now;
         while !fairness.list.is_empty() {
             fairness.got(5, now);
-            while fairness
-                .given_up(true, now)
-                .is_none_or(|notice| notice.kind == ReleaseKind::HandedOver)
-            {
+            while fairness.given_up(true, now).kind == ReleaseKind::HandedOver {
                 fairness.got(5, now);
             }
             now = fairness.gate(0).unwrap();

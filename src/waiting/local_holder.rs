@@ -62,7 +62,7 @@ impl<T> HolderSlot<T> {
 }
 
 impl<T: Send + 'static> ReleaseObserver for LocalHolder<T> {
-    fn notice(&self) -> Option<ReleaseNotice> {
+    fn notice(&self) -> ReleaseNotice {
         let queue = &self.queue_ref.queue;
         let anybody_waits = queue.waiting.load(SeqCst) > 0;
         lock(&queue.fairness).given_up(anybody_waits, Instant::now())

@@ -256,11 +256,7 @@ mod tests {
                 },
                 slot,
             });
-            assert_eq!(
-                holder.notice().unwrap().kind,
-                ReleaseKind::Free,
-                "no task waits here"
-            );
+            assert_eq!(holder.notice().kind, ReleaseKind::Free, "no task waits here");
             holder.freed();
         };
         for count in 1..3 {

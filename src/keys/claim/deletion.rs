@@ -58,19 +58,14 @@ impl Claim {
     }
 
     fn release_request(&self) -> Request {
-        let (notice, is_handed_over) = match self.announcement {
-            Announcing::Notice(notice) => (Some(notice), notice.kind == ReleaseKind::HandedOver),
-            Announcing::QuietHandOver => (None, true),
-            Announcing::Undecided | Announcing::Nothing => (None, false),
-        };
-        Request {
-            is_handed_over,
-            ..self.request(Action::Release {
-                counter: None,
-                notice,
-                keep_until: self.keep_until,
-            })
-        }
+        self.request(Action::Release {
+            counter: None,
+            notice: match self.announcement {
+                Announcing::Notice(notice) => Some(notice),
+                Announcing::Undecided | Announcing::Nothing => None,
+            },
+            keep_until: self.keep_until,
+        })
     }
 
     /// Decides what the deletion announces. A lost attempt that cannot have had a quorum announces nothing: waiters elsewhere would
@@ -86,9 +81,7 @@ impl Claim {
         self.announcement = match &self.observer {
             // Waiters ask once, and learn when the keys expire now.
             Some(_) if self.keeps_on() => abandoned,
-            Some(observer) => observer
-                .notice()
-                .map_or(Announcing::QuietHandOver, Announcing::Notice),
+            Some(observer) => Announcing::Notice(observer.notice()),
             None if self.possible_keys().len() >= quorum(self.nodes.members().len()) => abandoned,
             None => Announcing::Nothing,
         };

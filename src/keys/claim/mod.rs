@@ -67,16 +67,13 @@ enum Announcing {
     /// The claim has not been given up yet.
     Undecided,
     Nothing,
-    /// Nothing, and another task of this process takes the lock next.
-    QuietHandOver,
     Notice(ReleaseNotice),
 }
 
 /// The waiters of this process for a lock that is held here.
 pub(crate) trait ReleaseObserver: Send + Sync {
-    /// The lock is about to be given up. Returns the announcement for other processes. `None` for a hand-over within this process
-    /// that they expect.
-    fn notice(&self) -> Option<ReleaseNotice>;
+    /// The lock is about to be given up. Returns the announcement for other processes.
+    fn notice(&self) -> ReleaseNotice;
 
     /// The deletions have been sent: a later acquire of this process is ordered after them on every node.
     fn freed(&self);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::node::{Fault, Reply, Request};
+use crate::node::{Action, Fault, ReleaseKind, Reply, Request};
 use crate::protocol::set::restart_guard::Guard;
 use crate::redis::link::Link;
 use crate::redis::scripts::lock::Item;
@@ -44,6 +44,12 @@ impl PendingRequest {
         };
         // The caller may have given up.
         let _ = self.reply.send(reply);
+    }
+
+    /// Returns whether this release hands the lock over within the process: its acquire follows at once (W1).
+    pub(crate) fn hands_lock_over(&self) -> bool {
+        let is_handed_over = |kind| kind == ReleaseKind::HandedOver;
+        matches!(self.request.action, Action::Release { notice: Some(notice), .. } if is_handed_over(notice.kind))
     }
 }
 
@@ -160,7 +166,7 @@ pub(crate) fn answer_all(requests: Vec<PendingRequest>, reply: &Result<Reply, Fa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::{Action, OwnerToken};
+    use crate::node::OwnerToken;
 
     #[test]
     fn an_objection_stands_for_what_it_causes() {

@@ -95,7 +95,7 @@ impl Pipeline {
         };
         // An idle pipeline sends at once, from the caller's task (T2). A release that hands the lock over waits for the acquire
         // that follows, so that both go out in one call.
-        if state.is_idle() && !request.request.is_handed_over {
+        if state.is_idle() && !request.hands_lock_over() {
             self.put(&mut state, vec![request], false, now);
             state.flush();
         } else {
