@@ -15,6 +15,8 @@ use crate::votes::short;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long nodes may be down, or be left out beyond the time in their faults.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a node that has just connected may take to register this client.
+const REGISTERING: Duration = Duration::from_secs(5);
 /// The longest wait before a new list gives locks (M8). `Fault::Unsettled` names a later time, in case a heartbeat fails.
 const SETTLING: Duration = Duration::from_millis(2_500);
 
@@ -71,6 +73,28 @@ impl Redlock {
             })
     }
 
+    /// Waits while the restart guard keeps a quorum from giving locks, and a node that may complete one is still connecting. For
+    /// `limit` at most.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    #[doc(hidden)]
+    pub async fn wait_for_late_nodes(&self, limit: Duration) {
+        let started = Instant::now();
+        let is_late = |node: &NodeStatus| {
+            node.state == NodeState::Connecting
+                || node.left_out == Some(Fault::Unregistered) && started.elapsed() < REGISTERING
+        };
+        let is_guarded = |node: &NodeStatus| node.left_out.as_ref().is_some_and(Fault::is_restart_guard);
+        while started.elapsed() < limit && self.ready_in() != Some(Duration::ZERO) {
+            let nodes = self.nodes();
+            if !(nodes.iter().any(is_late) && nodes.iter().any(is_guarded)) {
+                return;
+            }
+            sleep_until(&self.inner.context.runtime, Instant::now() + POLL_INTERVAL / 10).await;
+        }
+    }
+
     /// Waits until a quorum of nodes gives locks. Normally that is at once. New, restarted and emptied nodes first wait out the
     /// [restart guard](crate::RedlockBuilder::restart_guard), which is longer than most acquires wait.
     ///
@@ -87,13 +111,14 @@ impl Redlock {
     /// Waits as [`ready`](Self::ready) does, for `limit` at most.
     ///
     /// # Errors
-    /// As `ready`. [`NotReady::Guard`] at once, if the restart guard will outlast the limit.
+    /// As `ready`. [`NotReady::Guard`] as soon as the nodes have answered, if the restart guard will outlast the limit.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn ready_within(&self, limit: Duration) -> Result<(), NotReady> {
         let (context, started) = (&self.inner.context, Instant::now());
         let mut patience = None;
+        self.wait_for_late_nodes(limit).await;
         loop {
             let (waited, ready_in) = (started.elapsed(), self.ready_in());
             if ready_in == Some(Duration::ZERO) {

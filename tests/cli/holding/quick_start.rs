@@ -108,3 +108,41 @@ async fn a_slow_node_is_waited_for_where_it_decides() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_slow_node_stands_in_for_one_in_the_restart_guard() {
+    let testbed = Testbed::builder().nodes(3).start().await.unwrap();
+    let init = finish(with(&testbed.urls(), &["init", "--yes"])).await;
+    assert!(init.status.success(), "{}", text(&init.stderr));
+    let [emptied, _, slow] = testbed.nodes() else {
+        unreachable!()
+    };
+    let guarded = |arguments: &[&str]| {
+        run(
+            &testbed,
+            &[&["--guard-window", "1h", "--connect-timeout", "1m"], arguments].concat(),
+        )
+    };
+    let first = finish(guarded(&["job", "--", "true"])).await;
+    assert!(first.status.success(), "{}", text(&first.stderr));
+    common::tell(emptied, &["FLUSHALL"]).await;
+    slow.stop().unwrap();
+    let running = finish(guarded(&["--guard-wait", "1m", "job", "--", "true"]));
+    let late = async {
+        eventually("the client has connected without the slow node", async || {
+            common::tell(emptied, &["EXISTS", "quorlock:#views"])
+                .await
+                .as_int()
+                == Some(1)
+        })
+        .await;
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        slow.resume().unwrap();
+    };
+    let (output, ()) = tokio::join!(running, late);
+    let said = text(&output.stderr);
+    assert!(
+        output.status.success() && !said.contains("restart guard"),
+        "{said}"
+    );
+}

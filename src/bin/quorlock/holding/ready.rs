@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use quorlock::node::Fault;
 use quorlock::{NotReady, Redlock};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, Obstacle, Weight};
@@ -27,6 +27,9 @@ pub(crate) async fn wait_out(
     limit: Duration,
     report: &Report,
 ) -> Result<(), Failure> {
+    let started = Instant::now();
+    redlock.wait_for_late_nodes(limit).await;
+    let limit = limit.saturating_sub(started.elapsed());
     let Some(first) = remaining(redlock) else {
         return Ok(());
     };
