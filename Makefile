@@ -15,7 +15,7 @@ SIMULATED := scripts/test --config tests/optimised.toml --test simulated
 TRIAL := scripts/test --profile longest --no-capture
 
 .PHONY: help demo demo-fencing quick test test-all test-long test-computing compat install-test stress matrix model simulate \
-	fairness ordering chaos cold-chaos fail-overs elections transfers changes connections resources mutants lint options docs bench bench-quick compose-test \
+	fairness ordering chaos shares-chaos cold-chaos fail-overs elections transfers changes connections resources mutants lint options docs bench bench-quick compose-test \
 	setup setup-nextest setup-tests setup-long setup-bench
 
 help:
@@ -102,7 +102,7 @@ stress: setup-tests
 matrix: setup-tests
 	scripts/matrix $(SERVERS)
 
-MODELS ?= fencing identity reconfiguration fail_overs partitions
+MODELS ?= fencing groups identity reconfiguration fail_overs partitions
 
 model: setup-nextest
 	$(TRIAL) --test models --run-ignored all --filterset '$(foreach model,$(MODELS),test(/^$(model)::/) |) none()'
@@ -127,6 +127,9 @@ MINUTES ?= 10
 
 chaos: setup-long
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 30 )) $(TRIAL) --test long survive
+
+shares-chaos: setup-long
+	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long readers_and_permits
 
 cold-chaos: setup-long
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long short_lived

@@ -69,6 +69,8 @@ pub mod design {
     pub mod fencing {}
     #[doc = include_str!("../docs/design/glossary.md")]
     pub mod glossary {}
+    #[doc = include_str!("../docs/design/groups.md")]
+    pub mod groups {}
     #[doc = include_str!("../docs/design/holders.md")]
     pub mod holders {}
     #[doc = include_str!("../docs/design/leases.md")]

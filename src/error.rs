@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::{Fault, Holder, ListConflict};
-use crate::options::ConfigError;
+use crate::options::{ConfigError, MAX_READERS};
 use crate::protocol::token::FencingToken;
 use crate::sys::running_calls::End;
 use crate::sys::runtime::Unfit;
@@ -62,6 +62,9 @@ pub enum ConnectError {
         /// The missing method of its builder: `enable_time` or `enable_io`.
         needs: &'static str,
     },
+    /// The blocking client could not start its thread, or that thread's runtime.
+    #[error("the system has no room for the client's thread or its files: raise the process's limits")]
+    NoThread,
 }
 
 impl From<Unfit> for ConnectError {
@@ -179,6 +182,27 @@ pub enum AcquireError {
     /// old work write under a new fencing token.
     #[error("{0}; stop its work, and drop the scope's leases on it before the scope locks it again")]
     ScopeLost(Lost),
+    /// The name is held as a semaphore, and a lock was requested, or the reverse.
+    #[error(
+        "{resource:?} is in use as a {}: give semaphores and locks different names",
+        if *.is_semaphore { "semaphore, and cannot be a lock, too" } else { "lock, and cannot be a semaphore, too" }
+    )]
+    #[non_exhaustive]
+    OtherKind {
+        /// The requested resource.
+        resource: Arc<str>,
+        /// Whether its holders use it as a semaphore.
+        is_semaphore: bool,
+    },
+    /// The shared lock has [`MAX_READERS`] readers already.
+    #[error(
+        "{resource:?} has {MAX_READERS} readers, and no more can join: try again later, or let tasks share a lease through a scope"
+    )]
+    #[non_exhaustive]
+    TooManyReaders {
+        /// The requested resource.
+        resource: Arc<str>,
+    },
     /// [`Redlock::shutdown`](crate::Redlock::shutdown) was called.
     #[error("this Redlock was shut down and takes no more locks: connect a new one")]
     ShutDown,
@@ -204,7 +228,7 @@ impl AcquireError {
     pub(crate) const OF_NODES: [&str; 3] = ["no_quorum", "other_nodes", "too_late"];
 
     /// Returns the error's name, for logs and programs: `held`, `no_quorum`, `other_nodes`, `too_late`, `config`, `scope_lost`,
-    /// `shut_down` or `runtime_ended`.
+    /// `other_kind`, `too_many_readers`, `shut_down` or `runtime_ended`.
     pub fn kind(&self) -> &'static str {
         match self {
             AcquireError::Config(_) => "config",
@@ -213,6 +237,8 @@ impl AcquireError {
             AcquireError::OtherNodes { .. } => "other_nodes",
             AcquireError::TooLate { .. } => "too_late",
             AcquireError::ScopeLost(_) => "scope_lost",
+            AcquireError::OtherKind { .. } => "other_kind",
+            AcquireError::TooManyReaders { .. } => "too_many_readers",
             AcquireError::ShutDown => "shut_down",
             AcquireError::RuntimeEnded => "runtime_ended",
         }
@@ -223,11 +249,12 @@ impl AcquireError {
         matches!(self, AcquireError::Held { .. })
     }
 
-    /// Returns whether the same call may succeed later. `false` if a setting is invalid, or the manager or the scope's lease has ended.
+    /// Returns whether the same call may succeed later. `false` if a setting or the name's kind is wrong, or the manager or the scope's lease has ended.
     pub fn is_retryable(&self) -> bool {
         !matches!(
             self,
             AcquireError::Config(_)
+                | AcquireError::OtherKind { .. }
                 | AcquireError::ScopeLost(_)
                 | AcquireError::ShutDown
                 | AcquireError::RuntimeEnded
@@ -242,13 +269,15 @@ impl AcquireError {
             | AcquireError::OtherNodes { attempts, waited, .. }
             | AcquireError::TooLate { attempts, waited, .. } => Some((*attempts, *waited)),
             AcquireError::Config(_)
+            | AcquireError::OtherKind { .. }
+            | AcquireError::TooManyReaders { .. }
             | AcquireError::ScopeLost(_)
             | AcquireError::ShutDown
             | AcquireError::RuntimeEnded => None,
         }
     }
 
-    /// Returns the nodes' answers to the last attempt; `None` if no attempt was made, or for [`AcquireError::OtherNodes`].
+    /// Returns the nodes' answers to the last attempt; `None` unless the error is `Held`, `NoQuorum` or `TooLate`.
     pub fn votes(&self) -> Option<&Votes> {
         match self {
             AcquireError::Held { votes, .. }
@@ -256,6 +285,8 @@ impl AcquireError {
             | AcquireError::TooLate { votes, .. } => Some(votes),
             AcquireError::Config(_)
             | AcquireError::OtherNodes { .. }
+            | AcquireError::OtherKind { .. }
+            | AcquireError::TooManyReaders { .. }
             | AcquireError::ScopeLost(_)
             | AcquireError::ShutDown
             | AcquireError::RuntimeEnded => None,
@@ -279,6 +310,9 @@ pub enum ExtendError {
     /// The lease was released, or dropped.
     #[error("the lease was released or dropped, so it was not extended: acquire the lock again")]
     Released,
+    /// A lease of the blocking client was extended within a task of tokio.
+    #[error("{}", ConfigError::InAsyncCode)]
+    InAsyncCode,
 }
 
 /// A detached lease was not attached.

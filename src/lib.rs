@@ -22,6 +22,8 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod acquire;
+#[cfg(feature = "blocking")]
+pub mod blocking;
 pub mod change;
 mod clients;
 mod context;
@@ -34,6 +36,8 @@ mod inspect;
 mod keys;
 mod lease;
 mod manager;
+#[cfg(feature = "mock")]
+pub mod mock;
 pub mod node;
 mod options;
 mod protocol;
@@ -61,7 +65,7 @@ pub use error::{
 pub use fencing::gate::{FenceGate, StaleToken};
 /// The client library, for [`NodeConfig::from_fred`].
 pub use fred;
-pub use inspect::{ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection};
+pub use inspect::{ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection, Sharer};
 pub use lease::leadership::Leadership;
 pub use lease::multi::{MultiLease, MultiLeaseHandle};
 pub use lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
@@ -72,12 +76,13 @@ pub use manager::ready::NotReady;
 pub use manager::scope::Scope;
 pub use manager::window::WindowError;
 pub use manager::{LockRequest, NodeStatus, One, Redlock, Several};
-pub use node::{ClientId, ClientInfo, Counter, Holder, KeyState, KeyValue};
+pub use node::{ClientId, ClientInfo, Counter, GroupEntry, Holder, KeyState, KeyValue};
 pub use options::{
-    Backoff, ConfigError, Drift, MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_PREFIX_BYTES,
-    MAX_RESOURCE_BYTES, MAX_RESOURCES, MAX_RETENTION, MAX_TTL, MIN_TTL,
+    Backoff, ConfigError, Drift, MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_PERMITS,
+    MAX_PREFIX_BYTES, MAX_READERS, MAX_RESOURCE_BYTES, MAX_RESOURCES, MAX_RETENTION, MAX_TTL, MIN_TTL,
 };
-pub use protocol::token::{FencingToken, NotAToken};
+pub use protocol::group::Share;
+pub use protocol::token::{FencingToken, NotAToken, ReadToken};
 /// For the tool.
 #[doc(hidden)]
 pub use protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::{Fault, ListConflict, OwnerToken, Reply};
+use crate::protocol::group::Barrier;
 use crate::protocol::quorum::{Lists, Tallies, Vote, quorum};
 use crate::protocol::tie_break;
 use crate::sys::millis;
@@ -13,7 +14,7 @@ use crate::sys::millis;
 ///
 /// `Display` writes one line: the counts, then each node's fault. Nodes in the restart guard share one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Votes(Box<[NodeVote]>, Lists);
+pub struct Votes(Box<[NodeVote]>, Lists, Option<Barrier>);
 
 /// One node's answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,9 +36,11 @@ impl NodeVote {
 /// Returns how an answer counts in any round: "yes" if the node did what was asked.
 pub(crate) fn vote(answer: &Result<Reply, Fault>) -> Vote {
     match answer {
-        Ok(Reply::Granted { .. } | Reply::Raised { .. } | Reply::Extended) => Vote::Yes,
+        Ok(Reply::Granted { .. } | Reply::Joined { .. } | Reply::Raised { .. } | Reply::Extended) => {
+            Vote::Yes
+        }
         Ok(Reply::Released { .. } | Reply::Mark { .. } | Reply::Announced) => Vote::Yes,
-        Ok(Reply::Held { .. } | Reply::Missing | Reply::Foreign) => Vote::No,
+        Ok(Reply::Held { .. } | Reply::Barred { .. } | Reply::Missing | Reply::Foreign) => Vote::No,
         Err(_) => Vote::Fault,
     }
 }
@@ -49,7 +52,16 @@ impl Votes {
     }
 
     pub(crate) fn of_lists(votes: Vec<NodeVote>, lists: Lists) -> Self {
-        Votes(votes.into(), lists)
+        Votes(votes.into(), lists, None)
+    }
+
+    pub(crate) fn set_barrier(&mut self, barrier: Option<Barrier>) {
+        self.2 = barrier;
+    }
+
+    /// Returns what has stopped the attempt, where a group is involved.
+    pub(crate) fn barrier(&self) -> Option<Barrier> {
+        self.2
     }
 
     /// Returns the votes without those of nodes that are joining the set.
@@ -240,6 +252,12 @@ impl fmt::Display for Votes {
         if let Some(remaining) = self.longest_remaining().filter(|time| time.as_millis() > 0) {
             write!(f, " (expires in {} unless renewed)", short(remaining))?;
         }
+        f.write_str(match self.2 {
+            Some(Barrier::Readers) => "; readers have it",
+            Some(Barrier::Reservation) => "; a writer waits for its readers, and goes first",
+            Some(Barrier::Permit { .. }) => "; no permit is free",
+            _ => "",
+        })?;
         match self.endless() {
             0 => {}
             1 => f.write_str(" (1 key has no expiry: it never ends by itself)")?,

@@ -1,4 +1,4 @@
-//! Speed of sets of resources and of elections, on five local masters.
+//! Speed of sets of resources, elections, readers and permits, on five local masters.
 //!
 //! `cargo bench -p quorlock-benches --bench composite -- [--json FILE] [--charts FOLDER]`
 
@@ -6,6 +6,7 @@
 mod common;
 mod fail_over;
 mod sets;
+mod sharing;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -64,6 +65,8 @@ async fn main() -> Outcome {
     };
     let mut report = Report::default();
     report.note_load("load average before");
+    sharing::free(&bench, &mut report).await?;
+    sharing::busy(&bench, &mut report).await?;
     sets::free(&bench, &mut report, path("--charts")).await?;
     sets::philosophers(&bench, &mut report).await?;
     fail_over::measure(&bench, &mut report).await?;

@@ -4,7 +4,8 @@
 CREATE TABLE invoices (
     id            BIGINT PRIMARY KEY,
     status        TEXT   NOT NULL,
-    fencing_token BIGINT NOT NULL DEFAULT 0
+    fencing_token BIGINT NOT NULL DEFAULT 0,
+    read_token    BIGINT NOT NULL DEFAULT 0  -- only for a lock with readers
 );
 
 -- For writes that are more than one row: one row per locked resource. Rows of this table are never deleted.

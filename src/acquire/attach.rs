@@ -103,8 +103,8 @@ impl Attach<'_> {
             return Err(AttachError::NoQuorum { votes });
         }
         let id = QueueId::new(&self.key, &settings);
-        let (holder, slot) = self.queues.got(id, round.round_trip());
-        claim.take_over(Some(Arc::new(holder)));
+        let (holder, slot) = self.queues.got(id, claim.owner(), round.round_trip());
+        claim.take_over(Some(holder));
         let (resource, token) = (self.detached.resource.clone(), self.detached.token);
         claim.hold(spans::hold(
             &Span::current(),

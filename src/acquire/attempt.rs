@@ -21,11 +21,22 @@ use crate::sys::spans;
 use crate::waiting::{HolderSlot, LocalLease};
 
 impl Acquire {
-    /// Makes an attempt, and a second one if the cause of the failure has passed.
+    /// Asks for the lock, or for any permit.
     pub(super) async fn attempt(&self) -> Result<Lease, AttemptFailure> {
-        let context = &self.context;
-        match self.attempt_as(context.owner()).await {
-            Err(failure) if self.is_worth_another(&failure).await => self.attempt_as(context.owner()).await,
+        match self.settings.kind.limit() {
+            Some(limit) => Box::pin(self.search_permit(limit)).await,
+            None => self.attempt_twice(|owner| owner).await,
+        }
+    }
+
+    /// Makes an attempt, and a second one if the cause of the failure has passed. `adapt` gets each new owner token.
+    pub(super) async fn attempt_twice(
+        &self,
+        adapt: impl Fn(OwnerToken) -> OwnerToken,
+    ) -> Result<Lease, AttemptFailure> {
+        let owner = || adapt(self.context.owner());
+        match self.attempt_as(owner()).await {
+            Err(failure) if self.is_worth_another(&failure).await => self.attempt_as(owner()).await,
             outcome => outcome,
         }
     }
@@ -82,6 +93,7 @@ impl Acquire {
                 true => FailureKind::Held,
                 false => FailureKind::NoQuorum,
             };
+            votes.set_barrier(claim.barrier().filter(|_| kind == FailureKind::Held));
             return Err(AttemptFailure::new(kind, votes, &mut claim));
         }
         let t0 = claim.t0();
@@ -115,8 +127,8 @@ impl Acquire {
             return Err(failure);
         }
         let round_trip = claim.attempt().round_trip();
-        let (holder, slot) = self.queues.got(self.queue_id(), round_trip);
-        claim.won(Arc::new(holder));
+        let (holder, slot) = self.queues.got(self.queue_id(), claim.owner(), round_trip);
+        claim.won(holder);
         if !settings.min_hold.is_zero() {
             claim.keep_for(settings.min_hold);
         }

@@ -1,21 +1,25 @@
 //! Acquires locks: makes attempts (A1 to A6), and waits between them (W1, W2).
 //!
 //! Entry point: [`Acquire::run`]. `attempt.rs` is one attempt, `split_vote.rs` its verdict, `certify.rs` its fencing token, and
-//! `failure.rs` why it was lost. `several.rs` acquires a set of resources, `reentry.rs` acquires through a scope, and
+//! `failure.rs` why it was lost. `permit.rs` acquires a permit of a semaphore,
+//! `several.rs` acquires a set of resources, `reentry.rs` acquires through a scope, and
 //! `attach.rs` takes over a detached lease. This folder joins `keys/` and `lease/` with `waiting/`.
 
 pub(crate) mod attach;
 mod attempt;
 mod certify;
 mod failure;
+mod permit;
 pub(crate) mod reentry;
 pub(crate) mod several;
 mod split_vote;
 
-use std::pin::pin;
+use std::ops::ControlFlow;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
@@ -23,9 +27,11 @@ use crate::clients::Clients;
 use crate::context::Context;
 use crate::error::AcquireError;
 use crate::keys::cleanup::Cleanup;
+use crate::keys::reservation::Reservation;
 use crate::lease::Lease;
 use crate::node::{Holder, OwnerToken};
 use crate::options::LockSettings;
+use crate::protocol::group::{Barrier, Kind};
 use crate::sys::metrics::{self, GaugeGuard, Label, OutcomeGuard};
 use crate::sys::{millis, spans};
 use crate::waiting::{FrontWaiter, QueueId, Queues, Retry, Ticket};
@@ -74,7 +80,15 @@ impl Acquire {
 
     /// Waits for the lock. Only the first waiter of this process asks the nodes (W1).
     async fn queued(&mut self) -> Result<Lease, AcquireError> {
+        // Readers and permits need not wait for each other's round trips.
+        if self.settings.kind != Kind::Exclusive && !self.queues.is_busy(&self.queue_id()) {
+            match Box::pin(self.attempt()).await {
+                Ok(lease) => return Ok(lease),
+                Err(failure) => drop(self.record_failure(failure)?),
+            }
+        }
         let mut ticket = self.queues.enter(self.queue_id());
+        let entered = ticket.entered();
         let mut waits = None;
         let in_front = {
             let runtime = self.context.runtime.clone();
@@ -84,7 +98,13 @@ impl Acquire {
                 None => {
                     self.contended();
                     waits = Some(GaugeGuard::waiter(self.settings.label));
-                    turn.await
+                    match &entered {
+                        None => turn.await,
+                        Some(entered) => match Box::pin(self.follow(entered, turn)).await {
+                            ControlFlow::Break(lease) => return Ok(lease),
+                            ControlFlow::Continue(in_front) => in_front,
+                        },
+                    }
                 }
             }
         };
@@ -92,6 +112,23 @@ impl Acquire {
         match in_front {
             true => Box::pin(self.ask_until_won(&ticket, waits)).await,
             false => Box::pin(self.final_attempt(&ticket)).await,
+        }
+    }
+
+    /// Waits for a reader's `turn` in its queue, and keeps its place while it asks whenever the first reader has entered (B8).
+    async fn follow(
+        &self,
+        entered: &Notify,
+        mut turn: Pin<&mut impl Future<Output = bool>>,
+    ) -> ControlFlow<Lease, bool> {
+        loop {
+            tokio::select! {
+                biased;
+                in_front = &mut turn => return ControlFlow::Continue(in_front),
+                () = entered.notified() => if let Ok(lease) = self.attempt().await {
+                    return ControlFlow::Break(lease);
+                },
+            }
         }
     }
 
@@ -109,7 +146,11 @@ impl Acquire {
             }
             self.retry.learn(shared.out_of_reach_since);
         }
-        let mut front = FrontWaiter::new(ticket, &context);
+        if self.settings.kind.limit().is_some() {
+            drop(waits);
+            return Box::pin(self.wait_for_permit(ticket)).await;
+        }
+        let (mut front, mut reservation) = (FrontWaiter::new(ticket, &context), None);
         let has_answer = ticket.shared_failure().is_some();
         if let Some(wait) = front.wait_to_begin(has_answer, &mut self.retry) {
             waits.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
@@ -120,13 +161,12 @@ impl Acquire {
             let failure = match self.attempt().await {
                 Ok(lease) => {
                     forget_outage(ticket);
+                    ticket.entered().inspect(|entered| entered.notify_waiters());
                     return Ok(lease);
                 }
                 Err(failure) => failure,
             };
-            let moment = self
-                .retry
-                .next_attempt(failure.quorum_reachable(), fastrand::u32(..));
+            let moment = self.next_attempt(&failure);
             self.share(ticket, &failure);
             if failure.is_held() {
                 self.contended();
@@ -135,6 +175,17 @@ impl Acquire {
                 return Err(self.failed(failure));
             };
             waits.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
+            if failure.votes.barrier() == Some(Barrier::Readers) {
+                let new = || {
+                    Box::new(Reservation::new(
+                        &context,
+                        &self.cleanup,
+                        self.key.clone(),
+                        &self.settings,
+                    ))
+                };
+                reservation.get_or_insert_with(new).renew();
+            }
             front.refused(&failure.votes, failure.round_trip);
             front.wait(moment, &mut self.retry).await;
         }
@@ -192,10 +243,15 @@ impl Acquire {
         if failure.is_held() {
             self.contended();
         }
+        self.next_attempt(&failure).ok_or_else(|| self.failed(failure))
+    }
+
+    /// Counts a failed attempt. Returns when to make the next one; `None` if waiting ends.
+    fn next_attempt(&mut self, failure: &AttemptFailure) -> Option<Instant> {
         let again = self
             .retry
             .next_attempt(failure.quorum_reachable(), fastrand::u32(..));
-        again.ok_or_else(|| self.failed(failure))
+        again.filter(|_| !failure.votes.barrier().is_some_and(Barrier::is_final))
     }
 
     /// Counts this acquire as contended, at most once.
@@ -228,12 +284,25 @@ impl Acquire {
                 conflict,
             };
         }
+        // A waiting writer holds nothing, and the holder of one permit is no more in the way than the others.
+        let holder = match votes.barrier() {
+            None | Some(Barrier::Readers) => votes.holder(),
+            Some(Barrier::Reservation | Barrier::Permit { .. }) => None,
+            Some(Barrier::TooManyReaders) => return AcquireError::TooManyReaders { resource },
+            Some(barrier @ (Barrier::Semaphore | Barrier::Lock)) => {
+                let is_semaphore = barrier == Barrier::Semaphore;
+                return AcquireError::OtherKind {
+                    resource,
+                    is_semaphore,
+                };
+            }
+        };
         match failure.kind {
             FailureKind::Held => AcquireError::Held {
                 resource,
                 attempts,
                 waited,
-                holder: votes.holder().and_then(|token| self.holder(token)),
+                holder: holder.and_then(|token| self.holder(token)),
                 votes,
             },
             FailureKind::NoQuorum | FailureKind::BlockedByOwnKeys => AcquireError::NoQuorum {
@@ -288,7 +357,7 @@ fn log_acquired(lease: &Lease) {
         .record("outcome", "acquired")
         .record("attempts", attempts)
         .record("wait_ms", wait_ms);
-    let token = lease.fencing_token().map(u64::from);
+    let token = lease.state().token.map(u64::from);
     tracing::debug!(token, attempts, wait_ms, "acquired");
 }
 

@@ -13,6 +13,7 @@ use crate::error::AcquireError;
 use crate::lease::Lease;
 use crate::lease::state::LeaseState;
 use crate::options::ConfigError;
+use crate::protocol::group::Kind;
 use crate::sys::timer::sleep_until;
 
 /// The leases that were acquired through one scope, by resource. Clones share them.
@@ -76,7 +77,9 @@ impl ScopeLeases {
             return Ok(Pass::Failed(missing[late], failure));
         }
         finalise(&leases, settings);
-        self.remember(&leases);
+        if !self.remember(&leases) {
+            return Ok(Pass::ScopeChanged);
+        }
         nested.iter().for_each(|lease| lease.apply_request(settings, t0));
         leases.extend(nested);
         leases.sort_by(|one, other| one.resource().cmp(other.resource()));
@@ -97,15 +100,27 @@ impl ScopeLeases {
         }
     }
 
-    fn remember(&self, leases: &[Lease]) {
-        self.0.send_modify(|known| {
+    /// Returns `false` if another task of the scope has just joined the same group. The caller must nest in that lease.
+    fn remember(&self, leases: &[Lease]) -> bool {
+        let mut rivals = Vec::new();
+        self.0.send_if_modified(|known| {
+            // Dropped outside the lock: a lease's last reference deletes its keys.
+            rivals.extend(
+                leases
+                    .iter()
+                    .filter_map(|lease| known.get(lease.resource())?.upgrade()),
+            );
+            if rivals.iter().any(|state| state.owners() > 0) {
+                return false;
+            }
             // Prune ended leases before the map grows, so that a long-lived scope leaks no memory.
             if known.len() + leases.len() > known.capacity() {
                 known.retain(|_, state| state.strong_count() > 0);
             }
             let states = leases.iter().map(Lease::state);
             known.extend(states.map(|state| (state.resource.clone(), Arc::downgrade(state))));
-        });
+            true
+        })
     }
 
     /// Returns the lock that a part can nest in; `None` if no lease of the scope owns it.
@@ -113,14 +128,21 @@ impl ScopeLeases {
         let Some(state) = self.0.borrow().get(&part.resource).and_then(Weak::upgrade) else {
             return Ok(None);
         };
+        let (held, wanted, resource) = (state.settings().kind, part.settings.kind, part.resource.clone());
         // In this order: a release takes the last owner away before it ends the lease.
         match (state.is_held(), state.owners()) {
             (_, 0) => Ok(None),
             (false, _) => Err(AcquireError::ScopeLost(state.loss())),
-            _ if part.settings.fencing && state.token.is_none() => Err(ConfigError::NestedWithoutToken {
-                resource: part.resource.clone(),
+            _ if held.limit().is_some() != wanted.limit().is_some() => Err(AcquireError::OtherKind {
+                resource,
+                is_semaphore: held.limit().is_some(),
+            }),
+            _ if (held, wanted) == (Kind::Reader, Kind::Exclusive) => {
+                Err(ConfigError::Upgrade { resource }.into())
             }
-            .into()),
+            _ if part.settings.fencing && state.token.is_none() => {
+                Err(ConfigError::NestedWithoutToken { resource }.into())
+            }
             _ => Ok(Some(state)),
         }
     }

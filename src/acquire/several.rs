@@ -139,6 +139,12 @@ impl AcquireAll {
         for part in &mut self.parts {
             part.retry = self.retry.clone();
         }
+        // A single part may be a permit, which takes a search.
+        if let [part] = &self.parts[..] {
+            let lease = part.attempt().await.map_err(|failure| (0, failure))?;
+            self.held.insert(0, lease);
+            return Ok(());
+        }
         let won = match self.joint_attempt().await {
             Err((part, failure)) if self.parts[part].is_worth_another(&failure).await => {
                 self.joint_attempt().await

@@ -1,10 +1,14 @@
-//! How long one manager's holds and attempts have taken lately.
+//! How long one manager's holds and attempts have taken lately, and what it has warned of.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::protocol::ttl::{Recent, ttl_for_hold, ttl_for_round_trip, whole_seconds};
 use crate::sys::metrics::Label;
+
+/// Most semaphores whose warnings are remembered.
+const MOST_WARNINGS: usize = 1_000;
 
 #[derive(Default)]
 pub(crate) struct History {
@@ -12,6 +16,7 @@ pub(crate) struct History {
     /// Includes attempts that timed out, so that a TTL that is too short for the nodes corrects itself.
     attempts: Recent,
     warned: BTreeSet<Label>,
+    other_limits: BTreeSet<(Arc<str>, u16)>,
 }
 
 impl History {
@@ -27,6 +32,14 @@ impl History {
     pub(crate) fn ttl(&self, label: Label) -> Option<Duration> {
         let for_holds = whole_seconds(ttl_for_hold(self.holds.get(label?)?.p99()?));
         Some(for_holds.max(ttl_for_round_trip(self.attempts.p99()?)))
+    }
+
+    /// Records a warning that another client gives a semaphore this limit. Returns whether it is the first one.
+    pub(crate) fn mark_other_limit(&mut self, key: &Arc<str>, limit: u16) -> bool {
+        if self.other_limits.len() == MOST_WARNINGS {
+            self.other_limits.clear();
+        }
+        self.other_limits.insert((key.clone(), limit))
     }
 
     /// Records a warning about this label's TTL. Returns whether it is the first one.

@@ -13,8 +13,7 @@ use super::inspection::LockStatus;
 use super::inspector::{BUDGET, Inspector};
 use crate::MAX_TTL;
 use crate::node::{
-    Action, Listening, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, ReleaseSink, Reply, Request, Sender,
-    Turn, WaiterId, listen_to_all,
+    Action, Listening, Nodes, OwnerToken, ReleaseNotice, ReleaseSink, Reply, Request, Word, listen_to_all,
 };
 use crate::protocol::quorum::quorum;
 use crate::round::Round;
@@ -25,35 +24,6 @@ const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// How long a holder may take to stop if the nodes do not tell how long its lock has left.
 const TO_STOP: Duration = Duration::from_secs(30);
-
-/// What an operator and a holder tell each other. The number is announced as the sender's count.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Word {
-    Stop = 1,
-    Stopping = 2,
-}
-
-impl Word {
-    fn notice(self) -> ReleaseNotice {
-        let from = Sender {
-            id: WaiterId(0),
-            count: self as u32,
-        };
-        ReleaseNotice {
-            kind: ReleaseKind::Abandoned,
-            turn: Some(Turn { from, next: None }),
-        }
-    }
-
-    /// Returns an action that announces this word, and changes no key.
-    pub(crate) fn action(self) -> Action {
-        Action::Release {
-            counter: None,
-            notice: Some(self.notice()),
-            keep_until: Some(Instant::now() + MAX_TTL),
-        }
-    }
-}
 
 /// What has been announced of one owner's lock.
 #[derive(Clone, Copy, Debug, Default)]
@@ -111,7 +81,8 @@ impl Inspector {
         patience: Duration,
     ) -> bool {
         let lock = self.inspect(resource, key.clone()).await;
-        if lock.status != LockStatus::Unknown && lock.owner() != Some(owner) {
+        let is_sharer = lock.holding_sharers().any(|sharer| sharer.owner == owner);
+        if lock.status != LockStatus::Unknown && lock.owner() != Some(owner) && !is_sharer {
             return false;
         }
         let (runtime, patience) = (&self.context.runtime, patience.min(MAX_TTL));
@@ -127,7 +98,7 @@ impl Inspector {
         timeout(runtime, patience, subscribed).await;
         let (asked, mut was_held) = (Instant::now(), false);
         loop {
-            let request = Request::new(key.clone(), owner, Word::Stop.action());
+            let request = Request::new(key.clone(), owner, Action::saying(Word::Stop));
             let mut round = Round::start(&self.nodes, &request, BUDGET, &self.context);
             round.settle(|_| false).await;
             let is_gone = |node: &usize| matches!(round.reply(*node), Some(Reply::Missing | Reply::Foreign));

@@ -1,10 +1,12 @@
 //! One lock as all nodes have it, and whether that makes it held.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use crate::node::{Counter, Fault, Holder, KeyState, KeyValue, OwnerToken};
+use crate::node::{Counter, Fault, GroupEntry, Holder, KeyState, KeyValue, OwnerToken};
+use crate::protocol::group::Share;
 use crate::protocol::quorum::quorum;
 use crate::protocol::tie_break;
 
@@ -18,8 +20,27 @@ pub struct Inspection {
     pub status: LockStatus,
     /// The client of [`owner`](Self::owner). `None` if there is no owner token, or it names no client.
     pub holder: Option<Holder>,
+    /// The readers, holders of permits and waiting writers that a quorum of nodes has, in the order of their shares. Empty for a
+    /// lock with a single [`owner`](Self::owner).
+    pub sharers: Vec<Sharer>,
     /// Each node, in the order in which the nodes were configured.
     pub nodes: Vec<NodeInspection>,
+}
+
+/// One of several owners of a name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sharer {
+    /// Its owner token, by which it can be [broken](crate::Redlock::break_lock).
+    pub owner: OwnerToken,
+    /// What it holds.
+    pub share: Share,
+    /// Its client. `None` if the owner token names none.
+    pub holder: Option<Holder>,
+    /// The longest time until its entry expires on a node.
+    pub remaining: Duration,
+    /// How many nodes have its entry.
+    pub nodes: usize,
 }
 
 /// A node, and its answer to an inspection.
@@ -38,7 +59,7 @@ pub struct NodeInspection {
 pub enum LockStatus {
     /// A quorum of nodes answered without a key, and no node has one.
     Free,
-    /// A quorum of nodes has the same value under the key.
+    /// A quorum of nodes has the same value under the key, or the same reader or permit.
     Held,
     /// There are keys, but no quorum can have the same one. An attempt is under way, or has left keys on some nodes: they expire, or
     /// are deleted.
@@ -64,19 +85,66 @@ impl Inspection {
             resource,
             status: LockStatus::Unknown,
             holder: None,
+            sharers: Vec::new(),
             nodes,
         };
-        inspection.status = inspection.quorum_status();
+        let mut sharers = inspection.all_sharers();
+        let holding = sharers
+            .iter()
+            .filter(|sharer| sharer.share != Share::WaitingWriter);
+        inspection.status = inspection.quorum_status(holding.map(|sharer| sharer.nodes).max().unwrap_or(0));
+        sharers.retain(|sharer| sharer.nodes >= quorum(inspection.nodes.len()));
+        inspection.sharers = sharers;
         inspection
     }
 
-    fn quorum_status(&self) -> LockStatus {
+    /// Returns the entries of all nodes' groups, each once.
+    fn all_sharers(&self) -> Vec<Sharer> {
+        let mut entries = Vec::new();
+        for value in self.values() {
+            if let KeyValue::Group(group) = value {
+                entries.extend_from_slice(group);
+            }
+        }
+        entries.sort_by_key(|entry| {
+            (
+                entry.share,
+                entry.owner.began(),
+                entry.owner,
+                Reverse(entry.remaining),
+            )
+        });
+        let copies = entries.chunk_by(|one, other| one.owner == other.owner);
+        let sharer = |copies: &[GroupEntry]| Sharer {
+            owner: copies[0].owner,
+            share: copies[0].share,
+            holder: None,
+            remaining: copies[0].remaining,
+            nodes: copies.len(),
+        };
+        copies.map(sharer).collect()
+    }
+
+    /// Returns the readers, or the holders of permits.
+    pub fn holding_sharers(&self) -> impl Iterator<Item = &Sharer> {
+        self.sharers
+            .iter()
+            .filter(|sharer| sharer.share != Share::WaitingWriter)
+    }
+
+    /// `shared` is the most nodes that have one reader or permit.
+    fn quorum_status(&self, shared: usize) -> LockStatus {
         let quorum = quorum(self.nodes.len());
         let keys: Vec<&KeyValue> = self.values().collect();
         let answered = self.states().count();
         let (free, unanswered) = (answered - keys.len(), self.nodes.len() - answered);
         let is_partial = !keys.is_empty();
-        let held = tie_break::first(keys).map_or(0, |(nodes, _)| nodes);
+        let whole = keys
+            .into_iter()
+            .filter(|value| !matches!(value, KeyValue::Group(_)));
+        let held = tie_break::first(whole.collect())
+            .map_or(0, |(nodes, _)| nodes)
+            .max(shared);
         match () {
             () if held >= quorum => LockStatus::Held,
             // A minority of keys keeps no client from the lock.
@@ -88,12 +156,15 @@ impl Inspection {
     }
 
     /// Returns the owner token that a quorum of nodes has. If the lock is not held, returns the token on the most nodes (any of them
-    /// in a tie). `None` if there is no such token.
+    /// in a tie). `None` if there is no such token, or [`sharers`](Self::sharers) hold the lock.
     pub fn owner(&self) -> Option<OwnerToken> {
         let owner = |value: &KeyValue| match value {
             KeyValue::Owner(owner) => Some(*owner),
             _ => None,
         };
+        if self.holding_sharers().next().is_some() {
+            return None;
+        }
         if self.status == LockStatus::Held {
             return tie_break::first(self.values().collect()).and_then(|(_, value)| owner(value));
         }
@@ -113,7 +184,7 @@ impl Inspection {
     }
 
     /// Returns the number that the counters of fencing tokens have reached on a quorum of nodes. While the lock is held, that is
-    /// its holder's token, unless another attempt is being counted, or the lease has moved to new nodes.
+    /// its newest holder's token, unless another attempt is being counted, or the lease has moved to new nodes.
     /// `None` if no quorum of nodes has a counter.
     pub fn counter(&self) -> Option<u64> {
         let mut counters: Vec<u64> = self.states().filter_map(|state| state.counter?.value).collect();

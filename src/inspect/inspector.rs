@@ -118,6 +118,8 @@ impl Inspector {
         if let Some(owner) = inspection.owner() {
             inspection.holder = self.clients.find(owner).await;
         }
+        let found = inspection.sharers.iter_mut();
+        join_all(found.map(|sharer| async { sharer.holder = self.clients.find(sharer.owner).await })).await;
         inspection
     }
 

@@ -10,7 +10,7 @@ mod listing;
 mod locks;
 mod observer;
 
-pub use inspection::{Inspection, Leak, LockStatus, NodeInspection};
+pub use inspection::{Inspection, Leak, LockStatus, NodeInspection, Sharer};
 pub(crate) use inspector::Inspector;
 pub use locks::Locks;
 pub(crate) use observer::Observer;

@@ -8,8 +8,8 @@ use tokio::sync::Notify;
 
 use super::LeaseHandle;
 use super::state::{LeaseState, Phase};
-use crate::inspect::breaking::{Word, listen};
-use crate::node::{Listening, OwnerToken, ReleaseNotice, ReleaseSink, listen_to_all};
+use crate::inspect::breaking::listen;
+use crate::node::{Action, Listening, OwnerToken, ReleaseNotice, ReleaseSink, Word, listen_to_all};
 use crate::protocol::quorum::quorum;
 use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
@@ -39,8 +39,7 @@ impl LeaseHandle {
                     biased;
                     _ = changes.changed() => {}
                     true = async { heard.wait_for(|heard| heard.stop).await.is_ok() } => {
-                        let mut answer = lease.ask(Word::Stopping.action(), lease.settings().node_budget);
-                        lease.runtime().spawn(async move { answer.settle(|_| false).await });
+                        self.say(Word::Stopping);
                         return;
                     }
                 }
@@ -48,6 +47,16 @@ impl LeaseHandle {
             lease.expire_if_due();
         }
         std::future::pending().await
+    }
+
+    /// Announces a word, in the background.
+    pub(crate) fn say(&self, word: Word) {
+        let mut round = self
+            .state
+            .ask(Action::saying(word), self.state.settings().node_budget);
+        self.state
+            .runtime()
+            .spawn(async move { round.settle(|_| false).await });
     }
 }
 

@@ -8,11 +8,14 @@ use std::time::Duration;
 use super::state::LeaseState;
 use crate::node::OwnerToken;
 use crate::protocol::format::later_format;
-use crate::protocol::token::FencingToken;
+use crate::protocol::group::{Kind, Share};
+use crate::protocol::token::{FencingToken, ReadToken};
 use crate::sys::millis;
 
 /// Begins the handle of a lease with limits.
 const WITH_LIMITS: &str = "v2:";
+/// Begins the handle of a reader or a permit.
+const WITH_SHARE: &str = "v3:";
 
 /// A lease that was [detached](crate::Lease::detach): its lock stays held until its TTL is over. Any process may
 /// [go on with it](crate::Redlock::attach), or [release](crate::Redlock::release_detached) it.
@@ -35,6 +38,8 @@ const WITH_LIMITS: &str = "v2:";
 /// nodes' clocks, so the clocks of the clients play no part. A limit may be off by as much as the nodes' clocks differ, or are set
 /// meanwhile.
 ///
+/// The handle of a reader or a permit begins with `v3:`.
+///
 /// After its maximum hold, the lease cannot be attached. Its lock stays held until it is released, or its last TTL is over.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DetachedLease {
@@ -42,6 +47,7 @@ pub struct DetachedLease {
     pub(crate) owner: OwnerToken,
     pub(crate) token: Option<FencingToken>,
     pub(crate) ttl: Duration,
+    pub(crate) kind: Kind,
     /// When the minimum hold is over, in milliseconds since 1970 by the nodes' clocks.
     pub(crate) min_until: Option<u64>,
     /// When the maximum hold is over, in the same unit.
@@ -58,6 +64,7 @@ impl DetachedLease {
             owner: state.owner,
             token: state.token,
             ttl: state.ttl(),
+            kind: state.settings().kind,
             // Rounded up, so that the lock is never free early.
             min_until: (!least.is_zero()).then(|| on_nodes(least) + 1),
             max_until: state.cap().map(|cap| on_nodes(cap.since(now))),
@@ -74,9 +81,19 @@ impl DetachedLease {
         self.owner
     }
 
-    /// Returns the fencing token. `None` if the lease has none.
+    /// Returns the fencing token. `None` if the lease has none, or is a reader's.
     pub fn fencing_token(&self) -> Option<FencingToken> {
-        self.token
+        self.token.filter(|_| self.kind != Kind::Reader)
+    }
+
+    /// Returns the [token for reads](crate::LeaseHandle::read_token). `None` if the lease has none.
+    pub fn read_token(&self) -> Option<ReadToken> {
+        self.token.map(ReadToken)
+    }
+
+    /// Returns what the lease holds, if it is a reader's or a permit.
+    pub fn share(&self) -> Option<Share> {
+        self.kind.share(self.owner.permit())
     }
 
     /// Returns the TTL, for which an extension keeps the lock.
@@ -111,9 +128,17 @@ impl fmt::Display for DetachedLease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let token = self.token.map_or(0, FencingToken::get);
         let (owner, ttl, resource) = (self.owner.value(), self.ttl.as_millis(), &self.resource);
-        match (self.min_until.unwrap_or(0), self.max_until.unwrap_or(0)) {
-            (0, 0) => write!(f, "{owner}:{token}:{ttl}:{resource}"),
-            (min, max) => write!(f, "{WITH_LIMITS}{owner}:{token}:{ttl}:{min}:{max}:{resource}"),
+        match (
+            self.min_until.unwrap_or(0),
+            self.max_until.unwrap_or(0),
+            self.share(),
+        ) {
+            (0, 0, None) => write!(f, "{owner}:{token}:{ttl}:{resource}"),
+            (min, max, None) => write!(f, "{WITH_LIMITS}{owner}:{token}:{ttl}:{min}:{max}:{resource}"),
+            (min, max, Some(share)) => write!(
+                f,
+                "{WITH_SHARE}{owner}:{token}:{ttl}:{min}:{max}:{share}:{resource}"
+            ),
         }
     }
 }
@@ -133,11 +158,14 @@ impl FromStr for DetachedLease {
     type Err = NotAHandle;
 
     fn from_str(text: &str) -> Result<Self, NotAHandle> {
-        let limited = text.strip_prefix(WITH_LIMITS);
+        let shared = text.strip_prefix(WITH_SHARE);
+        let limited = text.strip_prefix(WITH_LIMITS).or(shared);
         if let (None, later @ Some(_)) = (limited, later_format(text)) {
             return Err(NotAHandle { later });
         }
-        let mut parts = limited.map_or(text.splitn(4, ':'), |rest| rest.splitn(6, ':'));
+        let mut parts = limited.map_or(text.splitn(4, ':'), |rest| {
+            rest.splitn(6 + usize::from(shared.is_some()), ':')
+        });
         let owner = parts.next().and_then(OwnerToken::from_value).ok_or(MALFORMED)?;
         let mut number = || {
             parts
@@ -154,7 +182,14 @@ impl FromStr for DetachedLease {
             Some(_) => (number()?, number()?),
             None => (0, 0),
         };
+        let kind = match shared.map(|_| parts.next().and_then(Share::read)) {
+            None => Kind::Exclusive,
+            Some(Some(Share::Reader)) => Kind::Reader,
+            Some(Some(Share::Permit { number, limit })) if number == owner.permit() => Kind::Permit(limit),
+            Some(_) => return Err(MALFORMED),
+        };
         Ok(DetachedLease {
+            kind,
             resource: parts.next().ok_or(MALFORMED)?.into(),
             owner,
             token,
@@ -182,6 +217,7 @@ mod tests {
                 owner: OwnerToken::from(7),
                 token: FencingToken::new(token),
                 ttl: Duration::from_millis(30_000),
+                kind: Kind::Exclusive,
                 min_until,
                 max_until,
             };
@@ -190,6 +226,13 @@ mod tests {
                 min_until.or(max_until).is_some()
             );
             assert_eq!(lease.to_string().parse(), Ok(lease.clone()));
+            for kind in [Kind::Reader, Kind::Permit(8)] {
+                let lease = DetachedLease {
+                    kind,
+                    ..lease.clone()
+                };
+                assert_eq!(lease.to_string().parse(), Ok(lease));
+            }
             assert!(!format!("{lease:?}").contains(&OwnerToken::from(7).value()));
         }
         let owner = OwnerToken::from(7).value();
@@ -202,6 +245,9 @@ mod tests {
             format!("{owner}:99999999999999999999:1:r"),
             format!("v2:{owner}:1:1:r"),
             format!("v2:{owner}:1:1:1:1"),
+            format!("v3:{owner}:1:1:0:0:w:r"),
+            format!("v3:{owner}:1:1:0:0:6/8:r"),
+            format!("v3:{owner}:1:1:0:0:r"),
             "me:1:1:r".to_owned(),
         ] {
             assert_eq!(wrong.parse::<DetachedLease>(), Err(MALFORMED), "{wrong}");

@@ -37,7 +37,8 @@ use tracing::{Instrument, Span};
 use crate::error::{ExtendError, Lost, ReleaseOutcome};
 use crate::node::OwnerToken;
 use crate::options::ConfigError;
-use crate::protocol::token::FencingToken;
+use crate::protocol::group::Kind;
+use crate::protocol::token::{FencingToken, ReadToken};
 use crate::sys::metrics::{self, OutcomeGuard};
 use crate::sys::spans;
 use crate::votes::Votes;
@@ -205,7 +206,8 @@ impl LeaseHandle {
     }
 
     /// Returns the fencing token. It is larger than the token of every lease on this resource that was acquired before this
-    /// attempt began. Extensions do not change it. `None` with [`fencing(false)`](crate::LockRequest::fencing) only.
+    /// attempt began. Extensions do not change it. `None` with [`fencing(false)`](crate::LockRequest::fencing), and
+    /// for a [reader](Self::read_token).
     ///
     /// Send it with every write, and have the store refuse a token that is smaller than the largest it has seen. No lock can keep a
     /// holder that was paused for longer than its lease from writing; the store can. `docs/stores.md` has patterns for
@@ -218,7 +220,25 @@ impl LeaseHandle {
     /// # }
     /// ```
     pub fn fencing_token(&self) -> Option<FencingToken> {
-        self.state.token
+        self.state.token.filter(|_| !self.is_shared())
+    }
+
+    /// Returns the token for reads: a [reader's](crate::LockRequest::shared), or a writer's own. `None` with
+    /// [`fencing(false)`](crate::LockRequest::fencing).
+    pub fn read_token(&self) -> Option<ReadToken> {
+        self.state.token.map(ReadToken)
+    }
+
+    /// Returns whether this is a [reader's](crate::LockRequest::shared) lease. A reader that nests in a writer of its
+    /// [`Scope`](crate::Scope) shares the writer's lease.
+    pub fn is_shared(&self) -> bool {
+        self.state.settings().kind == Kind::Reader
+    }
+
+    /// Returns the number of a [semaphore's](crate::Redlock::semaphore) permit, from 0. `None` for a lock.
+    pub fn permit(&self) -> Option<usize> {
+        let limit = self.state.settings().kind.limit();
+        limit.map(|_| self.state.owner.permit().into())
     }
 
     /// Returns the moment at which the lock counts as lost. An extension moves it, to `t0 + TTL - drift` at most, where `t0` is from

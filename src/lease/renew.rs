@@ -35,7 +35,7 @@ fn log(lease: &LeaseState, outcome: &Result<Moment, ExtendError>) {
     let name = match outcome {
         Ok(_) => "renewed",
         Err(ExtendError::NoQuorum { .. }) => "no_quorum",
-        Err(ExtendError::Lost(_) | ExtendError::Released) => "ended",
+        Err(ExtendError::Lost(_) | ExtendError::Released | ExtendError::InAsyncCode) => "ended",
     };
     Span::current().record("outcome", name);
     metrics::renewal(lease.settings().label, name);

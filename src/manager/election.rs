@@ -64,7 +64,7 @@ impl Election {
     /// Waits until this candidate leads, however long that takes. In an outage it goes on with a back-off, and logs a warning once.
     ///
     /// # Errors
-    /// Only permanent ones: [`AcquireError::Config`], [`AcquireError::ShutDown`], [`AcquireError::RuntimeEnded`].
+    /// Only permanent ones: [`AcquireError::Config`], [`AcquireError::OtherKind`], [`AcquireError::ShutDown`], [`AcquireError::RuntimeEnded`].
     ///
     /// # Cancel safety
     /// As [`LockRequest::acquire`].

@@ -79,6 +79,24 @@ impl Redlock {
         LockRequest::new(self.inner.clone(), One(resource.as_ref().into()))
     }
 
+    /// Returns a request for one of the `permits` of a semaphore: 1 to [`MAX_PERMITS`](crate::MAX_PERMITS). A permit is a lease like
+    /// any other, with a [number](crate::LeaseHandle::permit) that no other holder has.
+    ///
+    /// ```no_run
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// redlock.semaphore("exports", 8).run(async |lease| println!("exporting in slot {:?}", lease.permit())).await
+    /// # }
+    /// ```
+    ///
+    /// Give all clients the same limit. Otherwise the largest one holds, and a client that meets another limit logs a warning. While a
+    /// name is held as a semaphore, a lock on it fails with [`OtherKind`](crate::AcquireError::OtherKind), and the reverse.
+    #[track_caller]
+    pub fn semaphore(&self, name: impl AsRef<str>, permits: usize) -> LockRequest {
+        let mut request = self.lock(name);
+        request.options.permits = Some(permits);
+        request
+    }
+
     /// Returns a request to lock 1 to [`MAX_RESOURCES`](crate::MAX_RESOURCES) resources, all or none. Their order does not matter,
     /// and duplicates count once. Each is the same lock that [`lock`](Self::lock) takes.
     ///

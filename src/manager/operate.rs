@@ -12,6 +12,7 @@ use crate::inspect::{Inspection, Inspector, Locks};
 use crate::lease::{DetachedLease, Lease};
 use crate::node::{Fault, Holder, Node, OwnerToken};
 use crate::options::{self, ConfigError, LockOptions};
+use crate::protocol::group::Kind;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::timer::timeout;
 use crate::votes::Votes;
@@ -140,13 +141,8 @@ impl Redlock {
         owner: OwnerToken,
     ) -> Result<Votes, ConfigError> {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
-        let resource: Arc<str> = resource.as_ref().into();
-        Ok(self
-            .inner
-            .inspector_of(&resource)
-            .await
-            .break_lock(key, owner)
-            .await)
+        let inspector = self.inner.inspector_of(resource.as_ref()).await;
+        Ok(inspector.break_lock(key, owner).await)
     }
 
     /// Deletes a lock's counters of fencing tokens where they are ten years or more ahead of the nodes' clocks. No client takes a token
@@ -163,8 +159,8 @@ impl Redlock {
     /// Dropping the future does not take the deletions back.
     pub async fn break_counter(&self, resource: impl AsRef<str>) -> Result<Votes, ConfigError> {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
-        let resource: Arc<str> = resource.as_ref().into();
-        Ok(self.inner.inspector_of(&resource).await.break_counter(key).await)
+        let inspector = self.inner.inspector_of(resource.as_ref()).await;
+        Ok(inspector.break_counter(key).await)
     }
 
     /// Writes a key that expires to each node, and deletes it. Returns how long the write took, or why the node refuses writes now,
@@ -201,7 +197,7 @@ impl Redlock {
         }
         let options = LockOptions {
             ttl: Some(detached.ttl()),
-            fencing: detached.fencing_token().is_some(),
+            fencing: detached.token.is_some(),
             ..self.inner.defaults()
         };
         self.detached(detached, &options).await?.attach().await
@@ -234,7 +230,12 @@ impl Redlock {
     ) -> Result<Attach<'a>, ConfigError> {
         let key = options::key(&self.inner.prefix, detached.resource())?;
         let partition = self.inner.partitions.connected(detached.resource()).await;
-        let settings = partition.under_window(options.clone()).settings()?;
+        let options = LockOptions {
+            is_shared: detached.kind == Kind::Reader,
+            permits: detached.kind.limit().map(usize::from),
+            ..options.clone()
+        };
+        let settings = partition.under_window(options).settings()?;
         Ok(Attach {
             context: &partition.context,
             cleanup: &partition.cleanup,

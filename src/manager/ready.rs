@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::{NodeStatus, Redlock};
 use crate::node::{Fault, NodeState};
+use crate::options::ConfigError;
 use crate::protocol::quorum::quorum;
 use crate::sys::timer::sleep_until;
 use crate::votes::short;
@@ -45,6 +46,9 @@ pub enum NotReady {
         /// The nodes that give none, and why.
         faults: Vec<(Arc<str>, Fault)>,
     },
+    /// The blocking client was called within a task of tokio.
+    #[error("{}", ConfigError::InAsyncCode)]
+    InAsyncCode,
 }
 
 fn listed(faults: &[(Arc<str>, Fault)]) -> String {

@@ -58,6 +58,12 @@ impl Scope {
         self.adopt(self.redlock.lock(resource))
     }
 
+    /// Returns a request for a permit for this scope: see [`Redlock::semaphore`]. Nested requests share the scope's one permit.
+    #[track_caller]
+    pub fn semaphore(&self, name: impl AsRef<str>, permits: usize) -> LockRequest {
+        self.adopt(self.redlock.semaphore(name, permits))
+    }
+
     /// Returns a request to lock several resources for this scope: see [`Redlock::lock_all`].
     ///
     /// The scope keeps its earlier locks while it waits. Two scopes that each wait for a lock of the other deadlock until a time limit

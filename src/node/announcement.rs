@@ -17,6 +17,30 @@ pub struct ReleaseNotice {
     pub turn: Option<Turn>,
 }
 
+/// What an owner or an operator says without releasing anything. It is announced as an abandoned attempt of process 0, with the
+/// number as its count, and only while the key is that owner's.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Word {
+    /// An operator asks the holder to stop, and the holder agrees (H5).
+    Stop = 1,
+    Stopping = 2,
+    /// The process that was named has taken the permit (B10).
+    Taken = 3,
+}
+
+impl Word {
+    pub(crate) fn notice(self) -> ReleaseNotice {
+        let from = Sender {
+            id: WaiterId(0),
+            count: self as u32,
+        };
+        ReleaseNotice {
+            kind: ReleaseKind::Abandoned,
+            turn: Some(Turn { from, next: None }),
+        }
+    }
+}
+
 /// Whether a released lock is free for all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReleaseKind {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::owner::OwnerToken;
+use crate::protocol::group::Share;
 use crate::protocol::token::FencingToken;
 
 /// A lock's key and counter on one node.
@@ -38,6 +39,20 @@ pub enum KeyValue {
     Other(Arc<str>),
     /// Data that is no string: no lock can be taken here.
     WrongType,
+    /// Readers, or holders of permits, in the order in which they came.
+    Group(Arc<[GroupEntry]>),
+}
+
+/// One owner's entry in a [`KeyValue::Group`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct GroupEntry {
+    /// The lease's owner token.
+    pub owner: OwnerToken,
+    /// What it holds.
+    pub share: Share,
+    /// How long until the entry expires.
+    pub remaining: Duration,
 }
 
 /// A node's counter of a resource's grants.

@@ -18,12 +18,12 @@ pub(crate) mod set;
 pub(crate) use agreement::{Agreement, Export, StoredMark, Swap};
 pub(crate) use announcement::{
     Announcement, LONGEST_SLOT, ReleaseKind, ReleaseNotice, ReleaseSink, Sender, Successor, Turn, WaitNotice,
-    WaiterId,
+    WaiterId, Word,
 };
 pub(crate) use client::LocalClient;
 pub use client::{ClientId, ClientInfo, Holder};
 pub use fault::{Fault, ListConflict, Unfit};
-pub use inspection::{Counter, KeyPage, KeyState, KeyValue};
+pub use inspection::{Counter, GroupEntry, KeyPage, KeyState, KeyValue};
 pub(crate) use nodes::{Nodes, begin_in_one_call, in_one_call, listen_to_all};
 pub use owner::OwnerToken;
 pub use port::NodeState;

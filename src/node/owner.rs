@@ -57,6 +57,16 @@ impl OwnerToken {
             .then(|| ClientId::new(high << (CLIENT_BITS - 12) | low))
     }
 
+    /// Returns this token with a permit's number in place of its last random bits (B4).
+    pub(crate) fn with_permit(self, number: u16) -> OwnerToken {
+        OwnerToken::from(self.0.as_u128() & !0xff | u128::from(number & 0xff))
+    }
+
+    /// Returns the number of the permit, if this is the token of one.
+    pub(crate) fn permit(&self) -> u16 {
+        (self.0.as_u128() & 0xff) as u16
+    }
+
     fn is_ours(&self) -> bool {
         self.0.get_version_num() == 7 && self.0.get_variant() == Variant::RFC4122
     }

@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::announcement::{ReleaseNotice, WaitNotice};
+use super::announcement::{ReleaseNotice, WaitNotice, Word};
 use super::fault::Fault;
 use super::owner::OwnerToken;
+use crate::protocol::group::{Barrier, Share};
 use crate::protocol::set::agreed_view::ViewId;
 use crate::protocol::token::FencingToken;
 use crate::schedule::occurrence::MarkKey;
 use crate::schedule::period::DoneMark;
+
+const BEYOND_ANY_TTL: Duration = Duration::from_secs(366 * 24 * 3_600);
 
 /// A request to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +34,10 @@ pub struct Request {
     pub(crate) mark_key: Option<Arc<MarkKey>>,
     /// For the extension of a detached lease: the client's guard window (G6).
     pub(crate) guard_of_handle: Option<Duration>,
+    /// For an acquire or a heal: the entry in a group that it asks for, instead of the whole key (B1).
+    pub(crate) share: Option<Share>,
+    /// Whether a reader passes reservations (B7).
+    pub(crate) overtakes: bool,
 }
 
 impl Request {
@@ -45,6 +52,8 @@ impl Request {
             floor: 0,
             mark_key: None,
             guard_of_handle: None,
+            share: None,
+            overtakes: false,
         }
     }
 
@@ -115,6 +124,15 @@ pub enum Action {
 }
 
 impl Action {
+    /// Returns a release that announces a word, and leaves the key as it is.
+    pub(crate) fn saying(word: Word) -> Action {
+        Action::Release {
+            counter: None,
+            notice: Some(word.notice()),
+            keep_until: Some(Instant::now() + BEYOND_ANY_TTL),
+        }
+    }
+
     /// Returns for how long from now a release keeps its key. `None` if it keeps none.
     pub(crate) fn keeps_for(&self) -> Option<Duration> {
         match self {
@@ -192,4 +210,19 @@ pub enum Reply {
     Missing,
     /// Raise, extend, release, mark or proclaim: the key holds another token.
     Foreign,
+    /// `Held`, where a group is involved. A round takes it apart, so [`Votes`](crate::Votes) never have it.
+    #[doc(hidden)]
+    #[non_exhaustive]
+    Barred {
+        remaining: Option<Duration>,
+        holder: Option<OwnerToken>,
+        by: Barrier,
+    },
+    /// `Granted`, for a permit beside one of another limit. A round takes it apart, too.
+    #[doc(hidden)]
+    #[non_exhaustive]
+    Joined {
+        counter: Option<FencingToken>,
+        other_limit: u16,
+    },
 }

@@ -8,6 +8,7 @@ use super::limits::{
     MIN_TTL,
 };
 use super::suffixes::reserved_for;
+use crate::protocol::group::MAX_PERMITS;
 
 /// An invalid setting. The message names the value and its bounds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -199,4 +200,34 @@ pub enum ConfigError {
         /// Why it cannot be used.
         reason: Arc<str>,
     },
+    /// The limit of a semaphore is out of bounds.
+    #[error("a semaphore of {permits} permits is out of bounds: use 1 to {MAX_PERMITS}")]
+    #[non_exhaustive]
+    Permits {
+        /// The given number.
+        permits: usize,
+    },
+    /// A request for a permit was made [`shared`](crate::LockRequest::shared).
+    #[error("a permit cannot be shared: use a semaphore or a shared lock, not both")]
+    SharedPermit,
+    /// A request for a permit or a shared lock was to run work once.
+    #[error(
+        "readers and holders of permits run together, so each would do the work: run it once under an exclusive lock"
+    )]
+    OnceTogether,
+    /// A [`Scope`](crate::Scope) that reads asks for the lock as a writer.
+    #[error(
+        "this scope holds {resource:?} as a reader, so a writer would wait for itself: release it first, or lock it exclusively from \
+         the start"
+    )]
+    #[non_exhaustive]
+    Upgrade {
+        /// The requested resource.
+        resource: Arc<str>,
+    },
+    /// A call of the blocking client was made within a task of tokio.
+    #[error(
+        "a blocking call would stall this task's runtime: use the async Redlock, or call it within spawn_blocking"
+    )]
+    InAsyncCode,
 }

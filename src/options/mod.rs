@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use crate::protocol::backoff::Backoff;
+use crate::protocol::group::Kind;
+pub use crate::protocol::group::{MAX_PERMITS, MAX_READERS};
 use crate::protocol::set::restart_guard::Window;
 use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
 pub use crate::protocol::validity::Drift;
@@ -49,6 +51,10 @@ pub(crate) struct LockOptions {
     pub(crate) watchdog: bool,
     pub(crate) max_hold: Option<Duration>,
     pub(crate) min_hold: Duration,
+    pub(crate) is_shared: bool,
+    pub(crate) overtakes: bool,
+    /// The limit of a semaphore.
+    pub(crate) permits: Option<usize>,
     pub(crate) fencing: bool,
     pub(crate) retention: Option<Duration>,
     pub(crate) restart_guard: bool,
@@ -80,6 +86,9 @@ impl Default for LockOptions {
             watchdog: true,
             max_hold: None,
             min_hold: Duration::ZERO,
+            is_shared: false,
+            overtakes: false,
+            permits: None,
             fencing: true,
             retention: None,
             restart_guard: true,
@@ -107,6 +116,9 @@ pub(crate) struct LockSettings {
     pub(crate) max_hold: Option<Duration>,
     /// How long the lock stays held from `t0` on, also if it is released earlier (L4).
     pub(crate) min_hold: Duration,
+    pub(crate) kind: Kind,
+    /// Whether a reader passes reservations (B7).
+    pub(crate) overtakes: bool,
     pub(crate) fencing: bool,
     /// How long a counter lives after a grant, in whole milliseconds; `None`: for ever (F5).
     pub(crate) retention: Option<Duration>,
@@ -239,6 +251,8 @@ impl LockOptions {
             watchdog: self.watchdog,
             max_hold: self.max_hold,
             min_hold: self.min_hold,
+            kind: self.kind()?,
+            overtakes: self.overtakes,
             fencing: self.fencing,
             retention: self.retention(ttl)?,
             held_from: Some(Duration::ZERO),
@@ -246,6 +260,16 @@ impl LockOptions {
             label: self.label,
             location: self.location,
         })
+    }
+
+    fn kind(&self) -> Result<Kind, ConfigError> {
+        match (self.permits, self.is_shared) {
+            (None, false) => Ok(Kind::Exclusive),
+            (None, true) => Ok(Kind::Reader),
+            (Some(permits @ 1..=MAX_PERMITS), false) => Ok(Kind::Permit(permits as u16)),
+            (Some(permits), false) => Err(ConfigError::Permits { permits }),
+            (Some(_), true) => Err(ConfigError::SharedPermit),
+        }
     }
 
     fn retention(&self, ttl: Duration) -> Result<Option<Duration>, ConfigError> {

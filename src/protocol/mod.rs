@@ -8,6 +8,7 @@ pub(crate) mod backoff;
 pub(crate) mod expiry;
 pub(crate) mod fencing;
 pub(crate) mod format;
+pub(crate) mod group;
 pub(crate) mod node_clock;
 pub(crate) mod quorum;
 pub(crate) mod set;

@@ -29,6 +29,41 @@ use std::str::FromStr;
 #[cfg_attr(feature = "serde", serde(into = "u64", try_from = "u64"))]
 pub struct FencingToken(NonZeroU64);
 
+/// The token of a reader of a [shared](crate::LockRequest::shared) lock. It has a type of its own, so that no write accepts it.
+///
+/// It is larger than the [`FencingToken`] of every earlier writer, and smaller than that of every later one. Readers that hold the lock
+/// together have tokens in any order. [`docs::stores`](crate::docs::stores#readers) shows how a store checks them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
+pub struct ReadToken(pub(crate) FencingToken);
+
+impl ReadToken {
+    /// Returns the value: an integer from 1 to 2^53 - 1.
+    pub const fn get(self) -> u64 {
+        self.0.get()
+    }
+
+    /// Returns the value for a signed column. Never negative.
+    pub const fn as_i64(self) -> i64 {
+        self.0.as_i64()
+    }
+}
+
+impl fmt::Display for ReadToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl FromStr for ReadToken {
+    type Err = NotAToken;
+
+    fn from_str(text: &str) -> Result<Self, NotAToken> {
+        text.parse().map(ReadToken)
+    }
+}
+
 /// The number or text is not a fencing token: an integer from 1 to 2^53 - 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a fencing token: it must be an integer from 1 to {}", FencingToken::MAX)]

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::node::{Answer, Fault, Node, Nodes, Reply, Request};
+use crate::protocol::group::{self, Barrier, Share, Stance};
 use crate::protocol::quorum::{Tallies, Verdict, Vote};
 use crate::sys::clock::Moment;
 use crate::sys::metrics;
@@ -41,6 +42,8 @@ pub(crate) struct Round {
     answers: Vec<Option<Answer>>,
     /// The nodes that were asked once more because the first request was lost (A8).
     lost: Vec<bool>,
+    /// Why nodes have refused, where a group is involved.
+    barriers: Vec<(usize, Barrier)>,
     tally: Tallies,
     /// The request for the joining nodes, until the members have said yes (N9).
     deferred: Option<Box<Request>>,
@@ -94,6 +97,7 @@ impl Round {
             context: context.clone(),
             answers: vec![None; nodes.len()],
             lost: vec![false; nodes.len()],
+            barriers: Vec::new(),
             tally: Tallies::new(nodes.lists()),
             deferred: None,
             asked: started,
@@ -133,6 +137,7 @@ impl Round {
         for number in 0..self.nodes.len() {
             if is_held(&self.answers[number]) {
                 self.answers[number] = None;
+                self.barriers.retain(|(node, _)| *node != number);
                 let call = ask(&self.nodes, number, request.clone(), left, &self.context);
                 self.outstanding.push(call);
             }
@@ -147,6 +152,8 @@ impl Round {
         self.round_trip = self.asked.elapsed();
         self.nodes.mark_responsive(number);
         self.lost[number] |= call.lost.is_some();
+        self.barriers
+            .extend(call.barrier.map(|barrier| (number, barrier)));
         self.record(number, answer);
         if let Some(request) = self
             .deferred
@@ -321,6 +328,19 @@ impl Round {
     /// Returns a node's reply; `None` if it has not come, or the node has failed.
     pub(crate) fn reply(&self, number: usize) -> Option<Reply> {
         self.answers[number].as_ref()?.as_ref().ok().copied()
+    }
+
+    /// Returns what has stopped a request for `share`. `None` if that is no matter of a group.
+    pub(crate) fn barrier(&self, share: Option<Share>) -> Option<Barrier> {
+        let stance = |number| match self.answer(number) {
+            None | Some(Ok(Reply::Granted { .. })) => Stance::Open,
+            Some(Ok(_)) => {
+                let said = self.barriers.iter().find(|(node, _)| *node == number);
+                Stance::Refused(said.map(|(_, barrier)| *barrier))
+            }
+            Some(Err(_)) => Stance::Failed,
+        };
+        group::barrier(share, &Vec::from_iter(self.nodes.lists().members().map(stance)))
     }
 
     pub(crate) fn votes(&self) -> Votes {

@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::node::{Action, Fault, Fencing, Node, NodeState, Reply, Request};
 use crate::node::{Answer, Nodes};
 use crate::protocol::fencing::credible;
+use crate::protocol::group::{Barrier, Share};
 
 /// A request without an answer.
 pub(crate) struct Outstanding {
@@ -25,6 +26,8 @@ pub(crate) struct Outstanding {
     connection: Option<u64>,
     /// Why the first request was lost, if it was sent once more (A8). Boxed to keep each request small: a loss is rare.
     pub(super) lost: Option<Box<Fault>>,
+    /// What the node has said of a group, once it has answered.
+    pub(super) barrier: Option<Barrier>,
     pub(crate) call: BoxFuture<'static, Answer>,
 }
 
@@ -46,7 +49,7 @@ impl Future for Outstanding {
                 (Err(_), Some(first)) => Err(first),
                 // Either deletion may have deleted the key, so this answer does not tell whether the key was there.
                 (Ok(Reply::Missing), Some(first)) if matches!(action, Action::Release { .. }) => Err(first),
-                (answer, _) => answer.and_then(|reply| fitting(reply, action)),
+                (answer, _) => answer.and_then(|reply| fitting(self.take_apart(reply), action)),
             };
             return Poll::Ready((self.number, answer));
         }
@@ -62,6 +65,35 @@ impl Outstanding {
             && self.connection < self.node.connection()
             && matches!(self.node.status(), NodeState::Up { .. })
             && Instant::now() < self.until
+    }
+
+    /// Returns a group's reply as that of a whole key, so that all rules apply to both (B1).
+    fn take_apart(&mut self, reply: Reply) -> Reply {
+        match reply {
+            Reply::Barred {
+                remaining,
+                holder,
+                by,
+            } => {
+                self.barrier = Some(by);
+                Reply::Held { remaining, holder }
+            }
+            Reply::Joined { counter, other_limit } => {
+                let Request { key, share, .. } = &self.request;
+                if let Some(Share::Permit { limit, .. }) = share
+                    && self.context.history().mark_other_limit(key, other_limit)
+                {
+                    tracing::warn!(
+                        target: "quorlock::acquire",
+                        key = &**key,
+                        "this client gives the semaphore {limit} permits, and another one {other_limit}, so the larger number holds: \
+                         give all clients the same"
+                    );
+                }
+                Reply::Granted { counter }
+            }
+            reply => reply,
+        }
     }
 
     fn send_again(&mut self) {
@@ -113,6 +145,7 @@ pub(crate) fn ask(
         until: Instant::now() + budget,
         connection: node.connection(),
         lost: None,
+        barrier: None,
         call: match nodes.excludes(number) && !request.is_deletion() {
             true => std::future::ready(Err(Fault::NoMember)).boxed(),
             false => node.call(request.clone(), budget),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::offers::{First, Terms};
 use crate::node::{LONGEST_SLOT, ReleaseKind, ReleaseNotice, Sender, Successor, Turn, WaitNotice, WaiterId};
 
 /// Most hand-overs in a row while another process waits.
@@ -26,6 +27,10 @@ const LONGEST_REPEAT: Duration = Duration::from_millis(500);
 /// Replaces `BASE_REPEAT` in a new queue. Processes often begin to wait together, and then miss each other's announcements while
 /// they subscribe.
 const STARTUP_REPEAT: Duration = Duration::from_millis(10);
+/// How long a lock that was handed over within another process is left to that process.
+pub(super) const HAND_OVER: Duration = Duration::from_millis(600);
+/// How long after a lost attempt its permit is asked for. Not at once, or each lost attempt would cause the next ones.
+const AFTER_ABANDONED: Duration = Duration::from_millis(50);
 /// The longest list, and the most processes whose last announcements are remembered.
 const MOST_LISTED: usize = 256;
 
@@ -131,6 +136,69 @@ impl Fairness {
             next,
         });
         ReleaseNotice { kind, turn }
+    }
+
+    /// Returns the announcement of a released permit, and when this process may ask for it. Permits have no turns: each
+    /// goes to the first listed process (B10).
+    pub(super) fn permit_given_up(&mut self, anybody_waits: bool) -> (ReleaseNotice, Terms) {
+        let next = self.list.pop_front();
+        let kind = match anybody_waits && next.is_none() {
+            true => ReleaseKind::HandedOver,
+            false => ReleaseKind::Free,
+        };
+        let turn = Some(Turn {
+            from: self.sender(),
+            next,
+        });
+        (ReleaseNotice { kind, turn }, self.left_to(next))
+    }
+
+    /// Records a released permit. Returns when this process may ask for it; `None` if this one has announced it.
+    pub(super) fn heard_permit(
+        &mut self,
+        ReleaseNotice { kind, turn }: ReleaseNotice,
+        now: Instant,
+    ) -> Option<Terms> {
+        if let Some(Turn { from, next }) = turn {
+            if from.id == self.id {
+                self.change_id_if_forged(from);
+                return None;
+            }
+            let heard = self.heard_of(from.id);
+            // Only the first copy: the successor may have said again that it waits.
+            if from.count > heard.released {
+                heard.released = from.count;
+                match next {
+                    Some(next) if next.id == self.id => self.has_announced = false,
+                    Some(next) => self.unlist(next.id),
+                    None => self.call_roll(now),
+                }
+            }
+        }
+        Some(match kind {
+            ReleaseKind::Free => self.left_to(turn.and_then(|turn| turn.next)),
+            ReleaseKind::HandedOver => Terms {
+                after: HAND_OVER,
+                first: None,
+            },
+            ReleaseKind::Abandoned => Terms {
+                after: AFTER_ABANDONED,
+                first: None,
+            },
+        })
+    }
+
+    /// Returns the terms of a free permit. Another process has time to take it, and to say so.
+    fn left_to(&self, next: Option<Successor>) -> Terms {
+        let (after, first) = match next {
+            None => (Duration::ZERO, None),
+            Some(next) if next.id == self.id => (Duration::ZERO, Some(First::This)),
+            Some(next) => (
+                2 * (next.slot + self.round_trip).min(LONGEST_SLOT),
+                Some(First::Another),
+            ),
+        };
+        Terms { after, first }
     }
 
     /// Lists a process that has said that it waits.

@@ -11,22 +11,23 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::context::Context;
+use crate::keys::reservation::RENEWED_WITHIN;
 use crate::node::{Action, LONGEST_SLOT, Nodes, OwnerToken, ReleaseKind, Reply, Request};
 use crate::options::MAX_TTL;
+use crate::protocol::group::Barrier;
 use crate::protocol::quorum::quorum;
 use crate::protocol::tie_break;
 use crate::round::ask;
 use crate::sys::timer::sleep_until;
 use crate::votes::Votes;
 
+use super::fairness::HAND_OVER;
 use super::releases::{ReleaseWatch, Subscriptions};
 use super::retry::Retry;
 use super::ticket::Ticket;
 
 /// The resolution of timers and expiries.
 const TICK: Duration = Duration::from_millis(1);
-/// How long a lock that was handed over within another process is left to that process.
-const HAND_OVER: Duration = Duration::from_millis(600);
 /// Time for the nodes to announce that this process waits, in the background.
 const BUDGET: Duration = Duration::from_secs(1);
 
@@ -43,6 +44,8 @@ pub(crate) struct FrontWaiter<'a, T: Clone + Send + 'static> {
     seen: Vec<Seen>,
     /// Set by a refusal, cleared before announcing that this process waits.
     must_announce: bool,
+    /// Whether readers have refused the last attempt, so that the next one must renew a reservation (B7).
+    reserves: bool,
 }
 
 /// When the waiter asks next.
@@ -98,6 +101,7 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
             seen: vec![Seen::Unknown; nodes.members().len()],
             nodes,
             must_announce: false,
+            reserves: false,
         }
     }
 
@@ -138,7 +142,9 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
             };
         }
         self.ticket.refused(round_trip);
-        if self.holder().is_some() && self.ticket.held_here().is_none() {
+        self.reserves = votes.barrier() == Some(Barrier::Readers);
+        // The nodes may name different entries of a group.
+        if (self.holder().is_some() || votes.barrier().is_some()) && self.ticket.held_here().is_none() {
             self.ticket.listen();
         }
     }
@@ -162,10 +168,14 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
 
     async fn wait_for(&mut self, reason: Option<Instant>, poll: Instant, retry: &mut Retry) {
         let delay = retry.delay(fastrand::u32(..));
+        let longest = match self.reserves {
+            true => RENEWED_WITHIN,
+            false => retry.poll_delay_when_notified(delay),
+        };
         let mut plan = WakePlan {
             poll,
             delay,
-            latest_attempt: Instant::now() + retry.poll_delay_when_notified(delay),
+            latest_attempt: Instant::now() + longest,
             relied: false,
             reason,
             is_handed_over: false,
@@ -252,18 +262,7 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
             return;
         }
         self.must_announce = false;
-        let Some(notice) = self.ticket.next_wait_notice() else {
-            return;
-        };
-        // An announcement concerns no lease.
-        let request = Request::new(
-            self.ticket.key().clone(),
-            OwnerToken::from(0),
-            Action::Announce(notice),
-        );
-        let ask = |node| ask(&self.nodes, node, request.clone(), BUDGET, self.context);
-        let calls = join_all((0..self.seen.len()).map(ask));
-        self.context.in_background(BUDGET, calls);
+        announce_wait(self.ticket, &self.nodes, self.context);
     }
 
     /// Returns when to ask if nothing is announced and nothing expires.
@@ -353,4 +352,20 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
         let last = quorum(self.seen.len()).checked_sub(free + 1)?;
         untils.get(last).copied()
     }
+}
+
+/// Announces that this process waits, unless it has just done so.
+pub(super) fn announce_wait<T: Clone + Send + 'static>(ticket: &Ticket<T>, nodes: &Nodes, context: &Context) {
+    let Some(notice) = ticket.next_wait_notice() else {
+        return;
+    };
+    // An announcement concerns no lease.
+    let request = Request::new(
+        ticket.key().clone(),
+        OwnerToken::from(0),
+        Action::Announce(notice),
+    );
+    let ask = |node| ask(nodes, node, request.clone(), BUDGET, context);
+    let calls = join_all(nodes.lists().members().map(ask));
+    context.in_background(BUDGET, calls);
 }

@@ -11,10 +11,12 @@ use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::Instant;
 
+use crate::protocol::group::Kind;
 use crate::sys::mutex::lock;
 
 use super::fairness::Fairness;
-use super::releases::ReleaseWatch;
+use super::offers::Offers;
+use super::releases::{ReleaseWatch, Searched};
 
 /// A lease of this process, as its waiters see it.
 pub(crate) trait LocalLease: Send + Sync {
@@ -39,6 +41,10 @@ pub(super) struct Queue<T> {
     pub(super) waiting: AtomicUsize,
     pub(super) fairness: Arc<Mutex<Fairness>>,
     pub(super) state: Mutex<State>,
+    /// For readers: notified when the first waiter has entered (B8).
+    pub(super) entered: Option<Arc<Notify>>,
+    /// For permits.
+    pub(super) offers: Option<Arc<Mutex<Offers>>>,
 }
 
 #[derive(Default)]
@@ -51,10 +57,12 @@ pub(super) struct State {
     pub(super) lingers: bool,
     pub(super) leases: Vec<(u64, Weak<dyn LocalLease>)>,
     pub(super) next: u64,
+    /// For permits. Forgotten with the last waiter, because the subscriptions end.
+    pub(super) searched: Option<Box<Searched>>,
 }
 
 impl<T> Queue<T> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(kind: Kind) -> Self {
         Queue {
             turn: Arc::default(),
             freed: Notify::new(),
@@ -63,6 +71,8 @@ impl<T> Queue<T> {
             waiting: AtomicUsize::new(0),
             fairness: Arc::new(Mutex::new(Fairness::new())),
             state: Mutex::default(),
+            entered: (kind == Kind::Reader).then(Arc::default),
+            offers: kind.limit().map(|limit| Arc::new(Mutex::new(Offers::new(limit)))),
         }
     }
 
@@ -80,9 +90,12 @@ impl<T> Queue<T> {
         self.another_goes_first() || lock(&self.state).releases.is_some()
     }
 
-    /// Returns whether a task of this process holds the lock or waits for it, or another process goes first.
+    /// Returns whether a task of this process waits, this process holds the lock or all permits, or another one goes first.
     pub(super) fn is_busy(&self) -> bool {
-        self.waiting.load(SeqCst) > 0 || self.another_goes_first() || !lock(&self.state).leases.is_empty()
+        self.waiting.load(SeqCst) > 0
+            || self.another_goes_first()
+            || !lock(&self.state).leases.is_empty()
+            || self.offers.as_ref().is_some_and(|offers| lock(offers).uses_all())
     }
 
     fn another_goes_first(&self) -> bool {

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::node::NodeSet;
 use crate::options::LockSettings;
+use crate::protocol::group::Kind;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
@@ -38,6 +39,8 @@ pub(crate) struct QueueId {
     ttl: Duration,
     node_budget: Duration,
     fencing: bool,
+    pub(super) kind: Kind,
+    overtakes: bool,
 }
 
 impl QueueId {
@@ -47,6 +50,8 @@ impl QueueId {
             ttl: settings.ttl,
             node_budget: settings.node_budget,
             fencing: settings.fencing,
+            kind: settings.kind,
+            overtakes: settings.overtakes,
         }
     }
 }
@@ -91,7 +96,7 @@ impl<T: Send + 'static> Queues<T> {
 
     pub(super) fn queue(&self, id: QueueId) -> QueueRef<T> {
         let new = || Entry {
-            queue: Arc::new(Queue::new()),
+            queue: Arc::new(Queue::new(id.kind)),
             refs: 0,
         };
         let queue = {
@@ -141,9 +146,28 @@ impl<T: Send + 'static> QueueRef<T> {
             .as_ref()
             .is_none_or(|releases| releases.version < nodes.version())
         {
-            let releases = ReleaseWatch::of(&self.id.key, nodes, runtime, &self.queue.fairness);
+            let releases = ReleaseWatch::of(
+                &self.id.key,
+                nodes,
+                runtime,
+                &self.queue.fairness,
+                self.queue.offers.clone(),
+            );
             (state.releases, state.waited) = (Some(Arc::new(releases)), Some(Instant::now()));
         }
+    }
+
+    /// Starts to listen, because another process may wait.
+    pub(super) fn listen_soon(&self) {
+        if lock(&self.queue.state).releases.is_some() {
+            return;
+        }
+        let queue_ref = self.queues.queue(self.id.clone());
+        // As a task: this may be called where no runtime can be entered.
+        self.queues.runtime.spawn(async move {
+            queue_ref.listen();
+            queue_ref.linger();
+        });
     }
 
     /// Keeps the queue for a while, if later waiters need it. Called by each task that leaves.

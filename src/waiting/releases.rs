@@ -7,12 +7,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::node::{
-    Listening, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, ReleaseSink, WaitNotice, listen_to_all,
+    Listening, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, ReleaseSink, WaitNotice, Word, listen_to_all,
 };
 use crate::protocol::quorum::quorum;
 use crate::sys::mutex::lock;
 
 use super::fairness::Fairness;
+use super::offers::Offers;
 
 /// Most releases that are remembered as acted upon.
 const REMEMBERED: usize = 8;
@@ -29,12 +30,13 @@ struct Received {
     nodes: Mutex<State>,
     changed: Notify,
     fairness: Arc<Mutex<Fairness>>,
+    offers: Option<Arc<Mutex<Offers>>>,
 }
 
 struct State {
     nodes: Vec<NodeState>,
     /// Late announcements of these releases are ignored, unless the node was seen to hold the token since.
-    acted_upon: Vec<OwnerToken>,
+    acted_upon: Vec<(OwnerToken, ReleaseKind)>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -68,13 +70,50 @@ impl Subscriptions {
     }
 }
 
+/// The last search for a permit, which has found none. All waiters of a queue go by it.
+#[derive(Clone, Debug)]
+pub(super) struct Searched {
+    /// The view and the subscriptions at its start.
+    pub(super) version: u64,
+    pub(super) subscriptions: Option<Subscriptions>,
+    /// `false` if too few nodes have answered.
+    pub(super) is_complete: bool,
+    /// When to search again if releases may go unheard, and in any case.
+    pub(super) poll: Instant,
+    pub(super) latest: Instant,
+}
+
+impl Searched {
+    /// Returns when to search again. `uses_all`: all permits are held here.
+    pub(super) fn again(&self, uses_all: bool, current: Option<&Subscriptions>, now: Instant) -> Instant {
+        let is_unbroken = |current: &Subscriptions, earlier: &Subscriptions| {
+            let nodes = current.0.len();
+            (0..nodes)
+                .filter(|node| current.unbroken_since(earlier, *node))
+                .count()
+                >= quorum(nodes)
+        };
+        match (
+            current.filter(|current| current.include_quorum()),
+            &self.subscriptions,
+        ) {
+            _ if uses_all || !self.is_complete => self.latest,
+            (None, _) => self.poll.min(self.latest),
+            (Some(current), Some(earlier)) if is_unbroken(current, earlier) => self.latest,
+            // A release from before the subscriptions would be missed.
+            (Some(_), _) => now,
+        }
+    }
+}
+
 impl ReleaseWatch {
-    /// Starts to listen to all nodes that can announce. Announcements about turns go to `fairness`.
+    /// Starts to listen to all nodes that can announce. Announcements about turns go to `fairness`, and released permits to `offers`.
     pub(crate) fn of(
         key: &Arc<str>,
         nodes: &Nodes,
         runtime: &Handle,
         fairness: &Arc<Mutex<Fairness>>,
+        offers: Option<Arc<Mutex<Offers>>>,
     ) -> ReleaseWatch {
         let received = Arc::new(Received {
             nodes: Mutex::new(State {
@@ -83,6 +122,7 @@ impl ReleaseWatch {
             }),
             changed: Notify::new(),
             fairness: fairness.clone(),
+            offers,
         });
         let _entered = runtime.enter();
         ReleaseWatch {
@@ -122,12 +162,11 @@ impl ReleaseWatch {
         holds: impl Fn(usize, OwnerToken) -> bool,
     ) -> Option<ReleaseKind> {
         let mut state = self.received.state();
-        let is_new =
-            |node: usize, owner: OwnerToken| !state.acted_upon.contains(&owner) || holds(node, owner);
+        // By its kind, too: a reader may be the last one on some nodes only (B8).
         let new = |node: usize| {
             state.nodes[node]
                 .released
-                .filter(|(owner, _)| is_new(node, *owner))
+                .filter(|release| !state.acted_upon.contains(release) || holds(node, release.0))
         };
         let nodes = 0..state.nodes.len();
         let free = nodes
@@ -139,9 +178,9 @@ impl ReleaseWatch {
             return None;
         }
         state.forget();
-        for (owner, _) in &releases {
-            if !state.acted_upon.contains(owner) {
-                state.acted_upon.push(*owner);
+        for release in &releases {
+            if !state.acted_upon.contains(release) {
+                state.acted_upon.push(*release);
             }
         }
         let excess = state.acted_upon.len().saturating_sub(REMEMBERED);
@@ -177,6 +216,18 @@ impl ReleaseSink for Received {
     }
 
     fn released(&self, node: usize, owner: OwnerToken, notice: ReleaseNotice) {
+        if let Some(offers) = &self.offers {
+            let (now, nodes) = (Instant::now(), self.state().nodes.len());
+            if notice == Word::Taken.notice() {
+                return lock(offers).taken(owner);
+            }
+            let terms = lock(&self.fairness).heard_permit(notice, now);
+            if let Some(terms) = terms {
+                lock(offers).heard(owner, terms, quorum(nodes), now);
+                self.changed.notify_one();
+            }
+            return;
+        }
         let is_anothers_latest = lock(&self.fairness).heard_release(notice, Instant::now());
         // If this process hands the lock over, its next waiter is notified directly. A stale hand-over must delay no waiter.
         if is_anothers_latest || notice.kind != ReleaseKind::HandedOver {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use tokio::sync::{MutexGuard, OwnedMutexGuard};
+use tokio::sync::{MutexGuard, Notify, OwnedMutexGuard};
 use tokio::time::Instant;
 
 use crate::node::WaitNotice;
@@ -12,8 +12,9 @@ use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
+use super::offers::Offers;
 use super::registry::{QueueId, QueueRef, Queues};
-use super::releases::ReleaseWatch;
+use super::releases::{ReleaseWatch, Searched};
 
 /// A place in a queue. Dropping it leaves the queue.
 pub(crate) struct Ticket<T: Send + 'static> {
@@ -133,6 +134,24 @@ impl<T: Clone + Send + 'static> Ticket<T> {
         lock(&self.queue_ref.queue.state).releases.clone()
     }
 
+    /// Calls `work` with what is known of a semaphore's permits. `None` for a lock.
+    pub(super) fn offers<R>(&self, work: impl FnOnce(&mut Offers) -> R) -> Option<R> {
+        Some(work(&mut lock(self.queue_ref.queue.offers.as_ref()?)))
+    }
+
+    pub(super) fn searched(&self) -> Option<Searched> {
+        lock(&self.queue_ref.queue.state).searched.as_deref().cloned()
+    }
+
+    pub(super) fn set_searched(&self, searched: Option<Searched>) {
+        lock(&self.queue_ref.queue.state).searched = searched.map(Box::new);
+    }
+
+    /// Returns the signal that the first of the readers has entered. `None` in other queues.
+    pub(crate) fn entered(&self) -> Option<Arc<Notify>> {
+        self.queue_ref.queue.entered.clone()
+    }
+
     pub(super) fn listen(&self) {
         self.queue_ref.listen();
     }
@@ -140,7 +159,10 @@ impl<T: Clone + Send + 'static> Ticket<T> {
 
 impl<T: Send + 'static> Drop for Ticket<T> {
     fn drop(&mut self) {
-        self.queue_ref.queue.waiting.fetch_sub(1, SeqCst);
+        let queue = &self.queue_ref.queue;
+        if queue.waiting.fetch_sub(1, SeqCst) == 1 && queue.offers.is_some() {
+            lock(&queue.state).searched = None;
+        }
         self.queue_ref.linger();
     }
 }
@@ -150,8 +172,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::keys::claim::ReleaseObserver;
-    use crate::node::{NodeSet, Nodes, ReleaseKind, Sender, WaiterId};
+    use crate::node::{NodeSet, Nodes, OwnerToken, ReleaseKind, Sender, WaiterId};
     use crate::options::LockOptions;
     use crate::waiting::queue::REMEMBERED;
     use std::sync::Mutex;
@@ -230,7 +251,10 @@ mod tests {
     async fn a_release_reaches_the_first_waiter_even_if_it_comes_first() {
         let queues = queues();
         let key: Arc<str> = "job".into();
-        let (early, late) = (queues.got(id(&key), MOMENT).0, queues.got(id(&key), MOMENT).0);
+        let (early, late) = (
+            queues.got(id(&key), OwnerToken::random(), MOMENT).0,
+            queues.got(id(&key), OwnerToken::random(), MOMENT).0,
+        );
         early.freed();
         let ticket = enter(&queues, &key);
         timeout(MOMENT, ticket.freed())
@@ -248,7 +272,7 @@ mod tests {
         let key: Arc<str> = "job".into();
         let slot = Duration::from_millis(400);
         let named = |count| {
-            let holder = queues.got(id(&key), MOMENT).0;
+            let holder = queues.got(id(&key), OwnerToken::random(), MOMENT).0;
             lock(&queues.queue(id(&key)).queue.fairness).heard_waits(WaitNotice {
                 from: Sender {
                     id: WaiterId(7),

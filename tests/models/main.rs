@@ -5,6 +5,7 @@
 
 mod fail_overs;
 mod fencing;
+mod groups;
 mod identity;
 mod partitions;
 mod reconfiguration;

@@ -3,6 +3,7 @@
 mod addresses;
 mod bad_replies;
 mod behaviour;
+mod blocking;
 mod calendar;
 mod cluster;
 mod data_loss;

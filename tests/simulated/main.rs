@@ -1,6 +1,7 @@
 //! The protocol without servers: the library's clients and `lock.lua`, on simulated nodes and a paused clock.
 
 mod cold;
+mod mock;
 mod node_model;
 mod randomised;
 mod scripted;

@@ -26,7 +26,7 @@ const IMPURE: [&str; 14] = [
 type Rows = &'static [&'static [&'static str]];
 
 const LIBRARY: Rows = &[
-    &["doctor", "simulation"],
+    &["blocking", "doctor", "mock", "simulation"],
     &["manager"],
     &["acquire", "change"],
     &["lease", "waiting"],

@@ -17,6 +17,7 @@ use crate::context::Context;
 use crate::node::{Action, Answer, Fencing, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, Request};
 use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
+use crate::protocol::group::{Barrier, Share};
 use crate::protocol::quorum::Vote;
 use crate::protocol::token::FencingToken;
 use crate::round::{NodeBaseline, Round};
@@ -43,6 +44,9 @@ pub(crate) struct Claim {
     /// The acquire. Its answers tell where keys may be, until the lock is won.
     acquire: Round,
     action: Action,
+    /// The entry in a group, instead of the whole key (B1), and whether it passes reservations.
+    share: Option<Share>,
+    overtakes: bool,
     /// Where keys may be, once the lock is won.
     won_on: Option<Vec<PossibleKey>>,
     /// The lease's fencing token, once there is one.
@@ -97,8 +101,8 @@ impl Claim {
             fencing: settings.fencing.then(|| counting(nodes, settings)),
             guard: settings.guard,
         };
-        let request = Request::new(key.clone(), owner, action);
         let mut claim = Claim::unsent(nodes, context, cleanup, key, owner, action, settings);
+        let request = claim.acquire_request();
         // Send only once the claim exists: it cleans up if a user's implementation of `Node` panics.
         claim.acquire.send_to_members_first(request);
         claim
@@ -129,6 +133,8 @@ impl Claim {
             expired_at: expired_at(acquire.started, acquire.budget, settings.ttl),
             acquire,
             action,
+            share: settings.kind.share(owner.permit()),
+            overtakes: settings.overtakes,
             won_on: None,
             token: None,
             collecting: None,
@@ -239,7 +245,16 @@ impl Claim {
     }
 
     fn request(&self, action: Action) -> Request {
-        Request::new(self.key.clone(), self.owner, action)
+        Request {
+            share: self.share,
+            overtakes: self.overtakes || matches!(action, Action::Heal { .. }),
+            ..Request::new(self.key.clone(), self.owner, action)
+        }
+    }
+
+    /// Returns what has stopped the acquire, where a group is involved.
+    pub(crate) fn barrier(&self) -> Option<Barrier> {
+        self.acquire.barrier(self.share)
     }
 
     /// Returns the nodes' answers to the acquire so far, in their order.

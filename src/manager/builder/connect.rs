@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::RedlockBuilder;
 use super::dialler::Dialler;
+use super::quorum_wait::missing_quorum;
 use crate::change::{Acceptors, Proposer, Times};
 use crate::context::Context;
 use crate::error::{AcquireError, ConnectError, LossReason};
@@ -84,8 +85,15 @@ impl RedlockBuilder {
     /// # Cancel safety
     /// Dropping the future closes the connections.
     #[doc(hidden)]
-    pub async fn connect_without_quorum(self) -> Result<(Redlock, Option<ConnectError>), ConnectError> {
+    pub async fn connect_without_quorum(mut self) -> Result<(Redlock, Option<ConnectError>), ConnectError> {
         metrics::describe(&LossReason::KINDS, &AcquireError::OF_NODES);
+        if let Some(in_memory) = self.in_memory.take() {
+            let client = self.client()?;
+            let (id, nodes) = (client.id, in_memory(client));
+            let redlock = self.with_nodes(nodes.clone(), Arc::new(nodes), id)?;
+            let outage = missing_quorum(&redlock.inner.context.nodes());
+            return Ok((redlock, outage));
+        }
         let runtime = Runtime::current_with_io()?;
         let (books, settings) = self.node_settings()?;
         let (count, client) = (books.len(), settings.client.id);
@@ -173,7 +181,7 @@ impl RedlockBuilder {
         let defaults = self.defaults.clone().of_manager();
         defaults.settings()?;
         options::check_prefix(&self.prefix)?;
-        options::check_name(self.name.as_deref())?;
+        let client = self.client()?;
         let book = AddressBook {
             own: checked(self.nodes.clone())?,
             spare: self.spare_nodes.iter().cloned().collect::<Result<_, _>>()?,
@@ -196,12 +204,17 @@ impl RedlockBuilder {
                 accepts_eviction: self.accepts_eviction,
                 participation: self.participation,
             },
-            client: LocalClient {
-                id: ClientId::random(),
-                info: (!self.is_anonymous).then(|| this_process(self.name.clone())),
-            },
+            client,
         };
         Ok((books, settings))
+    }
+
+    fn client(&self) -> Result<LocalClient, ConfigError> {
+        options::check_name(self.name.as_deref())?;
+        Ok(LocalClient {
+            id: ClientId::random(),
+            info: (!self.is_anonymous).then(|| this_process(self.name.clone())),
+        })
     }
 }
 
@@ -224,12 +237,20 @@ impl RedlockBuilder {
         nodes: Vec<Arc<dyn Node>>,
         connector: Arc<dyn Connector>,
     ) -> Result<Redlock, ConnectError> {
+        self.with_nodes(nodes, connector, ClientId::random())
+    }
+
+    fn with_nodes(
+        self,
+        nodes: Vec<Arc<dyn Node>>,
+        connector: Arc<dyn Connector>,
+        client: ClientId,
+    ) -> Result<Redlock, ConnectError> {
         let runtime = Runtime::current()?;
         let defaults = self.defaults.of_manager();
         defaults.settings()?;
         options::check_prefix(&self.prefix)?;
         check_count(nodes.len())?;
-        let client = ClientId::random();
         let owners = self.owners.unwrap_or_else(|| owners(client));
         let set = Arc::new(NodeSet::new(Nodes::initial(nodes), connector));
         let context = Context::new(

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::Redlock;
 use crate::error::ConnectError;
+use crate::node::{LocalClient, Node};
 use crate::options::{self, Backoff, ConfigError, Drift, LockOptions, Wait};
 use crate::redis::{NodeConfig, Participation};
 use crate::sys::clock::{self, Slept};
@@ -46,7 +47,11 @@ pub struct RedlockBuilder {
     name: Option<String>,
     is_anonymous: bool,
     owners: Option<crate::context::Owners>,
+    /// Gives a client the nodes of a mock, instead of `nodes`.
+    pub(crate) in_memory: Option<Box<InMemory>>,
 }
+
+type InMemory = dyn Fn(LocalClient) -> Vec<Arc<dyn Node>> + Send + Sync;
 
 impl Redlock {
     /// Connects to the nodes at `urls`, with the safe defaults of [`builder`](Self::builder).
@@ -89,6 +94,7 @@ impl RedlockBuilder {
             name: None,
             is_anonymous: false,
             owners: None,
+            in_memory: None,
         }
     }
 

@@ -105,6 +105,16 @@ pub(super) async fn wait_for_quorum(
     }
 }
 
+/// Returns the error if no quorum is up now.
+pub(super) fn missing_quorum(nodes: &Nodes) -> Option<ConnectError> {
+    let states = Vec::from_iter(nodes.iter().map(|node| node.status()));
+    let is_up = |node: usize| matches!(states[node], NodeState::Up { .. });
+    (!nodes.lists().have_quorum(is_up)).then(|| ConnectError::NoQuorum {
+        waited: Duration::ZERO,
+        votes: votes(nodes, &states),
+    })
+}
+
 fn is_permanently_down(state: &NodeState) -> bool {
     matches!(
         state,

@@ -8,10 +8,34 @@ use crate::error::{AcquireError, RunError};
 use crate::lease::scoped::run_under;
 use crate::lease::{Lease, LeaseHandle};
 use crate::options::{ConfigError, Wait};
+use crate::protocol::group::Kind;
 use crate::schedule::occurrence::{Occurrence, Standing};
 use crate::schedule::period::Period;
 
 impl LockRequest<One> {
+    /// Asks for the lock as a reader: up to [`MAX_READERS`](crate::MAX_READERS) readers hold it together, or one writer alone. A writer
+    /// is any other request for the lock. Readers wait behind a writer that waits, and take turns with writers, so neither side starves.
+    ///
+    /// ```no_run
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// redlock.lock("catalog").shared().run(async |lease| println!("reading with {:?}", lease.read_token())).await
+    /// # }
+    /// ```
+    ///
+    /// A reader has a [`read_token`](LeaseHandle::read_token), and no fencing token. Take nested locks through a [`Scope`](crate::Scope):
+    /// it lets a reader in again, and refuses a writer with [`ConfigError::Upgrade`]. Without one, both may wait for their own caller.
+    pub fn shared(mut self) -> Self {
+        self.options.is_shared = true;
+        self
+    }
+
+    /// Lets a reader pass waiting writers. For the tool, if an enclosing command is a reader already.
+    #[doc(hidden)]
+    pub fn overtaking(mut self) -> Self {
+        self.options.overtakes = true;
+        self
+    }
+
     /// Acquires the lock. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///
     /// Tasks that wait for one resource through one manager (or its clones) get the lock in order of arrival. Only the first task asks
@@ -156,6 +180,9 @@ impl LockRequest<One> {
             .settings(partition)
             .map_err(AcquireError::Config)
             .map_err(RunError::Acquire)?;
+        if settings.kind != Kind::Exclusive {
+            return Err(RunError::Acquire(ConfigError::OnceTogether.into()).into());
+        }
         // Fix the TTL before `min_hold` is taken out: the TTL may depend on it.
         self.options.uses_history = false;
         self = self.ttl(settings.ttl);

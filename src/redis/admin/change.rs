@@ -11,7 +11,7 @@ use crate::protocol::set::incarnation::{IncarnationId, Record};
 use crate::protocol::set::record::SetRecord;
 use crate::protocol::set::view::View;
 use crate::redis::pipeline::Pipeline;
-use crate::redis::scripts::lock::OTHER_INCARNATION;
+use crate::redis::scripts::answer::OTHER_INCARNATION;
 use crate::redis::scripts::{CHANGE, LISTS};
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};

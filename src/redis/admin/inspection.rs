@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use crate::node::{Counter, Fault, KeyPage, KeyState, KeyValue, OwnerToken};
+use crate::node::{Counter, Fault, GroupEntry, KeyPage, KeyState, KeyValue, OwnerToken};
 use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, TERM_SUFFIX};
+use crate::protocol::group::Share;
 use crate::redis::pipeline::Pipeline;
 use crate::redis::scripts::INSPECT;
 use crate::redis::wire::fault;
@@ -25,7 +26,12 @@ const PAGE: &str = "64";
 pub(crate) async fn inspect(pipeline: &Pipeline, keys: &[Arc<str>]) -> Result<Vec<KeyState>, Fault> {
     pipeline.check_readable()?;
     let names: Vec<String> = keys.iter().map(|key| key.to_string()).collect();
-    let Value::List(entries) = pipeline.ask_one(resp::eval(INSPECT, &names, &[])).await? else {
+    states(keys, pipeline.ask_one(resp::eval(INSPECT, &names, &[])).await?)
+}
+
+/// Decodes the script's answer for these keys.
+pub(crate) fn states(keys: &[Arc<str>], answer: Value) -> Result<Vec<KeyState>, Fault> {
+    let Value::List(entries) = answer else {
         return Err(nonsense());
     };
     entries
@@ -87,7 +93,7 @@ fn state(key: &str, entries: &[Value]) -> Option<KeyState> {
         .collect();
     let value = match kind.as_i64()? {
         0 => KeyValue::Free,
-        1 => value(text)?,
+        1 => value(text, lifetime(remaining)?)?,
         2 => KeyValue::WrongType,
         _ => return None,
     };
@@ -117,13 +123,39 @@ pub(crate) fn mark(text: &str) -> Option<DoneMark> {
     })
 }
 
-fn value(text: &Value) -> Option<KeyValue> {
+fn value(text: &Value, remaining: Option<Duration>) -> Option<KeyValue> {
     let Value::Text(bytes) = text else { return None };
-    let text = String::from_utf8_lossy(bytes);
-    Some(match OwnerToken::from_value(&text) {
-        Some(owner) => KeyValue::Owner(owner),
-        None => KeyValue::Other(text.into()),
-    })
+    let other = || KeyValue::Other(String::from_utf8_lossy(&bytes[..bytes.len().min(64)]).into());
+    let known = text.as_str().and_then(|text| {
+        let owner = OwnerToken::from_value(text).map(KeyValue::Owner);
+        owner.or_else(|| group(text, remaining?))
+    });
+    Some(known.unwrap_or_else(other))
+}
+
+/// Reads a group, without its expired entries. Its key lives as long as the last entry (B2), which stands in for the node's clock.
+fn group(text: &str, remaining: Duration) -> Option<KeyValue> {
+    let entry = |entry: &str| {
+        let (owner, rest) = entry.split_once(':')?;
+        let (share, expires) = rest.split_once(':')?;
+        Some((
+            OwnerToken::from_value(owner)?,
+            Share::read(share)?,
+            expires.parse().ok()?,
+        ))
+    };
+    let entries = text.strip_prefix("v2 group ")?.split(' ').map(entry);
+    let entries: Vec<(OwnerToken, Share, u64)> = entries.collect::<Option<_>>()?;
+    let latest = entries.iter().map(|(.., expires)| *expires).max()?;
+    let live = entries.into_iter().filter_map(|(owner, share, expires)| {
+        let remaining = remaining.checked_sub(Duration::from_millis(latest - expires))?;
+        Some(GroupEntry {
+            owner,
+            share,
+            remaining,
+        })
+    });
+    Some(KeyValue::Group(live.collect()))
 }
 
 /// Returns the time of a PTTL. `Some(None)` for a key that never expires, or is missing.

@@ -28,6 +28,7 @@ use super::probe::finding::Finding;
 use super::probe::info::Info;
 use super::probe::{self, settings};
 use super::scripts::lock::{self, Dialect, Target};
+use super::scripts::{announcement, answer};
 use super::wire::address::Addresses;
 use super::wire::connect_timeout::too_late;
 use super::wire::fault;
@@ -169,7 +170,7 @@ impl Link {
         } else {
             "PUBLISH"
         };
-        let channel = lock::channel(&endpoint.prefix, endpoint.database());
+        let channel = announcement::channel(&endpoint.prefix, endpoint.database());
         let script = target.dialect.script();
         // A call without requests changes nothing. It shows whether the server runs the script for this user (R1).
         let empty_call = |digest| {
@@ -323,7 +324,7 @@ impl Link {
         items: impl ExactSizeIterator<Item = lock::Item<'a>> + Clone,
     ) -> Result<Vec<Result<Reply, Fault>>, Fault> {
         let answer =
-            lock::read(answer, &self.target, items).inspect_err(|_| self.mark_replies_unmatched())?;
+            answer::read(answer, &self.target, items).inspect_err(|_| self.mark_replies_unmatched())?;
         if let Some(node_time) = answer.node_time {
             self.time.observe(sent, node_time);
         }

@@ -25,7 +25,7 @@ use crate::redis::link::endpoint::Endpoint;
 use crate::redis::link::poll::Witnesses;
 use crate::redis::link::route::Route;
 use crate::redis::pipeline::Pipeline;
-use crate::redis::scripts::lock;
+use crate::redis::scripts::announcement;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault;
 
@@ -80,7 +80,7 @@ impl Announcements {
     }
 
     pub(crate) fn listen(&self, key: &str, listener: Listener) -> Listening {
-        let channel: Arc<str> = lock::channel(key, self.database).into();
+        let channel: Arc<str> = announcement::channel(key, self.database).into();
         let id = self.next.fetch_add(1, Relaxed);
         // Fails only if the node has ended, which announces nothing more.
         let _ = self.orders.send(Order::Listen {
@@ -279,7 +279,7 @@ impl Listeners {
         };
         // Any client may publish there, so other texts are ignored.
         let announced = message.value.as_str();
-        let Some(announced) = announced.and_then(|text| lock::announced(&text)) else {
+        let Some(announced) = announced.and_then(|text| announcement::announced(&text)) else {
             return;
         };
         for (_, listener) in &channel.listeners {

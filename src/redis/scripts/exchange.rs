@@ -8,9 +8,11 @@ use std::time::Duration;
 use tokio_util::bytes::BytesMut;
 
 use super::lock::{self, Item, Target};
+use super::{announcement, answer};
 pub use crate::node::announcement::Announcement;
 use crate::node::{Action, Fault, OwnerToken, Reply, Request};
 use crate::options::RECORD_SUFFIX;
+use crate::protocol::group::Share;
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::incarnation::{Durability, IncarnationId, Process, Record};
@@ -94,6 +96,15 @@ pub fn request(key: &str, owner: OwnerToken, action: Action) -> Request {
     Request::new(key.into(), owner, action)
 }
 
+/// Makes a request for an entry of a group. `share` is written as the nodes store it.
+pub fn request_for_share(key: &str, owner: OwnerToken, action: Action, share: &str) -> Request {
+    Request {
+        share: Share::read(share),
+        overtakes: matches!(action, Action::Heal { .. }),
+        ..request(key, owner, action)
+    }
+}
+
 /// Keys or arguments of a call.
 pub type Words = Vec<Vec<u8>>;
 
@@ -129,7 +140,7 @@ pub type Replies = (Vec<Result<Reply, Fault>>, Option<i64>);
 ///
 /// [`Fault::Protocol`] if the answer is malformed.
 pub fn read(answer: Value, incarnation: &Incarnation, exchanges: &[Exchange]) -> Result<Replies, Fault> {
-    let answer = lock::read(
+    let answer = answer::read(
         answer,
         &incarnation.0,
         exchanges.iter().map(|exchange| exchange.item(incarnation)),
@@ -153,10 +164,10 @@ pub fn fault(error: &str) -> Fault {
 
 /// Returns the channel in which releases of `key` are announced.
 pub fn channel(key: &str) -> String {
-    lock::channel(key, 0)
+    announcement::channel(key, 0)
 }
 
 /// Decodes an announcement. `None` if `message` is not one.
 pub fn announced(message: &str) -> Option<Announcement> {
-    lock::announced(message)
+    announcement::announced(message)
 }

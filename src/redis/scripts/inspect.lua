@@ -2,15 +2,18 @@
 --
 --   KEYS   the keys of locks
 --
--- Returns seven entries for each key: 0 if there is none, 1 for a string, 2 for other data; the beginning of the string; for how
+-- Returns seven entries for each key: 0 if there is none, 1 for a string, 2 for other data; the beginning of the string, or the group; for how
 -- many ms more it lives (-1: for ever); its counter, or an empty string; for how many ms more the counter lives; the mark of the
 -- last period that is done, or an empty string; the term that the holder has proclaimed, or an empty string. A counter, mark
 -- or term of an unknown format is "?".
 
--- The beginning of a string, or false for other data. Values may be large, and a user may lack the right to GETRANGE.
+local GROUP = '^v2 group '
+
+-- The beginning of a string, a whole group, or false for other data. Values may be large, and a user may lack the right to GETRANGE.
 local function beginning(key)
   local value = redis.pcall('GETRANGE', key, 0, 63)
-  if type(value) == 'table' and not value.err:find('^WRONGTYPE') then value = redis.pcall('GET', key) end
+  local is_group = type(value) == 'string' and value:find(GROUP)
+  if is_group or type(value) == 'table' and not value.err:find('^WRONGTYPE') then value = redis.pcall('GET', key) end
   if type(value) == 'table' and value.err:find('^WRONGTYPE') then return false end
   return value or ''
 end
@@ -32,7 +35,7 @@ for i, key in ipairs(KEYS) do
   if type(value) == 'table' then return value end
   local kind = left == -2 and 0 or value and 1 or 2
   local count = matching(counter, '^%-?%d+$', 16)
-  answer[n + 1], answer[n + 2], answer[n + 3] = kind, kind == 1 and value:sub(1, 64) or '', left
+  answer[n + 1], answer[n + 2], answer[n + 3] = kind, kind == 1 and value:sub(1, value:find(GROUP) and 65536 or 64) or '', left
   answer[n + 4], answer[n + 5] = count, count ~= '' and redis.call('PTTL', counter) or -2
   answer[n + 6] = matching(key .. '#done', '^%d+:%d+$', 15)
   local term = matching(key .. '#term', TERM, 52)

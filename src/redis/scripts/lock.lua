@@ -8,6 +8,7 @@
 --   a  acquire   set the key if it is free, and count                           TTL (ms)       window, counting
 --   s  set       set the key if it is free                                      TTL            window
 --   m  mend      set the key if it is free, and raise the counter               TTL            window, counting
+--   A, S, M      as a, s and m, for an entry of a group                         TTL, " ", the share; "!" to pass reservations
 --   e  extend    if the key is ours, let it live for the TTL from now           TTL            window
 --   f  fence     if the key is ours, raise the counter
 --   r  release   if the key is ours, delete it and announce that                announcement,
@@ -39,22 +40,19 @@
 --
 -- The answer has one entry for each request: the counter that was counted or raised; {end, length} of the mark, or DONE without
 -- one; NOTIFIED if a listener received the announcement; another of the numbers below; {remaining ms, token} if another token
--- holds the key; or an error's text. If the node's time was read, it follows in microseconds. Errors are caught one by one, so
+-- holds the key, or a longer refusal of group.lua; {counter, limit} for a permit beside another limit; or an error's text.
+-- If the node's time was read, it follows in microseconds. Errors are caught one by one, so
 -- that no request spoils the others. A counter, mark or term that cannot be read stays as it is: the error is "FORMAT" and its key.
 --
 -- Numbers stay below 2^53, so they are exact in Lua. Lua's default format rounds them.
 --
 -- One script serves all operations: under load, acquires and releases go out together, and two scripts would mean smaller batches.
 -- It begins with short.lua, which answers the common requests. From there come `try` (redis.pcall), `fields` (struct.unpack), `last`
--- (the record's place in KEYS), `channel`, the `answer` so far, and `now` if the time was read.
+-- (the record's place in KEYS), `channel`, the `answer` so far, and `now` if the time was read. group.lua comes next. Where a key holds
+-- a group, the operations act on the owner's entry.
 
 local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_INCARNATION, TOO_EARLY, EVICTED = 1, 0, -1, -2, -3, -4, -5, -6
 local COUNTER, DONE_MARK, TERM = '#fence', '#done', '#term'
-
--- Returns the text of a command's error, or false.
-local function failed(reply) return type(reply) == 'table' and reply.err or false end
-
-local function digits(number) return ('%.0f'):format(number) end
 
 -- Returns why the node executes releases only, or false (M1, N2).
 local function refusal_of_call()
@@ -69,10 +67,13 @@ local function refusal_of_call()
   return not is_earlier and 'VIEW ' .. view
 end
 
--- Returns nothing if the key is ours, and otherwise the answer.
+-- Returns the answer if the key is not ours. Otherwise returns nil, and the group if the key holds one.
 local function not_ours(key, token)
   local holder = try('GET', key)
-  if holder ~= token then return not holder and MISSING or failed(holder) or FOREIGN end
+  if holder == token then return end
+  local group = read_group(holder)
+  if group and group[token] then return nil, group end
+  return (group or not holder) and MISSING or failed(holder) or FOREIGN
 end
 
 -- Without the right to publish, the request still succeeds (W2).
@@ -101,6 +102,31 @@ local function count(counter, is_grant, least, proposed, first_second, retention
   return failed(try('SET', counter, digits(value), 'PX', digits(life))) or value
 end
 
+-- Returns the refusal by a key that holds no group. The holder's token shows how the votes are split (W3).
+local function held_by(key, holder, why)
+  local left = try('PTTL', key)
+  return failed(left) or { left, #holder == 36 and holder or '', why }
+end
+
+-- Adds an entry to a group, or lengthens it (B3).
+local function join(operation, key, token, text, ...)
+  local ttl, share, overtakes = text:match('^(%d+) ([^!]+)(!?)$')
+  local value, is_permit = try('GET', key), share:find('/')
+  local group = not value and {} or read_group(value)
+  if not group then return failed(value) or held_by(key, value, is_permit and LOCK) end
+  local barred, other_limit
+  if not group[token] then
+    barred, other_limit = (is_permit and against_permit or against_reader)(group, share, overtakes == '!')
+    if barred then return barred end
+    group[#group + 1] = { owner = token, share = share, expires = 0 }
+    group[token] = group[#group]
+  end
+  local counted = operation == 'S' and DONE or count(key .. COUNTER, operation == 'A', ...)
+  if type(counted) == 'string' then return counted end
+  group[token].expires = math.max(group[token].expires, millis() + ttl)
+  return write_group(key, group) or other_limit and { counted, other_limit } or counted
+end
+
 local has_evicted
 
 -- Each operation gets its letter, the key, the owner token, the text and the numbers. It returns the request's answer.
@@ -111,15 +137,18 @@ local function acquire(operation, key, token, ttl, least, _, earliest, ...)
   -- A lock from before this incarnation may still be held (R2).
   if now < earliest then return TOO_EARLY end
   if has_evicted and earliest > 0 then return EVICTED end
+  if operation:find('%u') then return join(operation, key, token, ttl, least, ...) end
   local set = try('SET', key, token, 'NX', 'PX', ttl)
   if failed(set) then return set.err end
   -- A key that has our token counts as granted (A7).
   local holder = set and token or try('GET', key)
   if holder ~= token then
     if not holder or failed(holder) then return failed(holder) or MISSING end
-    local left = try('PTTL', key)
-    -- The holder's token shows how the votes are split (W3).
-    return failed(left) or { left, #holder == 36 and holder or '' }
+    local group = read_group(holder)
+    local barred = not group and held_by(key, holder) or against_writer(group)
+    if barred then return barred end
+    set = try('SET', key, token, 'PX', ttl)
+    if failed(set) then return set.err end
   end
   if operation == 's' then return DONE end
   local counted = count(key .. COUNTER, operation == 'a', least, ...)
@@ -129,20 +158,26 @@ local function acquire(operation, key, token, ttl, least, _, earliest, ...)
 end
 
 local function extend(_, key, token, ttl, must_wait, _, earliest)
-  local refused = not_ours(key, token)
+  local refused, group = not_ours(key, token)
   if refused then return refused end
   -- The key may be of a lease that has ended, so it must expire (G6).
   if must_wait > 0 and now < earliest then return TOO_EARLY end
   -- Never shortens the life (E1). Writes also if nothing changes, so that a replica refuses.
-  local left = try('PTTL', key)
-  local failure = failed(left) or failed(try('PEXPIRE', key, left > tonumber(ttl) and digits(left) or ttl))
+  local failure
+  if group then
+    group[token].expires = math.max(group[token].expires, millis() + ttl)
+    failure = write_group(key, group)
+  else
+    local left = try('PTTL', key)
+    failure = failed(left) or failed(try('PEXPIRE', key, left > tonumber(ttl) and digits(left) or ttl))
+  end
   -- A new incarnation keeps the key, but its confirmation does not count (M2).
   return failure or now < earliest and TOO_EARLY or DONE
 end
 
 -- Raises the counter, and moves its expiry by as much: it must not expire before the clocks are well past it (F5).
 local function fence(_, key, token, _, to)
-  local refused, counter = not_ours(key, token), key .. COUNTER
+  local counter, refused, group = key .. COUNTER, not_ours(key, token)
   if refused then return refused end
   -- Without the counter, the node certifies nothing (F3).
   local from = tonumber(try('GET', counter))
@@ -152,17 +187,27 @@ local function fence(_, key, token, _, to)
   if failure then return failure end
   -- INCRBY runs even with 0, so that a replica refuses the request.
   local raised = try('INCRBY', counter, digits(math.max(to - from, 0)))
-  return failed(raised) or raised
+  -- Others of a group may have counted on, which does no harm (B6).
+  return failed(raised) or group and to or raised
 end
 
 local function release(_, key, token, announcement)
-  return not_ours(key, token) or failed(try('DEL', key)) or announce(key, announcement)
+  local refused, group = not_ours(key, token)
+  if not group then return refused or failed(try('DEL', key)) or announce(key, announcement) end
+  group[token].expires = 0
+  -- The lock is not free while other readers remain (B8).
+  if announcement ~= '' and group[token].share == 'r' and those(group, 'r') then announcement = 'g' .. token end
+  return write_group(key, group) or announce(key, announcement)
 end
 
 -- Only shortens the life (L4). Writes also if nothing changes, so that a replica refuses. A key without an expiry gets one.
 local function keep(_, key, token, announcement, _, wanted)
-  local refused = not_ours(key, token)
+  local refused, group = not_ours(key, token)
   if refused then return refused end
+  if group then
+    group[token].expires = math.min(group[token].expires, millis() + wanted)
+    return write_group(key, group) or announce(key, announcement)
+  end
   local left = try('PTTL', key)
   if failed(left) then return left.err end
   if left >= 0 then wanted = math.min(left, wanted) end
@@ -205,22 +250,19 @@ local NUMBERS = { a = 'dddddd', s = 'ddd', m = 'dddddd', e = 'ddd', f = 'd', r =
 local refusal
 
 local function execute(key, operation, token, text, first, latest, ...)
-  local has_window = OPERATIONS[operation] == acquire or operation == 'e'
-  if has_window and not now then
-    local time = redis.call('TIME')
-    now = time[1] * 1000000 + time[2]
-  end
+  local has_window = OPERATIONS[operation:lower()] == acquire or operation == 'e'
+  if has_window then now = now or read_time() end
   if operation ~= 'r' and operation ~= 'k' then
     if refusal == nil then refusal = refusal_of_call() end
     if refusal then return refusal end
   end
   -- The request was in flight for too long (A9).
   if has_window and now > latest then return TOO_LATE end
-  return OPERATIONS[operation](operation, key, token, text, first, latest, ...)
+  return OPERATIONS[operation:lower()](operation, key, token, text, first, latest, ...)
 end
 
 for i = 1, last - 1 do
-  answer[i] = answer[i] or execute(KEYS[i], fields('<c1c36s' .. NUMBERS[ARGV[i]:sub(1, 1)], ARGV[i]))
+  answer[i] = answer[i] or execute(KEYS[i], fields('<c1c36s' .. NUMBERS[ARGV[i]:sub(1, 1):lower()], ARGV[i]))
 end
 answer[last] = now
 return answer

@@ -1,4 +1,4 @@
-//! Encodes requests as arguments of the lock script, and decodes its answers.
+//! Encodes requests as arguments of the lock script.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -6,29 +6,14 @@ use std::time::Duration;
 
 use tokio_util::bytes::{BufMut, BytesMut};
 
+use super::announcement::{self, channel_suffix};
 use super::{LOCK, Script};
-use crate::node::{
-    Action, Announcement, Fault, Fencing, LONGEST_SLOT, OwnerToken, ReleaseKind, ReleaseNotice, Reply,
-    Request, Sender, Successor, Turn, WaitNotice, WaiterId,
-};
+use crate::node::{Action, Fault, Fencing, Request};
 use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
-use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::restart_guard::{Guard, after};
-use crate::protocol::token::FencingToken;
-use crate::redis::wire::fault;
-use crate::redis::wire::resp::{self, Value};
+use crate::redis::wire::resp;
 use crate::schedule::period::DoneMark;
-
-// The script's replies. Counters are positive, and NOTIFIED never answers a request for a counter.
-const NOTIFIED: i64 = 1;
-const DONE: i64 = 0;
-const TOO_LATE: i64 = -1;
-const MISSING: i64 = -2;
-const FOREIGN: i64 = -3;
-pub(crate) const OTHER_INCARNATION: i64 = -4;
-const TOO_EARLY: i64 = -5;
-const EVICTED: i64 = -6;
 
 /// The largest number that is exact in Lua. As a moment, it is in the year 2255.
 const LATEST: i64 = (1 << 53) - 1;
@@ -110,7 +95,7 @@ pub(crate) struct Item<'a> {
 
 impl Item<'_> {
     /// Returns whether the script reads the time for the request.
-    fn is_timed(&self) -> bool {
+    pub(super) fn is_timed(&self) -> bool {
         matches!(
             self.request.action,
             Action::Acquire { .. } | Action::Heal { .. } | Action::Extend { .. }
@@ -141,7 +126,7 @@ impl Item<'_> {
     }
 
     /// Returns the first moment at which the request counts on this incarnation.
-    fn earliest(&self, target: &Target) -> i64 {
+    pub(super) fn earliest(&self, target: &Target) -> i64 {
         match self.request.action {
             Action::Acquire { guard, .. } => self.guard.locks_from(&target.record, guard),
             Action::Extend { guarded: true, .. } => {
@@ -154,7 +139,7 @@ impl Item<'_> {
     }
 
     /// Returns the client's own window, if the request sets a key under the guard.
-    fn guarded(&self) -> Option<Duration> {
+    pub(super) fn guarded(&self) -> Option<Duration> {
         match self.request.action {
             Action::Acquire { guard, .. } => guard,
             Action::Heal { .. } => Some(Duration::ZERO),
@@ -233,8 +218,14 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         head(operation, to);
         resp::digits(millis(ttl) as u64, to);
     };
-    let timed = |operation, ttl, raise_to, to: &mut BytesMut| {
-        head_with_ttl(operation, ttl, to);
+    let timed = |operation: u8, ttl, raise_to, to: &mut BytesMut| {
+        match request.share.filter(|_| operation != b'e') {
+            None => head_with_ttl(operation, ttl, to),
+            Some(share) => {
+                head_with_ttl(operation.to_ascii_uppercase(), ttl, to);
+                let _ = write!(to, " {share}{}", if request.overtakes { "!" } else { "" });
+            }
+        }
         let window = [item.latest, item.earliest(target)].map(|moment| moment.clamp(0, LATEST) as u64);
         end_of_text(raise_to, to);
         numbers(window, to);
@@ -271,15 +262,8 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         Action::Release { notice, .. } => {
             let keep = item.request.action.keeps_for();
             head(if keep.is_some() { b'k' } else { b'r' }, to);
-            if let Some(ReleaseNotice { kind, turn }) = notice {
-                head(letter(kind), to);
-                if let Some(Turn { from, next }) = turn {
-                    sender(from, to);
-                    if let Some(Successor { id, slot }) = next {
-                        hexadecimal::<16>(id.0, to);
-                        let _ = write!(to, "{:03}", slot_millis(slot));
-                    }
-                }
+            if let Some(notice) = notice {
+                announcement::write_release(&owner, notice, to);
             }
             end_of_text(0, to);
             // Rounded up, so that the key is never gone early.
@@ -306,11 +290,9 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             end_of_text(0, to);
             numbers([term.get()], to);
         }
-        Action::Announce(WaitNotice { from, slot }) => {
+        Action::Announce(notice) => {
             head(b'w', to);
-            to.put_u8(b'w');
-            sender(from, to);
-            let _ = write!(to, "{:03}", slot_millis(slot));
+            announcement::write_wait(notice, to);
             end_of_text(0, to);
         }
     }
@@ -338,231 +320,6 @@ fn counting(fencing: Fencing, target: &Target, to: &mut BytesMut) -> [u64; 2] {
     [fencing.seed.get(), retention]
 }
 
-fn letter(kind: ReleaseKind) -> u8 {
-    match kind {
-        ReleaseKind::Free => b'f',
-        ReleaseKind::HandedOver => b'p',
-        ReleaseKind::Abandoned => b'g',
-    }
-}
-
-/// Appends a sender: its id in 16 hexadecimal digits, and its count of announcements in 8. A slot has 3 decimal digits (ms).
-fn sender(Sender { id, count }: Sender, to: &mut BytesMut) {
-    hexadecimal::<16>(id.0, to);
-    hexadecimal::<8>(count.into(), to);
-}
-
-/// Appends a number of `N` hexadecimal digits. Each release has two, and `write!` takes several times as long.
-fn hexadecimal<const N: usize>(number: u64, to: &mut BytesMut) {
-    let digit = |place| b"0123456789abcdef"[(number >> (4 * (N - 1 - place))) as usize % 16];
-    to.extend_from_slice(&std::array::from_fn::<u8, N, _>(digit));
-}
-
-fn slot_millis(slot: Duration) -> u128 {
-    slot.min(LONGEST_SLOT).as_millis()
-}
-
-/// Returns the channel of a lock's announcements. It names the database, because all databases share their channels.
-pub(crate) fn channel(key: &str, database: u8) -> String {
-    format!("{key}#free{}", channel_suffix(database))
-}
-
-fn channel_suffix(database: u8) -> String {
-    match database {
-        0 => String::new(),
-        database => format!("@{database}"),
-    }
-}
-
-/// Reads an announcement. `None` if the text is something else: any client may publish there.
-pub(crate) fn announced(text: &str) -> Option<Announcement> {
-    let mut rest = text;
-    let kind = match field(&mut rest, 1)? {
-        "f" => ReleaseKind::Free,
-        "p" => ReleaseKind::HandedOver,
-        "g" => ReleaseKind::Abandoned,
-        "t" => return rest.is_empty().then_some(Announcement::Term),
-        "w" => {
-            let (from, slot) = (read_sender(&mut rest)?, read_slot(&mut rest)?);
-            return rest
-                .is_empty()
-                .then_some(Announcement::Wait(WaitNotice { from, slot }));
-        }
-        _ => return None,
-    };
-    let owner = OwnerToken::from_value(field(&mut rest, 36)?)?;
-    // There is no turn if the lock was abandoned, or if an earlier version announced the release.
-    let turn = match rest.is_empty() {
-        true => None,
-        false => Some(Turn {
-            from: read_sender(&mut rest)?,
-            next: match rest.is_empty() {
-                true => None,
-                false => Some(Successor {
-                    id: read_id(&mut rest)?,
-                    slot: read_slot(&mut rest)?,
-                }),
-            },
-        }),
-    };
-    rest.is_empty()
-        .then_some(Announcement::Release(owner, ReleaseNotice { kind, turn }))
-}
-
-/// Takes bytes off the text. `None` if there are too few.
-fn field<'a>(rest: &mut &'a str, length: usize) -> Option<&'a str> {
-    let (field, behind) = rest.split_at_checked(length)?;
-    *rest = behind;
-    Some(field)
-}
-
-fn read_sender(rest: &mut &str) -> Option<Sender> {
-    let id = read_id(rest)?;
-    let count = u32::try_from(number(field(rest, 8)?, 16)?).ok()?;
-    Some(Sender { id, count })
-}
-
-fn read_id(rest: &mut &str) -> Option<WaiterId> {
-    number(field(rest, 16)?, 16).map(WaiterId)
-}
-
-fn read_slot(rest: &mut &str) -> Option<Duration> {
-    let slot = Duration::from_millis(number(field(rest, 3)?, 10)?);
-    (slot <= LONGEST_SLOT).then_some(slot)
-}
-
-/// Reads a number of digits only, without a sign.
-fn number(digits: &str, radix: u32) -> Option<u64> {
-    let is_digit = |digit: char| digit.is_digit(radix) && !digit.is_ascii_uppercase();
-    digits
-        .chars()
-        .all(is_digit)
-        .then(|| u64::from_str_radix(digits, radix).ok())?
-}
-
 pub(crate) fn millis(ttl: Duration) -> i64 {
     i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX)
-}
-
-/// The script's answer: a reply for each request, and the node's time in microseconds if the script has read it.
-#[derive(Debug)]
-pub(crate) struct Answer {
-    pub(crate) replies: Vec<Result<Reply, Fault>>,
-    pub(crate) node_time: Option<i64>,
-}
-
-/// Decodes the script's answer to `items`. A malformed answer is a fault of the node.
-pub(crate) fn read<'a>(
-    answer: Value,
-    target: &Target,
-    items: impl ExactSizeIterator<Item = Item<'a>> + Clone,
-) -> Result<Answer, Fault> {
-    let Value::List(mut entries) = answer else {
-        return Err(nonsense(format!("{} instead of a list", answer.kind())));
-    };
-    // The time follows the replies, if a request needs it.
-    let timed = items.clone().any(|item| item.is_timed());
-    if entries.len() != items.len() + usize::from(timed) {
-        let count = entries.len();
-        return Err(nonsense(format!("{count} entries for {} requests", items.len())));
-    }
-    let node_time = match entries.pop_if(|_| timed) {
-        Some(Value::Integer(time)) => Some(time),
-        Some(other) => return Err(nonsense(format!("{} instead of the time", other.kind()))),
-        None => None,
-    };
-    let replies = entries
-        .into_iter()
-        .zip(items)
-        .map(|(entry, item)| match (entry, node_time) {
-            (Value::Integer(TOO_EARLY), Some(now)) => Err(target
-                .too_early(item.guard, item.earliest(target), now)
-                .unwrap_or_else(|| nonsense("refused as too early, but it was not".into()))),
-            (Value::Integer(EVICTED), _) if item.guarded().is_some() => Err(Fault::Evicted {
-                remaining: item.guard.length(item.guarded().unwrap_or_default()),
-            }),
-            (entry, _) => reply_of(entry, item.request),
-        })
-        .collect();
-    Ok(Answer { replies, node_time })
-}
-
-fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
-    let (sets, counts) = match request.action {
-        Action::Acquire { fencing, .. } => (true, fencing.is_some()),
-        Action::Heal { fencing, .. } => (true, fencing.is_some()),
-        _ => (false, false),
-    };
-    let needs_key = !sets && !matches!(request.action, Action::Announce(_));
-    match (entry, request.action) {
-        (Value::Text(error), _) => {
-            let text = String::from_utf8_lossy(&error);
-            Err(match text.strip_prefix("VIEW ").and_then(AgreedView::decode) {
-                Some(view) => Fault::OtherView(view.into()),
-                None => fault::from_message(&text),
-            })
-        }
-        (Value::Integer(OTHER_INCARNATION), action) if !matches!(action, Action::Release { .. }) => {
-            Err(Fault::OtherMemory)
-        }
-        (Value::Integer(TOO_LATE), action) if sets || matches!(action, Action::Extend { .. }) => {
-            Err(Fault::TooLate)
-        }
-        (Value::Integer(DONE), _) if sets && !counts => Ok(Reply::Granted { counter: None }),
-        // The key was held at the SET, and gone at the GET.
-        (Value::Integer(MISSING), _) if sets => Ok(Reply::Held {
-            remaining: Some(Duration::ZERO),
-            holder: None,
-        }),
-        (Value::List(held), _) if sets => match held.as_slice() {
-            [Value::Integer(left), holder] => Ok(Reply::Held {
-                remaining: match left {
-                    -1 => None,
-                    // -2: the key was held, and is gone by now.
-                    left => Some(Duration::from_millis(u64::try_from(*left).unwrap_or(0))),
-                },
-                holder: holder.as_str().and_then(OwnerToken::from_value),
-            }),
-            _ => Err(nonsense(
-                "a held key without its remaining time and its holder".into(),
-            )),
-        },
-        (Value::Integer(number), _) if counts => counter_of(number).map(|counter| Reply::Granted {
-            counter: Some(counter),
-        }),
-        (Value::Integer(DONE), Action::Extend { .. }) => Ok(Reply::Extended),
-        (Value::Integer(code @ (DONE | NOTIFIED)), Action::Release { .. }) => Ok(Reply::Released {
-            notified: code == NOTIFIED,
-        }),
-        (Value::Integer(DONE | NOTIFIED), Action::Announce(_) | Action::Proclaim { .. }) => {
-            Ok(Reply::Announced)
-        }
-        (Value::Integer(DONE), Action::Mark { .. }) => Ok(Reply::Mark { mark: None }),
-        (Value::List(mark), Action::Mark { .. }) => match mark.as_slice() {
-            [Value::Integer(end_ms @ 1..), Value::Integer(length_ms @ 1..)] => Ok(Reply::Mark {
-                mark: Some(DoneMark {
-                    end_ms: *end_ms as u64,
-                    length_ms: *length_ms as u64,
-                }),
-            }),
-            _ => Err(nonsense("no mark of a period".into())),
-        },
-        (Value::Integer(MISSING), _) if needs_key => Ok(Reply::Missing),
-        (Value::Integer(FOREIGN), _) if needs_key => Ok(Reply::Foreign),
-        (Value::Integer(number), Action::Raise { .. }) => {
-            counter_of(number).map(|counter| Reply::Raised { counter })
-        }
-        (other, action) => Err(nonsense(format!("{} in answer to {action:?}", other.kind()))),
-    }
-}
-
-/// Reads a counter. Fails if it is out of range, so that no token is issued from it (F6).
-fn counter_of(number: i64) -> Result<FencingToken, Fault> {
-    FencingToken::try_from(number).map_err(|error| nonsense(format!("fencing counter {number}: {error}")))
-}
-
-fn nonsense(detail: String) -> Fault {
-    Fault::Protocol {
-        detail: Arc::from(detail),
-    }
 }

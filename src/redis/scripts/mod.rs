@@ -1,8 +1,12 @@
 //! All Lua, and the encoding of its arguments and replies. Each script documents its keys and arguments in its first lines.
 //!
-//! `lock.rs` encodes for `short.lua` and `lock.lua`, which are one script, and `exchange.rs` offers that to tests. `client_info.rs` encodes a client's description. `script.rs` prepares the scripts that each client runs.
+//! `short.lua`, `group.lua` and `lock.lua` are one script. `lock.rs` encodes its requests, `answer.rs` decodes its answers, and
+//! `announcement.rs` is what it publishes. `exchange.rs` offers all that to nodes in memory. `client_info.rs` encodes a client's
+//! description. `script.rs` prepares the scripts that each client runs.
 //! `docs/design/README.md` says what a change to a script may touch.
 
+pub(crate) mod announcement;
+pub(crate) mod answer;
 pub(crate) mod client_info;
 #[cfg(feature = "simulation")]
 pub mod exchange;
@@ -12,7 +16,11 @@ mod script;
 pub(crate) use script::Script;
 
 /// Acquires, renews and releases locks.
-pub(crate) const LOCK: &str = concat!(include_str!("short.lua"), include_str!("lock.lua"));
+pub(crate) const LOCK: &str = concat!(
+    include_str!("short.lua"),
+    include_str!("group.lua"),
+    include_str!("lock.lua")
+);
 /// Creates or replaces a node's record (M1).
 pub(crate) static RECORD: Script = Script::new(|| include_str!("record.lua").into());
 /// Registers a list of nodes (M4).

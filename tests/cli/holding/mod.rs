@@ -8,4 +8,5 @@ pub(crate) mod periods;
 mod quick_start;
 mod replicas;
 pub(crate) mod running;
-pub(crate) mod silent;
+pub(crate) mod sharing;
+mod silent;

@@ -199,3 +199,30 @@ async fn each_follows_and_finishes_a_change_of_the_other() {
     })
     .await;
 }
+
+#[tokio::test]
+#[ignore = "make compat"]
+async fn readers_and_permits_keep_the_release_out_and_are_kept_out_by_it() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let paths = [
+        env::var("QUORLOCK_RELEASED_TOOL").unwrap(),
+        env!("CARGO_BIN_EXE_quorlock").to_owned(),
+    ];
+    let [released, today] = paths.map(|path| Tool {
+        path,
+        urls: testbed.urls(),
+    });
+    let before = released.token("job").await;
+    for (share, refusal) in [("--shared", 75), ("--permits 2", 78)] {
+        let mut sharing = Running::start(today.command(&format!("--json run --wait 30s {share} job -- cat")));
+        let token = sharing.event("acquired").await["read_token"].as_u64().unwrap();
+        released.ends("run --no-wait job -- true", 75).await;
+        end(sharing).await;
+        let (alone, after) = released.hold("run", "job").await;
+        assert!(before < token && token < after);
+        today
+            .ends(&format!("run --no-wait {share} job -- true"), refusal)
+            .await;
+        end(alone).await;
+    }
+}

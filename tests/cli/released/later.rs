@@ -238,7 +238,7 @@ async fn a_change_of_the_set_neither_drops_nor_replaces_it() {
 async fn a_handle_names_its_format() {
     let testbed = Testbed::start(1).await.unwrap();
     for command in ["extend", "release"] {
-        let words = format!("{command} v3:01a2b0ad-4eb6-7b36-8f77-383c002b56a5:1:30000:deploy");
+        let words = format!("{command} v4:01a2b0ad-4eb6-7b36-8f77-383c002b56a5:1:30000:deploy");
         let said = ends(&testbed.urls(), &words, 2).await;
         assert!(
             said.contains("format 3") && said.contains("a later version"),

@@ -117,7 +117,7 @@ impl Won {
         Won {
             worker,
             resource,
-            token: lease.fencing_token().unwrap().as_i64(),
+            token: lease.read_token().unwrap().as_i64(),
             began,
             granters: nodes(|reply| matches!(reply, Reply::Granted { .. } | Reply::Raised { .. })),
             raised: nodes(|reply| matches!(reply, Reply::Raised { .. })) > 0,

@@ -28,11 +28,16 @@ pub(crate) struct Overlap {
 
 /// Returns all overlaps of `spans`, which must be in the order of their start.
 pub(crate) fn overlaps(spans: &[Span]) -> Vec<Overlap> {
+    overlaps_by(spans, |span| span.resource)
+}
+
+/// As `overlaps`, of the spans that have the same `name`.
+pub(crate) fn overlaps_by(spans: &[Span], name: impl Fn(&Span) -> i32) -> Vec<Overlap> {
     let mut found = Vec::new();
     for (number, first) in spans.iter().enumerate() {
         let later = &spans[number + 1..];
         let during = later.iter().take_while(|second| second.start < first.end);
-        let same = during.filter(|second| second.resource == first.resource && second.start < second.end);
+        let same = during.filter(|second| name(second) == name(first) && second.start < second.end);
         found.extend(same.map(|second| Overlap {
             first: *first,
             second: *second,

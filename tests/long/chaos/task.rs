@@ -25,6 +25,7 @@ pub(crate) struct Task {
 pub(crate) enum Workload {
     Locks,
     Elections,
+    Shares,
     Transfers,
     Changes,
     OneLock(Order),

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::chaos::history::{Journal, Won, now, resources, seen};
 use crate::chaos::task::{Task, Workload};
 use crate::chaos::workers::INTRUDERS;
-use crate::chaos::{elections, transfers};
+use crate::chaos::{elections, shares, transfers};
 use common::{MOMENT, PATIENCE};
 
 pub(crate) const TTL: Duration = Duration::from_secs(1);
@@ -41,6 +41,9 @@ pub(crate) async fn work(task: Task) -> ExitCode {
         let (task, redlock, over) = (task.clone(), redlock.clone(), over.clone());
         match task.workload {
             Workload::Locks => tasks.spawn(compete(task, redlock, Journal::open(client).await, over)),
+            Workload::Shares => {
+                tasks.spawn(shares::compete(task, redlock, Journal::open(client).await, over))
+            }
             Workload::Elections => tasks.spawn(elections::campaign(
                 task,
                 redlock,
@@ -86,7 +89,10 @@ pub(crate) async fn intrude(task: Task) -> ExitCode {
                 }
             }
         };
-        compete(task.clone(), redlock, journal, over.clone()).await;
+        match task.workload {
+            Workload::Shares => shares::compete(task.clone(), redlock, journal, over.clone()).await,
+            _ => compete(task.clone(), redlock, journal, over.clone()).await,
+        }
     };
     let (mut input, mut nothing) = (tokio::io::stdin(), Vec::new());
     tokio::select! {

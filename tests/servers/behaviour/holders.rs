@@ -9,9 +9,10 @@ use futures_util::future::join_all;
 use quorlock::node::OwnerToken;
 use quorlock::{AcquireError, Holder, Inspection, KeyValue, Leak, Lease, LockStatus, LossReason, Redlock};
 
+use crate::behaviour::in_memory::ask;
 use crate::behaviour::world::{World, behaviours, on_own_nodes};
 use common::polled::polled;
-use common::{PATIENCE, ask, eventually};
+use common::{PATIENCE, eventually};
 
 behaviours![
     a_refusal_names_the_holder,

@@ -6,9 +6,11 @@
 pub(crate) mod acquiring;
 mod holders;
 pub(crate) mod holding;
+mod in_memory;
 mod nodes;
 mod outages;
 mod runtimes;
 mod secrets;
 mod servers;
+mod sharing;
 mod world;

@@ -6,8 +6,9 @@ use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{AcquireError, ConnectError, ExtendError, LossReason, Redlock, ReleaseOutcome, Votes};
 
+use crate::behaviour::in_memory::ask;
 use crate::behaviour::world::{World, on_own_nodes};
-use common::{PATIENCE, ask, eventually, keys};
+use common::{PATIENCE, eventually, keys};
 
 on_own_nodes![
     without_a_quorum_it_says_so_at_once_and_names_each_node,

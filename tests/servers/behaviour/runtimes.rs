@@ -19,17 +19,19 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::behaviour::world::{World, in_one_world};
+use crate::behaviour::world::{World, in_one_world, in_worlds};
 use common::PATIENCE;
 
 in_one_world![
     dropping_a_lease_after_its_runtime_neither_panics_nor_blocks,
     a_lease_may_be_taken_from_another_runtime,
-    a_lock_needs_no_timers_where_it_is_used,
-    once_its_runtime_has_ended_every_call_says_so,
     waiters_learn_that_the_runtime_has_ended,
-    connecting_needs_timers_and_io,
 ];
+
+// These are about the tasks that serve connections, which a mock does not have.
+in_worlds!(run_shared a_lock_needs_no_timers_where_it_is_used; n3; external);
+in_worlds!(run_shared once_its_runtime_has_ended_every_call_says_so; n3; external);
+in_worlds!(run_shared connecting_needs_timers_and_io; n3; external);
 
 #[derive(Clone, Copy, Debug)]
 enum From {

@@ -7,13 +7,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorlock::mock::Mock;
 use quorlock::node::NodeState;
 use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{Lease, LockRequest, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
 use redis::FromRedisValue;
 
+use crate::behaviour::in_memory::ask;
 use common::cluster::{partition_of, slots_of};
-use common::{PATIENCE, ask, eventually, unique};
+use common::{PATIENCE, eventually, unique};
 
 /// How to start a world.
 #[derive(Clone, Copy)]
@@ -31,6 +33,8 @@ struct Spec {
     plain: bool,
     /// Tests run on several threads.
     threads: bool,
+    /// The nodes are a mock's.
+    in_memory: bool,
 }
 
 const ALL_UP: Spec = Spec {
@@ -42,6 +46,7 @@ const ALL_UP: Spec = Spec {
     silent: false,
     plain: false,
     threads: false,
+    in_memory: false,
 };
 
 /// Returns the world of this name.
@@ -59,6 +64,7 @@ fn spec(name: &str) -> Spec {
         "n5_two_silent" => Spec { nodes: 5, missing: 2, silent: true, ..ALL_UP },
         "n3_plain_set" => Spec { plain: true, ..ALL_UP },
         "n3_threads" => Spec { threads: true, ..ALL_UP },
+        "n3_mock" => Spec { in_memory: true, ..ALL_UP },
         other => panic!("no world {other}"),
     }
 }
@@ -72,11 +78,20 @@ pub(crate) struct World {
     is_cluster: bool,
     partitions: usize,
     bed: Option<Testbed>,
+    mock: Option<Mock>,
     resources: Mutex<Vec<String>>,
 }
 
 impl World {
     async fn start(spec: Spec) -> World {
+        if spec.in_memory {
+            let mock = Mock::new();
+            let world = World::without_testbed(super::in_memory::urls(&mock), 0);
+            return World {
+                mock: Some(mock),
+                ..world
+            };
+        }
         let builder = match spec.shards {
             0 => Testbed::builder().sentinels(spec.sentinels),
             // No master counts as down, however slow the machine is.
@@ -105,6 +120,7 @@ impl World {
             is_cluster: spec.shards > 0,
             partitions: spec.partitions,
             bed: Some(bed),
+            mock: None,
             resources: Mutex::default(),
         }
     }
@@ -118,6 +134,10 @@ impl World {
             missing < urls.len() - urls.len() / 2,
             "QUORLOCK_DEAD leaves no quorum: no test can pass. Lower it"
         );
+        World::without_testbed(urls, missing)
+    }
+
+    fn without_testbed(urls: Vec<String>, missing: usize) -> World {
         World {
             urls,
             missing,
@@ -125,6 +145,7 @@ impl World {
             is_cluster: false,
             partitions: 1,
             bed: None,
+            mock: None,
             resources: Mutex::default(),
         }
     }
@@ -178,6 +199,9 @@ impl World {
 
     /// Returns the names by which clients know the nodes of a resource.
     pub(crate) fn names(&self, resource: &str) -> Vec<String> {
+        if self.mock.is_some() {
+            return (0..self.nodes()).map(|number| format!("mock:{number}")).collect();
+        }
         let urls = self.client_urls().into_iter();
         let nodes = urls.flat_map(|url| NodeConfig::from_url(&url).unwrap().nodes());
         let own = nodes
@@ -210,8 +234,10 @@ impl World {
     }
 
     pub(crate) fn builder(&self) -> RedlockBuilder {
-        Redlock::builder()
-            .urls(self.client_urls())
+        let of_servers = || Redlock::builder().urls(self.client_urls());
+        self.mock
+            .as_ref()
+            .map_or_else(of_servers, Mock::builder)
             .fencing(!self.plain)
             // No TTL may be longer than the guard window.
             .guard_window(Duration::from_secs(365 * 24 * 3_600))
@@ -389,9 +415,9 @@ fn on_a_runtime<T>(threads: bool, work: impl Future<Output = T>) -> T {
 
 /// Makes a module of tests of one behaviour: one for each of these worlds, and perhaps one for external nodes.
 macro_rules! in_worlds {
-    ($run:ident $name:ident; all; $($external:ident)?) => {
+    ($run:ident $name:ident; all $(, $more:ident)*; $($external:ident)?) => {
         $crate::behaviour::world::in_worlds!(
-            $run $name; n1, n1_sentinel, n3, n3_cluster, n3_partitions, n4, n5, n5_two_dead, n5_two_silent, n3_plain_set, n3_threads; $($external)?
+            $run $name; n1, n1_sentinel, n3, n3_cluster, n3_partitions, n4, n5, n5_two_dead, n5_two_silent, n3_plain_set, n3_threads $(, $more)*; $($external)?
         );
     };
     ($run:ident $name:ident; $($world:ident),*; $($external:ident)?) => {
@@ -416,17 +442,17 @@ macro_rules! in_worlds {
 
 /// Runs behaviours in every world.
 macro_rules! behaviours {
-    ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_shared $name; all; external);)* };
+    ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_shared $name; all, n3_mock; external);)* };
 }
 
-/// Runs behaviours that break nodes, or count what they are sent: in every world but the external one.
+/// Runs behaviours that break nodes, or count what they are sent: in every world but the mock and the external one.
 macro_rules! on_own_nodes {
     ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_alone $name; all;);)* };
 }
 
 /// Runs behaviours that do not depend on the number or the state of the nodes.
 macro_rules! in_one_world {
-    ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_shared $name; n3; external);)* };
+    ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_shared $name; n3, n3_mock; external);)* };
 }
 
 pub(crate) use {behaviours, in_one_world, in_worlds, on_own_nodes};

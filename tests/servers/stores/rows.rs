@@ -198,3 +198,35 @@ async fn a_row_never_goes_back_in_any_order_of_writers() {
         .collect();
     assert_never_back(&taken, told, token(320));
 }
+
+#[tokio::test]
+async fn readers_pass_in_any_order_and_stale_ones_of_both_kinds_are_refused() {
+    const READ: &str = include_str!("../../../examples/stores/shared_read.sql");
+    const WRITE: &str = include_str!("../../../examples/stores/shared_write.sql");
+    let (_database, client) = store().await;
+    open_invoice(&client).await;
+    let redlock = quorlock::mock::Mock::new().connect().await.unwrap();
+    let take = async |request: quorlock::LockRequest| request.acquire().await.unwrap().handle();
+    let (writer, reader) = (redlock.lock("invoice"), redlock.lock("invoice").shared());
+    let (early, first) = (take(writer.clone()).await, take(reader.clone()).await);
+    let (second, late) = (take(reader).await, take(writer).await);
+    let reads = async |lease: &quorlock::LeaseHandle| {
+        let token = lease.read_token().unwrap().as_i64();
+        client
+            .query_opt(READ, &[&token, &42_i64])
+            .await
+            .unwrap()
+            .is_some()
+    };
+    let writes = async |lease: &quorlock::LeaseHandle| {
+        client
+            .execute(WRITE, &[&lease.fencing_token(), &42_i64, &"paid"])
+            .await
+            .unwrap()
+            == 1
+    };
+    assert!(writes(&early).await && reads(&second).await && reads(&first).await);
+    assert!(!writes(&early).await && !writes(&second).await);
+    assert!(reads(&late).await && writes(&late).await);
+    assert!(!reads(&second).await);
+}

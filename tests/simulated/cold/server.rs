@@ -106,7 +106,7 @@ impl Server {
     fn load(&mut self, text: &[u8]) -> String {
         let digest = sha1_smol::Sha1::from(text).digest().to_string();
         SCRIPTS.with_borrow_mut(|scripts| {
-            let compile = || Runner::new(str::from_utf8(text).unwrap());
+            let compile = || Runner::new(str::from_utf8(text).unwrap()).unwrap();
             scripts.entry(digest.clone()).or_insert_with(compile);
         });
         self.scripts.insert(digest.clone());

@@ -1,7 +1,7 @@
 //! Checks the invariants of a run, in true time:
 //!
-//! * I1: leases on one resource never overlap.
-//! * I2: a later lease has a larger token, and no two leases have the same.
+//! * I1: leases on one resource never overlap, unless both are readers, or they have different permits.
+//! * I2: a later lease has a larger token, and no two that exclude each other have the same.
 //! * I3: the store accepts no write of a lease after one of a later lease.
 //! * I4: no lease is held beyond its deadline, and its loss is reported by then.
 //! * I5: a shutdown ends in time, and leaves neither keys nor tasks.
@@ -89,23 +89,20 @@ pub(crate) fn history(records: &mut Records, plan: &Plan, pauses: &[Vec<Pause>])
 /// Checks that leases do not overlap (I1).
 fn exclusion(records: &mut Records, plan: &Plan, grants: &[Grant]) {
     let excludes = plan.excludes() && !records.change_is_forgotten;
-    let mut last: Option<&Grant> = None;
+    let mut held: Vec<&Grant> = Vec::new();
     for grant in grants {
-        if let Some(before) = last
-            && (grant.returned as i64 * 1_000) < before.end()
-        {
-            if excludes {
-                records.violated(format!("I1: {grant:?} overlaps with {before:?}"));
-            } else {
-                records.tally.count("overlap, where allowed");
-            }
+        held.retain(|before| (grant.returned as i64 * 1_000) < before.end());
+        match held.iter().find(|before| before.excludes(grant)) {
+            Some(before) if excludes => records.violated(format!("I1: {grant:?} overlaps with {before:?}")),
+            Some(_) => records.tally.count("overlap, where allowed"),
+            None if held.is_empty() => {}
+            None if grant.is_reader => records.tally.count("readers together"),
+            None => records.tally.count("permits together"),
         }
         if excludes {
             records.tally.count("I1 checked");
         }
-        if last.is_none_or(|before| before.end() < grant.end()) {
-            last = Some(grant);
-        }
+        held.push(grant);
     }
 }
 
@@ -136,9 +133,12 @@ fn order(records: &mut Records, mut grants: Vec<Grant>) {
         }
     }
     grants.sort_by_key(|grant| grant.token);
-    for pair in grants.windows(2) {
-        if pair[0].token == pair[1].token {
-            records.violated(format!("I2: the same token for {:?} and {:?}", pair[0], pair[1]));
+    for (at, one) in grants.iter().enumerate() {
+        let mut equal = grants[at + 1..]
+            .iter()
+            .take_while(|other| other.token == one.token);
+        if let Some(other) = equal.find(|other| other.excludes(one)) {
+            records.violated(format!("I2: the same token for {one:?} and {other:?}"));
         }
     }
 }

@@ -22,6 +22,8 @@ pub(crate) struct Grant {
     pub(crate) owner: quorlock::node::OwnerToken,
     pub(crate) resource: usize,
     pub(crate) token: Option<u64>,
+    pub(crate) is_reader: bool,
+    pub(crate) permit: Option<usize>,
     /// When the acquire was called, and when it returned.
     pub(crate) began: u64,
     pub(crate) returned: u64,
@@ -37,6 +39,11 @@ pub(crate) struct Grant {
 }
 
 impl Grant {
+    /// Returns whether the two must not hold one resource together.
+    pub(crate) fn excludes(&self, other: &Grant) -> bool {
+        !(self.is_reader && other.is_reader) && self.permit == other.permit
+    }
+
     pub(crate) fn see(&mut self, deadline: i64) {
         self.lowered |= deadline < self.deadline;
         self.deadline = deadline;

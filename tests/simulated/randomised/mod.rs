@@ -29,7 +29,7 @@ mod incarnation;
 #[path = "../../../src/protocol/node_clock.rs"]
 mod node_clock;
 
-use plan::CHANGES_FROM;
+use plan::{CHANGES_FROM, SHARES_FROM};
 use report::Report;
 use world::{Outcome, World};
 
@@ -42,14 +42,22 @@ const SEEDS: u64 = 40;
 fn whatever_goes_wrong_the_invariants_hold() {
     match number("QUORLOCK_SIM_SEED") {
         Some(seed) => tell(seed),
-        None => many(0),
+        None => many(|seed| seed, false),
     }
 }
 
 #[test]
 fn they_also_hold_while_the_set_of_nodes_changes() {
     if number("QUORLOCK_SIM_SEED").is_none() {
-        many(CHANGES_FROM);
+        many(|seed| CHANGES_FROM + seed, true);
+    }
+}
+
+/// Every other run changes the set, too.
+#[test]
+fn they_also_hold_for_readers_and_permits() {
+    if number("QUORLOCK_SIM_SEED").is_none() {
+        many(|seed| SHARES_FROM + seed % 2 * CHANGES_FROM + seed, true);
     }
 }
 
@@ -105,19 +113,22 @@ fn seeds_that_once_failed_do_so_no_more() {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in (0..24).chain(CHANGES_FROM..CHANGES_FROM + 12) {
+    for seed in (0..24)
+        .chain(CHANGES_FROM..CHANGES_FROM + 12)
+        .chain(SHARES_FROM..SHARES_FROM + 8)
+    {
         let hash = || run(seed, false).unwrap().log.hash();
         assert_eq!(hash(), hash(), "seed {seed} is a different run each time");
     }
 }
 
-/// Runs the seeds from `base` on, until the time or the number is reached.
-fn many(base: u64) {
+/// Runs one seed after the other, until the time or the number is reached.
+fn many(seed_of: fn(u64) -> u64, has_changes: bool) {
     let started = std::time::Instant::now();
     let mut report = Report::default();
-    report.failures = seeds::many(SEEDS, |seed| check(base + seed), |outcome| report.add(&outcome));
+    report.failures = seeds::many(SEEDS, |seed| check(seed_of(seed)), |outcome| report.add(&outcome));
     println!("{report}in {:.1} s", started.elapsed().as_secs_f64());
-    if let Err(failure) = report.verdict(base == CHANGES_FROM) {
+    if let Err(failure) = report.verdict(has_changes) {
         panic!("{failure}");
     }
 }

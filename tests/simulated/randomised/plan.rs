@@ -12,6 +12,8 @@ const EPOCH: i64 = 1_795_000_000_000_000;
 pub(crate) const LONGEST_TTL: u64 = 2_000;
 /// From this seed on, the set of nodes is changed during a run.
 pub(crate) const CHANGES_FROM: u64 = 1_000_000_000;
+/// From so many seeds after the first of either kind, resources are shared locks and semaphores.
+pub(crate) const SHARES_FROM: u64 = CHANGES_FROM / 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Profile {
@@ -130,6 +132,8 @@ pub(crate) struct Plan {
     pub(crate) fenced: Vec<bool>,
     /// Whether tasks lock sets of resources.
     pub(crate) has_sets: bool,
+    /// Whether the even or the odd resources are semaphores. The others then have readers.
+    pub(crate) semaphores: Option<usize>,
     /// How many clients also change the set of nodes, and whether they may pin it.
     pub(crate) proposers: usize,
     pub(crate) pins: bool,
@@ -191,6 +195,8 @@ impl Plan {
             fenced: (0..rng.usize(1..=3)).map(|_| rng.u8(..5) > 0).collect(),
             // Not drawn, so that the seeds in `seeds.txt` stay the runs that they were.
             has_sets: seed % 9 == 5,
+            semaphores: (seed % CHANGES_FROM >= SHARES_FROM && seed % 9 != 5)
+                .then_some(seed as usize / 2 % 2),
             proposers: 0,
             pins: false,
             first_members: servers,

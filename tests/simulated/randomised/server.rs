@@ -199,9 +199,10 @@ impl Server {
                     self.keyspace.restore(snapshot.clone());
                 }
                 for (key, value) in self.keyspace.strings() {
-                    let owner = OwnerToken::from_value(value);
-                    if let Some(mark) = owner.and_then(|owner| self.marks.get_mut(&(key.into(), owner))) {
-                        mark.ghost = true;
+                    for owner in owners(value, 0) {
+                        self.marks
+                            .entry((key.into(), owner))
+                            .and_modify(|mark| mark.ghost = true);
                     }
                 }
             }
@@ -212,9 +213,9 @@ impl Server {
     /// Returns the locks' keys that are set and not expired.
     pub(crate) fn keys(&mut self, now: u64) -> impl Iterator<Item = (&str, OwnerToken, &Mark)> {
         self.keyspace.now = self.clock.micros(now);
-        self.keyspace.strings().filter_map(|(key, value)| {
-            let owner = OwnerToken::from_value(value)?;
-            Some((key, owner, self.marks.get(&(key.into(), owner))?))
+        let (marks, now) = (&self.marks, self.keyspace.now);
+        self.keyspace.strings().flat_map(move |(key, value)| {
+            owners(value, now).filter_map(move |owner| Some((key, owner, marks.get(&(key.into(), owner))?)))
         })
     }
 
@@ -231,7 +232,10 @@ impl Server {
         };
         let owner = call.request.owner;
         let sets = matches!(call.request.action, Action::Acquire { .. } | Action::Heal { .. });
-        let had_it = sets && keyspace.string(key) == Some(&owner.value());
+        let had_it = sets
+            && keyspace
+                .string(key)
+                .is_some_and(|value| owners(value, keyspace.now).any(|its| its == owner));
         let exchange = Exchange {
             request: call.request.clone(),
             latest: call.latest,
@@ -294,4 +298,15 @@ impl Server {
             self.kept.pop_front();
         }
     }
+}
+
+/// Returns the owner of a lock's key, or the owners of its group's entries that have not expired at `micros`.
+fn owners(value: &str, micros: i64) -> impl Iterator<Item = OwnerToken> {
+    value.split(' ').filter_map(move |entry| {
+        let (owner, rest) = entry.split_at_checked(36)?;
+        let expires = rest
+            .rsplit_once(':')
+            .and_then(|(_, millis)| millis.parse::<i64>().ok());
+        OwnerToken::from_value(owner).filter(|_| expires.is_none_or(|expires| expires >= micros / 1_000))
+    })
 }

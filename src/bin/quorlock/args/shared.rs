@@ -4,8 +4,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quorlock::MAX_PERMITS;
 
 use super::times::{LockTimes, Wait, duration};
+use super::typed;
 use super::variables::{ACKNOWLEDGED_BY, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
 
 /// The nodes, and how to connect to them.
@@ -104,6 +106,13 @@ pub(crate) struct Locking {
     /// "forever". Without this option, --wait or --no-wait, the wait has no limit
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WAIT", value_parser = Wait::parse)]
     pub(crate) guard_wait: Option<Wait>,
+    /// Hold the lock as a reader: together with other readers, and never with a writer, which is any run without this option.
+    /// QUORLOCK_READ_TOKEN is set instead of QUORLOCK_FENCING_TOKEN
+    #[arg(short, long, conflicts_with = "permits")]
+    pub(crate) shared: bool,
+    /// Use the name as a semaphore with N permits (1 to 256), and hold one of them. QUORLOCK_PERMIT is its number, from 0
+    #[arg(long, value_name = "N", value_parser = permits, allow_negative_numbers = true)]
+    pub(crate) permits: Option<usize>,
     /// Try once, without waiting
     #[arg(long, conflicts_with = "wait")]
     pub(crate) no_wait: bool,
@@ -127,4 +136,11 @@ pub(crate) struct Locking {
     /// Use nodes that have just started, although they may have forgotten locks that are still held
     #[arg(long, conflicts_with = "guard_window")]
     pub(crate) no_restart_guard: bool,
+}
+
+fn permits(text: &str) -> Result<usize, String> {
+    let permits = typed::bare(text).parse().ok();
+    permits
+        .filter(|permits| (1..=MAX_PERMITS).contains(permits))
+        .ok_or_else(|| format!("use a number from 1 to {MAX_PERMITS}"))
 }

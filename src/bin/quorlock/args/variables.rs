@@ -3,6 +3,8 @@
 // Set for a command that runs under a lock.
 pub(crate) const RESOURCE: &str = "QUORLOCK_RESOURCE";
 pub(crate) const FENCING_TOKEN: &str = "QUORLOCK_FENCING_TOKEN";
+pub(crate) const READ_TOKEN: &str = "QUORLOCK_READ_TOKEN";
+pub(crate) const PERMIT: &str = "QUORLOCK_PERMIT";
 pub(crate) const PERIOD: &str = "QUORLOCK_PERIOD";
 /// The variable for the handle that `quorlock acquire` prints for the steps that follow.
 pub(crate) const HANDLE: &str = "QUORLOCK_HANDLE";

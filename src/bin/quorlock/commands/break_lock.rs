@@ -3,15 +3,15 @@
 use std::io::{Write, stderr};
 
 use quorlock::node::{OwnerToken, Reply};
-use quorlock::{LockStatus, NodeVote, Redlock};
+use quorlock::{Inspection, KeyValue, LockStatus, NodeVote, Redlock};
 use serde_json::json;
 
 use crate::args::Break;
 use crate::connect::nodes::connect;
 use crate::exit::{self, Failure};
 use crate::output::report::{Report, escape_control_characters};
-use crate::output::{out, question};
-use crate::survey::breaking::{Outcome, PATIENCE, take_away};
+use crate::output::{holder, out, question};
+use crate::survey::breaking::{Outcome, PATIENCE, sole_owner, take_away};
 use crate::survey::lock_text::text;
 
 pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, Failure> {
@@ -73,7 +73,7 @@ async fn confirmed(
     report: &Report,
 ) -> Result<Option<OwnerToken>, Failure> {
     let lock = redlock.inspect(resource).await.map_err(Failure::usage)?;
-    let owner = match (lock.status, lock.owner()) {
+    let owner = match (lock.status, sole_owner(&lock)) {
         (LockStatus::Unknown, _) => {
             return Err(Failure::new(
                 exit::NO_QUORUM,
@@ -85,6 +85,17 @@ async fn confirmed(
             let document = || json!({"resource": resource, "owner": null, "outcome": Outcome::Nothing.name(), "nodes": []});
             out::print(report, document, || text(&lock))?;
             return Ok(None);
+        }
+        (_, None) if lock.holding_sharers().next().is_some() => {
+            return Err(Failure::usage(format!(
+                "{resource:?} is held by {}: `quorlock show` lists them; break one at a time with --owner",
+                holder::sharers(&lock)
+            )));
+        }
+        (_, None) if is_group(&lock) => {
+            return Err(Failure::usage(format!(
+                "{resource:?} has no holder, only entries of attempts or of a waiting writer: they expire by themselves"
+            )));
         }
         (_, None) => {
             return Err(Failure::usage(format!(
@@ -107,6 +118,11 @@ async fn confirmed(
     }
     let _ = writeln!(stderr(), "not broken");
     Ok(None)
+}
+
+fn is_group(lock: &Inspection) -> bool {
+    let mut states = lock.nodes.iter().filter_map(|node| node.key.as_ref().ok());
+    states.any(|state| matches!(state.value, KeyValue::Group(_)))
 }
 
 fn node_document(vote: &NodeVote, missing: &str) -> serde_json::Value {

@@ -4,11 +4,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use quorlock::node::KeyValue;
 use quorlock::{
-    AttachError, DetachedLease, FencingToken, Lease, LockStatus, Redlock, RedlockBuilder, ReleaseOutcome,
+    AttachError, DetachedLease, FencingToken, Lease, LockStatus, ReadToken, Redlock, RedlockBuilder,
+    ReleaseOutcome,
 };
 use serde_json::{Value, json};
 
-use crate::args::variables::{FENCING_TOKEN, HANDLE, RESOURCE};
+use crate::args::variables::{FENCING_TOKEN, HANDLE, PERMIT, READ_TOKEN, RESOURCE};
 use crate::args::{Acquire, Extend, Handle};
 use crate::connect::locking;
 use crate::connect::nodes::{self, CLEAN_UP, clean_up};
@@ -16,8 +17,8 @@ use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire;
 use crate::output::format::{at, millis, short};
-use crate::output::out;
 use crate::output::report::{Report, escape_control_characters};
+use crate::output::{holder, out};
 use crate::process::signals::Signals;
 
 /// How far this machine's clock may be behind that of the machine that has acquired a lock.
@@ -48,17 +49,12 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
         !arguments.lock.no_restart_guard,
         report,
     );
-    let mut request = redlock.lock(&arguments.resource).min_hold(arguments.min_hold);
+    let mut request =
+        locking::request(&redlock, &arguments.resource, &arguments.lock).min_hold(arguments.min_hold);
     if let Some(most) = arguments.max_hold {
         request = request.max_hold(most);
     }
-    let acquiring = acquire::acquire(
-        &redlock,
-        &arguments.resource,
-        request,
-        locking::wait(&arguments.lock),
-        report,
-    );
+    let acquiring = acquire::acquire(&redlock, &arguments.resource, request, &arguments.lock, report);
     let end = match signals.or(acquiring).await {
         Ok(Ok(lease)) => give_out(&redlock, lease, arguments.export, report).await,
         Ok(Err(failure)) => Err(locking::not_acquired(failure, &arguments.lock)),
@@ -107,6 +103,7 @@ fn print(detached: &DetachedLease, valid: Duration, export: bool, report: &Repor
 fn validity(detached: &DetachedLease, valid: Duration) -> Value {
     json!({
         "resource": detached.resource(), "fencing_token": detached.fencing_token().map(FencingToken::get),
+        "read_token": detached.read_token().map(ReadToken::get), "permit": detached.share().and_then(holder::permit),
         "valid_ms": millis(valid), "valid_until": at(Instant::now() + valid),
     })
 }
@@ -115,8 +112,20 @@ fn validity(detached: &DetachedLease, valid: Duration) -> Value {
 fn exported(detached: &DetachedLease) -> String {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', "'\\''"));
     let token = detached.fencing_token().map(|token| token.to_string());
+    let of_share = detached
+        .share()
+        .map_or_else(String::new, |share| match holder::permit(share) {
+            Some(number) => format!(" {PERMIT}={number}"),
+            None => format!(
+                " {READ_TOKEN}={}",
+                detached
+                    .read_token()
+                    .map(|token| token.to_string())
+                    .unwrap_or_default()
+            ),
+        });
     format!(
-        "export {HANDLE}={} {RESOURCE}={} {FENCING_TOKEN}={}\n",
+        "export {HANDLE}={} {RESOURCE}={} {FENCING_TOKEN}={}{of_share}\n",
         quoted(&detached.to_string()),
         quoted(detached.resource()),
         token.unwrap_or_default()

@@ -61,8 +61,8 @@ async fn connected(
     let acquiring = acquire::acquire(
         redlock,
         resource,
-        redlock.lock(resource),
-        locking::wait(&arguments.lock),
+        locking::request(redlock, resource, &arguments.lock),
+        &arguments.lock,
         report,
     );
     let lease = tokio::select! {

@@ -77,6 +77,7 @@ impl Candidate<'_> {
                 .or(nested::refuse(
                     self.redlock,
                     self.name,
+                    nested::Wanted::default(),
                     Some(Wait::Forever),
                     self.report,
                     self.stand_by(),

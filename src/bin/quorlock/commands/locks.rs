@@ -114,17 +114,16 @@ impl Holders {
         if lock.status != LockStatus::Held {
             return;
         }
-        let Some(holder) = &lock.holder else {
-            self.unknown += 1;
-            return;
-        };
-        let (known, count) = self
-            .known
-            .entry(holder.client)
-            .or_insert_with(|| (holder.clone(), 0));
-        known.since = known.since.min(holder.since);
-        known.info = known.info.take().or_else(|| holder.info.clone());
-        *count += 1;
+        self.unknown += u64::from(holder::all(lock).next().is_none());
+        for holder in holder::all(lock) {
+            let (known, count) = self
+                .known
+                .entry(holder.client)
+                .or_insert_with(|| (holder.clone(), 0));
+            known.since = known.since.min(holder.since);
+            known.info = known.info.take().or_else(|| holder.info.clone());
+            *count += 1;
+        }
     }
 
     /// Returns the clients, those with the most locks first. `None` stands for all unknown holders.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorlock::{Redlock, RedlockBuilder};
+use quorlock::{LockRequest, Redlock, RedlockBuilder};
 
 use super::nodes;
 use crate::args::{LockTimes, Locking, Nodes, Wait};
@@ -60,6 +60,15 @@ pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> Redl
         builder = builder.counter_retention(retention);
     }
     builder
+}
+
+/// Returns the request for the lock, a reader's part of it, or a permit.
+pub(crate) fn request(redlock: &Redlock, resource: &str, lock: &Locking) -> LockRequest {
+    match lock.permits {
+        Some(permits) => redlock.semaphore(resource, permits),
+        None if lock.shared => redlock.lock(resource).shared(),
+        None => redlock.lock(resource),
+    }
 }
 
 /// Checks what can be checked before connecting.

@@ -8,8 +8,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{nested, ready};
-use crate::args::Wait;
-use crate::connect::locking::Patience;
+use crate::args::{Locking, Wait};
+use crate::connect::locking::{self, Patience};
 use crate::connect::nodes::quorum;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, Obstacle};
@@ -24,12 +24,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) async fn acquire(
     redlock: &Redlock,
     resource: &str,
-    request: LockRequest,
-    patience: Patience,
+    mut request: LockRequest,
+    lock: &Locking,
     report: &Report,
 ) -> Result<Lease, Failure> {
+    if lock.shared && nested::is_within_a_reader(redlock, resource).await {
+        request = request.overtaking();
+    }
+    let patience = locking::wait(lock);
     let acquiring = after_the_guard(redlock, resource, request, patience, report);
-    nested::refuse(redlock, resource, patience.wait, report, acquiring).await
+    let (shared, permits) = (lock.shared, lock.permits);
+    nested::refuse(
+        redlock,
+        resource,
+        nested::Wanted { shared, permits },
+        patience.wait,
+        report,
+        acquiring,
+    )
+    .await
 }
 
 /// Waits out the restart guard, and then asks for the lock.
@@ -173,7 +186,8 @@ pub(crate) fn not_acquired(error: &AcquireError) -> Failure {
     let (code, advice) = match error {
         AcquireError::Config(_) => (exit::USAGE, ""),
         AcquireError::Held { .. } => (exit::HELD, "; try again later, or use a longer --wait"),
-        AcquireError::OtherNodes { .. } => (exit::MISCONFIGURED, ""),
+        AcquireError::TooManyReaders { .. } => (exit::HELD, ""),
+        AcquireError::OtherNodes { .. } | AcquireError::OtherKind { .. } => (exit::MISCONFIGURED, ""),
         AcquireError::NoQuorum { votes, .. } if votes.iter().any(is_guarded) => (
             exit::NO_QUORUM,
             "; nodes in the restart guard give locks later: use a longer --wait, or --no-restart-guard if no lock can be held",

@@ -9,7 +9,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::nested;
 use crate::args::Supervised;
-use crate::args::variables::{CREDENTIALS_COMMAND, FENCING_TOKEN, HOLDERS, NODES, RESOURCE};
+use crate::args::variables::{
+    CREDENTIALS_COMMAND, FENCING_TOKEN, HOLDERS, NODES, PERMIT, READ_TOKEN, RESOURCE,
+};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, Weight};
@@ -132,11 +134,15 @@ pub(crate) async fn start(
     reaper: Reaper,
 ) -> Result<Job, Failure> {
     let token = lease.fencing_token().map(|token| token.to_string());
+    let read_token = lease.read_token().map(|token| token.to_string());
+    let permit = lease.permit().map(|number| number.to_string());
     let holders = nested::holders(lease);
     let mut environment = vec![
         (HOLDERS, Some(holders.as_str())),
         (RESOURCE, Some(lease.resource())),
         (FENCING_TOKEN, token.as_deref()),
+        (READ_TOKEN, read_token.as_deref()),
+        (PERMIT, permit.as_deref()),
     ];
     environment.extend(more);
     if job.hide_nodes {

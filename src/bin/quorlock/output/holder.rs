@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
 use quorlock::node::Fault;
-use quorlock::{Holder, Inspection, KeyState, KeyValue, LockStatus, NodeInspection};
+use quorlock::{Holder, Inspection, KeyState, KeyValue, LockStatus, NodeInspection, Share, Sharer};
 use serde_json::{Value, json};
 
-use super::format::{millis, short, time, utc};
+use super::format::{counted, millis, short, time, utc};
 
 /// Returns the holder in words, with the time since its attempt began, by this machine's clock.
 pub(crate) fn words(holder: &Holder) -> String {
@@ -43,6 +43,9 @@ pub(crate) fn document(holder: &Holder) -> Value {
 /// Returns one line: who holds the lock, until when, on how many nodes.
 pub(crate) fn line(lock: &Inspection) -> String {
     let mut line = match (lock.status, &lock.holder) {
+        (LockStatus::Held, _) if lock.holding_sharers().next().is_some() => {
+            format!("held by {}", sharers(lock))
+        }
         (LockStatus::Held, Some(holder)) => format!("held by {}", words(holder)),
         (LockStatus::Held, None) if wrong_type(lock) => "not usable: data that is no lock".to_owned(),
         (LockStatus::Held, None) => "held by an unknown client (quorlock 0.1, or another library)".to_owned(),
@@ -57,7 +60,7 @@ pub(crate) fn line(lock: &Inspection) -> String {
         let _ = write!(line, ", {end}, on {} of {} nodes", lock.keys(), lock.nodes.len());
     }
     if let Some(counter) = lock.counter() {
-        let last = if lock.status == LockStatus::Held {
+        let last = if lock.status == LockStatus::Held && lock.sharers.is_empty() {
             ""
         } else {
             "last "
@@ -73,6 +76,83 @@ pub(crate) fn line(lock: &Inspection) -> String {
         let _ = write!(line, ", done until {}", utc(until));
     }
     line
+}
+
+/// Returns how many share the lock, in words: `3 readers`, or `2 holders of 8 permits`.
+pub(crate) fn sharers(lock: &Inspection) -> String {
+    let holding = lock.holding_sharers().count() as u64;
+    let limits = || lock.sharers.iter().filter_map(limit);
+    match (limits().min(), limits().max()) {
+        (Some(least), Some(most)) if least < most => {
+            format!(
+                "{}, who disagree on the permits: {least} to {most}",
+                counted(holding, "holder")
+            )
+        }
+        (_, Some(limit)) => format!("{} of {}", counted(holding, "holder"), counted(limit, "permit")),
+        _ if holding < lock.sharers.len() as u64 => {
+            format!("{}, for which a writer waits", counted(holding, "reader"))
+        }
+        _ => counted(holding, "reader"),
+    }
+}
+
+/// Returns one of the owners that share a lock, in words.
+pub(crate) fn sharer_line(sharer: &Sharer) -> String {
+    let share = match sharer.share {
+        Share::Permit { number, .. } => format!("permit {number}"),
+        share => share_name(share).replace('_', " "),
+    };
+    let holder = sharer
+        .holder
+        .as_ref()
+        .map_or_else(|| "an unknown client".to_owned(), words);
+    format!(
+        "{share}: {holder}, owner {}, expires in {}",
+        sharer.owner.value(),
+        short(sharer.remaining)
+    )
+}
+
+/// Returns the number of a permit. `None` for another share.
+pub(crate) fn permit(share: Share) -> Option<u16> {
+    match share {
+        Share::Permit { number, .. } => Some(number),
+        _ => None,
+    }
+}
+
+fn share_name(share: Share) -> &'static str {
+    match share {
+        Share::Reader => "reader",
+        Share::Permit { .. } => "permit",
+        _ => "waiting_writer",
+    }
+}
+
+/// Returns the client that holds the lock, or the one that has shared it for longest.
+pub(crate) fn oldest(lock: &Inspection) -> Option<&Holder> {
+    all(lock).min_by_key(|holder| holder.since)
+}
+
+/// Returns the known clients that hold the lock, once for each of their leases.
+pub(crate) fn all(lock: &Inspection) -> impl Iterator<Item = &Holder> {
+    let sharing = lock.holding_sharers().filter_map(|sharer| sharer.holder.as_ref());
+    lock.holder.iter().chain(sharing)
+}
+
+fn limit(sharer: &Sharer) -> Option<u16> {
+    match sharer.share {
+        Share::Permit { limit, .. } => Some(limit),
+        _ => None,
+    }
+}
+
+fn sharer_document(sharer: &Sharer) -> Value {
+    json!({
+        "share": share_name(sharer.share), "permit": permit(sharer.share), "permits": limit(sharer), "owner": sharer.owner.value(),
+        "holder": sharer.holder.as_ref().map(document), "remaining_ms": millis(sharer.remaining), "keys": sharer.nodes,
+    })
 }
 
 fn wrong_type(lock: &Inspection) -> bool {
@@ -93,6 +173,7 @@ pub(crate) fn lock_document(lock: &Inspection) -> Value {
         "owner": lock.owner().map(|owner| owner.value()), "keys": lock.keys(),
         "remaining_ms": lock.remaining().map(millis), "fencing_token": lock.counter(),
         "done_until": lock.done_until().map(time), "unknown_format": lock.unknown_format().map(|fault| fault.to_string()),
+        "sharers": lock.sharers.iter().map(sharer_document).collect::<Vec<_>>(),
         "nodes": lock.nodes.iter().map(node_document).collect::<Vec<_>>(),
     })
 }
@@ -115,6 +196,7 @@ fn kind(value: &KeyValue) -> &'static str {
         KeyValue::Free => "free",
         KeyValue::Owner(_) => "owner",
         KeyValue::WrongType => "wrong_type",
+        KeyValue::Group(_) => "group",
         _ => "other",
     }
 }
@@ -137,6 +219,7 @@ pub(crate) fn node_line(node: &NodeInspection) -> String {
         KeyValue::Free => "free".to_owned(),
         KeyValue::Owner(owner) => format!("owner {}", owner.value()),
         KeyValue::WrongType => "data that is no lock".to_owned(),
+        KeyValue::Group(entries) => counted(entries.len() as u64, "owner"),
         KeyValue::Other(text) => format!("another library's lock, or data: {text:?}"),
         _ => "something unknown".to_owned(),
     };

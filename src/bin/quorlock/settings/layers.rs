@@ -20,8 +20,10 @@ use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 
 /// Variables that are no settings: those set for a command, and those of the log and the testbed.
-const OTHER_VARIABLES: [&str; 5] = [
+const OTHER_VARIABLES: [&str; 7] = [
     variables::RESOURCE,
+    variables::READ_TOKEN,
+    variables::PERMIT,
     variables::FENCING_TOKEN,
     variables::PERIOD,
     variables::LOG,

@@ -3,12 +3,20 @@
 use std::time::Duration;
 
 use quorlock::node::{OwnerToken, Reply};
-use quorlock::{ConfigError, Redlock, Votes};
+use quorlock::{ConfigError, Inspection, Redlock, Votes};
 
 use crate::exit;
 
 /// How long a holder may take to answer. A holder starts to listen a second after its acquire.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
+
+/// Returns the owner that a break without a choice is for. `None` if there is none, or there are several.
+pub(crate) fn sole_owner(lock: &Inspection) -> Option<OwnerToken> {
+    match Vec::from_iter(lock.holding_sharers())[..] {
+        [only] => Some(only.owner),
+        _ => lock.owner(),
+    }
+}
 
 /// Lets the holder stop if it answers within `patience`, and deletes what is left of its keys.
 pub(crate) async fn take_away(

@@ -13,9 +13,16 @@ pub(crate) fn line(lock: &Inspection) -> String {
     escape_control_characters(&format!("{}: {}", lock.resource, holder::line(lock))) + "\n"
 }
 
-/// Returns the lock's line, and a line for each node.
+/// Returns the lock's line, and a line for each owner that shares it and for each node.
 pub(crate) fn text(lock: &Inspection) -> String {
     let mut text = line(lock);
+    for sharer in &lock.sharers {
+        let _ = writeln!(
+            text,
+            "  {}",
+            escape_control_characters(&holder::sharer_line(sharer))
+        );
+    }
     for node in &lock.nodes {
         let line = escape_control_characters(&holder::node_line(node));
         let _ = writeln!(text, "  {}: {line}", node.node);

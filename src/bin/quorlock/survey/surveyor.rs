@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use quorlock::{CheckUp, Inspection, LockStatus, NodeStatus, Redlock, RedlockBuilder};
+use quorlock::{CheckUp, Inspection, LockStatus, NodeStatus, Redlock, RedlockBuilder, Share};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::lock_text::leak_name;
@@ -81,6 +81,10 @@ pub(crate) struct Findings {
 #[derive(Default)]
 pub(crate) struct Locks {
     pub(crate) held: u64,
+    /// How many readers, permits and waiting writers all of these have.
+    pub(crate) readers: u64,
+    pub(crate) permits: u64,
+    pub(crate) waiting_writers: u64,
     /// How many have keys, but too few nodes answered to say whether they are held.
     pub(crate) uncertain: u64,
     /// The longest time that a lock is held by now. `None` if no lock is held, or no holder is known.
@@ -267,11 +271,15 @@ impl Locks {
         if lock.status == LockStatus::Held {
             self.held += 1;
             // A start in the future, from a clock that is ahead, counts as age 0.
-            let age = lock
-                .holder
-                .as_ref()
-                .map(|holder| holder::age(holder).unwrap_or_default());
+            let age = holder::oldest(&lock).map(|holder| holder::age(holder).unwrap_or_default());
             self.oldest = self.oldest.max(age);
+        }
+        for sharer in &lock.sharers {
+            *match sharer.share {
+                Share::Reader => &mut self.readers,
+                Share::Permit { .. } => &mut self.permits,
+                _ => &mut self.waiting_writers,
+            } += 1;
         }
         if lock.status == LockStatus::Unknown && lock.keys() > 0 {
             self.uncertain += 1;
@@ -293,6 +301,9 @@ fn pass(lock: &mut Inspection, time: Duration) {
     let states = lock.nodes.iter_mut().filter_map(|node| node.key.as_mut().ok());
     for remaining in states.filter_map(|state| state.remaining.as_mut()) {
         *remaining = remaining.saturating_sub(time);
+    }
+    for sharer in &mut lock.sharers {
+        sharer.remaining = sharer.remaining.saturating_sub(time);
     }
 }
 

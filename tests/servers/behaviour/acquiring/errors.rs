@@ -5,8 +5,9 @@ use std::time::Duration;
 use quorlock::node::Fault;
 use quorlock::{AcquireError, Redlock, ReleaseOutcome, Votes};
 
+use crate::behaviour::in_memory::ask;
 use crate::behaviour::world::{World, behaviours, on_own_nodes};
-use common::{PATIENCE, ask};
+use common::PATIENCE;
 
 behaviours![
     a_name_that_collides_with_data_is_not_held_with_or_without_a_script,

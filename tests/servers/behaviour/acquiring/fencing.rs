@@ -5,8 +5,9 @@ use std::time::Duration;
 use quorlock::{AcquireError, Lease, LockRequest, ReleaseOutcome};
 
 use super::exclusion::{LOCK_SCRIPT, calls, difference, undisturbed};
+use crate::behaviour::in_memory::ask;
 use crate::behaviour::world::{World, behaviours, on_own_nodes, short};
-use common::{ask, eventually};
+use common::eventually;
 
 behaviours![
     tokens_rise_from_lease_to_lease_whoever_holds_it,
@@ -38,14 +39,14 @@ fn value(lease: &Lease) -> u64 {
 /// Waits until every incarnation is two seconds old. Nodes with younger incarnations may start counters that do not agree (F5).
 async fn settled(world: &World) {
     drop(world.redlock().await);
-    let age = b"local time = redis.call('TIME') \
-                return time[1] * 1000000 + time[2] - redis.call('GET', KEYS[1]):sub(36, 51)";
     for url in world.live() {
         eventually("the incarnation is two seconds old", || async {
-            let micros: i64 = ask(url, &[b"EVAL", age, b"1", world.key(url, "#node").as_bytes()])
+            let record = world.key(url, "#node");
+            let born: i64 = ask(url, &[b"GETRANGE", record.as_bytes(), b"35", b"50"])
                 .await
                 .unwrap();
-            micros > 2_000_000
+            let (seconds, micros): (i64, i64) = ask(url, &[b"TIME"]).await.unwrap();
+            seconds * 1_000_000 + micros - born > 2_000_000
         })
         .await;
     }

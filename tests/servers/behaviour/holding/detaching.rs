@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use quorlock::testbed::Testbed;
 use quorlock::{AttachError, DetachedLease, ExtendError, LossReason, ReleaseOutcome};
 
+use crate::behaviour::in_memory::ask;
 use crate::behaviour::world::{World, behaviours, in_one_world};
 use common::polled::polled;
-use common::{acquire_on_all, ask, connect};
+use common::{acquire_on_all, connect};
 
 behaviours![
     another_client_goes_on_with_a_detached_lease,

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::join_all;
 use quorlock::{Period, PeriodError, RunError};
 
+use crate::behaviour::in_memory::ask;
 use crate::behaviour::world::{World, behaviours};
-use common::ask;
 
 /// The test is over well before the next period.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3_600);

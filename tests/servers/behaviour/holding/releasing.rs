@@ -60,7 +60,9 @@ async fn a_minority_without_the_key_does_not_matter(world: &World) {
     let lease = world.hold(&resource, LONG).await;
     let key = |url: &String| world.key(url, &resource);
     for url in &world.live()[world.quorum()..] {
-        let _: i64 = common::ask(url, &[b"DEL", key(url).as_bytes()]).await.unwrap();
+        let _: i64 = crate::behaviour::in_memory::ask(url, &[b"DEL", key(url).as_bytes()])
+            .await
+            .unwrap();
     }
     assert!(lease.extend().await.is_ok());
     let second = world.redlock().await.lock(resource.as_str()).try_acquire().await;

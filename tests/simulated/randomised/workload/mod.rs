@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorlock::{AcquireError, Drift, ExtendError, Lease, LeaseHandle, LossReason, Redlock};
+use quorlock::{AcquireError, Drift, ExtendError, Lease, LeaseHandle, LockRequest, LossReason, Redlock};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -20,6 +20,7 @@ use crate::randomised::store::{Write, WriteOutcome};
 
 /// In a calm run, nearly always longer than all other tasks together hold a lock.
 const LONG: u64 = 20_000;
+const PERMITS: usize = 2;
 
 pub(crate) struct Workload {
     pub(crate) client: usize,
@@ -68,7 +69,10 @@ impl Workload {
     pub(crate) async fn finish(self: Arc<Self>, redlock: Redlock) {
         for resource in 0..self.plan.fenced.len() {
             let acquire = self.ledger.records().next_acquire();
-            let request = redlock.lock(name(resource)).ttl(ms(1_000)).within(ms(6_000));
+            let request = self
+                .request(&redlock, resource, false)
+                .ttl(ms(1_000))
+                .within(ms(6_000));
             let began = self.connections.now();
             match self
                 .tagged(acquire, request.fencing(self.plan.fenced[resource]).acquire())
@@ -127,14 +131,23 @@ impl Workload {
         }
     }
 
+    fn request(&self, redlock: &Redlock, resource: usize, reads: bool) -> LockRequest {
+        match self.plan.semaphores == Some(resource % 2) {
+            true => redlock.semaphore(name(resource), PERMITS),
+            false if reads => redlock.lock(name(resource)).shared(),
+            false => redlock.lock(name(resource)),
+        }
+    }
+
     async fn use_one(self: &Arc<Self>, redlock: &Redlock, rng: &mut Rng) {
         let resource = rng.usize(..self.plan.fenced.len());
         let ttl = rng.u64(self.plan.ttl.0..=self.plan.ttl.1);
         let style = rng.u8(..10);
         let (watchdog, manual) = (style < 6, style < 8);
         let calm = self.plan.profile == Profile::Calm;
-        let mut request = redlock
-            .lock(name(resource))
+        let reads = self.plan.semaphores.is_some() && rng.u8(..3) > 0;
+        let mut request = self
+            .request(redlock, resource, reads)
             .ttl(ms(ttl))
             .fencing(self.plan.fenced[resource])
             .counter_retention(self.plan.retention)
@@ -217,6 +230,7 @@ impl Workload {
     }
 
     fn granted(&self, lease: &LeaseHandle, acquire: u32, resource: usize, began: u64) -> usize {
+        assert!(lease.permit().is_none_or(|number| number < PERMITS));
         let drift = Drift::default().over(lease.ttl());
         let mut records = self.ledger.records();
         records.tally.count("grants");
@@ -226,7 +240,9 @@ impl Workload {
             acquire,
             owner: lease.owner(),
             resource,
-            token: lease.fencing_token().map(|token| token.get()),
+            token: lease.read_token().map(|token| token.get()),
+            is_reader: lease.is_shared(),
+            permit: lease.permit(),
             began,
             returned: now,
             validity_micros: lease.ttl().saturating_sub(drift).as_micros() as i64,

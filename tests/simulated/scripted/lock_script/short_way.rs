@@ -12,11 +12,12 @@ const RETENTION: Duration = ms(100_000);
 fn variant(has_short_way: bool) -> Runner {
     let text = lock_script::TEXT;
     let [begin, end, general] =
-        ["if open == 1 and", "if open == 0 then", "local NOTIFIED"].map(|line| text.find(line).unwrap());
+        ["if open == 1 and", "if open == 0 then", "local GROUP"].map(|line| text.find(line).unwrap());
     Runner::new(&match has_short_way {
         true => format!("{} return 'general'", &text[..general]),
         false => format!("{}{}", &text[..begin], &text[end..]),
     })
+    .unwrap()
 }
 
 /// Mostly returns the first.
@@ -130,7 +131,7 @@ fn run(runner: &Runner, seed: u64) -> (Resp, String) {
 
 #[test]
 fn the_short_way_answers_and_writes_as_the_general_script_does() {
-    let (whole, general) = (Runner::new(lock_script::TEXT), variant(false));
+    let (whole, general) = (Runner::new(lock_script::TEXT).unwrap(), variant(false));
     for seed in 0..20_000 {
         assert_eq!(run(&whole, seed), run(&general, seed), "seed {seed}");
     }

@@ -4,5 +4,6 @@ pub(crate) mod announcing;
 pub(crate) mod contention;
 pub(crate) mod crowd;
 pub(crate) mod queueing;
-pub(crate) mod turns;
+pub(crate) mod sharing;
+mod turns;
 pub(crate) mod worlds;

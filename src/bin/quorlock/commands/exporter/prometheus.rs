@@ -88,6 +88,18 @@ fn of_locks(text: &mut Text, survey: &Survey) {
         return;
     }
     text.gauge("locks_held", "Locks that are held.", one(locks.held as f64));
+    let shares = [
+        ("reader", locks.readers),
+        ("permit", locks.permits),
+        ("waiting_writer", locks.waiting_writers),
+    ];
+    text.gauge(
+        "shares",
+        "Readers, permits that are held, and writers that wait for readers.",
+        shares
+            .into_iter()
+            .map(|(share, count)| (vec![("share", share)], count as f64)),
+    );
     text.gauge(
         "locks_uncertain",
         "Locks with keys of which too few nodes answered to say whether they are held.",

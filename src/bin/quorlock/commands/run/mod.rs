@@ -45,6 +45,11 @@ pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure>
     }
     let due = Due::now(&arguments.once, report)?;
     let due = due.as_ref();
+    if due.is_some() && (arguments.lock.shared || arguments.lock.permits.is_some()) {
+        return Err(Failure::usage(
+            "--once-per and --once-for need the lock alone, or several runs would do the work: leave out --shared and --permits",
+        ));
+    }
     let mut signals = Signals::for_command()?;
     if !arguments.testbed {
         let urls = nodes::urls(&arguments.nodes)?;
@@ -165,15 +170,8 @@ async fn connect(arguments: &Run, urls: &[String], is_once: bool) -> Result<Redl
 }
 
 async fn lock(arguments: &Run, redlock: &Redlock, report: &Report) -> Result<Lease, Failure> {
-    let request = redlock.lock(arguments.resource.as_str());
-    let lease = acquire(
-        redlock,
-        &arguments.resource,
-        request,
-        locking::wait(&arguments.lock),
-        report,
-    )
-    .await?;
+    let request = locking::request(redlock, &arguments.resource, &arguments.lock);
+    let lease = acquire(redlock, &arguments.resource, request, &arguments.lock, report).await?;
     report.event(&Event::Acquired { lease: &lease });
     Ok(lease)
 }

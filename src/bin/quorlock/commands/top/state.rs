@@ -9,7 +9,9 @@ use quorlock::node::OwnerToken;
 use ratatui::crossterm::event::{Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
 use super::fit;
+use crate::output::holder;
 use crate::output::report::escape_control_characters;
+use crate::survey::breaking::sole_owner;
 use crate::survey::surveyor::Survey;
 
 /// How many surveys' latencies are shown.
@@ -118,9 +120,8 @@ impl State {
 
     /// Returns whether the lock's name, or its holder's, contains the filter.
     fn passes(&self, lock: &Inspection) -> bool {
-        let holder = lock.holder.as_ref().map(|holder| holder.name());
         lock.resource.contains(&self.filter)
-            || holder.is_some_and(|holder| holder.to_string().contains(&self.filter))
+            || holder::all(lock).any(|holder| holder.name().contains(&self.filter))
     }
 
     /// Returns the selected lock's place among the locks shown. `None` without locks.
@@ -202,11 +203,16 @@ impl State {
         let Some(lock) = self.selected().and_then(|place| locks.get(place)) else {
             return;
         };
-        match (lock.resource.clone(), lock.owner()) {
+        match (lock.resource.clone(), sole_owner(lock)) {
             (lock, Some(_)) if fit::width(&question(&lock)) > self.room => {
                 self.say("enlarge the window first: the lock's name does not fit".to_owned());
             }
             (lock, Some(owner)) => self.mode = Mode::Confirm(lock, owner),
+            (name, None) if !lock.sharers.is_empty() => {
+                self.say(format!(
+                    "{name} has several owners: choose one with `quorlock break --owner`"
+                ));
+            }
             (lock, None) => self.say(format!("{lock} holds no owner token, so it is not deleted")),
         }
     }
@@ -218,6 +224,6 @@ pub(super) fn question(lock: &str) -> String {
 
 /// Holds of unknown age come last.
 fn since(lock: &Inspection) -> (bool, Option<SystemTime>) {
-    let since = lock.holder.as_ref().map(|holder| holder.since);
+    let since = holder::oldest(lock).map(|holder| holder.since);
     (since.is_none(), since)
 }

@@ -138,7 +138,7 @@ fn draw_locks(frame: &mut Frame<'_>, area: Rect, state: &State, locks: &[&Inspec
         .iter()
         .zip(names.iter().zip(&holders))
         .map(|(lock, (name, holder))| {
-            let held_for = lock.holder.as_ref().and_then(holder::age);
+            let held_for = holder::oldest(lock).and_then(holder::age);
             Row::new([
                 fit::shorten(name, name_width.into()),
                 held_for.map_or_else(String::new, whole),
@@ -235,6 +235,7 @@ fn expiry(lock: &Inspection, ago: Duration) -> String {
 fn holder_words(lock: &Inspection) -> String {
     match &lock.holder {
         Some(holder) => escape_control_characters(&holder.name().to_string()),
+        None if lock.holding_sharers().next().is_some() => holder::sharers(lock),
         None => lock.status.to_string(),
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use quorlock::change::Step;
-use quorlock::{LossReason, NodeVote, ReleaseOutcome, Votes};
+use quorlock::{LossReason, NodeVote, ReadToken, ReleaseOutcome, Votes};
 use serde_json::{Value, json};
 
 use super::{Event, Obstacle, Weight, word};
@@ -28,6 +28,7 @@ impl Event<'_> {
             },
             Event::Acquired { lease } => json!({
                 "event": "acquired", "resource": lease.resource(), "fencing_token": lease.fencing_token().map(u64::from),
+                "read_token": lease.read_token().map(ReadToken::get), "permit": lease.permit(),
                 "quorum": lease.votes().quorum(), "nodes": nodes(lease.votes()),
                 "valid_ms": millis(lease.remaining()), "valid_until": at(lease.deadline()),
                 "attempts": lease.attempts(), "wait_ms": millis(lease.waited()),

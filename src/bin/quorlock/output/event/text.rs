@@ -33,15 +33,23 @@ impl Event<'_> {
                     0 => String::new(),
                     outstanding => format!(" ({outstanding} not waited for)"),
                 };
-                let token = lease.fencing_token();
-                let token = token.map_or_else(String::new, |token| format!(", fencing token {token}"));
+                let token = match (lease.fencing_token(), lease.read_token()) {
+                    (Some(token), _) => format!(", fencing token {token}"),
+                    (None, Some(token)) => format!(", read token {token}"),
+                    (None, None) => String::new(),
+                };
+                let share = match lease.permit() {
+                    Some(number) => format!(", permit {number}"),
+                    None if lease.is_shared() => " as a reader".to_owned(),
+                    None => String::new(),
+                };
                 let waited = match lease.attempts() {
                     1 => String::new(),
                     attempts => format!(", waited {} ({attempts} attempts)", short(lease.waited())),
                 };
                 let (yes, all) = (votes.yes(), votes.iter().count());
                 let mut lines = vec![format!(
-                    "acquired {}: {yes} of {all} nodes{rest}, valid {}{token}{waited}",
+                    "acquired {}{share}: {yes} of {all} nodes{rest}, valid {}{token}{waited}",
                     lease.resource(),
                     short(lease.remaining())
                 )];

@@ -9,7 +9,7 @@ type Error = Cow<'static, str>;
 
 /// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Resp {
+pub enum Resp {
     Nil,
     Status(&'static str),
     Integer(i64),
@@ -20,7 +20,7 @@ pub(crate) enum Resp {
 
 /// Why the server refuses commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub enum Trouble {
     #[default]
     None,
     /// The server is a replica.
@@ -32,11 +32,11 @@ pub(crate) enum Trouble {
 
 /// Effects of a command besides its reply.
 #[derive(Debug, Default)]
-pub(crate) struct Effects {
+pub struct Effects {
     /// Channels and messages.
-    pub(crate) published: Vec<(Bytes, Bytes)>,
+    pub published: Vec<(Bytes, Bytes)>,
     /// Keys that were found to have expired.
-    pub(crate) expired: Vec<Bytes>,
+    pub expired: Vec<Bytes>,
 }
 
 #[derive(Clone, Debug)]
@@ -56,19 +56,19 @@ enum Data {
 type Entries = BTreeMap<Bytes, Entry>;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Snapshot(Arc<Entries>);
+pub struct Snapshot(Arc<Entries>);
 
 #[derive(Debug, Default)]
-pub(crate) struct Keyspace {
+pub struct Keyspace {
     entries: Arc<Entries>,
     /// In microseconds. May be set back.
-    pub(crate) now: i64,
-    pub(crate) trouble: Trouble,
+    pub now: i64,
+    pub trouble: Trouble,
     /// By channel.
-    pub(crate) subscribers: BTreeMap<String, u32>,
-    pub(crate) effects: Effects,
+    pub subscribers: BTreeMap<String, u32>,
+    pub effects: Effects,
     /// The sections of `INFO`, by their names in lower case.
-    pub(crate) info: BTreeMap<&'static str, String>,
+    pub info: BTreeMap<&'static str, String>,
 }
 
 const WRONG_TYPE: Error = Cow::Borrowed("WRONGTYPE Operation against a key holding the wrong kind of value");
@@ -77,15 +77,15 @@ const OVERFLOW: Error = Cow::Borrowed("ERR increment or decrement would overflow
 const SYNTAX: Error = Cow::Borrowed("ERR syntax error");
 
 impl Keyspace {
-    pub(crate) fn snapshot(&self) -> Snapshot {
+    pub fn snapshot(&self) -> Snapshot {
         Snapshot(self.entries.clone())
     }
 
-    pub(crate) fn restore(&mut self, snapshot: Snapshot) {
+    pub fn restore(&mut self, snapshot: Snapshot) {
         self.entries = snapshot.0;
     }
 
-    pub(crate) fn sweep(&mut self) {
+    pub fn sweep(&mut self) {
         let keys: Vec<Bytes> = self.entries.keys().cloned().collect();
         keys.iter().for_each(|key| {
             self.live(key);
@@ -93,7 +93,7 @@ impl Keyspace {
     }
 
     /// Deletes the keys for which `goes` holds, which is told whether a key has an expiry. Returns their number.
-    pub(crate) fn evict(&mut self, goes: impl Fn(&[u8], bool) -> bool) -> usize {
+    pub fn evict(&mut self, goes: impl Fn(&[u8], bool) -> bool) -> usize {
         self.sweep();
         let before = self.entries.len();
         self.entries_mut()
@@ -101,8 +101,14 @@ impl Keyspace {
         before - self.entries.len()
     }
 
+    /// Returns the keys that match a pattern of `SCAN`.
+    pub fn keys(&mut self, pattern: &[u8]) -> impl Iterator<Item = Bytes> {
+        self.sweep();
+        self.entries.keys().filter(|key| is_match(pattern, key)).cloned()
+    }
+
     /// Returns the strings that have not expired.
-    pub(crate) fn strings(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub fn strings(&self) -> impl Iterator<Item = (&str, &str)> {
         let text = |bytes| std::str::from_utf8(bytes).ok();
         self.entries
             .iter()
@@ -113,7 +119,7 @@ impl Keyspace {
     }
 
     /// Returns the string at `key`; `None` if there is none, or it has expired.
-    pub(crate) fn string(&self, key: &str) -> Option<&str> {
+    pub fn string(&self, key: &str) -> Option<&str> {
         let entry = self.entries.get(key.as_bytes())?;
         match &entry.value {
             Data::Text(value) if !self.is_over(entry) => std::str::from_utf8(value).ok(),
@@ -122,7 +128,7 @@ impl Keyspace {
     }
 
     /// Runs one command.
-    pub(crate) fn execute(&mut self, call: &[impl AsRef<[u8]>]) -> Resp {
+    pub fn execute(&mut self, call: &[impl AsRef<[u8]>]) -> Resp {
         let Some((name, args)) = call.split_first() else {
             return Resp::Error("ERR Please specify at least one argument for this redis.call() call".into());
         };
@@ -157,6 +163,12 @@ impl Keyspace {
             }
             (b"SET", [key, value, options @ ..]) => self.set(key.as_ref(), value.as_ref(), options)?,
             (b"GET", [key]) => self.text(key.as_ref())?.map_or(Resp::Nil, Resp::Bulk),
+            (b"GETRANGE", [key, from, to]) => {
+                let text = self.text(key.as_ref())?.unwrap_or_default();
+                let place = |digits: &A| usize::try_from(integer(digits.as_ref())?).ok();
+                let (from, to) = place(from).zip(place(to)).ok_or(NOT_AN_INTEGER)?;
+                Resp::Bulk(text.get(from..text.len().min(to + 1)).unwrap_or_default().into())
+            }
             (b"MGET", [_, ..]) => {
                 let get = |key: &A| self.text(key.as_ref()).ok().flatten();
                 Resp::Array(
@@ -176,6 +188,11 @@ impl Keyspace {
                 Resp::Integer(self.add(key.as_ref(), by)?)
             }
             (b"RPUSH", [key, _, ..]) => Resp::Integer(self.push(key.as_ref(), args.len() as i64 - 1)?),
+            (b"LLEN", [key]) => match self.live(key.as_ref()).map(|entry| &entry.value) {
+                None => Resp::Integer(0),
+                Some(Data::List(length)) => Resp::Integer(*length),
+                Some(Data::Text(_)) => return Err(WRONG_TYPE),
+            },
             (b"PTTL", [key]) => Resp::Integer(match self.live(key.as_ref()).map(|entry| entry.expires) {
                 None => -2,
                 Some(None) => -1,
@@ -220,9 +237,7 @@ impl Keyspace {
             }
             // All keys come in one page.
             (b"SCAN", [_, _, pattern, ..]) => {
-                self.sweep();
-                let keys = self.entries.keys().filter(|key| is_match(pattern.as_ref(), key));
-                let keys = keys.cloned().map(Resp::Bulk).collect();
+                let keys = self.keys(pattern.as_ref()).map(Resp::Bulk).collect();
                 Resp::Array(vec![Resp::Bulk(b"0"[..].into()), Resp::Array(keys)])
             }
             _ => return Err("ERR unknown command, or wrong number of arguments".into()),
@@ -241,6 +256,8 @@ impl Keyspace {
                 let ttl = integer(options.next().ok_or(SYNTAX)?).ok_or(NOT_AN_INTEGER)?;
                 let at = self.millis().checked_add(ttl).filter(|_| ttl > 0);
                 expires = Some(at.ok_or("ERR invalid expire time in 'set' command")?);
+            } else if option.eq_ignore_ascii_case(b"PXAT") {
+                expires = Some(integer(options.next().ok_or(SYNTAX)?).ok_or(NOT_AN_INTEGER)?);
             } else {
                 return Err(SYNTAX);
             }
@@ -341,14 +358,31 @@ fn integer(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// Matches a pattern of `SCAN`, without classes of characters.
+/// Matches a pattern of `SCAN`.
 fn is_match(pattern: &[u8], key: &[u8]) -> bool {
     match (pattern, key) {
         ([b'*', rest @ ..], _) => (0..=key.len()).any(|from| is_match(rest, &key[from..])),
         ([b'?', rest @ ..], [_, key @ ..]) => is_match(rest, key),
+        ([b'[', rest @ ..], [found, key @ ..]) => {
+            let end = rest.iter().position(|byte| *byte == b']').unwrap_or(rest.len());
+            let is_there = match &rest[..end] {
+                [b'^', class @ ..] => !is_in(class, *found),
+                class => is_in(class, *found),
+            };
+            is_there && is_match(rest.get(end + 1..).unwrap_or_default(), key)
+        }
         ([b'\\', wanted, rest @ ..] | [wanted, rest @ ..], [found, key @ ..]) => {
             wanted == found && is_match(rest, key)
         }
         _ => pattern.is_empty() && key.is_empty(),
+    }
+}
+
+/// Returns whether a class of characters, such as `a-z_`, has this one.
+fn is_in(class: &[u8], byte: u8) -> bool {
+    match class {
+        [from, b'-', to, rest @ ..] => (*from..=*to).contains(&byte) || is_in(rest, byte),
+        [one, rest @ ..] => *one == byte || is_in(rest, byte),
+        [] => false,
     }
 }

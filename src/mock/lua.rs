@@ -28,7 +28,8 @@ const AROUND: &str = r"
     end
 ";
 
-pub(crate) struct Runner {
+/// One compiled script.
+pub struct Runner {
     keyspace: Rc<RefCell<Keyspace>>,
     keys: Arguments,
     args: Arguments,
@@ -37,11 +38,8 @@ pub(crate) struct Runner {
 }
 
 impl Runner {
-    pub(crate) fn new(text: &str) -> Runner {
-        Runner::build(text).expect("the script does not compile")
-    }
-
-    fn build(text: &str) -> mlua::Result<Runner> {
+    /// Compiles a script.
+    pub fn new(text: &str) -> mlua::Result<Runner> {
         let lua = Lua::new_with(
             StdLib::STRING | StdLib::TABLE | StdLib::MATH,
             LuaOptions::default(),
@@ -79,7 +77,8 @@ impl Runner {
         })
     }
 
-    pub(crate) fn run<'a>(
+    /// Runs the script. A failure of Lua itself is an error reply, too.
+    pub fn run<'a>(
         &self,
         keyspace: &mut Keyspace,
         keys: impl Iterator<Item = &'a [u8]>,
@@ -92,7 +91,7 @@ impl Runner {
             .and_then(|()| self.script.call(()))
             .and_then(from_lua);
         swap(keyspace);
-        answer.expect("Lua ran out of memory")
+        answer.unwrap_or_else(|error| Resp::Error(format!("ERR {error}").into()))
     }
 }
 
@@ -127,24 +126,29 @@ fn unpack(
     (format, data, from): (LuaString, LuaString, Option<usize>),
 ) -> mlua::Result<MultiValue> {
     let (format, data) = (format.to_str()?, data.as_bytes());
-    let mut format = format.strip_prefix('<').expect("a little-endian format");
-    let mut rest = &data[from.map_or(0, |from| from - 1)..];
+    let unfit = || mlua::Error::runtime("the data does not fit the format");
+    let mut format = format.strip_prefix('<').ok_or_else(unfit)?;
+    let mut rest = data
+        .get(from.unwrap_or(1).saturating_sub(1)..)
+        .ok_or_else(unfit)?;
     let mut values = MultiValue::new();
     while let Some((kind, behind)) = format.split_at_checked(1) {
         format = behind.trim_start_matches(|next: char| next.is_ascii_digit());
         let length = match kind {
-            "c" => behind[..behind.len() - format.len()].parse().unwrap(),
-            "s" => rest.iter().position(|byte| *byte == 0).expect("a zero byte") + 1,
+            "c" => behind[..behind.len() - format.len()]
+                .parse()
+                .map_err(|_| unfit())?,
+            "s" => rest.iter().position(|byte| *byte == 0).ok_or_else(unfit)? + 1,
             "d" => 8,
             "B" => 1,
-            _ => panic!("an unknown format: {kind}"),
+            _ => return Err(unfit()),
         };
-        let field = rest.split_off(..length).expect("data for the format");
+        let field = rest.split_off(..length).ok_or_else(unfit)?;
         values.push_back(match kind {
             "c" => Value::String(lua.create_string(field)?),
             "s" => Value::String(lua.create_string(&field[..length - 1])?),
             "B" => Value::Number(field[0].into()),
-            _ => Value::Number(f64::from_le_bytes(field.try_into().unwrap())),
+            _ => Value::Number(f64::from_le_bytes(field.try_into().map_err(|_| unfit())?)),
         });
     }
     values.push_back(Value::Number((data.len() - rest.len() + 1) as f64));
@@ -176,8 +180,8 @@ fn from_lua(answer: Value) -> mlua::Result<Resp> {
             if let Value::String(text) = table.raw_get("err")? {
                 return Ok(Resp::Error(text.to_string_lossy().into()));
             }
-            if let Value::String(text) = table.raw_get("ok")? {
-                assert_eq!(text, "OK", "an unknown status");
+            // The keyspace has no other status.
+            if let Value::String(_) = table.raw_get("ok")? {
                 return Ok(Resp::Status("OK"));
             }
             let mut items = Vec::new();

@@ -1,0 +1,63 @@
+//! A server in memory: the real scripts on a keyspace. The mock's nodes and the simulator's are made of it.
+//!
+//! Not part of the public interface.
+
+use std::sync::Arc;
+use std::thread::LocalKey;
+
+pub use super::keyspace::{Effects, Keyspace, Resp, Snapshot, Trouble};
+pub use super::lua::Runner;
+use crate::node::{Fault, KeyState};
+use crate::redis::admin::inspection;
+use crate::redis::scripts::exchange::{self, Exchange, Incarnation, Replies, Value};
+use crate::redis::scripts::{INSPECT, LOCK};
+
+thread_local! {
+    // Lua cannot move between threads, and keeps nothing from call to call.
+    static LOCKING: mlua::Result<Runner> = Runner::new(LOCK);
+    static INSPECTING: mlua::Result<Runner> = Runner::new(INSPECT);
+}
+
+/// Runs the lock script for `exchanges`, as one call over a connection to `incarnation`.
+pub fn run(
+    keyspace: &mut Keyspace,
+    incarnation: &Incarnation,
+    exchanges: &[Exchange],
+) -> Result<Replies, Fault> {
+    let (keys, args) = exchange::arguments(incarnation, exchanges);
+    exchange::read(call(&LOCKING, keyspace, &keys, &args)?, incarnation, exchanges)
+}
+
+/// Reads the state of locks.
+pub fn inspect(keyspace: &mut Keyspace, keys: &[Arc<str>]) -> Result<Vec<KeyState>, Fault> {
+    let names = Vec::from_iter(keys.iter().map(|key| key.as_bytes().to_vec()));
+    inspection::states(keys, call(&INSPECTING, keyspace, &names, &[])?)
+}
+
+fn call(
+    script: &'static LocalKey<mlua::Result<Runner>>,
+    keyspace: &mut Keyspace,
+    keys: &[Vec<u8>],
+    args: &[Vec<u8>],
+) -> Result<Value, Fault> {
+    let (keys, args) = (keys.iter().map(Vec::as_slice), args.iter().map(Vec::as_slice));
+    let answer = script.try_with(|runner| match runner {
+        Ok(runner) => runner.run(keyspace, keys, args),
+        Err(error) => Resp::Error(format!("ERR {error}").into()),
+    });
+    // A lease may be dropped while its thread ends. Its deletion is then repeated by the manager's runtime.
+    let answer = answer.unwrap_or(Resp::Error("ERR the thread is ending".into()));
+    value(answer).into_result()
+}
+
+/// Converts as a connection reads the answer.
+pub fn value(answer: Resp) -> Value {
+    match answer {
+        Resp::Nil => Value::Nil,
+        Resp::Integer(number) => Value::Integer(number),
+        Resp::Status(text) => Value::Text(text.into()),
+        Resp::Error(error) => Value::Error(error.into()),
+        Resp::Bulk(bytes) => Value::Text(bytes.to_vec()),
+        Resp::Array(items) => Value::List(items.into_iter().map(value).collect()),
+    }
+}

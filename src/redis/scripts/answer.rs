@@ -1,0 +1,172 @@
+//! Decodes the lock script's answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::lock::{Item, Target};
+use crate::node::{Action, Fault, OwnerToken, Reply, Request};
+use crate::protocol::group::Barrier;
+use crate::protocol::set::agreed_view::AgreedView;
+use crate::protocol::token::FencingToken;
+use crate::redis::wire::fault;
+use crate::redis::wire::resp::Value;
+use crate::schedule::period::DoneMark;
+
+// The script's replies. Counters are positive, and NOTIFIED never answers a request for a counter.
+const NOTIFIED: i64 = 1;
+const DONE: i64 = 0;
+const TOO_LATE: i64 = -1;
+const MISSING: i64 = -2;
+const FOREIGN: i64 = -3;
+pub(crate) const OTHER_INCARNATION: i64 = -4;
+const TOO_EARLY: i64 = -5;
+const EVICTED: i64 = -6;
+
+/// The script's answer: a reply for each request, and the node's time in microseconds if the script has read it.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) replies: Vec<Result<Reply, Fault>>,
+    pub(crate) node_time: Option<i64>,
+}
+
+/// Decodes the script's answer to `items`. A malformed answer is a fault of the node.
+pub(crate) fn read<'a>(
+    answer: Value,
+    target: &Target,
+    items: impl ExactSizeIterator<Item = Item<'a>> + Clone,
+) -> Result<Answer, Fault> {
+    let Value::List(mut entries) = answer else {
+        return Err(nonsense(format!("{} instead of a list", answer.kind())));
+    };
+    // The time follows the replies, if a request needs it.
+    let timed = items.clone().any(|item| item.is_timed());
+    if entries.len() != items.len() + usize::from(timed) {
+        let count = entries.len();
+        return Err(nonsense(format!("{count} entries for {} requests", items.len())));
+    }
+    let node_time = match entries.pop_if(|_| timed) {
+        Some(Value::Integer(time)) => Some(time),
+        Some(other) => return Err(nonsense(format!("{} instead of the time", other.kind()))),
+        None => None,
+    };
+    let replies = entries
+        .into_iter()
+        .zip(items)
+        .map(|(entry, item)| match (entry, node_time) {
+            (Value::Integer(TOO_EARLY), Some(now)) => Err(target
+                .too_early(item.guard, item.earliest(target), now)
+                .unwrap_or_else(|| nonsense("refused as too early, but it was not".into()))),
+            (Value::Integer(EVICTED), _) if item.guarded().is_some() => Err(Fault::Evicted {
+                remaining: item.guard.length(item.guarded().unwrap_or_default()),
+            }),
+            (entry, _) => reply_of(entry, item.request),
+        })
+        .collect();
+    Ok(Answer { replies, node_time })
+}
+
+fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
+    let (sets, counts) = match request.action {
+        Action::Acquire { fencing, .. } => (true, fencing.is_some()),
+        Action::Heal { fencing, .. } => (true, fencing.is_some()),
+        _ => (false, false),
+    };
+    let needs_key = !sets && !matches!(request.action, Action::Announce(_));
+    match (entry, request.action) {
+        (Value::Text(error), _) => {
+            let text = String::from_utf8_lossy(&error);
+            Err(match text.strip_prefix("VIEW ").and_then(AgreedView::decode) {
+                Some(view) => Fault::OtherView(view.into()),
+                None => fault::from_message(&text),
+            })
+        }
+        (Value::Integer(OTHER_INCARNATION), action) if !matches!(action, Action::Release { .. }) => {
+            Err(Fault::OtherMemory)
+        }
+        (Value::Integer(TOO_LATE), action) if sets || matches!(action, Action::Extend { .. }) => {
+            Err(Fault::TooLate)
+        }
+        (Value::Integer(DONE), _) if sets && !counts => Ok(Reply::Granted { counter: None }),
+        // The key was held at the SET, and gone at the GET.
+        (Value::Integer(MISSING), _) if sets => Ok(Reply::Held {
+            remaining: Some(Duration::ZERO),
+            holder: None,
+        }),
+        (Value::List(held), _) if sets => match held.as_slice() {
+            [Value::Integer(counter), Value::Integer(limit)] if request.share.is_some() => {
+                Ok(Reply::Joined {
+                    counter: counts.then(|| counter_of(*counter)).transpose()?,
+                    other_limit: u16::try_from(*limit).unwrap_or(u16::MAX),
+                })
+            }
+            [Value::Integer(left), holder, why @ ..] if !why.is_empty() => Ok(Reply::Barred {
+                remaining: u64::try_from(*left).ok().map(Duration::from_millis),
+                holder: holder.as_str().and_then(OwnerToken::from_value),
+                by: barrier(why).ok_or_else(|| nonsense("a refusal for an unknown reason".into()))?,
+            }),
+            [Value::Integer(left), holder] => Ok(Reply::Held {
+                remaining: match left {
+                    -1 => None,
+                    // -2: the key was held, and is gone by now.
+                    left => Some(Duration::from_millis(u64::try_from(*left).unwrap_or(0))),
+                },
+                holder: holder.as_str().and_then(OwnerToken::from_value),
+            }),
+            _ => Err(nonsense(
+                "a held key without its remaining time and its holder".into(),
+            )),
+        },
+        (Value::Integer(number), _) if counts => counter_of(number).map(|counter| Reply::Granted {
+            counter: Some(counter),
+        }),
+        (Value::Integer(DONE), Action::Extend { .. }) => Ok(Reply::Extended),
+        (Value::Integer(code @ (DONE | NOTIFIED)), Action::Release { .. }) => Ok(Reply::Released {
+            notified: code == NOTIFIED,
+        }),
+        (Value::Integer(DONE | NOTIFIED), Action::Announce(_) | Action::Proclaim { .. }) => {
+            Ok(Reply::Announced)
+        }
+        (Value::Integer(DONE), Action::Mark { .. }) => Ok(Reply::Mark { mark: None }),
+        (Value::List(mark), Action::Mark { .. }) => match mark.as_slice() {
+            [Value::Integer(end_ms @ 1..), Value::Integer(length_ms @ 1..)] => Ok(Reply::Mark {
+                mark: Some(DoneMark {
+                    end_ms: *end_ms as u64,
+                    length_ms: *length_ms as u64,
+                }),
+            }),
+            _ => Err(nonsense("no mark of a period".into())),
+        },
+        (Value::Integer(MISSING), _) if needs_key => Ok(Reply::Missing),
+        (Value::Integer(FOREIGN), _) if needs_key => Ok(Reply::Foreign),
+        (Value::Integer(number), Action::Raise { .. }) => {
+            counter_of(number).map(|counter| Reply::Raised { counter })
+        }
+        (other, action) => Err(nonsense(format!("{} in answer to {action:?}", other.kind()))),
+    }
+}
+
+/// Reads why `group.lua` has refused.
+fn barrier(why: &[Value]) -> Option<Barrier> {
+    Some(match why {
+        [Value::Integer(1)] => Barrier::Readers,
+        [Value::Integer(2)] => Barrier::Reservation,
+        [Value::Integer(3), Value::Integer(free)] => Barrier::Permit {
+            next_free: u16::try_from(*free).ok(),
+        },
+        [Value::Integer(4)] => Barrier::Semaphore,
+        [Value::Integer(5)] => Barrier::Lock,
+        [Value::Integer(6)] => Barrier::TooManyReaders,
+        _ => return None,
+    })
+}
+
+/// Reads a counter. Fails if it is out of range, so that no token is issued from it (F6).
+fn counter_of(number: i64) -> Result<FencingToken, Fault> {
+    FencingToken::try_from(number).map_err(|error| nonsense(format!("fencing counter {number}: {error}")))
+}
+
+fn nonsense(detail: String) -> Fault {
+    Fault::Protocol {
+        detail: Arc::from(detail),
+    }
+}

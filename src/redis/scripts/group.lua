@@ -1,0 +1,92 @@
+-- Groups: readers, or holders of permits, in one lock's key (B1 to B5). lock.lua follows this text, and calls it.
+--
+-- The value is GROUP, and " OWNER:SHARE:EXPIRES_MS" for each entry. A share is "r" for a reader, "w" for a writer's reservation, or
+-- "NUMBER/LIMIT" for a permit. Here a group is a list of its entries, which are also found by their owner tokens.
+
+local GROUP, MOST_ENTRIES = 'v2 group', 256
+-- Why a request is refused.
+local READERS, RESERVATION, PERMIT, SEMAPHORE, LOCK, TOO_MANY = 1, 2, 3, 4, 5, 6
+
+-- Returns the text of a command's error, or false.
+local function failed(reply) return type(reply) == 'table' and reply.err or false end
+
+local function digits(number) return ('%.0f'):format(number) end
+
+local function read_time()
+  local time = redis.call('TIME')
+  return time[1] * 1000000 + time[2]
+end
+
+-- Leaves `now` as it is, because the answer to a release has no time.
+local time_of_release
+local function millis()
+  time_of_release = now or time_of_release or read_time()
+  return math.floor(time_of_release / 1000)
+end
+
+-- Returns the entries that have not expired. Returns nothing for another value, which may be a later version's group.
+local function read_group(value)
+  if type(value) ~= 'string' or sub(value, 1, #GROUP) ~= GROUP then return end
+  local group, length, time = {}, #GROUP, millis()
+  for owner, share, expires in value:gmatch(' ([%x-]+):([%drw/]+):(%d+)') do
+    length = length + 39 + #share + #expires
+    if expires + 0 >= time then
+      group[#group + 1] = { owner = owner, share = share, expires = expires + 0 }
+      group[owner] = group[#group]
+    end
+  end
+  if length == #value and length > #GROUP then return group end
+end
+
+-- Returns an error's text, or false. Writes also if nothing changes, so that a replica refuses.
+local function write_group(key, group)
+  local parts, latest = { GROUP }, 0
+  for _, entry in ipairs(group) do
+    if entry.expires > 0 then
+      parts[#parts + 1] = ('%s:%s:%.0f'):format(entry.owner, entry.share, entry.expires)
+      latest = math.max(latest, entry.expires)
+    end
+  end
+  return failed(latest == 0 and try('DEL', key) or try('SET', key, table.concat(parts, ' '), 'PXAT', digits(latest)))
+end
+
+-- Returns a refusal by the entries whose shares have this pattern: {until the last one expires, the first owner, why}. Also returns
+-- their number.
+local function those(group, pattern, why)
+  local number, refusal = 0, nil
+  for _, entry in ipairs(group) do
+    if entry.expires > 0 and entry.share:find(pattern) then
+      number, refusal = number + 1, refusal or { 0, entry.owner, why }
+      refusal[1] = math.max(refusal[1], entry.expires - millis())
+    end
+  end
+  return refusal, number
+end
+
+-- Returns the refusal of a writer. Reservations do not keep it out.
+local function against_writer(group) return those(group, '/', SEMAPHORE) or (those(group, 'r', READERS)) end
+
+-- Returns the refusal of a reader or a reservation. One that `overtakes` belongs to a lease that is held already.
+local function against_reader(group, share, overtakes)
+  local full, number = those(group, share, TOO_MANY)
+  return those(group, '/', SEMAPHORE)
+    or number >= (overtakes and 2 or 1) * MOST_ENTRIES and full
+    or share == 'r' and not overtakes and (those(group, 'w', RESERVATION))
+end
+
+-- Returns the refusal of a permit: {until the first one expires, the holder, why, the next free number or -1}. Otherwise
+-- returns false, and another client's limit if that differs.
+local function against_permit(group, share)
+  local wanted, limit = share:match('(%d+)/(%d+)')
+  local holders, earliest, other_limit = {}, math.huge, nil
+  for _, entry in ipairs(group) do
+    local number, of = entry.share:match('^(%d+)/(%d+)$')
+    if not number then return those(group, '', LOCK) end
+    if of ~= limit then other_limit = of + 0 end
+    if number + 0 < limit + 0 then holders[number + 0], earliest = entry.owner, math.min(earliest, entry.expires) end
+  end
+  if not holders[wanted + 0] then return false, other_limit end
+  local step = 1
+  while step < limit + 0 and holders[(wanted + step) % limit] do step = step + 1 end
+  return { earliest - millis(), holders[wanted + 0], PERMIT, step < limit + 0 and (wanted + step) % limit or -1 }
+end

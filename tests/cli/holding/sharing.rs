@@ -1,0 +1,192 @@
+//! `--shared` and `--permits`, and how operators see their holders.
+
+use quorlock::testbed::Testbed;
+use serde_json::{Value, json};
+
+use crate::support::{Running, eventually, finish, json, text, with};
+
+/// Runs `cat` under the lock, until its input is closed. Returns the event "acquired", and the command's variables.
+async fn hold(urls: &[String], options: &str) -> (Running, Value, String) {
+    let script = "echo \"$QUORLOCK_FENCING_TOKEN|$QUORLOCK_READ_TOKEN|$QUORLOCK_PERMIT\"; cat";
+    let words = Vec::from_iter(["--json", "run"].into_iter().chain(options.split(' ')));
+    let mut running = Running::start(with(urls, &[&words[..], &["--", "sh", "-c", script]].concat()));
+    let (acquired, variables) = (running.event("acquired").await, running.line().await);
+    (running, acquired, variables)
+}
+
+/// Returns the exit code, and what the tool has said.
+async fn ends(urls: &[String], words: &str) -> (Option<i32>, String) {
+    let output = finish(with(urls, &Vec::from_iter(words.split(' ')))).await;
+    (output.status.code(), text(&output.stdout) + &text(&output.stderr))
+}
+
+async fn sharers(urls: &[String], name: &str) -> Vec<Value> {
+    json(urls, &["show", name]).await["sharers"]
+        .as_array()
+        .unwrap()
+        .clone()
+}
+
+#[tokio::test]
+async fn readers_run_together_and_an_operator_sees_and_breaks_each() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let urls = &testbed.urls();
+    assert_eq!(ends(urls, "init --yes").await.0, Some(0));
+    let (mut first, acquired, variables) = hold(urls, "-s --name one catalog").await;
+    let (second, ..) = hold(urls, "--shared --name other catalog").await;
+    assert_eq!(
+        (&acquired["fencing_token"], variables),
+        (&Value::Null, format!("|{}|", acquired["read_token"]))
+    );
+    let (code, said) = ends(urls, "run --no-wait catalog -- true").await;
+    assert!(code == Some(75) && said.contains("readers have it"), "{said}");
+    let mut writer = Running::start(with(
+        urls,
+        &["run", "--wait", "forever", "catalog", "--", "echo", "written"],
+    ));
+    let shares = common::set_up("the writer's reservation stands", async || {
+        eventually("the writer waits", async || {
+            sharers(urls, "catalog").await.len() == 3
+        })
+        .await;
+        Some(sharers(urls, "catalog").await).filter(|shares| shares.len() == 3)
+    })
+    .await;
+    assert_eq!(
+        Vec::from_iter(shares.iter().map(|sharer| &sharer["share"])),
+        ["reader", "reader", "waiting_writer"]
+    );
+    for command in ["show catalog", "locks", "top --once"] {
+        let (code, said) = ends(urls, command).await;
+        assert!(
+            code == Some(0) && said.contains("held by 2 readers"),
+            "{command}: {said}"
+        );
+    }
+    let (code, said) = ends(urls, "break catalog").await;
+    assert!(
+        code == Some(64) && said.contains("one at a time with --owner"),
+        "{said}"
+    );
+    let other = shares
+        .iter()
+        .find(|sharer| sharer["holder"]["name"] == "other")
+        .unwrap();
+    let owner = other["owner"].as_str().unwrap();
+    assert_eq!(
+        json(urls, &["break", "catalog", "--owner", owner]).await["outcome"],
+        "broken"
+    );
+    assert_ne!(second.end().await.0, Some(0));
+    first.close_input();
+    assert_eq!(first.end().await.0, Some(0));
+    assert_eq!(writer.line().await, "written");
+    assert_eq!(writer.end().await.0, Some(0));
+}
+
+#[tokio::test]
+async fn each_run_has_a_permit_of_its_own() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let urls = &testbed.urls();
+    assert_eq!(ends(urls, "init --yes").await.0, Some(0));
+    let (mut first, acquired, variables) = hold(urls, "--permits 2 exports").await;
+    assert_eq!(
+        variables,
+        format!("{0}|{0}|{1}", acquired["fencing_token"], acquired["permit"])
+    );
+    let detached = json(urls, &["acquire", "--permits", "2", "exports"]).await;
+    assert_ne!(detached["permit"], acquired["permit"]);
+    let shown = Vec::from_iter(
+        sharers(urls, "exports")
+            .await
+            .iter()
+            .map(|sharer| json!([sharer["permit"], sharer["permits"]])),
+    );
+    assert_eq!(shown, [json!([0, 2]), json!([1, 2])]);
+    for (words, code, part) in [
+        (
+            "run --permits 2 --no-wait exports -- true",
+            75,
+            "no permit is free",
+        ),
+        ("run --wait forever exports -- true", 78, "in use as a semaphore"),
+        (
+            "run --permits 3 exports -- true",
+            0,
+            "3 permits, and another one 2",
+        ),
+        ("locks", 0, "held by 2 holders of 2 permits"),
+    ] {
+        let (ended, said) = ends(urls, words).await;
+        assert!(
+            ended == Some(code) && said.contains(part),
+            "{words}: {ended:?}, {said}"
+        );
+    }
+    let handle = detached["handle"].as_str().unwrap();
+    assert_eq!(
+        json(urls, &["extend", handle]).await["permit"],
+        detached["permit"]
+    );
+    assert_eq!(json(urls, &["release", handle]).await["outcome"], "released");
+    first.close_input();
+    assert_eq!(first.end().await.0, Some(0));
+    eventually("it is free", async || {
+        json(urls, &["show", "exports"]).await["status"] == "free"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_nested_run_never_waits_for_its_caller() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let urls = &testbed.urls();
+    assert_eq!(ends(urls, "init --yes").await.0, Some(0));
+    let tool = env!("CARGO_BIN_EXE_quorlock");
+    let nested = |outer: &str, inner: &str| {
+        let inner = [tool, "run", "--wait", "forever", inner, "x", "--", "true"];
+        let inner = inner.into_iter().filter(|word| !word.is_empty());
+        let outer = ["run", outer, "x", "--"]
+            .into_iter()
+            .filter(|word| !word.is_empty());
+        finish(with(urls, &Vec::from_iter(outer.chain(inner))))
+    };
+    for (outer, inner, part) in [
+        ("-s", "", "as a reader"),
+        ("", "-s", "wait for itself"),
+        ("--permits=1", "--permits=1", "all its permits"),
+    ] {
+        let output = nested(outer, inner).await;
+        assert!(
+            output.status.code() == Some(75) && text(&output.stderr).contains(part),
+            "{}",
+            text(&output.stderr)
+        );
+    }
+    assert!(nested("--permits=2", "--permits=2").await.status.success());
+
+    let script = "echo held; cat; \"$0\" run -s --no-wait x -- echo nested";
+    let mut outer = Running::start(with(urls, &["run", "-s", "x", "--", "sh", "-c", script, tool]));
+    assert_eq!(outer.line().await, "held");
+    let writer = Running::start(with(urls, &["run", "--wait", "forever", "x", "--", "true"]));
+    eventually("the writer waits", async || sharers(urls, "x").await.len() == 2).await;
+    outer.close_input();
+    assert_eq!(outer.line().await, "nested");
+    assert_eq!((outer.end().await.0, writer.end().await.0), (Some(0), Some(0)));
+}
+
+#[tokio::test]
+async fn wrong_options_are_refused_before_connecting() {
+    for (options, part) in [
+        ("--permits 0", "1 to 256"),
+        ("--permits 257", "1 to 256"),
+        ("--permits -1", "1 to 256"),
+        ("--permits many", "1 to 256"),
+        ("--permits 2 --shared", "cannot be used with"),
+        ("--shared --once-per day", "need the lock alone"),
+        ("--permits 2 --once-for today", "need the lock alone"),
+    ] {
+        let (code, said) = ends(&[], &format!("run {options} x -- true")).await;
+        assert!(code == Some(64) && said.contains(part), "{options}: {said}");
+    }
+}

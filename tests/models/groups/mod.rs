@@ -1,0 +1,120 @@
+//! Checks the rules for readers and permits (B) in every interleaving of small worlds, and that weaker rules fail.
+//!
+//! The nodes run the real script (`server.rs`), and a weaker rule is an edit of its text. `exclusion.rs` has leases that expire, are
+//! renewed and are healed. `tokens.rs` has clients that decide with `src/protocol/fencing.rs`.
+
+mod exclusion;
+mod server;
+mod tokens;
+
+use std::collections::HashSet;
+use std::hash::Hash;
+
+/// Visits all states. `steps` adds a state's successors, or fails. Returns the number of states, or the first violation.
+fn search<S: Clone + Eq + Hash>(
+    first: S,
+    mut steps: impl FnMut(&S, &mut Vec<S>) -> Result<(), &'static str>,
+) -> Result<usize, &'static str> {
+    let (mut seen, mut open, mut next) = (HashSet::from([first.clone()]), vec![first], Vec::new());
+    while let Some(state) = open.pop() {
+        steps(&state, &mut next)?;
+        open.extend(next.drain(..).filter(|state| seen.insert(state.clone())));
+    }
+    Ok(seen.len())
+}
+
+/// The share of a writer, which takes the whole key.
+const WRITER: &str = "";
+
+/// Returns whether two leases must not be held together.
+fn exclude(one: &str, other: &str) -> bool {
+    one == WRITER || other == WRITER || one == other && one != "r"
+}
+
+fn holds(what: &str, outcome: Result<usize, &str>, fewest_states: usize) {
+    let states = outcome.unwrap_or_else(|violation| panic!("{what}: {violation}"));
+    println!("{what}: holds in {states} states");
+    assert!(states > fewest_states, "{what}: only {states} states");
+}
+
+#[test]
+fn a_writer_holds_alone_and_each_permit_has_one_holder() {
+    for shares in [["r", "r", WRITER], [WRITER, "r", "w"], ["0/2", "1/2", "0/2"]] {
+        holds(&format!("{shares:?}"), exclusion::check(shares, None), 10_000);
+    }
+}
+
+#[test]
+fn weaker_rules_for_entries_give_two_holders() {
+    let readers = ["r", "r", WRITER];
+    for (shares, old, new) in [
+        // The newest entry sets the key's expiry.
+        (
+            readers,
+            "latest = math.max(latest, entry.expires)",
+            "latest = entry.expires",
+        ),
+        // A release deletes the whole key.
+        (
+            readers,
+            "if not group then return refused or",
+            "if true then return refused or",
+        ),
+        // A renewal lengthens nothing.
+        (
+            readers,
+            "group[token].expires = math.max(group[token].expires, millis() + ttl)\n    failure",
+            "failure",
+        ),
+        // A reader or a reservation replaces a writer.
+        (
+            [WRITER, "r", "w"],
+            "not value and {} or read_group(value)",
+            "read_group(value) or {}",
+        ),
+        // Each node counts the permits, and does not tell them apart.
+        (
+            ["0/2", "1/2", "0/2"],
+            "if not holders[wanted + 0] then",
+            "holders[wanted + 0] = '' if #group < limit + 0 then",
+        ),
+    ] {
+        assert_eq!(
+            exclusion::check(shares, Some((old, new))),
+            Err(exclusion::TWO_HOLDERS),
+            "{new}"
+        );
+    }
+}
+
+#[test]
+fn tokens_are_in_order_while_others_of_the_group_count_on() {
+    for shares in [["r", WRITER], ["r", "r"], ["0/2", "0/2"]] {
+        holds(
+            &format!("{shares:?}"),
+            tokens::check(shares, None, tokens::Rule::Complete),
+            1_000,
+        );
+    }
+}
+
+#[test]
+fn weaker_rules_for_tokens_fail() {
+    use tokens::Rule::{AnyGrantCounts, Complete, NoCertification};
+    let without_entry = (
+        "if refused then return refused end\n  -- Without the counter",
+        "-- Without the counter",
+    );
+    let uncounted = (
+        "count(key .. COUNTER, operation == 'A', ...)",
+        "count(key .. COUNTER, false, ...)",
+    );
+    for (shares, edit, rule) in [
+        (["r", WRITER], None, NoCertification),
+        (["0/2", "0/2"], None, AnyGrantCounts),
+        (["0/2", "0/2"], Some(without_entry), Complete),
+        (["0/2", "0/2"], Some(uncounted), Complete),
+    ] {
+        assert!(tokens::check(shares, edit, rule).is_err(), "{edit:?}, {rule:?}");
+    }
+}

@@ -1,0 +1,42 @@
+//! Names that several hold together.
+
+mod permits;
+mod readers;
+
+use quorlock::{Lease, LockRequest};
+
+use crate::behaviour::world::World;
+
+/// Acquires, and waits until every live node has the entry.
+async fn joined(world: &World, request: LockRequest) -> Lease {
+    let lease = request
+        .node_budget(world.generous_budget())
+        .ttl(world.ttl())
+        .forever()
+        .acquire()
+        .await
+        .unwrap();
+    common::eventually("the entry is on every node that answers", async || {
+        entries(world, &lease).await == world.live().len()
+    })
+    .await;
+    lease
+}
+
+/// Returns how many nodes have the lease's entry.
+async fn entries(world: &World, lease: &quorlock::LeaseHandle) -> usize {
+    let values = world.values(lease.resource()).await.into_iter().flatten();
+    values
+        .filter(|value| value.contains(&lease.owner().value()))
+        .count()
+}
+
+/// Releases, and waits until no live node has the entry.
+async fn left(world: &World, lease: Lease) {
+    let handle = lease.handle();
+    drop(lease);
+    common::eventually("the entry is on no node", async || {
+        entries(world, &handle).await == 0
+    })
+    .await;
+}

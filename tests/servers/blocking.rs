@@ -1,0 +1,140 @@
+//! The client for programs without async.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use common::{PATIENCE, unguarded};
+use quorlock::blocking::Redlock;
+use quorlock::mock::Mock;
+use quorlock::testbed::Testbed;
+use quorlock::{AcquireError, ConfigError, ConnectError, ExtendError, NotReady, ReleaseOutcome, RunError};
+
+fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
+}
+
+fn until(what: &str, is: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !is() {
+        assert!(began.elapsed() < PATIENCE, "never: {what}");
+        sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn a_lease_is_renewed_while_its_thread_works_and_is_released() {
+    let runtime = runtime();
+    let testbed = runtime.block_on(Testbed::start(3)).unwrap();
+    let connect = || unguarded(testbed.urls()).connect_blocking().unwrap();
+    let (redlock, other) = (connect(), connect());
+    redlock.ready().unwrap();
+    let request = redlock
+        .lock("job")
+        .ttl(Duration::from_secs(9))
+        .node_budget(Duration::from_secs(5));
+    let token = request.run(|lease| {
+        until("a renewal", || lease.renewals() > 0);
+        assert!(other.lock("job").try_acquire().unwrap_err().is_held());
+        lease.fencing_token()
+    });
+    let next = other.lock("job").forever().acquire().unwrap();
+    assert!(token.unwrap() < next.fencing_token());
+    // The guard alone keeps its client's thread.
+    drop((redlock, other));
+    next.extend().unwrap();
+    assert_eq!(next.release(), Ok(ReleaseOutcome::Released));
+    let has_key = async |node| common::tell(node, &["EXISTS", "quorlock:job"]).await.as_int() == Some(1);
+    assert!(
+        testbed
+            .nodes()
+            .iter()
+            .filter(|node| runtime.block_on(has_key(*node)))
+            .count()
+            <= 1
+    );
+}
+
+#[test]
+fn threads_take_turns_and_share_permits() {
+    let mock = Mock::new();
+    let redlock = mock.builder().connect_blocking().unwrap();
+    let (alone, permits) = (std::sync::Mutex::new(()), [(); 2].map(std::sync::Mutex::new));
+    let hold = |slot: &std::sync::Mutex<()>| {
+        let _free = slot.try_lock().expect("two holders");
+        sleep(Duration::from_millis(1));
+    };
+    thread::scope(|threads| {
+        for _ in 0..6 {
+            threads.spawn(|| {
+                redlock.lock("job").forever().run(|_| hold(&alone)).unwrap();
+                let semaphore = redlock.semaphore("exports", 2).forever();
+                semaphore
+                    .run(|lease| hold(&permits[lease.permit().unwrap()]))
+                    .unwrap();
+            });
+        }
+    });
+    assert!(!mock.is_held("job") && !mock.is_held("exports"));
+}
+
+#[test]
+fn work_that_panics_releases_and_work_that_outlives_its_lease_is_an_error() {
+    let mock = Mock::new();
+    let redlock = mock.builder().connect_blocking().unwrap();
+    let panicked = catch_unwind(AssertUnwindSafe(|| {
+        redlock.lock("job").run(|_| panic!("on purpose"))
+    }));
+    assert!(panicked.is_err() && !mock.is_held("job"));
+    let outcome = redlock.lock("job").shared().run(|lease| {
+        mock.lose("job");
+        until("the loss", || lease.lost().is_some());
+    });
+    assert!(matches!(outcome, Err(RunError::Lost(_))), "{outcome:?}");
+}
+
+#[test]
+fn a_call_from_async_code_is_an_error_but_not_one_from_a_blocking_task() {
+    let mock = Mock::new();
+    let redlock = mock.builder().connect_blocking().unwrap();
+    let lease = redlock.lock("job").acquire().unwrap();
+    let (nodes, client) = (mock.clone(), redlock.clone());
+    let in_async_code = async move {
+        let in_async = ConfigError::InAsyncCode;
+        assert!(
+            matches!(nodes.builder().connect_blocking(), Err(ConnectError::Config(error)) if error == in_async)
+        );
+        assert!(
+            matches!(client.lock("other").acquire(), Err(AcquireError::Config(error)) if error == in_async)
+        );
+        assert_eq!(client.ready(), Err(NotReady::InAsyncCode));
+        assert!(matches!(lease.extend(), Err(ExtendError::InAsyncCode)));
+        assert_eq!(lease.release(), Err(in_async));
+        assert!(tokio::task::coop::has_budget_remaining());
+        let allowed = tokio::task::spawn_blocking(move || client.lock("job").run(|_| 7));
+        assert_eq!(allowed.await.unwrap().unwrap(), 7);
+    };
+    runtime().block_on(async {
+        tokio::spawn(in_async_code).await.unwrap();
+        assert_eq!(redlock.ready(), Err(NotReady::InAsyncCode));
+        drop(redlock);
+    });
+    assert!(!mock.is_held("job") && !mock.is_held("other"));
+}
+
+#[test]
+fn a_failure_to_connect_is_returned() {
+    assert!(matches!(
+        Redlock::connect(["no url"]),
+        Err(ConnectError::Config(_))
+    ));
+    let mock = Mock::new();
+    mock.stop_all();
+    assert!(matches!(
+        mock.builder().connect_blocking(),
+        Err(ConnectError::NoQuorum { .. })
+    ));
+}
