@@ -195,9 +195,7 @@ pub enum AcquireError {
         is_semaphore: bool,
     },
     /// The shared lock has [`MAX_READERS`] readers already.
-    #[error(
-        "{resource:?} has {MAX_READERS} readers, and no more can join: try again later, or let tasks share a lease through a scope"
-    )]
+    #[error("{resource:?} has {MAX_READERS} readers, and no more can join until one has left")]
     #[non_exhaustive]
     TooManyReaders {
         /// The requested resource.

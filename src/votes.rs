@@ -59,6 +59,16 @@ impl Votes {
         self.2 = barrier;
     }
 
+    /// Returns in words how readers, a waiting writer or the holders of permits have stopped the attempt. `None` if they have not.
+    pub fn group_refusal(&self) -> Option<&'static str> {
+        match self.2? {
+            Barrier::Readers => Some("readers have it"),
+            Barrier::Reservation => Some("a writer waits for its readers, and goes first"),
+            Barrier::Permit { .. } => Some("no permit is free"),
+            Barrier::Semaphore | Barrier::Lock | Barrier::TooManyReaders => None,
+        }
+    }
+
     /// Returns what has stopped the attempt, where a group is involved.
     pub(crate) fn barrier(&self) -> Option<Barrier> {
         self.2
@@ -252,12 +262,9 @@ impl fmt::Display for Votes {
         if let Some(remaining) = self.longest_remaining().filter(|time| time.as_millis() > 0) {
             write!(f, " (expires in {} unless renewed)", short(remaining))?;
         }
-        f.write_str(match self.2 {
-            Some(Barrier::Readers) => "; readers have it",
-            Some(Barrier::Reservation) => "; a writer waits for its readers, and goes first",
-            Some(Barrier::Permit { .. }) => "; no permit is free",
-            _ => "",
-        })?;
+        if let Some(why) = self.group_refusal() {
+            write!(f, "; {why}")?;
+        }
         match self.endless() {
             0 => {}
             1 => f.write_str(" (1 key has no expiry: it never ends by itself)")?,

@@ -14,6 +14,7 @@ use crate::keys::claim::Claim;
 use crate::lease::Lease;
 use crate::lease::state::{LeaseState, Taken};
 use crate::node::OwnerToken;
+use crate::protocol::group::Barrier;
 use crate::protocol::quorum::Verdict;
 use crate::round::may_retry;
 use crate::sys::metrics::{self, Label};
@@ -44,7 +45,7 @@ impl Acquire {
     pub(super) async fn is_worth_another(&self, failure: &AttemptFailure) -> bool {
         match failure.kind {
             // The clock jumps are known now. This client's leftover keys are deleted before the next attempt.
-            FailureKind::ClocksMoved | FailureKind::BlockedByOwnKeys => true,
+            FailureKind::ClocksMoved | FailureKind::BlockedByOwnKeys | FailureKind::ReadByOwnKeys => true,
             FailureKind::NoQuorum => {
                 may_retry(&failure.votes, self.settings.node_budget, &self.context).await
             }
@@ -85,15 +86,22 @@ impl Acquire {
             let blocked_by_own_keys = votes.mark_own_leftovers(|node, owner| {
                 cleanup.delete_again(round.nodes(), node, &self.key, owner)
             });
+            let barrier = claim.barrier();
+            // A node names only one of its readers, so others may well hold the lock.
+            let is_read = barrier == Some(Barrier::Readers);
+            if is_read {
+                votes = claim.attempt().votes();
+            }
             if let Some(holder) = votes.holder() {
                 self.clients.look_up(holder);
             }
             let kind = match votes.responsive() {
+                true if blocked_by_own_keys && is_read => FailureKind::ReadByOwnKeys,
                 _ if blocked_by_own_keys => FailureKind::BlockedByOwnKeys,
                 true => FailureKind::Held,
                 false => FailureKind::NoQuorum,
             };
-            votes.set_barrier(claim.barrier().filter(|_| kind == FailureKind::Held));
+            votes.set_barrier(barrier.filter(|_| kind.is_held()));
             return Err(AttemptFailure::new(kind, votes, &mut claim));
         }
         let t0 = claim.t0();

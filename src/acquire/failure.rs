@@ -40,15 +40,21 @@ pub(super) enum FailureKind {
     NoQuorum,
     /// A quorum is possible once the nodes have deleted this process's earlier keys (A6).
     BlockedByOwnKeys,
+    /// Held by readers, of which the one that the nodes name is being deleted by this process. It may be the last.
+    ReadByOwnKeys,
     TooLate,
     /// The lease expired during the attempt, because node clocks jumped forward, during it or unnoticed before.
     ClocksMoved,
 }
 
 impl FailureKind {
+    pub(super) fn is_held(self) -> bool {
+        matches!(self, FailureKind::Held | FailureKind::ReadByOwnKeys)
+    }
+
     pub(super) fn name(self) -> &'static str {
         match self {
-            FailureKind::Held => "held",
+            FailureKind::Held | FailureKind::ReadByOwnKeys => "held",
             FailureKind::NoQuorum => "no_quorum",
             FailureKind::BlockedByOwnKeys => "own_leftovers",
             FailureKind::TooLate => "too_late",
@@ -84,7 +90,7 @@ impl AttemptFailure {
     }
 
     pub(super) fn is_held(&self) -> bool {
-        self.kind == FailureKind::Held
+        self.kind.is_held()
     }
 
     /// Whether a quorum of nodes answers.

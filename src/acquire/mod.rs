@@ -298,7 +298,7 @@ impl Acquire {
             }
         };
         match failure.kind {
-            FailureKind::Held => AcquireError::Held {
+            FailureKind::Held | FailureKind::ReadByOwnKeys => AcquireError::Held {
                 resource,
                 attempts,
                 waited,

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use tokio::task::coop::poll_proceed;
 
 use crate::error::ConnectError;
+use crate::keys::cleanup::has_context;
 use crate::manager::Redlock;
 use crate::manager::builder::RedlockBuilder;
 use crate::options::ConfigError;
@@ -94,6 +95,10 @@ impl Wake for Unpark {
 /// Fails within a task of tokio, but not within `spawn_blocking`. Both have a current runtime, and tokio's own check is a panic. But
 /// only a task has a budget of operations, which can be used up.
 fn check_not_async() -> Result<(), ConfigError> {
+    // A thread that is ending cannot poll either: tokio's local values may be gone.
+    if !has_context() {
+        return Err(ConfigError::InAsyncCode);
+    }
     let mut context = Context::from_waker(Waker::noop());
     // Dropping it restores the whole budget.
     let Poll::Ready(_first) = poll_proceed(&mut context) else {

@@ -55,7 +55,9 @@ impl Lease {
 
     fn end(&mut self) -> Result<ReleaseOutcome, ConfigError> {
         let lease = self.lease.take();
-        lease.map_or(Ok(ReleaseOutcome::AlreadyGone), |lease| wait(lease.release()))
+        lease.map_or(Ok(ReleaseOutcome::AlreadyGone), |lease| {
+            wait(async { lease.release().await })
+        })
     }
 }
 

@@ -119,7 +119,9 @@ impl fmt::Display for NotAHandle {
                 f,
                 "a handle of format {format}, from a later version of quorlock: upgrade this client"
             ),
-            None => f.write_str("not a handle: give OWNER:TOKEN:TTL:NAME as it was printed"),
+            None => {
+                f.write_str("not a handle: give all of it as it was printed, such as OWNER:TOKEN:TTL:NAME")
+            }
         }
     }
 }

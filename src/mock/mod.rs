@@ -44,6 +44,9 @@ use crate::sys::mutex::lock;
 use node::{Descriptions, MockNode, Time};
 use server::{Keyspace, Resp};
 
+/// Ten years, in milliseconds. A key without an expiry would be reported as a leak.
+const RIVAL_TTL: &str = "315360000000";
+
 /// Three nodes in memory, and the means to make trouble there. Clones are the same nodes.
 ///
 /// Each [`connect`](Self::connect) gives another client, so one test can play several processes.
@@ -111,7 +114,8 @@ impl Mock {
         builder
     }
 
-    /// Lets another client hold a lock, for as long as the returned value lives. Leases on that name are [lost](Self::lose).
+    /// Lets another client hold a lock, for as long as the returned value lives. Leases on that name are [lost](Self::lose), and an
+    /// earlier rival's hold ends. To fill a semaphore, take its permits with a second client.
     pub fn hold(&self, resource: &str) -> Rival {
         let (key, owner) = (self.key(resource), OwnerToken::random().value());
         self.replace(&key, Some(&owner));
@@ -163,7 +167,9 @@ impl Mock {
         for node in &*self.nodes {
             node.with_keyspace(|keyspace| {
                 losers.push(owners(keyspace, key));
-                keyspace.execute(&value.map_or(vec!["DEL", key], |value| vec!["SET", key, value]));
+                keyspace.execute(
+                    &value.map_or(vec!["DEL", key], |value| vec!["SET", key, value, "PX", RIVAL_TTL]),
+                );
             });
         }
         for (node, losers) in self.nodes.iter().zip(losers) {

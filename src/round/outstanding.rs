@@ -86,8 +86,8 @@ impl Outstanding {
                     tracing::warn!(
                         target: "quorlock::acquire",
                         key = &**key,
-                        "this client gives the semaphore {limit} permits, and another one {other_limit}, so the larger number holds: \
-                         give all clients the same"
+                        "this client's limit of permits is {limit}, and another one's is {other_limit}. The larger limit holds until \
+                         all clients of the semaphore agree."
                     );
                 }
                 Reply::Granted { counter }

@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::node::OwnerToken;
+use crate::node::{OwnerToken, ReleaseKind};
 
 /// How long the rest of a quorum is given to announce a release. Some nodes may have lacked the entry.
 const STRAGGLERS: Duration = Duration::from_millis(20);
+
+/// One owner may be announced twice: when it keeps its permit for a minimum hold, and when an operator breaks that.
+type Release = (OwnerToken, ReleaseKind);
 
 #[derive(Debug)]
 pub(super) struct Offers {
@@ -25,7 +28,7 @@ struct Offer {
     due: Option<Instant>,
     first: Option<First>,
     /// The release that nodes have announced, and how many have.
-    heard: Option<(OwnerToken, usize)>,
+    heard: Option<(Release, usize)>,
     /// The last owner that has said that it has taken the permit.
     taken_by: Option<OwnerToken>,
 }
@@ -103,14 +106,15 @@ impl Offers {
     }
 
     /// Records one node's announcement of another process's release. Its terms hold once a `quorum` of nodes have announced it.
-    pub(super) fn heard(&mut self, owner: OwnerToken, terms: Terms, quorum: usize, now: Instant) {
+    pub(super) fn heard(&mut self, release: Release, terms: Terms, quorum: usize, now: Instant) {
+        let (owner, _) = release;
         if usize::from(owner.permit()) >= self.uses.len() {
             return;
         }
         let offer = self.released.entry(owner.permit()).or_default();
-        let earlier = offer.heard.filter(|(heard, _)| *heard == owner);
+        let earlier = offer.heard.filter(|(heard, _)| *heard == release);
         let nodes = earlier.map_or(1, |(_, nodes)| nodes + 1);
-        offer.heard = Some((owner, nodes));
+        offer.heard = Some((release, nodes));
         if nodes == quorum || nodes == 1 {
             let late = if nodes == quorum {
                 Duration::ZERO
@@ -152,15 +156,16 @@ mod tests {
     #[test]
     fn a_release_is_offered_once_when_a_quorum_has_announced_it() {
         let (mut offers, now) = (Offers::new(4), Instant::now());
-        let owner = OwnerToken::random().with_permit(2);
-        offers.heard(owner, Terms::default(), 2, now);
+        let release = (OwnerToken::random().with_permit(2), ReleaseKind::Free);
+        offers.heard(release, Terms::default(), 2, now);
         assert_eq!(offers.next(), Some((now + STRAGGLERS, 2)));
-        offers.heard(owner, Terms::default(), 2, now);
+        offers.heard(release, Terms::default(), 2, now);
         assert_eq!(offers.next(), Some((now, 2)));
         offers.begin_use(2);
-        offers.heard(owner, Terms::default(), 2, now);
+        offers.heard(release, Terms::default(), 2, now);
         // Of a client with a larger limit.
-        offers.heard(OwnerToken::random().with_permit(4), Terms::default(), 1, now);
+        let beyond = (OwnerToken::random().with_permit(4), ReleaseKind::Free);
+        offers.heard(beyond, Terms::default(), 1, now);
         assert_eq!(offers.next(), None);
     }
 

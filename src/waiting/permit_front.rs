@@ -123,7 +123,9 @@ impl<'a, T: Clone + Send + 'static> PermitWaiter<'a, T> {
             _ => None,
         };
         let lefts = votes.iter().filter_map(|vote| left(vote.answer.as_ref()));
-        let expiry = lefts.min().map_or(poll, |left| now + left.min(MAX_TTL) + TICK);
+        // The deletions after a split vote are not announced (W2).
+        let left = lefts.min().filter(|_| votes.holder().is_some());
+        let expiry = left.map_or(poll, |left| now + left.min(MAX_TTL) + TICK);
         let latest = expiry.min(now + retry.poll_delay_when_notified(retry.delay(fastrand::u32(..))));
         let searched = match self.ticket.searched().filter(|_| !was_search) {
             Some(known) => Searched {

@@ -221,9 +221,12 @@ impl ReleaseSink for Received {
             if notice == Word::Taken.notice() {
                 return lock(offers).taken(owner);
             }
+            if notice == Word::Stop.notice() || notice == Word::Stopping.notice() {
+                return;
+            }
             let terms = lock(&self.fairness).heard_permit(notice, now);
             if let Some(terms) = terms {
-                lock(offers).heard(owner, terms, quorum(nodes), now);
+                lock(offers).heard((owner, notice.kind), terms, quorum(nodes), now);
                 self.changed.notify_one();
             }
             return;

@@ -138,3 +138,15 @@ fn a_failure_to_connect_is_returned() {
         Err(ConnectError::NoQuorum { .. })
     ));
 }
+
+#[test]
+fn a_lease_may_end_with_its_threads_local_values() {
+    thread_local!(static KEPT: std::cell::RefCell<Option<quorlock::blocking::Lease>> = const { std::cell::RefCell::new(None) });
+    let mock = Mock::new();
+    let redlock = mock.builder().connect_blocking().unwrap();
+    let request = redlock.lock("job");
+    // Used first, so that it is destroyed after tokio's own values.
+    let keep = move || KEPT.with_borrow_mut(|kept| *kept = Some(request.acquire().unwrap()));
+    thread::spawn(keep).join().unwrap();
+    until("it is released", || !mock.is_held("job"));
+}

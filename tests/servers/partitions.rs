@@ -263,7 +263,10 @@ async fn a_shared_connection_that_is_killed_or_hangs_is_replaced_for_all() {
 #[tokio::test]
 async fn partitions_share_their_polls() {
     let cluster = Cluster::start(3, 0).await;
-    let _redlock = with_quick_heartbeats(client(&cluster, 16))
+    // A heartbeat has a 24th of the window. For 48 slots at once, a busy machine needs more than a quarter of a second.
+    let _redlock = client(&cluster, 16)
+        .ttl(3 * WINDOW)
+        .guard_window(3 * WINDOW)
         .connect()
         .await
         .unwrap();

@@ -29,6 +29,8 @@ async fn a_rival_holds_until_it_is_dropped_and_then_wakes_the_waiter() {
     let waiter = tokio::spawn(redlock.lock("job").forever().acquire());
     sleep(HOUR).await;
     assert!(!waiter.is_finished());
+    let refusal = redlock.lock("job").try_acquire().await.unwrap_err().to_string();
+    assert!(refusal.contains("unless renewed"), "{refusal}");
     let (second, dropped) = (mock.hold("job"), Instant::now());
     drop(rival);
     assert!(mock.is_held("job"), "only its own lock is released");

@@ -52,7 +52,7 @@ struct CleanupInbox {
 }
 
 /// Returns whether a runtime can be entered here. It cannot while the thread's local variables are being destroyed.
-fn has_context() -> bool {
+pub(crate) fn has_context() -> bool {
     !matches!(Handle::try_current(), Err(error) if error.is_thread_local_destroyed())
 }
 

@@ -165,6 +165,44 @@ async fn tokens_and_marks_move_and_each_client_is_told() {
 }
 
 #[tokio::test]
+async fn readers_and_permits_move_to_nodes_that_are_all_new() {
+    let testbed = Testbed::start(6).await.unwrap();
+    let urls = testbed.urls();
+    let (old, new) = urls.split_at(3);
+    let follower = builder(old).follow_changes(true).connect().await.unwrap();
+    let (reader, permit) = (follower.lock("r").shared(), follower.semaphore("s", 2));
+    let mut leases = Vec::new();
+    for request in [&reader, &reader, &permit, &permit] {
+        leases.push(request.clone().acquire().await.unwrap());
+    }
+    succeed(old, &["change", "--to", &new.join(","), "--yes"]).await;
+
+    let next = builder(new).connect().await.unwrap();
+    for request in [next.lock("r"), next.semaphore("s", 2)] {
+        eventually("it is found held", async || {
+            request.clone().try_acquire().await.unwrap_err().is_held()
+        })
+        .await;
+    }
+    let (read, written) = (leases[1].read_token().unwrap(), leases[3].fencing_token());
+    for lease in leases {
+        assert!(lease.is_held(), "{lease:?}");
+        let _ = lease.release().await;
+    }
+    assert!(
+        next.lock("r")
+            .acquire()
+            .await
+            .unwrap()
+            .fencing_token()
+            .unwrap()
+            .get()
+            > read.get()
+    );
+    assert!(next.semaphore("s", 2).acquire().await.unwrap().fencing_token() > written);
+}
+
+#[tokio::test]
 async fn clients_give_an_emptied_node_the_view_and_an_incomplete_list_gets_no_locks() {
     let testbed = Testbed::start(5).await.unwrap();
     let urls = testbed.urls();

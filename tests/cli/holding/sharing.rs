@@ -56,7 +56,7 @@ async fn readers_run_together_and_an_operator_sees_and_breaks_each() {
         Vec::from_iter(shares.iter().map(|sharer| &sharer["share"])),
         ["reader", "reader", "waiting_writer"]
     );
-    for command in ["show catalog", "locks", "top --once"] {
+    for command in ["show catalog", "locks", "top"] {
         let (code, said) = ends(urls, command).await;
         assert!(
             code == Some(0) && said.contains("held by 2 readers"),
@@ -65,7 +65,7 @@ async fn readers_run_together_and_an_operator_sees_and_breaks_each() {
     }
     let (code, said) = ends(urls, "break catalog").await;
     assert!(
-        code == Some(64) && said.contains("one at a time with --owner"),
+        code == Some(2) && said.contains("one at a time with --owner"),
         "{said}"
     );
     let other = shares
@@ -113,7 +113,7 @@ async fn each_run_has_a_permit_of_its_own() {
         (
             "run --permits 3 exports -- true",
             0,
-            "3 permits, and another one 2",
+            "is 3, and another one's is 2",
         ),
         ("locks", 0, "held by 2 holders of 2 permits"),
     ] {
@@ -187,6 +187,81 @@ async fn wrong_options_are_refused_before_connecting() {
         ("--permits 2 --once-for today", "need the lock alone"),
     ] {
         let (code, said) = ends(&[], &format!("run {options} x -- true")).await;
-        assert!(code == Some(64) && said.contains(part), "{options}: {said}");
+        assert!(code == Some(2) && said.contains(part), "{options}: {said}");
+    }
+}
+
+#[tokio::test]
+async fn a_waiter_is_told_what_it_waits_for_and_a_waiting_writer_cannot_be_broken() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let urls = &testbed.urls();
+    assert_eq!(ends(urls, "init --yes").await.0, Some(0));
+    let mut owners = Vec::new();
+    for words in [
+        &["-s", "catalog"][..],
+        &["-s", "catalog"],
+        &["--permits", "1", "exports"],
+    ] {
+        let handle = json(urls, &[&["acquire"], words].concat()).await["handle"].take();
+        owners.push(handle.as_str().unwrap().split(':').nth(1).unwrap().to_owned());
+    }
+    let says = async |words: &str, code, part: &str| {
+        let (ended, said) = ends(urls, words).await;
+        assert!(
+            ended == Some(code) && said.contains(part),
+            "{words}: {ended:?}, {said}"
+        );
+    };
+    says(
+        "run --wait 1s catalog -- true",
+        75,
+        "waiting: catalog: readers have it",
+    )
+    .await;
+    says(
+        "run --permits 1 --wait 1s exports -- true",
+        75,
+        "waiting: exports: no permit is free",
+    )
+    .await;
+    // A reservation that lasts as long as a reader, however slow the machine is.
+    let group = common::tell(&testbed.nodes()[0], &["GET", "quorlock:catalog"]).await;
+    let expires = &group.as_str().unwrap().split(":r:").nth(1).unwrap()[..13];
+    let writer = "01a2b0ad-4eb6-7b36-8f77-383c002b56a5";
+    let entry = format!(" {writer}:w:{expires}");
+    common::tell(&testbed.nodes()[0], &["APPEND", "quorlock:catalog", &entry]).await;
+    says(
+        "run -s --wait 1s catalog -- true",
+        75,
+        "waiting: catalog: a writer waits",
+    )
+    .await;
+    says(&format!("break catalog --now --owner {writer}"), 2, "only waits").await;
+    says(
+        &format!("break catalog --now --owner {}", owners[0]),
+        0,
+        "1 other holder goes on",
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn a_shares_handle_is_extended_with_a_long_ttl_and_exports_all_variables() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let urls = &testbed.urls();
+    let long = "--no-restart-guard --ttl 10m --export";
+    for (kind, variable) in [
+        ("-s a", "QUORLOCK_PERMIT= "),
+        ("--permits 1 b", "QUORLOCK_PERMIT=0 "),
+        ("c", "QUORLOCK_PERMIT= "),
+    ] {
+        let (_, said) = ends(urls, &format!("acquire {long} {kind}")).await;
+        assert!(
+            said.contains(variable) && said.contains("QUORLOCK_READ_TOKEN=1"),
+            "{said}"
+        );
+        let handle = said.split('\'').nth(1).unwrap();
+        let (code, said) = ends(urls, &format!("extend --no-restart-guard {handle}")).await;
+        assert_eq!(code, Some(0), "{said}");
     }
 }

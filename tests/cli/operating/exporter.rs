@@ -111,9 +111,37 @@ async fn nodes_locks_and_findings_are_served() {
     held.end().await;
 }
 
+#[tokio::test]
+async fn readers_and_permits_are_counted() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let urls = testbed.urls();
+    json(&urls, &["init", "--yes"]).await;
+    for words in [
+        &["-s", "catalog"][..],
+        &["-s", "catalog"],
+        &["--permits", "8", "exports"],
+    ] {
+        json(&urls, &[&["acquire"], words].concat()).await;
+    }
+    let (_exporter, url) = exporter(&urls, "127.0.0.1:0").await;
+    let (_, metrics) = get(&url, "/metrics").await;
+    for (share, number) in [("reader", 2), ("permit", 1), ("waiting_writer", 0)] {
+        let line = format!("quorlock_exporter_shares{{share=\"{share}\"}} {number}\n");
+        assert!(metrics.contains(&line), "no {line}: {metrics}");
+    }
+    assert!(metrics.contains("quorlock_exporter_locks_held 2\n"), "{metrics}");
+    assert!(get(&url, "/").await.1.contains("held by 2 readers"));
+}
+
 /// Zero would be a claim.
 fn assert_locks_are_unknown(metrics: &str) {
-    for unknown in ["locks_held", "locks_uncertain", "oldest_hold", "leaked_locks"] {
+    for unknown in [
+        "locks_held",
+        "locks_uncertain",
+        "oldest_hold",
+        "leaked_locks",
+        "shares",
+    ] {
         assert!(!metrics.contains(unknown), "{metrics}");
     }
 }

@@ -241,7 +241,7 @@ async fn a_handle_names_its_format() {
         let words = format!("{command} v4:01a2b0ad-4eb6-7b36-8f77-383c002b56a5:1:30000:deploy");
         let said = ends(&testbed.urls(), &words, 2).await;
         assert!(
-            said.contains("format 3") && said.contains("a later version"),
+            said.contains("format 4") && said.contains("a later version"),
             "{said}"
         );
     }

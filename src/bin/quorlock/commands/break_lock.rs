@@ -3,7 +3,7 @@
 use std::io::{Write, stderr};
 
 use quorlock::node::{OwnerToken, Reply};
-use quorlock::{Inspection, KeyValue, LockStatus, NodeVote, Redlock};
+use quorlock::{Inspection, KeyValue, LockStatus, NodeVote, Redlock, Sharer};
 use serde_json::json;
 
 use crate::args::Break;
@@ -25,6 +25,10 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
         },
         given => given,
     };
+    let others = match given {
+        Some(owner) => others_beside(&redlock, resource, owner).await?,
+        None => 0,
+    };
     let (outcome, votes, missing) = match owner {
         Some(owner) => {
             let patience = (!arguments.now).then(|| arguments.patience.unwrap_or(PATIENCE));
@@ -39,6 +43,8 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
         }
     };
     let summary = match owner {
+        Some(_) if others == 1 => format!("{}; 1 other holder goes on", outcome.words(&votes)),
+        Some(_) if others > 1 => format!("{}; {others} other holders go on", outcome.words(&votes)),
         Some(_) => outcome.words(&votes),
         None => outcome.words_for_counters(&votes),
     };
@@ -58,6 +64,18 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
         },
     )?;
     Ok(outcome.code())
+}
+
+/// Returns how many readers or permits hold the name beside this owner. Refuses a waiting writer, which would reserve again at once.
+async fn others_beside(redlock: &Redlock, resource: &str, owner: OwnerToken) -> Result<usize, Failure> {
+    let lock = redlock.inspect(resource).await.map_err(Failure::usage)?;
+    let is_it = |sharer: &Sharer| sharer.owner == owner;
+    if lock.sharers.iter().any(is_it) && !lock.holding_sharers().any(is_it) {
+        return Err(Failure::usage(format!(
+            "this owner does not hold {resource:?}, it only waits to write: end its process to let new readers in"
+        )));
+    }
+    Ok(lock.holding_sharers().filter(|sharer| !is_it(sharer)).count())
 }
 
 fn owner(text: &str) -> Result<OwnerToken, Failure> {

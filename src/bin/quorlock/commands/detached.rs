@@ -112,22 +112,17 @@ fn validity(detached: &DetachedLease, valid: Duration) -> Value {
 fn exported(detached: &DetachedLease) -> String {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', "'\\''"));
     let token = detached.fencing_token().map(|token| token.to_string());
-    let of_share = detached
+    let read_token = detached.read_token().map(|token| token.to_string());
+    let permit = detached
         .share()
-        .map_or_else(String::new, |share| match holder::permit(share) {
-            Some(number) => format!(" {PERMIT}={number}"),
-            None => format!(
-                " {READ_TOKEN}={}",
-                detached
-                    .read_token()
-                    .map(|token| token.to_string())
-                    .unwrap_or_default()
-            ),
-        });
+        .and_then(holder::permit)
+        .map(|number| number.to_string());
     format!(
-        "export {HANDLE}={} {RESOURCE}={} {FENCING_TOKEN}={}{of_share}\n",
+        "export {HANDLE}={} {RESOURCE}={} {PERMIT}={} {READ_TOKEN}={} {FENCING_TOKEN}={}\n",
         quoted(&detached.to_string()),
         quoted(detached.resource()),
+        permit.unwrap_or_default(),
+        read_token.unwrap_or_default(),
         token.unwrap_or_default()
     )
 }
@@ -180,8 +175,17 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
         .await
         .map_err(Failure::usage)?;
     let keys = lock.nodes.iter().filter_map(|node| node.key.as_ref().ok());
-    let own = keys.filter(|key| key.value == KeyValue::Owner(handle.owner()));
-    let Some(remaining) = own.map(|key| key.remaining.unwrap_or_default()).max() else {
+    let own = keys.filter_map(|key| match &key.value {
+        KeyValue::Owner(owner) if *owner == handle.owner() => Some(key.remaining.unwrap_or_default()),
+        KeyValue::Group(entries) => Some(
+            entries
+                .iter()
+                .find(|entry| entry.owner == handle.owner())?
+                .remaining,
+        ),
+        _ => None,
+    });
+    let Some(remaining) = own.max() else {
         return Err(match lock.status {
             LockStatus::Unknown => Failure::new(
                 exit::NO_QUORUM,

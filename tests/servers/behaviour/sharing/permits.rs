@@ -119,7 +119,9 @@ async fn a_name_is_a_lock_or_a_semaphore(world: &World) {
         (&writer, &permit),
         (&reader, &permit),
     ] {
-        let lease = joined(world, held.clone()).await;
+        // A renewal would change the values.
+        let unchanging = held.clone().watchdog(false).ttl(Duration::from_secs(600));
+        let lease = joined(world, unchanging).await;
         let before = world.values(name).await;
         let error = wanted.clone().forever().acquire().await.unwrap_err();
         let AcquireError::OtherKind { is_semaphore, .. } = error else {

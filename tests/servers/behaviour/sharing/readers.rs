@@ -216,6 +216,7 @@ async fn a_full_group_refuses_a_reader_and_stays_as_it_is(world: &World) {
     let request = redlock
         .lock(name)
         .shared()
+        .watchdog(false)
         .ttl(Duration::from_secs(600))
         .forever();
     let readers = join_all((0..MAX_READERS).map(|_| request.clone().acquire())).await;

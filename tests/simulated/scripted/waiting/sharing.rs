@@ -211,6 +211,71 @@ async fn waiters_for_permits_send_next_to_nothing_and_find_one_that_is_not_annou
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_writer_finds_the_lock_held_while_readers_of_its_own_client_end() {
+    let servers = servers();
+    let redlock = near(&servers);
+    let readers = join_all((0..20).map(|_| redlock.lock("catalog").shared().acquire())).await;
+    tokio::spawn(async move {
+        for reader in readers {
+            sleep(ms(3)).await;
+            drop(reader);
+        }
+    });
+    for _ in 0..4 {
+        let error = redlock.lock("catalog").try_acquire().await.unwrap_err();
+        assert!(error.is_held(), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_follows_the_dropped_readers_of_its_own_client_at_once() {
+    let servers = servers();
+    let redlock = near(&servers);
+    drop(join_all((0..20).map(|_| redlock.lock("catalog").shared().acquire())).await);
+    let _lease = redlock.lock("catalog").try_acquire().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_permit_passes_on_at_once_after_an_operator_has_asked_its_holder_to_stop() {
+    let servers = servers();
+    let held = near(&servers).semaphore("exports", 1).acquire().await.unwrap();
+    let waiter = tokio::spawn(near(&servers).semaphore("exports", 1).forever().acquire());
+    sleep(ms(2_000)).await;
+    let operator = near(&servers);
+    operator
+        .ask_to_stop("exports", held.owner(), ms(200))
+        .await
+        .unwrap();
+    sleep(ms(200)).await;
+    let _ = held.release().await;
+    sleep(ms(50)).await;
+    assert!(waiter.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_permit_is_asked_for_again_after_a_split_vote_whose_deletions_nobody_announces() {
+    let (servers, key) = (servers(), "quorlock:exports");
+    let held = near(&servers).semaphore("exports", 1).watchdog(false);
+    let held = held.acquire().await.unwrap();
+    let owner = held.owner().value();
+    for (number, server) in servers.iter().enumerate() {
+        server.with_keyspace(|keyspace| {
+            let rival = format!("{}{}", number / 2 + 7, &owner[1..]);
+            let value = keyspace.string(key).unwrap().replace(&owner, &rival);
+            keyspace.execute(&["SET", key, &value, "PX", "30000"])
+        });
+    }
+    let waiter = tokio::spawn(near(&servers).semaphore("exports", 1).forever().acquire());
+    sleep(ms(1_000)).await;
+    assert!(!waiter.is_finished());
+    for server in &servers {
+        server.with_keyspace(|keyspace| keyspace.execute(&["DEL", key]));
+    }
+    sleep(ms(2_000)).await;
+    assert!(waiter.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_that_meets_another_limit_is_told_once() {
     let (servers, (log, _recording)) = (servers(), common::log::Log::start());
     let (one, other) = (near(&servers), near(&servers));
@@ -220,9 +285,9 @@ async fn a_client_that_meets_another_limit_is_told_once() {
     }
     assert_eq!(
         log.text()
-            .matches("gives the semaphore 8 permits, and another one 4")
+            .matches("this client's limit of permits is 8, and another one's is 4")
             .count(),
         1
     );
-    assert_eq!(log.text().matches("gives the semaphore").count(), 1);
+    assert_eq!(log.text().matches("limit of permits").count(), 1);
 }

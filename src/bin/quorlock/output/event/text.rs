@@ -18,6 +18,9 @@ impl Event<'_> {
         let line = match self {
             Event::Waiting { resource, why } => match why {
                 Obstacle::Held(votes, holder) => {
+                    if let Some(why) = votes.group_refusal() {
+                        return vec![format!("waiting: {resource}: {why}")];
+                    }
                     let by = holder.as_ref().map_or("another client".to_owned(), holder::words);
                     format!(
                         "waiting: {resource} is held by {by}{}",
