@@ -147,7 +147,7 @@ impl Acquire {
             self.retry.learn(shared.out_of_reach_since);
         }
         if self.settings.kind.limit().is_some() {
-            drop(waits);
+            waits.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
             return Box::pin(self.wait_for_permit(ticket)).await;
         }
         let (mut front, mut reservation) = (FrontWaiter::new(ticket, &context), None);

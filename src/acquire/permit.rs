@@ -8,7 +8,6 @@ use crate::error::AcquireError;
 use crate::lease::Lease;
 use crate::node::Word;
 use crate::protocol::group::{Barrier, distance};
-use crate::sys::metrics::GaugeGuard;
 use crate::waiting::{PermitWaiter, Ticket};
 
 impl Acquire {
@@ -47,7 +46,7 @@ impl Acquire {
         &mut self,
         ticket: &Ticket<Arc<SharedFailure>>,
     ) -> Result<Lease, AcquireError> {
-        let (context, _waits) = (self.context.clone(), GaugeGuard::waiter(self.settings.label));
+        let context = self.context.clone();
         let mut front = PermitWaiter::new(ticket, &context);
         loop {
             let offered = front.wait(&self.retry).await;

@@ -108,7 +108,7 @@ impl Mock {
             lock(&mock.clients).extend(info.map(|info| (id, info)));
             mock.nodes
                 .iter()
-                .map(|node| -> Arc<dyn Node> { node.clone() })
+                .map(|node| Arc::clone(node) as Arc<dyn Node>)
                 .collect()
         }));
         builder

@@ -246,14 +246,13 @@ async fn a_waiter_is_told_what_it_waits_for_and_a_waiting_writer_cannot_be_broke
 }
 
 #[tokio::test]
-async fn a_shares_handle_is_extended_with_a_long_ttl_and_exports_all_variables() {
+async fn a_shares_handle_is_extended_with_a_long_ttl_and_exports_its_variables() {
     let testbed = Testbed::start(1).await.unwrap();
     let urls = &testbed.urls();
     let long = "--no-restart-guard --ttl 10m --export";
     for (kind, variable) in [
         ("-s a", "QUORLOCK_PERMIT= "),
         ("--permits 1 b", "QUORLOCK_PERMIT=0 "),
-        ("c", "QUORLOCK_PERMIT= "),
     ] {
         let (_, said) = ends(urls, &format!("acquire {long} {kind}")).await;
         assert!(

@@ -95,7 +95,7 @@ fn print(detached: &DetachedLease, valid: Duration, export: bool, report: &Repor
         document
     };
     out::print_for_scripts(report, document, || match export {
-        true => exported(detached),
+        true => exported(detached, std::env::var_os(READ_TOKEN).is_some()),
         false => format!("{detached}\n"),
     })
 }
@@ -108,22 +108,23 @@ fn validity(detached: &DetachedLease, valid: Duration) -> Value {
     })
 }
 
-/// Returns a line for the shell to evaluate.
-fn exported(detached: &DetachedLease) -> String {
+/// Returns a line for the shell to evaluate. A share's variables are added for a share, or to replace those of an `earlier` one.
+fn exported(detached: &DetachedLease, earlier: bool) -> String {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', "'\\''"));
-    let token = detached.fencing_token().map(|token| token.to_string());
-    let read_token = detached.read_token().map(|token| token.to_string());
-    let permit = detached
-        .share()
-        .and_then(holder::permit)
-        .map(|number| number.to_string());
+    let digits = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
+    let of_share = match earlier || detached.share().is_some() {
+        true => format!(
+            " {PERMIT}={} {READ_TOKEN}={}",
+            digits(detached.share().and_then(holder::permit).map(u64::from)),
+            digits(detached.read_token().map(ReadToken::get))
+        ),
+        false => String::new(),
+    };
     format!(
-        "export {HANDLE}={} {RESOURCE}={} {PERMIT}={} {READ_TOKEN}={} {FENCING_TOKEN}={}\n",
+        "export {HANDLE}={} {RESOURCE}={} {FENCING_TOKEN}={}{of_share}\n",
         quoted(&detached.to_string()),
         quoted(detached.resource()),
-        permit.unwrap_or_default(),
-        read_token.unwrap_or_default(),
-        token.unwrap_or_default()
+        digits(detached.fencing_token().map(FencingToken::get))
     )
 }
 
@@ -254,9 +255,11 @@ mod tests {
     fn a_shell_reads_what_is_exported() {
         let handle = "01a22951-9b43-788f-a88b-4954003a191e:17:30000:it's";
         assert_eq!(
-            exported(&handle.parse().unwrap()),
+            exported(&handle.parse().unwrap(), false),
             "export QUORLOCK_HANDLE='01a22951-9b43-788f-a88b-4954003a191e:17:30000:it'\\''s' QUORLOCK_RESOURCE='it'\\''s' \
              QUORLOCK_FENCING_TOKEN=17\n"
         );
+        let after_a_share = exported(&handle.parse().unwrap(), true);
+        assert!(after_a_share.ends_with("=17 QUORLOCK_PERMIT= QUORLOCK_READ_TOKEN=17\n"));
     }
 }
