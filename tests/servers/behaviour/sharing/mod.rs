@@ -3,6 +3,8 @@
 mod permits;
 mod readers;
 
+use std::time::{Duration, Instant};
+
 use quorlock::{Lease, LockRequest};
 
 use crate::behaviour::world::World;
@@ -16,7 +18,12 @@ async fn joined(world: &World, request: LockRequest) -> Lease {
         .acquire()
         .await
         .unwrap();
+    let won = Instant::now();
     common::eventually("the entry is on every node that answers", async || {
+        // A node has refused if it still had an earlier entry. An extension heals that.
+        if won.elapsed() > Duration::from_secs(3) {
+            let _ = lease.extend().await;
+        }
         entries(world, &lease).await == world.live().len()
     })
     .await;

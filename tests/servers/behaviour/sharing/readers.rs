@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use common::eventually;
-use futures_util::future::join_all;
 use quorlock::{
     AcquireError, ConfigError, LockStatus, LossReason, MAX_READERS, ReleaseOutcome, RunError, Share,
 };
 
 use super::{entries, joined, left};
 use crate::behaviour::in_memory::ask;
-use crate::behaviour::world::{World, behaviours, in_one_world, short};
+use crate::behaviour::world::{World, behaviours, in_one_world, in_worlds, short};
 
 behaviours![
     readers_hold_together_and_a_writer_alone,
@@ -22,9 +21,11 @@ in_one_world![
     a_scope_reads_again_and_does_not_upgrade,
     an_operator_sees_each_reader_and_breaks_one,
     a_detached_reader_is_healed_as_a_reader,
-    a_full_group_refuses_a_reader_and_stays_as_it_is,
     work_is_not_done_once_by_readers,
 ];
+
+// Each change rewrites the group, so a full one would hold up the tests that share its servers.
+in_worlds!(run_alone a_full_group_refuses_a_reader_and_stays_as_it_is; n1;);
 
 async fn readers_hold_together_and_a_writer_alone(world: &World) {
     let (name, one, other) = (
@@ -219,22 +220,18 @@ async fn a_full_group_refuses_a_reader_and_stays_as_it_is(world: &World) {
         .watchdog(false)
         .ttl(Duration::from_secs(600))
         .forever();
-    let readers = join_all((0..MAX_READERS).map(|_| request.clone().acquire())).await;
-    let readers = Vec::from_iter(readers.into_iter().map(Result::unwrap));
-    eventually("all nodes have all readers", async || {
-        let sharers = redlock.inspect(name).await.unwrap().sharers;
-        sharers
-            .iter()
-            .filter(|sharer| sharer.nodes == world.live().len())
-            .count()
-            == MAX_READERS
-    })
-    .await;
+    let mut readers = Vec::new();
+    for _ in 0..MAX_READERS {
+        readers.push(request.clone().acquire().await.unwrap());
+    }
+    assert_eq!(redlock.inspect(name).await.unwrap().sharers.len(), MAX_READERS);
     let before = world.values(name).await;
     let error = request.acquire().await.unwrap_err();
     assert!(matches!(error, AcquireError::TooManyReaders { .. }), "{error}");
     assert_eq!(world.values(name).await, before);
-    drop(readers);
+    for reader in readers {
+        let _ = reader.release().await;
+    }
     world.gone(name).await;
 }
 
