@@ -20,9 +20,11 @@ behaviours![
 in_one_world![
     a_scope_reads_again_and_does_not_upgrade,
     an_operator_sees_each_reader_and_breaks_one,
-    a_detached_reader_is_healed_as_a_reader,
     work_is_not_done_once_by_readers,
 ];
+
+// A quorum must keep the entry, and external nodes may have none to spare.
+in_worlds!(run_shared a_detached_reader_is_healed_as_a_reader; n3, n3_mock;);
 
 // Each change rewrites the group, so a full one would hold up the tests that share its servers.
 in_worlds!(run_alone a_full_group_refuses_a_reader_and_stays_as_it_is; n1;);
