@@ -43,6 +43,13 @@ fn assert_named(votes: &Votes, killed: &[String], text: &str) {
             Some(Err(Fault::Disconnected { .. } | Fault::ConnectionLost { .. })) => {
                 assert!(text.contains(addr), "{text}");
             }
+            // A cluster's poll has ended just before the servers died, and the check of the partitions just after.
+            Some(Err(Fault::HomeSlots { reason, .. })) => {
+                assert!(
+                    reason.contains(&format!("{addr}: ")) && text.contains(addr),
+                    "{text}"
+                );
+            }
             other => panic!("{addr}: {other:?}"),
         }
     }
