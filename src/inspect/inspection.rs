@@ -88,13 +88,11 @@ impl Inspection {
             sharers: Vec::new(),
             nodes,
         };
-        let mut sharers = inspection.all_sharers();
-        let holding = sharers
-            .iter()
-            .filter(|sharer| sharer.share != Share::WaitingWriter);
-        inspection.status = inspection.quorum_status(holding.map(|sharer| sharer.nodes).max().unwrap_or(0));
-        sharers.retain(|sharer| sharer.nodes >= quorum(inspection.nodes.len()));
-        inspection.sharers = sharers;
+        // The status needs the entries on fewer nodes, too.
+        inspection.sharers = inspection.all_sharers();
+        inspection.status = inspection.quorum_status();
+        let quorum = quorum(inspection.nodes.len());
+        inspection.sharers.retain(|sharer| sharer.nodes >= quorum);
         inspection
     }
 
@@ -132,8 +130,7 @@ impl Inspection {
             .filter(|sharer| sharer.share != Share::WaitingWriter)
     }
 
-    /// `shared` is the most nodes that have one reader or permit.
-    fn quorum_status(&self, shared: usize) -> LockStatus {
+    fn quorum_status(&self) -> LockStatus {
         let quorum = quorum(self.nodes.len());
         let keys: Vec<&KeyValue> = self.values().collect();
         let answered = self.states().count();
@@ -142,9 +139,11 @@ impl Inspection {
         let whole = keys
             .into_iter()
             .filter(|value| !matches!(value, KeyValue::Group(_)));
-        let held = tie_break::first(whole.collect())
-            .map_or(0, |(nodes, _)| nodes)
-            .max(shared);
+        let alone = tie_break::first(whole.collect()).map_or(0, |(nodes, _)| nodes);
+        let held = self
+            .holding_sharers()
+            .map(|sharer| sharer.nodes)
+            .fold(alone, usize::max);
         match () {
             () if held >= quorum => LockStatus::Held,
             // A minority of keys keeps no client from the lock.

@@ -3,7 +3,7 @@
 use std::io::{Write, stderr};
 
 use quorlock::node::{OwnerToken, Reply};
-use quorlock::{Inspection, KeyValue, LockStatus, NodeVote, Redlock, Sharer};
+use quorlock::{Inspection, KeyValue, LockStatus, NodeVote, Redlock, Share};
 use serde_json::json;
 
 use crate::args::Break;
@@ -69,13 +69,16 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
 /// Returns how many readers or permits hold the name beside this owner. Refuses a waiting writer, which would reserve again at once.
 async fn others_beside(redlock: &Redlock, resource: &str, owner: OwnerToken) -> Result<usize, Failure> {
     let lock = redlock.inspect(resource).await.map_err(Failure::usage)?;
-    let is_it = |sharer: &Sharer| sharer.owner == owner;
-    if lock.sharers.iter().any(is_it) && !lock.holding_sharers().any(is_it) {
+    let own = lock.sharers.iter().find(|sharer| sharer.owner == owner);
+    if own.is_some_and(|sharer| sharer.share == Share::WaitingWriter) {
         return Err(Failure::usage(format!(
             "this owner does not hold {resource:?}, it only waits to write: end its process to let new readers in"
         )));
     }
-    Ok(lock.holding_sharers().filter(|sharer| !is_it(sharer)).count())
+    Ok(lock
+        .holding_sharers()
+        .filter(|sharer| sharer.owner != owner)
+        .count())
 }
 
 fn owner(text: &str) -> Result<OwnerToken, Failure> {
