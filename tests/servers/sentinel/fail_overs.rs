@@ -167,7 +167,8 @@ async fn a_released_handle_does_not_come_back_on_a_replica_that_missed_the_relea
     let first = redlock.lock("job").acquire().await.unwrap().detach().unwrap();
     let owner = tell(&group.0.nodes()[0], &["GET", "quorlock:job"]).await;
     let _ = redlock.attach(&first).await.unwrap().release().await;
-    let second = redlock.lock("job").acquire().await.unwrap();
+    // A watchdog might look after the fail-over, and find the stale key.
+    let second = redlock.lock("job").watchdog(false).acquire().await.unwrap();
     let other = redlock.lock("other").acquire().await.unwrap();
     eventually("the replica has both", async || common::keys(replica).await == 2).await;
     group.fail_over(0).await;
