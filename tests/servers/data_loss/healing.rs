@@ -7,7 +7,7 @@ use quorlock::testbed::{Data, Testbed};
 use quorlock::{LossReason, Redlock, ReleaseOutcome};
 
 use crate::data_loss::{all_up, flush, masters};
-use common::eventually;
+use common::{acquire_on_all, eventually};
 
 async fn holding(testbed: &Testbed) -> usize {
     let mut holding = 0;
@@ -35,14 +35,17 @@ async fn a_lease_whose_nodes_restart_empty_one_after_the_other() {
     let ttl = Duration::from_secs(2);
     let builder = Redlock::builder().urls(testbed.urls()).ttl(ttl).guard_window(ttl);
     let redlock = builder.connect().await.unwrap();
-    all_up(&redlock, &testbed).await;
-    let lease = redlock.lock("job").acquire().await.unwrap();
+    let lease = acquire_on_all(&redlock, "job").await;
     let token = lease.fencing_token().unwrap().get();
     for round in 0..2 {
         for (number, node) in testbed.nodes().iter().enumerate() {
             node.restart(Data::Wipe).await.unwrap();
             eventually("all five nodes have the key", async || {
-                assert!(lease.is_held(), "round {round}: {lease:?}");
+                assert!(
+                    lease.is_held(),
+                    "round {round}, node {number}: {}",
+                    lease.lost().await
+                );
                 holding(&testbed).await == 5
             })
             .await;
@@ -51,7 +54,11 @@ async fn a_lease_whose_nodes_restart_empty_one_after_the_other() {
                 matches!(status.state, NodeState::Up { .. }) && status.left_out.is_none()
             })
             .await;
-            assert!(lease.is_held(), "round {round}");
+            assert!(
+                lease.is_held(),
+                "round {round}, node {number}: {}",
+                lease.lost().await
+            );
         }
     }
     let counters = counters(&testbed).await;
