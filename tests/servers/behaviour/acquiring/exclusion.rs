@@ -3,11 +3,10 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use common::set_up;
-use quorlock::Redlock;
 use quorlock::node::Reply;
 use quorlock::{AcquireError, ReleaseOutcome};
 
+use super::calls::{take_calls, undisturbed};
 use crate::behaviour::world::{SHORT, World, behaviours, on_own_nodes};
 
 behaviours![
@@ -164,55 +163,15 @@ async fn clients_that_collide_never_both_win(world: &World) {
     futures_util::future::join_all(waits).await;
 }
 
-/// Stands for the lock script in [`calls`].
-pub(crate) const LOCK_SCRIPT: &str = "lock script";
-
-/// Returns how often each live server has executed `command`.
-pub(crate) async fn calls(world: &World, command: &str) -> Vec<u64> {
-    let mut counts = Vec::new();
-    for node in &world.servers()[..world.live().len()] {
-        counts.push(match command {
-            LOCK_SCRIPT => common::lock_calls(node).await,
-            _ => common::calls(node, command).await,
-        });
-    }
-    counts
-}
-
-pub(crate) fn difference(after: &[u64], before: &[u64]) -> Vec<u64> {
-    after
-        .iter()
-        .zip(before)
-        .map(|(after, before)| after - before)
-        .collect()
-}
-
-/// Gives `count` a new client, and returns what it has counted. Counts anew if the client has opened a second connection, which
-/// it does if a node is slow (T4): the probe of that connection is a call, too.
-pub(crate) async fn undisturbed<T>(world: &World, count: impl AsyncFn(Redlock) -> T) -> T {
-    set_up("the client has one connection to each node", async || {
-        // Each probe reads the settings, once for each partition.
-        let before = calls(world, "config|get").await;
-        let counted = count(world.redlock().await).await;
-        let connections = difference(&calls(world, "config|get").await, &before);
-        connections
-            .iter()
-            .all(|opened| *opened == world.partitions() as u64)
-            .then_some(counted)
-    })
-    .await
-}
-
 async fn trying_is_one_call_to_each_node(world: &World) {
     let (made, error) = undisturbed(world, async |redlock| {
         let resource = world.resource("job");
         let stranger = world.tell::<String>("SET", &resource, &["stranger"]).await;
         assert_eq!(stranger.len(), world.live().len());
 
-        let before = calls(world, LOCK_SCRIPT).await;
         let error = redlock.lock(resource.as_str()).try_acquire().await.unwrap_err();
         redlock.shutdown().await;
-        (difference(&calls(world, LOCK_SCRIPT).await, &before), error)
+        (take_calls(world).await, error)
     })
     .await;
     assert!(
@@ -222,7 +181,7 @@ async fn trying_is_one_call_to_each_node(world: &World) {
     // One request to each node, and a deletion if the verdict fell before its answer.
     for (calls, vote) in made.iter().zip(error.votes().unwrap().iter()) {
         assert!(
-            *calls == 1 || *calls == 2 && vote.answer.is_none(),
+            calls.len() == 1 || calls.len() == 2 && vote.answer.is_none(),
             "{made:?}: {error}"
         );
     }

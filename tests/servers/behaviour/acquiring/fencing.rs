@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorlock::{AcquireError, Lease, LockRequest, ReleaseOutcome};
 
-use super::exclusion::{LOCK_SCRIPT, calls, difference, undisturbed};
+use super::calls::{take_calls, undisturbed};
 use crate::behaviour::in_memory::ask;
 use crate::behaviour::world::{World, behaviours, on_own_nodes, short};
 use common::eventually;
@@ -243,19 +243,20 @@ async fn acquiring_is_one_call_to_each_node_from_the_first_use_on(world: &World)
         let request = redlock.lock(resource.as_str()).fencing(true);
         let mut made = Vec::new();
         for _ in 0..3 {
-            let before = (calls(world, LOCK_SCRIPT).await, unknown(world).await);
+            let before = unknown(world).await;
+            take_calls(world).await;
             let lease = request.clone().acquire().await.unwrap();
             agreed(world, &resource, value(&lease)).await;
-            made.extend(difference(&calls(world, LOCK_SCRIPT).await, &before.0));
+            made.extend(take_calls(world).await);
             // Otherwise, the text would have been sent as well.
-            assert_eq!(unknown(world).await, before.1, "a node did not know the script");
+            assert_eq!(unknown(world).await, before, "a node did not know the script");
             assert_eq!(lease.release().await, ReleaseOutcome::Released);
             world.gone(&resource).await;
         }
         made
     })
     .await;
-    assert_eq!(made, vec![1; 3 * world.live().len()]);
+    assert_eq!(made, vec![['a']; 3 * world.live().len()]);
 }
 
 async fn a_set_is_one_call_to_each_node_however_large(world: &World) {
@@ -267,22 +268,18 @@ async fn a_set_is_one_call_to_each_node_however_large(world: &World) {
             let partition = |name: &String| common::cluster::partition_of(name, world.partitions());
             let last =
                 std::collections::BTreeMap::from_iter(names.iter().map(|name| (partition(name), name)));
-            let before = calls(world, LOCK_SCRIPT).await;
             let lease = redlock.lock_all(&names).watchdog(false).acquire().await.unwrap();
             futures_util::future::join_all(last.values().map(|name| world.spread(name))).await;
             assert_eq!(lease.release().await, ReleaseOutcome::Released);
             futures_util::future::join_all(last.values().map(|name| world.gone(name))).await;
-            (
-                difference(&calls(world, LOCK_SCRIPT).await, &before),
-                last.len() as u64,
-            )
+            (take_calls(world).await, last.len())
         })
         .await;
         // In each partition, one call acquires, and one releases.
         assert_eq!(
-            made,
+            Vec::from_iter(made.iter().map(Vec::len)),
             vec![2 * partitions; world.live().len()],
-            "{count} resources"
+            "{count} resources: {made:?}"
         );
     }
 }

@@ -1,5 +1,6 @@
 //! From a request to a lease.
 
+mod calls;
 pub(crate) mod errors;
 pub(crate) mod exclusion;
 pub(crate) mod fencing;
