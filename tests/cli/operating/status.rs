@@ -1,5 +1,7 @@
 //! `quorlock status`: a quorum is said to give locks only if it accepts a write now.
 
+use std::time::Duration;
+
 use quorlock::testbed::Testbed;
 use serde_json::Value as Json;
 
@@ -141,4 +143,23 @@ async fn warnings_and_the_guard_are_shown_without_a_quorum_and_beside_a_node_tha
     let node = &told["nodes"][0];
     assert_eq!(node["reason"], "restart_guard", "{node}");
     assert_eq!(node["warnings"].as_array().unwrap().len(), 1, "{node}");
+}
+
+/// Connecting takes several round trips, so a node in another region is up much later than the quorum.
+#[tokio::test]
+async fn a_distant_node_is_reported_like_the_others() {
+    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+    let urls = testbed.urls();
+    let distant = &testbed.nodes()[2];
+    distant.proxy().unwrap().delay(Duration::from_millis(50));
+    let (code, told) = status(&urls, &["--all"]).await;
+    assert_eq!((code, &told["ready"]), (Some(0), &3.into()), "{told}");
+
+    for node in testbed.nodes() {
+        common::tell(node, &["SET", "quorlock:job", "somebody", "PX", "600000"]).await;
+    }
+    for command in [&["locks"][..], &["show", "job"]] {
+        let shown = text(&finish(with(&urls, command)).await.stdout);
+        assert!(shown.contains("on 3 of 3 nodes"), "{shown}");
+    }
 }

@@ -14,6 +14,7 @@ use crate::survey::node_states::{Verdict, document, lines, text};
 pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Failure> {
     let builder = nodes::builder_for(&arguments.existing)?.observe();
     let (redlock, error) = locking::with_times(builder, &arguments.times)
+        .connect_grace(nodes::GRACE_OF_REPORTS)
         .connect_without_quorum()
         .await
         .map_err(|error| nodes::not_connected(&error))?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{Testbed, TestbedBuilder, TestbedError};
 use quorlock::{ConnectError, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::credentials;
 use crate::args::typed::bare;
@@ -18,6 +18,9 @@ use crate::exit::{self, Failure};
 use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 use crate::process::signals::Signals;
+
+/// How long a report waits for the other nodes once a quorum is up. A node in another region needs most of a second.
+pub(crate) const GRACE_OF_REPORTS: Duration = Duration::from_secs(2);
 
 /// How long the tool waits at its end for slow nodes to delete keys. The keys expire by themselves, too.
 pub(crate) const CLEAN_UP: Duration = Duration::from_secs(2);
@@ -173,7 +176,8 @@ pub(crate) fn builder_for(existing: &Existing) -> Result<RedlockBuilder, Failure
 
 /// Connects as an observer, to inspect locks. Fewer nodes than a quorum are enough. `resource` is `None` for all locks.
 pub(crate) async fn observe_nodes(inspected: &Inspected, resource: Option<&str>) -> Result<Redlock, Failure> {
-    let (builder, window) = (observer(&inspected.existing, resource)?, inspected.guard_window);
+    let builder = observer(&inspected.existing, resource)?.connect_grace(GRACE_OF_REPORTS);
+    let window = inspected.guard_window;
     connect_to_any(window.into_iter().fold(builder, RedlockBuilder::guard_window)).await
 }
 
@@ -197,21 +201,9 @@ pub(crate) async fn connect(existing: &Existing, resource: Option<&str>) -> Resu
 
 /// As [`connect`], but also waits for the other nodes.
 pub(crate) async fn connect_to_all(existing: &Existing) -> Result<Redlock, Failure> {
-    let redlock = connect(existing, None).await?;
-    let is_connecting = || {
-        redlock
-            .nodes()
-            .iter()
-            .any(|node| node.state == NodeState::Connecting)
-    };
-    let answered = async {
-        while is_connecting() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    // A node that has not answered is reported by whoever asks it.
-    let _ = timeout(existing.nodes.connect_timeout, answered).await;
-    Ok(redlock)
+    // A node that has not answered by then is reported by whoever asks it.
+    let builder = observer(existing, None)?.connect_grace(existing.nodes.connect_timeout);
+    builder.connect().await.map_err(|error| not_connected(&error))
 }
 
 fn observer(existing: &Existing, resource: Option<&str>) -> Result<RedlockBuilder, Failure> {

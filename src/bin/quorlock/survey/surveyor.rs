@@ -125,7 +125,10 @@ impl Surveyor {
         times: &LockTimes,
         fresh: Duration,
     ) -> Result<Arc<Surveyor>, Failure> {
-        let builder = builder(existing, times)?.observe().connect_without_quorum();
+        let builder = builder(existing, times)?.observe();
+        let builder = builder
+            .connect_grace(nodes::GRACE_OF_REPORTS)
+            .connect_without_quorum();
         // Nodes may come later.
         let (redlock, _) = builder.await.map_err(|error| nodes::not_connected(&error))?;
         Ok(Arc::new(Surveyor {
