@@ -1,6 +1,6 @@
 //! Fencing tokens, and the counters that they leave on the nodes (F).
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorlock::{AcquireError, Lease, LockRequest, ReleaseOutcome};
 
@@ -180,7 +180,10 @@ async fn counters_are_kept_as_long_as_asked_for(world: &World) {
 async fn lost_counters_start_ahead_of_every_token(world: &World) {
     settled(world).await;
     let resource = world.resource("job");
+    let began = Instant::now();
     let request = fenced(world, &resource).await;
+    // Without counters, grants must be further apart than their proposed times err: by half of a round trip, such as these.
+    let apart = began.elapsed();
     let mut lease = request.clone().acquire().await.unwrap();
     for losers in 0..1u32 << world.live().len() {
         let before = value(&lease);
@@ -192,6 +195,7 @@ async fn lost_counters_start_ahead_of_every_token(world: &World) {
         if !held {
             world.lose(&resource, losers).await;
         }
+        tokio::time::sleep(apart).await;
         lease = request.clone().acquire().await.unwrap();
         assert!(
             before < value(&lease),
