@@ -306,7 +306,8 @@ impl Link {
 
     /// Returns the restart guard's objection to a lock. `None` if there is none, or if the node's clock is not known.
     pub(super) fn too_early(&self, guard: &Guard, own: Option<Duration>) -> Option<Fault> {
-        let now = i64::try_from(self.time.estimate()?).unwrap_or(i64::MAX);
+        // Not the best guess: a caller that has waited for the guard may have only one attempt.
+        let now = self.time.earliest()?;
         self.target
             .too_early(guard, guard.locks_from(self.incarnation(), own), now)
     }

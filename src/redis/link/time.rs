@@ -111,6 +111,12 @@ impl ServerTime {
         u64::try_from(time).ok()
     }
 
+    /// Returns the time that the clock has reached for sure. `None` before the first answer.
+    pub(crate) fn earliest(&self) -> Option<i64> {
+        let (now, seen) = (self.at(Instant::now()), (*self.seen())?);
+        Some(seen.latest(now).saturating_sub(seen.uncertainty(now)))
+    }
+
     /// Returns the last moment, on the node's clock, for a request that has `budget` from our time `now` (A9).
     pub(crate) fn latest(&self, now: i64, budget: Duration) -> i64 {
         let budget = i64::try_from(budget.as_micros()).unwrap_or(i64::MAX);

@@ -1,14 +1,19 @@
 //! The restart guard: nodes that may have forgotten locks (R2).
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorlock::node::{Fault, NodeState, Unfit};
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{AcquireError, Lease, Redlock};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::data_loss::records::{configure, durable, id, restart};
-use crate::data_loss::{LONG, WINDOW, all_up, grant, on};
-use common::eventually;
+use crate::data_loss::{LONG, WINDOW, all_up, grant, masters, on};
+use common::{PATIENCE, eventually};
 
 /// Makes an attempt that fails. Returns each node's fault; `None` without one.
 async fn faults(redlock: &Redlock) -> Vec<Option<Fault>> {
@@ -268,4 +273,41 @@ async fn a_server_that_was_told_to_write_nothing_for_a_while_is_left_out() {
         is_left_out(faults(&other).await[0].as_ref())
     })
     .await;
+}
+
+/// Returns the URL of a relay to `server`. Until `is_clear` is cancelled, requests take 100 ms, and replies no time.
+async fn congested(server: SocketAddr, is_clear: CancellationToken) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("redis://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (mut from_client, mut to_client) = client.into_split();
+            let (mut from_server, mut to_server) = TcpStream::connect(server).await.unwrap().into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
+            let (is_clear, mut bytes) = (is_clear.clone(), vec![0; 65_536]);
+            tokio::spawn(async move {
+                while let Ok(length @ 1..) = from_client.read(&mut bytes).await {
+                    let _ = timeout(Duration::from_millis(100), is_clear.cancelled()).await;
+                    let _ = to_server.write_all(&bytes[..length]).await;
+                }
+            });
+        }
+    });
+    url
+}
+
+/// The client's best guess of the node's clock is 50 ms ahead. A job with one attempt would be lost if it went by that.
+#[tokio::test]
+async fn the_guard_is_called_over_only_when_it_is_over_on_the_node() {
+    let (testbed, is_clear) = (masters(1).await, CancellationToken::new());
+    let url = congested(testbed.nodes()[0].addr(), is_clear.clone()).await;
+    let builder = Redlock::builder().urls([url]).connect_timeout(PATIENCE);
+    let redlock = builder.ttl(2 * WINDOW).guard_window(2 * WINDOW);
+    let redlock = redlock.connect().await.unwrap();
+    while redlock.ready_in() != Some(Duration::ZERO) {
+        sleep(Duration::from_millis(1)).await;
+    }
+    is_clear.cancel();
+    let lease = redlock.lock("job").node_budget(WINDOW).try_acquire().await;
+    assert!(lease.unwrap().is_held());
 }
