@@ -169,7 +169,8 @@ pub fn unguarded<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> RedlockBui
 
 /// Connects to all nodes of a testbed that was just started.
 pub async fn connect(testbed: &Testbed) -> Redlock {
-    unguarded(testbed.urls()).connect().await.unwrap()
+    let builder = unguarded(testbed.urls()).connect_grace(Duration::from_secs(5));
+    builder.connect().await.unwrap()
 }
 
 /// Returns the rights that `docs/operating/README.md` recommends, as words of `ACL SETUSER`.

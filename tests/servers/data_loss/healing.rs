@@ -6,17 +6,8 @@ use quorlock::node::NodeState;
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{LossReason, Redlock, ReleaseOutcome};
 
-use crate::data_loss::{all_up, flush, masters};
+use crate::data_loss::{all_up, flush, holding, masters};
 use common::{acquire_on_all, eventually};
-
-async fn holding(testbed: &Testbed) -> usize {
-    let mut holding = 0;
-    for node in testbed.nodes() {
-        let exists = node.command(&["EXISTS", "quorlock:job"]).await.unwrap();
-        holding += usize::try_from(exists.as_int().unwrap()).unwrap();
-    }
-    holding
-}
 
 async fn counters(testbed: &Testbed) -> Vec<u64> {
     let mut counters = Vec::new();
@@ -36,6 +27,10 @@ async fn a_lease_whose_nodes_restart_empty_one_after_the_other() {
     let builder = Redlock::builder().urls(testbed.urls()).ttl(ttl).guard_window(ttl);
     let redlock = builder.connect().await.unwrap();
     let lease = acquire_on_all(&redlock, "job").await;
+    eventually("all five nodes have the key", async || {
+        holding(&testbed).await == 5
+    })
+    .await;
     let token = lease.fencing_token().unwrap().get();
     for round in 0..2 {
         for (number, node) in testbed.nodes().iter().enumerate() {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorlock::testbed::{Data, TestNode, Testbed};
-use quorlock::{AcquireError, ReleaseOutcome};
+use quorlock::{AcquireError, Lease, ReleaseOutcome};
 
-use crate::data_loss::{all_up, chosen, flush, grant, known_to_all, lease, masters, unguarded};
+use crate::data_loss::{all_up, chosen, flush, grant, holding, known_to_all, lease, masters, unguarded};
 use common::eventually;
 
 /// Tokens rise whichever nodes lose their data between two leases.
@@ -50,7 +50,7 @@ async fn any_minority_flushed_under_a_lease() {
     all_up(&other, &testbed).await;
     for losers in (1u32..1 << 5).filter(|losers| losers.count_ones() <= 2) {
         let (held, before) = lease(&redlock.lock("job")).await;
-        spread(&testbed).await;
+        spread(&testbed, &held).await;
         join_all(chosen(&testbed, losers).map(flush)).await;
         let error = other.lock("job").try_acquire().await.unwrap_err();
         assert!(matches!(error, AcquireError::Held { .. }), "{error}");
@@ -74,13 +74,13 @@ async fn a_majority_flushed_under_a_lease_leaves_two_holders_in_order() {
     all_up(&other, &testbed).await;
     for losers in (1u32..1 << 5).filter(|losers| losers.count_ones() >= 3) {
         let (first, before) = lease(&redlock.lock("job").watchdog(false)).await;
-        spread(&testbed).await;
+        spread(&testbed, &first).await;
         join_all(chosen(&testbed, losers).map(flush)).await;
         let (second, after) = lease(&other.lock("job").watchdog(false)).await;
         assert!(first.is_held() && second.is_held());
         assert!(before < after, "{before}, then {after}, without {losers:b}");
         drop((first, second));
-        redlock_is_clean(&testbed).await;
+        eventually("no node has the key", async || holding(&testbed).await == 0).await;
         known_to_all(&testbed, &[&redlock, &other]).await;
     }
 }
@@ -137,20 +137,14 @@ async fn counter(node: &TestNode) -> u64 {
     counter.as_str().unwrap().parse().unwrap()
 }
 
-async fn spread(testbed: &Testbed) {
-    copies(testbed, true).await;
-}
-
-async fn redlock_is_clean(testbed: &Testbed) {
-    copies(testbed, false).await;
-}
-
-async fn copies(testbed: &Testbed, there: bool) {
-    for node in testbed.nodes() {
-        eventually("the lock is on all nodes, or on none", || async {
-            let answer = node.command(&["EXISTS", "quorlock:job"]).await.unwrap();
-            answer.as_int() == Some(i64::from(there))
-        })
-        .await;
-    }
+/// Waits until all nodes have the lease's key. A node misses the acquire if the client's last heartbeat there was too old.
+async fn spread(testbed: &Testbed, lease: &Lease) {
+    eventually("all nodes have the key", async || {
+        let is_on_all = holding(testbed).await == testbed.nodes().len();
+        if !is_on_all {
+            let _ = lease.extend().await;
+        }
+        is_on_all
+    })
+    .await;
 }

@@ -80,6 +80,16 @@ pub(crate) async fn grant(request: &LockRequest) -> FencingToken {
     token
 }
 
+/// Returns how many nodes have the key of "job".
+pub(crate) async fn holding(testbed: &Testbed) -> usize {
+    let mut holding = 0;
+    for node in testbed.nodes() {
+        let exists = node.command(&["EXISTS", "quorlock:job"]).await.unwrap();
+        holding += usize::try_from(exists.as_int().unwrap()).unwrap();
+    }
+    holding
+}
+
 pub(crate) async fn flush(node: &TestNode) {
     let answer = node.command(&["FLUSHALL"]).await.unwrap();
     assert_eq!(answer.as_str(), Some("OK"));
