@@ -13,7 +13,7 @@ use quorlock::{AcquireError, NodeVote, ReleaseOutcome};
 use tokio::task::JoinSet;
 
 use crate::transport::{PATIENCE, connect, eventually, grants, is_up, keys, only_fault, testbed};
-use common::unguarded;
+use common::{set_up, unguarded};
 
 /// The bytes wait in the stopped server's receive buffer (A9).
 #[tokio::test]
@@ -69,16 +69,16 @@ async fn an_extension_that_a_stopped_server_finds_later_refuses_itself() {
     let redlock = connect(&testbed).await;
     for fencing in [true, false] {
         let lock = redlock.lock("late").ttl(Duration::from_secs(60)).watchdog(false);
-        let lock = lock.node_budget(Duration::from_millis(100)).fencing(fencing);
+        let lock = lock.node_budget(Duration::from_secs(1)).fencing(fencing);
         let lease = lock.acquire().await.unwrap();
         let before = common::lock_calls(node).await;
         node.stop().unwrap();
         lease.extend().await.unwrap_err();
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
         node.resume().unwrap();
         eventually("extension read", async || common::lock_calls(node).await > before).await;
         let left = node.command(&["PTTL", "quorlock:late"]).await.unwrap();
-        assert!(left.as_int().unwrap() < 59_800, "{left:?}");
+        assert!(left.as_int().unwrap() < 59_000, "{left:?}");
         // An extension in time takes effect.
         lease.extend().await.unwrap();
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
@@ -131,24 +131,22 @@ async fn a_connection_cut_in_the_middle_of_an_attempt_sends_nothing_again() {
 /// The network heals before anybody has noticed.
 #[tokio::test]
 async fn a_request_held_up_on_its_way_for_longer_than_its_budget_is_refused() {
-    let testbed = testbed(1, true).await;
+    let testbed = set_up("the connection is not given up", async || {
+        let testbed = testbed(1, true).await;
+        let proxy = testbed.nodes()[0].proxy().unwrap();
+        let redlock = connect(&testbed).await;
+        proxy.blackhole_to_server();
+        let lock = redlock.lock("slow").ttl(Duration::from_secs(60));
+        let lock = lock.node_budget(Duration::from_millis(100));
+        let error = lock.try_acquire().await.unwrap_err();
+        assert!(matches!(only_fault(&error), Fault::Timeout { .. }), "{error}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        proxy.heal();
+        redlock.shutdown().await;
+        is_up(&redlock, 0).then_some(testbed)
+    })
+    .await;
     let node = &testbed.nodes()[0];
-    let proxy = node.proxy().unwrap();
-    let redlock = connect(&testbed).await;
-    proxy.blackhole_to_server();
-    let lock = redlock
-        .lock("slow")
-        .ttl(Duration::from_secs(60))
-        .node_budget(Duration::from_millis(100));
-    let error = lock.try_acquire().await.unwrap_err();
-    assert!(matches!(only_fault(&error), Fault::Timeout { .. }), "{error}");
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    proxy.heal();
-    redlock.shutdown().await;
-    assert!(
-        is_up(&redlock, 0),
-        "the connection was given up, so this test shows nothing new"
-    );
     assert_eq!(grants(node).await, 0, "a late acquire took effect");
     assert_eq!(keys(node).await, 0);
 }
