@@ -29,7 +29,7 @@ pub(crate) fn on(testbed: &Testbed) -> RedlockBuilder {
 /// Connects without the restart guard, and with heartbeats as frequent.
 pub(crate) async fn unguarded(testbed: &Testbed) -> Redlock {
     let builder = common::unguarded(testbed.urls()).guard_window(WINDOW);
-    builder.connect().await.unwrap()
+    builder.node_budget(WINDOW / 3).connect().await.unwrap()
 }
 
 /// Starts masters that do not wait for a disk.
