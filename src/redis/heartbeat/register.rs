@@ -123,6 +123,7 @@ impl Registrar {
         ];
         args.extend(registration.compatible.iter().cloned());
         let ask = async |call| pipeline.ask(link, &[resp::command(&["INFO"]), call]).await;
+        let sent = pipeline.time().now();
         let by_digest = match link.digest() {
             Some(_) => ask(VIEWS.by_digest(&keys, &args)).await,
             None => Err(Fault::NoScript),
@@ -139,6 +140,10 @@ impl Registrar {
             return Err(Fault::OtherMemory);
         }
         let registered = Registrar::read(answer, link.target(), &info)?;
+        // A later connection may lead to another server, with another clock.
+        if pipeline.link().is_some_and(|current| Arc::ptr_eq(&current, link)) {
+            pipeline.time().observe(sent, registered.node.now);
+        }
         match Acceptor::decode(&registered.acceptor) {
             Some(_) => Ok(registered),
             // The unreadable state may describe a change of the set.

@@ -231,3 +231,19 @@ async fn clocks_that_are_put_forward_shorten_leases() {
         "{lost}"
     );
 }
+
+/// Otherwise the bounds of the clock would part for as long as a client takes no lock, as an exporter never does.
+#[tokio::test]
+async fn heartbeats_show_a_nodes_clock_too() {
+    let node = ShiftedServer::start().await;
+    let builder = common::unguarded(node.testbed.urls()).guard_window(LONG);
+    let redlock = builder.connect().await.unwrap();
+    let lease = redlock.lock("job").ttl(LONG).watchdog(false);
+    let lease = lease.acquire().await.unwrap();
+    let deadline = lease.deadline();
+    node.set(20).await;
+    eventually("the lease is shortened", async || {
+        deadline - lease.deadline() >= Duration::from_secs(20)
+    })
+    .await;
+}

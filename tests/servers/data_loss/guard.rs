@@ -304,9 +304,12 @@ async fn the_guard_is_called_over_only_when_it_is_over_on_the_node() {
     let builder = Redlock::builder().urls([url]).connect_timeout(PATIENCE);
     let redlock = builder.ttl(2 * WINDOW).guard_window(2 * WINDOW);
     let redlock = redlock.connect().await.unwrap();
-    while redlock.ready_in() != Some(Duration::ZERO) {
-        sleep(Duration::from_millis(1)).await;
-    }
+    let is_ready = async {
+        while redlock.ready_in() != Some(Duration::ZERO) {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(PATIENCE, is_ready).await.unwrap();
     is_clear.cancel();
     let lease = redlock.lock("job").node_budget(WINDOW).try_acquire().await;
     assert!(lease.unwrap().is_held());
