@@ -15,7 +15,8 @@ use common::{PATIENCE, eventually, tell};
 const BRIEF: Duration = Duration::from_secs(1);
 
 fn brief(urls: &[String]) -> RedlockBuilder {
-    short(urls).ttl(BRIEF).guard_window(BRIEF).within(PATIENCE)
+    let builder = short(urls).ttl(BRIEF).guard_window(BRIEF);
+    builder.node_budget(BRIEF / 2).within(PATIENCE)
 }
 
 async fn attempt(builder: RedlockBuilder) -> Result<Lease, AcquireError> {
