@@ -277,8 +277,9 @@ async fn a_resent_acquire_is_not_sent_after_its_deletion() {
             .ttl(Duration::from_secs(600))
             .node_budget(PATIENCE)
     };
-    let mut early = 0;
-    for round in 0..6_000 {
+    let (mut round, mut early) = (0, 0);
+    while round - early < 6_000 {
+        round += 1;
         let mut forbidden: Vec<_> = (0..3)
             .map(|number| Box::pin(lock(format!("forbidden{number}")).try_acquire()))
             .collect();
@@ -287,7 +288,7 @@ async fn a_resent_acquire_is_not_sent_after_its_deletion() {
         for attempt in &mut forbidden[..2] {
             over.push(attempt.now_or_never().is_some());
         }
-        // Another thread may be quick enough to answer. The round then shows nothing.
+        // Another thread may be quick enough to answer. The round then shows nothing, and does not count.
         early += usize::from((&mut allowed).now_or_never().is_some());
         over.push((&mut forbidden[2]).now_or_never().is_some());
         let given_up = Instant::now() + Duration::from_micros(fastrand::u64(100..700));
@@ -303,7 +304,6 @@ async fn a_resent_acquire_is_not_sent_after_its_deletion() {
     }
     redlock.shutdown().await;
     assert_eq!(keys(node).await, 0);
-    assert!(early < 600, "{early} of 6000 rounds show nothing");
 }
 
 /// A server that has forgotten the script is sent its text, also in the second round (F3).
