@@ -41,6 +41,16 @@ async fn asked(testbed: &Testbed) -> u64 {
     asked
 }
 
+/// Waits until a new waiter is quiet. It asks once more when it has subscribed (W2).
+async fn stops_asking(testbed: &Testbed) {
+    eventually("the waiter stops asking", async || {
+        let before = asked(testbed).await;
+        sleep(5 * MOMENT).await;
+        asked(testbed).await == before
+    })
+    .await;
+}
+
 /// Returns how many connections only subscribe.
 async fn ears(node: &TestNode) -> usize {
     let list = node.command(&["CLIENT", "LIST", "TYPE", "PUBSUB"]).await.unwrap();
@@ -91,13 +101,7 @@ async fn a_waiter_of_another_process_asks_only_when_notified() {
     );
     let waiting = tokio::spawn(waiter.lock("job").forever().acquire());
     all_listen(&testbed, 1).await;
-    // The waiter asks once more when it has subscribed (W2).
-    eventually("the waiter stops asking", async || {
-        let before = asked(&testbed).await;
-        sleep(5 * MOMENT).await;
-        asked(&testbed).await == before
-    })
-    .await;
+    stops_asking(&testbed).await;
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     let lease = timeout(PATIENCE, waiting).await.unwrap().unwrap().unwrap();
     // Without waiters, the subscriptions end, and their connections a while later.
@@ -243,7 +247,7 @@ async fn other_messages_in_the_channel_are_ignored() {
     let lease = holder.lock("job").watchdog(false).acquire().await.unwrap();
     let waiting = tokio::spawn(waiter.lock("job").forever().acquire());
     all_listen(&testbed, 1).await;
-    sleep(3 * MOMENT).await;
+    stops_asking(&testbed).await;
     let before = asked(&testbed).await;
     let token = "6b0f3c5e-6a0e-4f0b-9d55-2f0c1d5f2a11";
     let long = "x".repeat(100_000);
