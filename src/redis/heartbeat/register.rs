@@ -141,7 +141,7 @@ impl Registrar {
         }
         let registered = Registrar::read(answer, link.target(), &info)?;
         // A later connection may lead to another server, with another clock.
-        if pipeline.link().is_some_and(|current| Arc::ptr_eq(&current, link)) {
+        if pipeline.is_current(link) {
             pipeline.time().observe(sent, registered.node.now);
         }
         match Acceptor::decode(&registered.acceptor) {

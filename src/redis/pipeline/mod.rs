@@ -392,6 +392,10 @@ impl Pipeline {
         self.state().link().cloned()
     }
 
+    pub(super) fn is_current(&self, link: &Arc<Link>) -> bool {
+        self.state().is_current(link)
+    }
+
     /// Returns the connection in use, or why there is none.
     pub(super) fn connected(&self) -> Result<Arc<Link>, Fault> {
         let state = self.state();

@@ -6,7 +6,7 @@ use quorlock::testbed::{TestNode, Value};
 
 use crate::behaviour::world::World;
 
-fn live(world: &World) -> &[TestNode] {
+pub(super) fn live(world: &World) -> &[TestNode] {
     &world.servers()[..world.live().len()]
 }
 

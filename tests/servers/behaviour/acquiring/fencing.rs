@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorlock::{AcquireError, Lease, LockRequest, ReleaseOutcome};
 
-use super::calls::{take_calls, undisturbed};
+use super::calls::{live, take_calls, undisturbed};
 use crate::behaviour::in_memory::ask;
 use crate::behaviour::world::{World, behaviours, on_own_nodes, short};
 use common::eventually;
@@ -229,7 +229,7 @@ async fn counters_that_are_no_numbers_are_a_fault_and_leave_no_lock(world: &Worl
 /// How many calls the nodes have refused that name a script which they do not know.
 async fn unknown(world: &World) -> Vec<String> {
     let mut refused = Vec::new();
-    for node in &world.servers()[..world.live().len()] {
+    for node in live(world) {
         let info = common::read_info(node, "errorstats").await;
         refused.extend(
             info.lines()
