@@ -8,6 +8,7 @@ use quorlock::{AcquireError, ConnectError, ExtendError, LossReason, Redlock, Rel
 
 use crate::behaviour::in_memory::ask;
 use crate::behaviour::world::{World, on_own_nodes};
+use common::cluster::{SLOTS, name_in};
 use common::{PATIENCE, eventually, keys};
 
 on_own_nodes![
@@ -45,10 +46,10 @@ fn assert_named(votes: &Votes, killed: &[String], text: &str) {
             }
             // A cluster's poll has ended just before the servers died, and the check of the partitions just after.
             Some(Err(Fault::HomeSlots { reason, .. })) => {
-                assert!(
-                    reason.contains(&format!("{addr}: ")) && text.contains(addr),
-                    "{text}"
-                );
+                // With several partitions, the home slots are none of the lock's nodes.
+                let is_named = |(slot, _): &&(i64, &str)| reason.contains(&format!("slot:{slot}: "));
+                assert!(SLOTS.iter().filter(is_named).count() >= 2, "{text}");
+                assert!(text.contains(addr), "{text}");
             }
             other => panic!("{addr}: {other:?}"),
         }
@@ -224,7 +225,7 @@ async fn without_a_quorum_a_release_is_uncertain(world: &World) {
 
 async fn without_a_quorum_connecting_fails_in_time_and_names_each_node(world: &World) {
     // The error is that of the first partition.
-    let killed = kill_the_quorum(world, &common::cluster::name_in(0, world.partitions())).await;
+    let killed = kill_the_quorum(world, &name_in(0, world.partitions())).await;
     let timeout = Duration::from_millis(300);
     let error = world
         .builder()
