@@ -9,7 +9,7 @@ WITHOUT_SERVERS := --lib --bins --test simulated --test source
 # The worlds of `behaviour`, and `stores`.
 SHARING := ::n1 ::n3 ::n4 ::n5 stores::
 # Without nextest, the time limit is that of a whole test binary.
-LIMITED := $(CARGO) test --quiet $(ALL) --config 'target."cfg(unix)".runner = "timeout --foreground 5m"'
+LIMITED := scripts/off-disk $(CARGO) test --quiet $(ALL) --config 'target."cfg(unix)".runner = "timeout --foreground 5m"'
 SIMULATED := scripts/test --config tests/optimised.toml --test simulated
 # One trial for as long as it is told, with its output.
 TRIAL := scripts/test --profile longest --no-capture
@@ -158,7 +158,7 @@ resources: setup-long
 
 # Older scripts are not linted.
 SCRIPTS := .ci/run tests/released/*/script.sh \
-	$(addprefix scripts/,compat fuzz install-test install-tool matrix record-release stress test tools)
+	$(addprefix scripts/,compat fuzz install-test install-tool matrix off-disk record-release stress test tools)
 
 lint:
 	@scripts/tools cargo-deny shellcheck ruff mypy
