@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::FutureExt;
 use quorlock::node::{Fault, Reply};
@@ -13,7 +13,7 @@ use quorlock::{AcquireError, NodeVote, ReleaseOutcome};
 use tokio::task::JoinSet;
 
 use crate::transport::{PATIENCE, connect, eventually, grants, is_up, keys, only_fault, testbed};
-use common::{set_up, unguarded};
+use common::set_up;
 
 /// The bytes wait in the stopped server's receive buffer (A9).
 #[tokio::test]
@@ -250,59 +250,27 @@ async fn an_acquire_overtaken_by_its_deletion_is_deleted_once_more() {
     assert_eq!(keys(node).await, 0);
 }
 
-/// A server refuses a whole call if the user may not touch one of its keys. Its requests are resent one by one, but not behind
-/// their callers' deletions. That moment is hit only once or twice in all rounds.
-#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+/// A server that has forgotten the script executes nothing. An acquire is sent again only while its caller waits: otherwise it
+/// would follow its own deletion (A6).
+#[tokio::test]
 async fn a_resent_acquire_is_not_sent_after_its_deletion() {
     let testbed = testbed(1, false).await;
     let node = &testbed.nodes()[0];
-    let rights = [
-        "ACL",
-        "SETUSER",
-        "app",
-        "on",
-        ">pw",
-        "~quorlock:may*",
-        "~quorlock:#*",
-        "~quorlock:*#client",
-        "&*",
-        "+@all",
-    ];
-    assert_eq!(node.command(&rights).await.unwrap().as_str(), Some("OK"));
-    let builder = unguarded([format!("redis://app:pw@{}", node.addr())]);
-    let redlock = builder.connect().await.unwrap();
-    let lock = |name: String| {
-        redlock
-            .lock(name)
-            .ttl(Duration::from_secs(600))
-            .node_budget(PATIENCE)
+    let redlock = connect(&testbed).await;
+    let attempt = |name| {
+        let lock = redlock.lock(name).ttl(Duration::from_secs(600));
+        // The clean-up lasts for as long as the budget.
+        Box::pin(lock.node_budget(Duration::from_secs(4)).try_acquire())
     };
-    let (mut round, mut early) = (0, 0);
-    while round - early < 6_000 {
-        round += 1;
-        let mut forbidden: Vec<_> = (0..3)
-            .map(|number| Box::pin(lock(format!("forbidden{number}")).try_acquire()))
-            .collect();
-        let mut allowed = Box::pin(lock(format!("may{round}")).try_acquire());
-        let mut over = Vec::new();
-        for attempt in &mut forbidden[..2] {
-            over.push(attempt.now_or_never().is_some());
-        }
-        // Another thread may be quick enough to answer. The round then shows nothing, and does not count.
-        early += usize::from((&mut allowed).now_or_never().is_some());
-        over.push((&mut forbidden[2]).now_or_never().is_some());
-        let given_up = Instant::now() + Duration::from_micros(fastrand::u64(100..700));
-        while Instant::now() < given_up {
-            std::hint::spin_loop();
-        }
-        drop(allowed);
-        for (attempt, over) in forbidden.into_iter().zip(over) {
-            if !over {
-                let _ = attempt.await;
-            }
-        }
-    }
+    node.command(&["SCRIPT", "FLUSH"]).await.unwrap();
+    // Both are sent at once. This thread reads no reply before the next await.
+    let (mut given_up, mut awaited) = (attempt("given-up"), attempt("awaited"));
+    assert!((&mut given_up).now_or_never().is_none());
+    assert!((&mut awaited).now_or_never().is_none());
+    drop(given_up);
+    assert_eq!(awaited.await.unwrap().release().await, ReleaseOutcome::Released);
     redlock.shutdown().await;
+    assert_eq!(grants(node).await, 1, "the attempt that was given up was granted");
     assert_eq!(keys(node).await, 0);
 }
 
