@@ -1,6 +1,6 @@
 //! Finds out who leads an election, and follows its changes (V3).
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
@@ -15,6 +15,7 @@ use crate::options::{MAX_TTL, TERM_SUFFIX};
 use crate::protocol::format::later_format;
 use crate::protocol::quorum::quorum;
 use crate::protocol::token::FencingToken;
+use crate::sys::mutex;
 
 /// Longest time between two reads: announcements may be lost, and renewals and outages are not announced.
 const POLL: Duration = Duration::from_secs(1);
@@ -73,6 +74,8 @@ pub(crate) struct Observer {
     pub(crate) key: Arc<str>,
     /// The window of the restart guard; `None` if it is off.
     pub(crate) guard: Option<Duration>,
+    /// The last leader that was seen. A new term may be on one node only, and the next read may end without that node.
+    pub(crate) last: Mutex<Option<(OwnerToken, FencingToken)>>,
 }
 
 impl Observer {
@@ -188,12 +191,15 @@ impl Observer {
             lock.states()
                 .filter(|state| state.value == KeyValue::Owner(owner))
         };
-        let Some(term) = keys().find_map(|state| state.term) else {
-            return without_term(lock);
+        let last = mutex::lock(&self.last).filter(|(leader, _)| *leader == owner);
+        let term = match (keys().find_map(|state| state.term), without_term(lock), last) {
+            (Some(term), ..) | (None, ElectionState::Vacant, Some((_, term))) => term,
+            (None, state, _) => return state,
         };
         if keys().filter_map(|state| state.term).any(|other| other != term) {
             return ElectionState::Unknown;
         }
+        *mutex::lock(&self.last) = Some((owner, term));
         // The read has ended with the first quorum of these keys, so the earliest expiry decides.
         let remaining = keys()
             .filter_map(|state| state.remaining)

@@ -197,6 +197,7 @@ impl Election {
             inspector: redlock.inspector(partition),
             resource: resources.0.clone(),
             guard: partition.under_window(options.clone()).settings()?.guard,
+            last: Default::default(),
         })
     }
 }
