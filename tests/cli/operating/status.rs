@@ -163,3 +163,24 @@ async fn a_distant_node_is_reported_like_the_others() {
         assert!(shown.contains("on 3 of 3 nodes"), "{shown}");
     }
 }
+
+#[tokio::test]
+async fn a_distant_node_is_written_to_like_the_others() {
+    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+    testbed.nodes()[2]
+        .proxy()
+        .unwrap()
+        .delay(Duration::from_millis(50));
+    let owner = &*quorlock::node::OwnerToken::random().value();
+    for node in testbed.nodes() {
+        common::tell(node, &["SET", "quorlock:job", owner, "PX", "600000"]).await;
+    }
+    for command in [
+        &["break", "--now", "--owner", owner, "job"][..],
+        &["window", "1m"],
+    ] {
+        let output = finish(with(&testbed.urls(), command)).await;
+        assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
+        assert_eq!(common::keys(&testbed.nodes()[2]).await, 0);
+    }
+}

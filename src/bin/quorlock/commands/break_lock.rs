@@ -7,7 +7,7 @@ use quorlock::{Inspection, KeyValue, LockStatus, NodeVote, Redlock, Share};
 use serde_json::json;
 
 use crate::args::Break;
-use crate::connect::nodes::connect;
+use crate::connect::nodes::{GRACE_OF_REPORTS, connect_to_all};
 use crate::exit::{self, Failure};
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out, question};
@@ -16,8 +16,8 @@ use crate::survey::lock_text::text;
 
 pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, Failure> {
     let given = arguments.owner.as_deref().map(owner).transpose()?;
-    let redlock = connect(&arguments.existing, Some(&arguments.resource)).await?;
     let resource = &*arguments.resource;
+    let redlock = connect_to_all(&arguments.existing, Some(resource), GRACE_OF_REPORTS).await?;
     let owner = match given {
         None if !arguments.counter => match confirmed(&redlock, resource, report).await? {
             None => return Ok(exit::OK),

@@ -13,7 +13,8 @@ const QUESTION: &str = "Restarted or emptied nodes can look like new ones, and a
     Are these nodes new, so that no lock was ever taken on them? [y/N] ";
 
 pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure> {
-    let redlock = nodes::connect_to_all(&arguments.existing).await?;
+    let existing = &arguments.existing;
+    let redlock = nodes::connect_to_all(existing, None, existing.nodes.connect_timeout).await?;
     let gives_locks =
         |node: &quorlock::NodeStatus| nodes::warnings(node.state.clone()).is_ok() && node.left_out.is_none();
     let (outcome, text) = if redlock.nodes().iter().all(gives_locks) {

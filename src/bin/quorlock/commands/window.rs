@@ -32,7 +32,11 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
             format_duration(window)
         )));
     }
-    let redlock = nodes::connect(existing, None).await?;
+    let grace = match arguments.window {
+        Some(_) => existing.nodes.connect_timeout,
+        None => nodes::GRACE_OF_REPORTS,
+    };
+    let redlock = nodes::connect_to_all(existing, None, grace).await?;
     let stored = match arguments.window {
         Some(window) if arguments.force => redlock.force_guard_window(window).await,
         Some(window) => redlock.set_guard_window(window).await,

@@ -199,10 +199,13 @@ pub(crate) async fn connect(existing: &Existing, resource: Option<&str>) -> Resu
     connected.map_err(|error| not_connected(&error))
 }
 
-/// As [`connect`], but also waits for the other nodes.
-pub(crate) async fn connect_to_all(existing: &Existing) -> Result<Redlock, Failure> {
-    // A node that has not answered by then is reported by whoever asks it.
-    let builder = observer(existing, None)?.connect_grace(existing.nodes.connect_timeout);
+/// As [`connect`], but also waits for the other nodes. One that has not answered within `grace` is reported by whoever asks it.
+pub(crate) async fn connect_to_all(
+    existing: &Existing,
+    resource: Option<&str>,
+    grace: Duration,
+) -> Result<Redlock, Failure> {
+    let builder = observer(existing, resource)?.connect_grace(grace);
     builder.connect().await.map_err(|error| not_connected(&error))
 }
 
