@@ -136,6 +136,24 @@ async fn of_clients_that_start_together_those_of_one_number_connect() {
     }
 }
 
+/// Another client may have begun to store its number on that slot.
+#[tokio::test]
+async fn the_first_client_waits_for_a_slow_home_slot_and_goes_on_without_a_hung_one() {
+    let cluster = Cluster::start(3, 0).await;
+    let slow = &cluster.0.nodes()[2];
+    tell(slow, &["SET", &count_key(2), "1 3"]).await;
+    slow.stop().unwrap();
+    let resumed = async {
+        tokio::time::sleep(Duration::from_millis(600)).await;
+        slow.resume().unwrap();
+    };
+    let (outcome, ()) = tokio::join!(client(&cluster, 2).connect(), resumed);
+    assert_eq!(outcome.as_ref().err().map(stored), Some(Some(3)));
+    slow.stop().unwrap();
+    let redlock = client(&cluster, 2).key_prefix("other:").connect().await.unwrap();
+    assert!(redlock.lock("job").acquire().await.unwrap().is_held());
+}
+
 #[tokio::test]
 async fn a_lost_number_is_stored_again_and_a_replaced_one_ends_the_leases() {
     let cluster = Cluster::start(3, 0).await;

@@ -168,7 +168,9 @@ impl PartitionCount {
             verdict == Verdict::Confirmed || verdict == Verdict::Open && check.purpose != Purpose::Voting
         };
         while !is_enough(self.judge(&reading)) {
-            if reading.stored.len() > usize::from(check.purpose == Purpose::Voting) {
+            // Clients that are about to store their numbers must begin with the same slot, so they wait for all.
+            let is_open = self.judge(&reading) == Verdict::Open;
+            if !is_open && reading.stored.len() > usize::from(check.purpose == Purpose::Voting) {
                 end.get_or_insert(Instant::now() + LAST_WITHIN);
             }
             let next = match end {
