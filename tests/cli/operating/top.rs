@@ -37,6 +37,9 @@ async fn a_lock_is_found_and_broken() {
     let urls = testbed.urls();
     let mut other = holder(&urls, "another").await;
     let held = holder(&urls, "nightly").await;
+    for node in testbed.nodes() {
+        eventually("the node has both keys", async || common::keys(node).await == 2).await;
+    }
     let mut terminal = on_a_terminal(&urls);
     let mut screen = vt100::Parser::new(ROWS, COLUMNS, 0);
     terminal.draws(&mut screen, "quorum").await;
@@ -119,7 +122,6 @@ async fn a_long_name_hides_neither_the_holder_nor_the_question() {
     // Too small for the question.
     terminal.resize(SIX.get(), TWENTY.get());
     screen.screen_mut().set_size(SIX, TWENTY);
-    // Keys that come together with a change of the size may wait for the next key.
     terminal.draws(&mut screen, "EXPIR NODES").await;
     terminal.press("b");
     terminal.draws(&mut screen, "enlarge the window f").await;
