@@ -190,7 +190,11 @@ impl Acceptor {
 
     async fn carry_out(&mut self, order: Order) {
         match order {
-            Order::Delay(delay) => self.path.send_modify(|path| path.delay = delay),
+            Order::Delay(delay) => {
+                // Lets the connections read what was sent under the old delay.
+                tokio::task::yield_now().await;
+                self.path.send_modify(|path| path.delay = delay);
+            }
             Order::HoldToServer => self.path.send_modify(|path| path.to_server = false),
             Order::HoldFromServer => self.path.send_modify(|path| path.from_server = false),
             Order::Hold => self
