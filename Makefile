@@ -84,7 +84,7 @@ test-long: setup-long
 test-computing: setup-nextest
 	QUORLOCK_MUTATIONS=20000 nice -n 19 scripts/test --test servers urls_are_read
 	QUORLOCK_YEARS=10 nice -n 19 scripts/test --profile long --test servers each_period_has_one_run
-	QUORLOCK_SIM_SECONDS=30 nice -n 19 $(SIMULATED) --profile long
+	QUORLOCK_SIM_SECONDS=30 QUORLOCK_SIM_SEEDS=500 nice -n 19 $(SIMULATED) --profile long
 	nice -n 19 scripts/test --profile long --test models --run-ignored all -- --skip largest_worlds
 
 compat: setup-tests
