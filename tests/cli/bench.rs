@@ -237,7 +237,7 @@ async fn with_far_nodes(far: usize) -> Testbed {
 #[tokio::test]
 async fn a_far_node_is_waited_for_and_named() {
     let testbed = with_far_nodes(1).await;
-    let options = ["--json", "--ttl", "4500ms", "--connect-timeout", "30s"];
+    let options = ["--json", "--ttl", "9s", "--connect-timeout", "30s"];
     let mut running = Running::start(with(&testbed.urls(), &lasting("3s", &options)));
     // The round trips tell all of this.
     while running.event("measuring").await["what"] != "one task" {}
@@ -259,7 +259,7 @@ async fn a_far_node_is_waited_for_and_named() {
     );
     let longer = findings(&told, "node_budget");
     assert!(
-        longer.contains("a node has 450ms") && longer.contains("Use a TTL of"),
+        longer.contains("a node has 900ms") && longer.contains("Use a TTL of"),
         "{longer}"
     );
 }
@@ -284,7 +284,8 @@ async fn beside_a_node_that_hangs_locks_wait_for_far_ones() {
 async fn three_far_nodes_leave_no_quorum_for_a_short_ttl() {
     let testbed = with_far_nodes(3).await;
     let options = ["--ttl", "1500ms", "--connect-timeout", "30s"];
-    let (code, told) = measured(&testbed.urls(), &lasting("3s", &options)).await;
+    // The far nodes use up three seconds. The near ones need the rest for more than one sample.
+    let (code, told) = measured(&testbed.urls(), &lasting("5s", &options)).await;
     assert_eq!(code, Some(69), "{told}");
     let late = findings(&told, "node_late");
     assert_eq!(late.matches("Use a TTL of").count(), 3, "{told}");

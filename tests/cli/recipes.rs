@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::UNIX_EPOCH;
 
 use quorlock::testbed::{Data, Testbed};
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -62,9 +63,16 @@ async fn of_three_hosts_one_runs_the_scheduled_job() {
     let command = command
         .replace("/usr/local/bin/quorlock", "quorlock")
         .replace("/opt/report.sh", "./report.sh");
+    // A zone that is far from midnight: a run that is skipped in the last minutes of a day warns.
+    let hour = UNIX_EPOCH.elapsed().unwrap().as_secs() / 3_600 % 24;
+    let zone = if (6..18).contains(&hour) {
+        "UTC"
+    } else {
+        "Etc/GMT+12"
+    };
     let host = || {
         let mut host = sh(&[], &folder, &command);
-        host.env("QUORLOCK_CONFIG", "config.toml");
+        host.env("QUORLOCK_CONFIG", "config.toml").env("TZ", zone);
         finish(host)
     };
     let hosts = (0..3).map(|_| host());

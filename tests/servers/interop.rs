@@ -54,7 +54,11 @@ impl Both {
     }
 
     async fn spread(&self) {
-        eventually("the lock is on all nodes", || async { self.copies().await == 5 }).await;
+        eventually("one lock is on all nodes", || async {
+            let values = self.values().await;
+            values[0].is_some() && values.iter().all(|value| *value == values[0])
+        })
+        .await;
     }
 }
 

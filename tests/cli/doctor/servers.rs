@@ -75,6 +75,8 @@ async fn servers_that_are_no_masters_of_their_own_are_found() {
 #[tokio::test]
 async fn a_node_far_away_is_found() {
     let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+    // This also loads the heartbeat's script, which would take a second round trip.
+    finds("near nodes", &testbed.urls(), &[], 0, &[ON_ONE_HOST]).await;
     testbed.nodes()[0]
         .proxy()
         .unwrap()

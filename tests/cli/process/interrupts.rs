@@ -67,6 +67,8 @@ async fn on_a_terminal(testbed: &Testbed, lock: &str, script: &[String], key: &s
     let words: Vec<&str> = script.iter().map(String::as_str).collect();
     let mut terminal = Terminal::start(&words, |command| set_up(command, testbed, lock));
     terminal.shows("ready").await;
+    let shell = terminal.pid();
+    eventually("the shell waits", || async { sleeps(shell) }).await;
     terminal.press(key);
     terminal.end().await
 }

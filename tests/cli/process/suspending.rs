@@ -10,6 +10,8 @@ use crate::support::{Running, eventually, finish, free, holder, numbers, with};
 use crate::testbed;
 
 const SUSPEND: &str = "\x1a";
+/// What `-v` says once the tool is ready for Ctrl-Z. The command may run earlier.
+const STARTED: &str = "started the command";
 
 /// Starts a shell in which `$Q` runs a command under a lock.
 async fn shell(testbed: &Testbed, options: &str) -> Terminal {
@@ -57,12 +59,13 @@ async fn a_command_is_suspended_and_resumed() {
     let folder = testbed.folder();
     // For a pipeline, bash always shows 128.
     for (pipe, status) in [("", "148"), (": | ", "128")] {
-        let mut terminal = shell(&testbed, "").await;
+        let mut terminal = shell(&testbed, "-v").await;
         let input = testbed.folder().join("input");
         let _ = std::fs::remove_file(&input);
-        let wait = format!("mkfifo {0}; echo rea\"\"dy; exec cat {0}", input.display());
+        let wait = format!("mkfifo {0}; exec cat {0}", input.display());
         terminal.press(&format!("{pipe}$Q {}\n", job(folder, &wait)));
-        terminal.shows("ready").await;
+        terminal.shows(STARTED).await;
+        eventually("the pipe exists", || async { input.exists() }).await;
         suspend(&mut terminal, folder, status).await;
         terminal.press("fg\n");
         eventually("the command goes on", || async { !is_suspended(folder) }).await;
@@ -95,9 +98,9 @@ async fn a_run_that_waits_is_suspended_and_resumed() {
 async fn one_that_is_suspended_for_too_long_is_said_to_have_been() {
     let testbed = testbed().await;
     let folder = testbed.folder();
-    let mut terminal = shell(&testbed, "--ttl 3s").await;
-    terminal.press(&format!("$Q {}\n", job(folder, "echo rea\"\"dy; exec sleep 600")));
-    terminal.shows("ready").await;
+    let mut terminal = shell(&testbed, "--ttl 3s -v").await;
+    terminal.press(&format!("$Q {}\n", job(folder, "exec sleep 600")));
+    terminal.shows(STARTED).await;
     terminal.press(SUSPEND);
     terminal.shows("Stopped").await;
     let other = ["run", "--wait", "forever", "r", "--", "true"];
@@ -136,8 +139,8 @@ async fn a_loss_is_not_put_down_to_an_earlier_suspension() {
     let folder = testbed.folder();
     // A loop that runs 1.5 s late counts as paused.
     let mut terminal = shell(&testbed, "--ttl 12s --kill-after 1s -vv").await;
-    terminal.press(&format!("$Q {}\n", job(folder, "echo rea\"\"dy; exec sleep 600")));
-    terminal.shows("ready").await;
+    terminal.press(&format!("$Q {}\n", job(folder, "exec sleep 600")));
+    terminal.shows(STARTED).await;
     terminal.press(SUSPEND);
     terminal.shows("Stopped").await;
     tokio::time::sleep(std::time::Duration::from_millis(3_500)).await;

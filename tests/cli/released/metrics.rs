@@ -54,6 +54,12 @@ async fn metrics_and_routes_stay() {
         .acquire()
         .await;
     assert!(contended.is_err());
+    // That acquire has not waited if its first attempt took all its time.
+    let is_counted = async || recorder.handle().render().contains("quorlock_waiters{");
+    tokio::select! {
+        _ = redlock.lock("held").forever().acquire() => panic!("the lock is held"),
+        () = common::eventually("an acquire waits", is_counted) => {}
+    }
     let ahead = (lease.fencing_token().unwrap().get() + 60_000_000).to_string();
     tell(first, &["SET", "quorlock:lost#fence", &ahead]).await;
     let lost = redlock.lock("lost").within(PATIENCE).acquire().await.unwrap();

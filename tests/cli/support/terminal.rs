@@ -92,6 +92,11 @@ impl Terminal {
         }
     }
 
+    /// Returns the id of the session's first process.
+    pub(crate) fn pid(&self) -> i32 {
+        i32::try_from(self.child.id().unwrap()).unwrap()
+    }
+
     pub(crate) fn press(&mut self, keys: &str) {
         self.keyboard.write_all(keys.as_bytes()).unwrap();
     }

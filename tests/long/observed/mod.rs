@@ -11,7 +11,7 @@ mod service;
 mod tool;
 
 use std::env;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -178,5 +178,11 @@ fn start_service(urls: &[String]) -> (SocketAddr, Child) {
 
 /// Returns an address on which nobody listens. Programs that cannot say which one they chose get one.
 fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap();
+    // While it is bound, the kernel picks the port for no other socket. A server can still bind it with SO_REUSEADDR.
+    std::mem::forget(socket);
+    address
 }

@@ -64,7 +64,13 @@ async fn a_node_moves_with_its_name() {
     let ((at_a, _door_a), (at_b, _door_b)) = (open(at_a, a), open(at_b, b));
     lead("moves.test", &[at_a]);
     let builder = builder(format!("redis://moves.test:{}", at_a.port()));
-    let redlock = builder.connect().await.unwrap();
+    // With a short budget, a slow answer would have the connection replaced before the name is followed.
+    let builder = builder.ttl(Duration::from_secs(3));
+    let redlock = builder
+        .node_budget(Duration::from_secs(2))
+        .connect()
+        .await
+        .unwrap();
     assert!(is_taken_on(&redlock, a, "before").await);
 
     lead("moves.test", &[at_b]);

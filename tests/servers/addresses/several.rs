@@ -80,8 +80,9 @@ async fn a_name_of_two_servers_is_found() {
 }
 
 async fn the_reasons_of_all_addresses_are_named_if_none_accepts() {
-    let [near, far] = one_port(["127.0.0.2", "127.0.9.1"]).await;
-    let addresses = [near, far].map(|socket| socket.local_addr().unwrap());
+    // The sockets stay bound, so that no other test gets the port.
+    let sockets = one_port(["127.0.0.2", "127.0.9.1"]).await;
+    let addresses = sockets.each_ref().map(|socket| socket.local_addr().unwrap());
     lead("refused.test", &addresses);
     let builder = builder(format!("redis://refused.test:{}", addresses[0].port()));
     let refused = builder.connect_timeout(Duration::from_secs(1)).connect().await;

@@ -7,7 +7,7 @@ use quorlock::testbed::{Data, Testbed};
 use quorlock::{LockRequest, LossReason, Redlock};
 use tokio::time::timeout;
 
-use crate::data_loss::{LONG, WINDOW, all_up, flush, grant, lease, masters, settled, unguarded};
+use crate::data_loss::{LONG, WINDOW, all_up, flush, grant, lease, masters, records, settled, unguarded};
 use common::server::{shift, shifted, tampered};
 use common::{self, PATIENCE, calls, eventually, tell};
 
@@ -118,7 +118,16 @@ async fn clocks_that_are_set_back_do_not_set_back_counters() {
     let request = redlock.lock("job").within(Duration::from_secs(30));
     let mut tokens = vec![grant(&request).await];
     for seconds in [-3_600, 3_600, -7_200, 7_200] {
+        let node = &bad.testbed.nodes()[0];
+        let known = records::id(node).await;
         bad.set(seconds).await;
+        // A heartbeat closes the connection when it finds the record in the future. A release would then be uncertain.
+        if seconds < 0 {
+            eventually("the node has a new record", async || {
+                records::id(node).await != known
+            })
+            .await;
+        }
         // The first answer shows the client the new time, and the second acquire proposes it.
         tokens.extend([grant(&request).await, grant(&request).await]);
     }

@@ -174,6 +174,7 @@ async fn a_node_that_forgot_votes_again_when_nothing_can_be_held_any_more() {
         let builder = Redlock::builder()
             .urls(testbed.urls())
             .ttl(Duration::from_secs(ttl))
+            .node_budget(Duration::from_secs(ttl) / 2)
             .guard_window(Duration::from_secs(window));
         let redlock = builder.connect().await.unwrap();
         restart(&testbed, 0, Data::Wipe).await;

@@ -83,8 +83,12 @@ async fn restart_keeps_or_wipes_the_data() {
 async fn a_restart_comes_to_its_end_without_its_caller() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
-    let first = node.pid();
-    assert!(timeout(Duration::ZERO, node.restart(Data::Keep)).await.is_err());
+    let first = common::set_up("the caller gives up before the restart ends", async || {
+        let first = node.pid();
+        let restarted = timeout(Duration::ZERO, node.restart(Data::Keep)).await;
+        restarted.is_err().then_some(first)
+    })
+    .await;
     eventually("the server has restarted", || async {
         node.pid().is_some() && node.pid() != first
     })

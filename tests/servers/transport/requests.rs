@@ -80,6 +80,7 @@ async fn an_extension_that_a_stopped_server_finds_later_refuses_itself() {
         let left = node.command(&["PTTL", "quorlock:late"]).await.unwrap();
         assert!(left.as_int().unwrap() < 59_000, "{left:?}");
         // An extension in time takes effect.
+        eventually("the node is back", async || is_up(&redlock, 0)).await;
         lease.extend().await.unwrap();
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
     }

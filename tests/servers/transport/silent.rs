@@ -9,7 +9,7 @@ use quorlock::{Lease, Redlock, ReleaseOutcome};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::transport::{eventually, keys, testbed};
+use crate::transport::{eventually, grants, keys, testbed};
 use common::{PATIENCE, connect, unguarded};
 
 /// How long before a renewal the connections die.
@@ -22,7 +22,10 @@ async fn managers(testbed: &Testbed) -> Vec<(Duration, Redlock)> {
     let connected = ttls.split(' ').map(async |ttl| {
         let ttl = Duration::from_secs(ttl.parse().unwrap());
         let builder = Redlock::builder().urls(testbed.urls()).restart_guard(false);
-        (ttl, builder.ttl(ttl).connect().await.unwrap())
+        (
+            ttl,
+            builder.ttl(ttl).connect_grace(PATIENCE).connect().await.unwrap(),
+        )
     });
     join_all(connected).await
 }
@@ -91,8 +94,9 @@ async fn locks_are_given_although_connections_die_during_the_acquire() {
     let acquired = acquire(&managers);
     let stranded = async {
         for node in testbed.nodes() {
-            let all = i64::try_from(managers.len()).unwrap();
-            eventually("the keys are set", async || keys(node).await == all).await;
+            // An attempt that times out deletes its key, but its counter stays.
+            let all = managers.len() as u64;
+            eventually("the keys were set", async || grants(node).await == all).await;
         }
         strand(&testbed);
         proxies().for_each(|proxy| proxy.heal());

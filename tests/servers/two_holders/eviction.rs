@@ -13,6 +13,8 @@ async fn evicting() -> Testbed {
     let builder = Testbed::builder().nodes(1).arg("maxmemory", "8mb");
     builder
         .arg("maxmemory-policy", "volatile-ttl")
+        // The server chooses among a random sample, which must have all keys.
+        .arg("maxmemory-samples", "64")
         .start()
         .await
         .unwrap()

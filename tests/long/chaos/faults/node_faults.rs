@@ -145,7 +145,12 @@ pub(crate) async fn repair(node: &TestNode, fault: Fault, undo: Undo) {
         Fault::CutOff | Fault::Silent | Fault::RequestsHeld | Fault::AnswersHeld => proxy(node).heal(),
         Fault::Slowed => proxy(node).delay(Duration::ZERO),
         Fault::OutOfMemory => tell(node, &["CONFIG", "SET", "maxmemory", "0"]).await,
-        Fault::ReadOnly | Fault::ReplicaFlipped => tell(node, &["REPLICAOF", "NO", "ONE"]).await,
+        Fault::ReadOnly => tell(node, &["REPLICAOF", "NO", "ONE"]).await,
+        Fault::ReplicaFlipped => {
+            tell(node, &["REPLICAOF", "NO", "ONE"]).await;
+            // It may have copied its master's `WrongType`, but will not copy the repair.
+            on_locks(node, GIVE_BACK).await;
+        }
         Fault::BackupRestored => restore_backup(node).await,
         Fault::AddressMoved => proxy(node).lead_to(node.direct_addr()),
         Fault::CannotPersist => {

@@ -23,7 +23,8 @@ pub(crate) struct LyingProxy {
 
 impl LyingProxy {
     pub(crate) async fn start(server: SocketAddr, forge_reply: Forge) -> LyingProxy {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // An address that no server uses: clean-ups keep connecting after the port is free again.
+        let listener = TcpListener::bind("127.0.0.77:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let forge_reply = Arc::new(Mutex::new(forge_reply));
         let task = tokio::spawn(async move {

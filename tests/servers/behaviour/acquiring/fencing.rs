@@ -244,7 +244,8 @@ async fn acquiring_is_one_call_to_each_node_from_the_first_use_on(world: &World)
     settled(world).await;
     let made = undisturbed(world, async |redlock| {
         let resource = world.resource("job");
-        let request = redlock.lock(resource.as_str()).fencing(true);
+        // A watchdog renews a second after the acquire, which would be another call.
+        let request = redlock.lock(resource.as_str()).fencing(true).watchdog(false);
         let mut made = Vec::new();
         for _ in 0..3 {
             let before = unknown(world).await;

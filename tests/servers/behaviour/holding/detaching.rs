@@ -154,9 +154,13 @@ async fn nodes_that_lack_the_key_have_it_when_attach_returns(world: &World) {
 
 async fn a_detached_lease_keeps_its_maximum(world: &World) {
     let (resource, most) = (world.resource("job"), Duration::from_secs(3));
+    let began = Instant::now();
     let other = world.redlock().await;
+    // A client's estimate of the nodes' clocks errs by up to half of a round trip, such as these.
+    let error = began.elapsed() / 2;
     let lock = world.redlock().await.lock(&resource).max_hold(most);
     let handle = lock.acquire().await.unwrap().detach().unwrap().to_string();
+    tokio::time::sleep(error).await;
     let lease = other.attach(&handle.parse().unwrap()).await.unwrap();
     assert!(lease.remaining() <= most, "{lease:?}");
     let again = lease.detach().unwrap();

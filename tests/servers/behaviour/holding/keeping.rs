@@ -29,12 +29,12 @@ async fn a_lock_that_is_released_early_stays_for_its_minimum(world: &World) {
     let least = world.ttl() / 2;
     for is_dropped in [false, true] {
         let resource = world.resource("job");
+        let other = world.redlock().await;
         let lease = held(world, &resource, least).await;
         match is_dropped {
             true => drop(lease),
             false => assert_eq!(lease.release().await, ReleaseOutcome::Released),
         }
-        let other = world.redlock().await;
         let expires = || async {
             let pttls = world.pttls(&resource).await;
             pttls.iter().all(|ms| *ms <= least.as_millis() as i64 + 1)
