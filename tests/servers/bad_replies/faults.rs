@@ -129,6 +129,9 @@ async fn senseless_replies_are_faults_with_the_right_name() {
         let resource = format!("r{row}");
         let (lying_proxy, lying) = lying_proxy(&testbed, said, *then).await;
         let redlock = unguarded([lying_proxy.url()]).connect().await.unwrap();
+        // With so many clients on one thread, the first heartbeat may be stale when it ends.
+        let counts = async || redlock.nodes()[0].left_out.is_none();
+        eventually("the node's votes count", counts).await;
         lying.store(true, SeqCst);
         // A busy machine may answer late, so the budget is short only where a time-out is right.
         let budget = match fits(&Fault::Timeout { after: BUDGET }) {

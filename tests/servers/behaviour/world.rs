@@ -246,7 +246,12 @@ impl World {
 
     /// Connects a new client, and waits until all live nodes are up.
     pub(crate) async fn redlock(&self) -> Redlock {
-        self.connect(self.builder()).await
+        // A silent node would be waited for as long.
+        let builder = match self.all_live() {
+            true => self.builder().connect_timeout(PATIENCE),
+            false => self.builder(),
+        };
+        self.connect(builder).await
     }
 
     /// Does the same with other settings.
