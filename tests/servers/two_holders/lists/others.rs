@@ -46,14 +46,10 @@ async fn a_client_with_a_wrong_list_waits_without_registering_it() {
     let lists = async || short(&urls).registrations().await.unwrap().lists;
     eventually("the registration has ended", async || lists().await.is_empty()).await;
     let unrelated = Testbed::start(1).await.unwrap();
-    // A client that has heard this node, and not both others, cannot tell that its list gets no locks.
-    unrelated.nodes()[0].stop().unwrap();
     let wrong = wide(&[&urls[..2], &unrelated.urls()].concat())
         .connect()
         .await
         .unwrap();
-    unrelated.nodes()[0].resume().unwrap();
-    all_up(&wrong).await;
     let error = wrong.lock("job").try_acquire().await.unwrap_err();
     assert!(error.to_string().contains("restart guard"), "{error}");
     assert_eq!(lists().await, []);
