@@ -39,7 +39,7 @@ const THIS_MACHINE: &str = "this machine";
 /// Returns the doctor's own connections to the cluster. `None` if the nodes are no slots.
 pub(crate) fn cluster(configs: &[NodeConfig], prefix: &str) -> Option<Cluster> {
     let slot = configs.first().filter(|node| node.is_on_cluster())?;
-    Some(Cluster::new(slot, prefix, CLIENT_NAME, false))
+    Some(Cluster::new(slot, prefix, CLIENT_NAME, false, Duration::ZERO))
 }
 
 /// Returns where a cluster's home slots are, as far as its masters agree.

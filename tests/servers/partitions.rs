@@ -150,7 +150,10 @@ async fn the_first_client_waits_for_a_slow_home_slot_and_goes_on_without_a_hung_
     let (outcome, ()) = tokio::join!(client(&cluster, 2).connect(), resumed);
     assert_eq!(outcome.as_ref().err().map(stored), Some(Some(3)));
     slow.stop().unwrap();
-    let redlock = client(&cluster, 2).key_prefix("other:").connect().await.unwrap();
+    // Less than a hung server is given to answer. The timeout is for each try, so a busy machine gets several.
+    let hasty = client(&cluster, 2).connect_timeout(Duration::from_millis(1_500));
+    let hasty = hasty.key_prefix("other:").connect_within(PATIENCE / 4);
+    let redlock = hasty.connect().await.unwrap();
     assert!(redlock.lock("job").acquire().await.unwrap().is_held());
 }
 

@@ -1,6 +1,7 @@
 //! What all slots of one client on a cluster share (G9).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 
@@ -22,11 +23,17 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// A client that `takes_locks` stores its number of partitions. Call this within the manager's runtime.
-    pub(crate) fn new(node: &NodeConfig, prefix: &str, client_name: &str, takes_locks: bool) -> Cluster {
+    /// A client that `takes_locks` stores its number of partitions, within its connect `timeout`. Call this within the manager's runtime.
+    pub(crate) fn new(
+        node: &NodeConfig,
+        prefix: &str,
+        client_name: &str,
+        takes_locks: bool,
+        timeout: Duration,
+    ) -> Cluster {
         let witness_links = WitnessLinks::new(node, client_name);
         Cluster {
-            partition_count: PartitionCount::new(node, prefix, &witness_links, takes_locks),
+            partition_count: PartitionCount::new(node, prefix, &witness_links, takes_locks, timeout),
             witness_links,
             trunks: Pool::default(),
             runtime: Handle::current(),

@@ -28,6 +28,8 @@ const REPORT_WITHIN: Duration = Duration::from_millis(1_500);
 /// One client's number of partitions, and its checks of it.
 pub(crate) struct PartitionCount {
     own: usize,
+    /// How long the last slot may take before the number is stored without it. Clients that start together must begin with the same.
+    store_after: Duration,
     links: Arc<WitnessLinks>,
     /// Each home slot's witnesses, and its key.
     home: [(Witnesses, String); Slot::HOME.len()],
@@ -67,13 +69,20 @@ struct Reading {
 }
 
 impl PartitionCount {
-    pub(super) fn new(node: &NodeConfig, prefix: &str, links: &Arc<WitnessLinks>, is_needed: bool) -> Self {
+    pub(super) fn new(
+        node: &NodeConfig,
+        prefix: &str,
+        links: &Arc<WitnessLinks>,
+        is_needed: bool,
+        timeout: Duration,
+    ) -> Self {
         let home = |slot: Slot| {
             let key = format!("{prefix}{}{PARTITIONS_SUFFIX}", slot.tag());
             (Witnesses::of_slot(node, slot, links), key)
         };
         PartitionCount {
             own: node.partitions(),
+            store_after: LAST_WITHIN.max(timeout / 4),
             links: links.clone(),
             home: Slot::HOME.map(home),
             is_needed: is_needed.into(),
@@ -168,10 +177,12 @@ impl PartitionCount {
             verdict == Verdict::Confirmed || verdict == Verdict::Open && check.purpose != Purpose::Voting
         };
         while !is_enough(self.judge(&reading)) {
-            // Clients that are about to store their numbers must begin with the same slot, so they wait for all.
-            let is_open = self.judge(&reading) == Verdict::Open;
-            if !is_open && reading.stored.len() > usize::from(check.purpose == Purpose::Voting) {
-                end.get_or_insert(Instant::now() + LAST_WITHIN);
+            if reading.stored.len() > usize::from(check.purpose == Purpose::Voting) {
+                let within = match self.judge(&reading) {
+                    Verdict::Open => self.store_after,
+                    _ => LAST_WITHIN,
+                };
+                end.get_or_insert(Instant::now() + within);
             }
             let next = match end {
                 Some(end) => timeout_at(end, asking.next()).await,

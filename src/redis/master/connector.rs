@@ -43,8 +43,9 @@ impl SharedBySlots {
         };
         let name = client_info::connection_name(&settings.client);
         let takes_locks = settings.rules.participation.registers();
+        let cluster = Cluster::new(slot, &settings.prefix, &name, takes_locks, settings.timeout);
         SharedBySlots {
-            cluster: Some(Arc::new(Cluster::new(slot, &settings.prefix, &name, takes_locks))),
+            cluster: Some(Arc::new(cluster)),
             subscribers: Subscribers::default(),
             in_step_from: (slot.partitions() > 1).then(Instant::now),
         }
