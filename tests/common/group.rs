@@ -123,8 +123,16 @@ impl Group {
     pub async fn fail_over(&self, old: usize) -> usize {
         // Refused while the sentinel knows no good replica, or a fail-over is in progress. A slow one is given up.
         within(SENTINELS_TAKE, "a replica is promoted", async || {
+            // Read first: a fail-over that ends before the next command would be followed by a second one.
+            let state = tell(&self.0.sentinels()[2], &["SENTINEL", "MASTER", SERVICE_NAME]).await;
+            let mut fields = state
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter_map(|field| field.as_str());
+            let is_in_progress = fields.any(|field| field.contains("failover_in_progress"));
             let is_promoted = self.named_by(2).await.is_some_and(|named| named != old);
-            if !is_promoted {
+            if !is_promoted && !is_in_progress {
                 let _ = self.0.sentinels()[2]
                     .command(&["SENTINEL", "FAILOVER", SERVICE_NAME])
                     .await;
