@@ -158,6 +158,7 @@ async fn a_set_does_not_overtake_a_waiter_of_its_process() {
 
 #[tokio::test(start_paused = true)]
 async fn a_set_gets_resources_that_are_never_free_together() {
+    fastrand::seed(7);
     let (servers, names) = (servers(3), ["a", "b", "c", "d"]);
     for (number, name) in names.into_iter().chain(names).enumerate() {
         let request = manager(&servers).lock(name);

@@ -20,6 +20,11 @@ pub(crate) const fn ms(millis: u64) -> Duration {
 
 pub(crate) type Answer = Result<Reply, Fault>;
 
+/// Returns a builder whose owner tokens follow `fastrand::seed`. They settle split votes.
+pub(crate) fn seeded() -> RedlockBuilder {
+    Redlock::builder().simulated_owner_tokens(|| fastrand::u128(..))
+}
+
 pub(crate) fn redlock<N: Reachable>(nodes: &[Arc<N>], builder: RedlockBuilder) -> Redlock {
     let nodes = nodes.iter().map(|node| node.clone().reach());
     builder.custom_nodes(nodes.collect()).unwrap()

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorlock::Redlock;
 
-use crate::scripted::nodes::{Server, ms, redlock};
+use crate::scripted::nodes::{Server, ms, redlock, seeded};
 
 pub(crate) const ONE_WAY: u64 = 10;
 
@@ -15,7 +15,7 @@ pub(crate) fn servers(nodes: usize) -> Vec<Arc<Server>> {
 }
 
 pub(crate) fn manager(servers: &[Arc<Server>]) -> Redlock {
-    redlock(servers, Redlock::builder().within(ms(600_000)))
+    redlock(servers, seeded().within(ms(600_000)))
 }
 
 /// Returns five servers with random one-way latencies (in microseconds). One may hang.

@@ -10,7 +10,7 @@ use quorlock::{LockRequest, Redlock};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::scripted::nodes::{Line, Server, ms};
+use crate::scripted::nodes::{Line, Server, ms, seeded};
 
 const ONE_WAY: Duration = ms(2);
 
@@ -21,8 +21,7 @@ fn servers() -> Vec<Arc<Server>> {
 /// Returns a process whose messages take 1 to 4 ms, so that the nodes see requests in different orders.
 fn process(servers: &[Arc<Server>]) -> Redlock {
     let line = |server| -> Arc<dyn Node> { Line::at(server, || ms(fastrand::u64(1..=4))) };
-    let builder = Redlock::builder().simulated_owner_tokens(|| fastrand::u128(..));
-    builder.custom_nodes(servers.iter().map(line).collect()).unwrap()
+    seeded().custom_nodes(servers.iter().map(line).collect()).unwrap()
 }
 
 fn near(servers: &[Arc<Server>]) -> Redlock {

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use quorlock::Redlock;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::scripted::nodes::{Line, Server, ms, redlock};
+use crate::scripted::nodes::{Line, Server, ms, redlock, seeded};
 
 /// One simulated scenario. The shortest one-way distance is 1 ms, the resolution of timers.
 pub(crate) struct World {
@@ -89,7 +89,7 @@ fn at(servers: &[Arc<Server>], number: u64, one_way: u64) -> Redlock {
         })
     };
     let lines: Vec<_> = servers.iter().enumerate().map(way).collect();
-    redlock(&lines, Redlock::builder().within(ms(600_000)))
+    redlock(&lines, seeded().within(ms(600_000)))
 }
 
 impl World {
