@@ -3,7 +3,9 @@
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::terminal::Terminal;
-use crate::support::{Running, WAIT_FOR_A_LINE, at_least, eventually, free, holder, numbers, program, with};
+use crate::support::{
+    Running, WAIT_FOR_A_LINE, at_least, eventually, finish, free, holder, numbers, program, text, with,
+};
 use crate::testbed;
 
 #[tokio::test]
@@ -135,6 +137,20 @@ async fn signals_that_the_parent_blocked_are_unblocked() {
         assert_eq!(running.end().await, (Some(143), String::new()));
     }
     free(&testbed).await;
+}
+
+/// The tool itself blocks TSTP, and ignores PIPE.
+#[tokio::test]
+async fn a_command_inherits_no_signal_setting_of_the_tool() {
+    let testbed = testbed().await;
+    let run = ["run", "r", "--", "cat", "/proc/self/status"];
+    let status = text(&finish(with(&testbed.urls(), &run)).await.stdout);
+    let set = |name| {
+        let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+        u64::from_str_radix(line.trim(), 16).unwrap()
+    };
+    assert_eq!(set("SigBlk:"), 0);
+    assert_eq!(set("SigIgn:") & 1 << (Signal::PIPE.as_raw() - 1), 0);
 }
 
 /// The terminal signals only its foreground group, which a command with piped input has left.

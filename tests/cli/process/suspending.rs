@@ -1,12 +1,13 @@
 //! Ctrl-Z suspends the command as well, and the shell learns by which signal.
 
+use std::fmt::Display;
 use std::path::Path;
 
 use quorlock::testbed::Testbed;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::terminal::Terminal;
-use crate::support::{Running, eventually, finish, free, holder, numbers, with};
+use crate::support::{Running, eventually, finish, free, holder, marked, numbers, with};
 use crate::testbed;
 
 const SUSPEND: &str = "\x1a";
@@ -33,9 +34,10 @@ fn job(folder: &Path, then: &str) -> String {
 }
 
 fn is_suspended(folder: &Path) -> bool {
-    let Some(pid) = numbers(&folder.join("pids")).pop() else {
-        return false;
-    };
+    numbers(&folder.join("pids")).pop().is_some_and(is_stopped)
+}
+
+fn is_stopped(pid: impl Display) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     status.contains("State:\tT")
 }
@@ -74,6 +76,32 @@ async fn a_command_is_suspended_and_resumed() {
         end(terminal).await;
         free(&testbed).await;
     }
+}
+
+/// Otherwise the command would run on without renewals, and before the reaper knows of it.
+#[tokio::test]
+async fn a_command_that_is_being_started_is_suspended() {
+    let testbed = testbed().await;
+    let folder = testbed.folder();
+    // The search through this PATH makes the start take a few tenths of a second.
+    std::os::unix::fs::symlink("./".repeat(2_000), folder.join("s")).unwrap();
+    let detours = format!("{}:", "s/".repeat(30)).repeat(500);
+    let mut run = with(&testbed.urls(), &["--json", "run", "r", "--", "sleep", "600"]);
+    run.current_dir(folder)
+        .env("PATH", detours + &std::env::var("PATH").unwrap())
+        .env("MARK", folder)
+        .process_group(0);
+    let mut running = Running::start(run);
+    running.event("acquired").await;
+    let tool = running.child.id().unwrap().to_string();
+    let mark = format!("MARK={}", folder.display());
+    let commands = || marked(&mark).into_iter().filter(|pid| *pid != tool);
+    eventually("the start has begun", || async { commands().count() > 0 }).await;
+    running.signal(Signal::TSTP);
+    eventually("the command is suspended", || async {
+        commands().any(is_stopped)
+    })
+    .await;
 }
 
 #[tokio::test]

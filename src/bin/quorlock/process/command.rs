@@ -1,16 +1,17 @@
 //! Starts the command, or says why it cannot be started.
 
-use std::ffi::{OsStr, OsString};
+use std::collections::BTreeMap;
+use std::ffi::{CString, NulError, OsStr, OsString};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
 
+use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawnp};
+use nix::sys::signal::{SigSet, Signal::SIGPIPE};
 use rustix::io::Errno;
+use rustix::process::Pid;
 
-use super::suspension;
 use crate::exit::{self, Failure};
 
 /// How many bytes of a script's first line the kernel reads.
@@ -19,33 +20,56 @@ const FIRST_LINE: u64 = 256;
 /// Where the system looks for commands if PATH is not set.
 const USUAL_PATH: &str = "/bin:/usr/bin";
 
-/// Starts `command` in its own process group, with these variables. A variable without a value is removed.
-pub(crate) fn spawn(command: &[OsString], environment: &[(&str, Option<&str>)]) -> Result<Child, Failure> {
-    let (program, arguments) = command
-        .split_first()
-        .ok_or_else(|| Failure::usage("no command"))?;
-    let in_group = |mut command: Command| {
-        command.process_group(0);
-        for &(name, value) in environment {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
-        suspension::unblocked(|| command.spawn())
-    };
-    let mut run = Command::new(program);
-    run.args(arguments);
-    let spawned = match in_group(run) {
+/// Starts `command` in its own process group, with these variables. A variable without a value is removed. The caller has to reap it.
+pub(crate) fn spawn(command: &[OsString], changes: &[(&str, Option<&str>)]) -> Result<Pid, Failure> {
+    let program = command.first().ok_or_else(|| Failure::usage("no command"))?;
+    let environment = environment(changes);
+    let spawned = match in_group(command, &environment) {
         // A script that names no interpreter is run by `sh`, as shells do.
         Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) => {
-            let mut shell = Command::new("/bin/sh");
-            shell.args(["-c", "exec \"$0\" \"$@\""]).args(command);
-            in_group(shell)
+            let shell = ["/bin/sh", "-c", "exec \"$0\" \"$@\""].map(OsString::from);
+            in_group(&[&shell, command].concat(), &environment)
         }
         spawned => spawned,
     };
     spawned.map_err(|error| not_run(program, &error))
+}
+
+/// Returns this process's variables with these changes, each as `NAME=VALUE`.
+fn environment(changes: &[(&str, Option<&str>)]) -> Vec<OsString> {
+    let mut variables = BTreeMap::from_iter(std::env::vars_os());
+    for &(name, value) in changes {
+        match value {
+            Some(value) => variables.insert(name.into(), value.into()),
+            None => variables.remove(OsStr::new(name)),
+        };
+    }
+    let assignment = |(name, value): (OsString, OsString)| [name, value].join(OsStr::new("="));
+    variables.into_iter().map(assignment).collect()
+}
+
+/// Not by `std::process::Command`, whose child inherits the blocked signals. TSTP would have to be unblocked for that, and Ctrl-Z
+/// could then stop this process alone, before the reaper knows of the command.
+fn in_group(words: &[OsString], environment: &[OsString]) -> io::Result<Pid> {
+    let (words, environment) = (c_strings(words)?, c_strings(environment)?);
+    let program = words.first().ok_or(ErrorKind::InvalidInput)?;
+    let mut attributes = PosixSpawnAttr::init()?;
+    attributes.set_flags(
+        PosixSpawnFlags::POSIX_SPAWN_SETPGROUP
+            | PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK
+            | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF,
+    )?;
+    attributes.set_pgroup(nix::unistd::Pid::from_raw(0))?;
+    attributes.set_sigmask(&SigSet::empty())?;
+    // Every Rust program ignores PIPE.
+    attributes.set_sigdefault(&SIGPIPE.into())?;
+    let files = PosixSpawnFileActions::init()?;
+    let pid = posix_spawnp(program, &files, &attributes, &words, &environment)?;
+    Pid::from_raw(pid.as_raw()).ok_or_else(|| io::Error::other("the system gave it no pid"))
+}
+
+fn c_strings(texts: &[OsString]) -> Result<Vec<CString>, NulError> {
+    texts.iter().map(|text| CString::new(text.as_bytes())).collect()
 }
 
 /// Returns the default name of a client that runs this command.

@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -30,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A command that runs, or has ended and is not reaped yet. Its pid stays in use until [`Job::reap`].
 #[derive(Debug)]
 pub(crate) struct Job {
-    child: Child,
+    /// The command's pid, which is also its group's.
     group: Pid,
     family: Family,
     recipient: Recipient,
@@ -80,12 +79,10 @@ impl Job {
         let children = unix::signal(SignalKind::child()).map_err(system("watch child processes"))?;
         let terminal = Terminal::open();
         let control = Signals::listen(&[Signal::CONT, Signal::WINCH])?;
-        let (child, awaited) =
-            orphans::spawn(|| command::spawn(command, environment), |child| Some(child.id()))?;
-        let group = Pid::from_child(&child);
+        let (group, awaited) =
+            orphans::spawn(|| command::spawn(command, environment), |&pid| Some(as_u32(pid)))?;
         reaper.watch(group);
         let mut job = Job {
-            child,
             group,
             family: Family::of(group, getpid(), reaper.pid()),
             witness: terminal.as_ref().and_then(|_| Witness::start(group)),
@@ -108,7 +105,7 @@ impl Job {
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
+        as_u32(self.group)
     }
 
     pub(crate) fn reaper(&self) -> &Reaper {
@@ -288,8 +285,13 @@ impl Job {
     pub(crate) fn reap(&mut self) {
         self.interrupted |=
             self.witness.take().is_some_and(Witness::end) && !self.forwarded.contains(&Signal::INT);
-        let _: io::Result<ExitStatus> = self.child.wait(); // has ended, so does not block
-        self.awaited = None;
+        // Only once: afterwards, another child may have the pid.
+        if let Some(_awaited) = self.awaited.take() {
+            let _ = waitid(
+                WaitId::Pid(self.group),
+                WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
+            );
+        }
     }
 
     fn is_reaped(&self) -> bool {
@@ -310,6 +312,10 @@ impl Job {
         }
         orphans::reap();
     }
+}
+
+fn as_u32(pid: Pid) -> u32 {
+    pid.as_raw_pid().unsigned_abs()
 }
 
 fn keeps_lock_while_stopped(signal: Signal) {

@@ -21,15 +21,8 @@ pub(crate) fn block() {
 /// Suspends this process group. Returns when it is resumed, or at once if no shell could resume it.
 pub(crate) fn suspend() {
     let _ = kill_current_process_group(Suspension::BY);
-    unblocked(|| {}); // the signal takes effect here
-}
-
-/// Runs `work` with TSTP unblocked: a child would inherit the block.
-pub(crate) fn unblocked<T>(work: impl FnOnce() -> T) -> T {
-    let _ = Suspension::signals().thread_unblock();
-    let done = work();
+    let _ = Suspension::signals().thread_unblock(); // the signal takes effect here
     block();
-    done
 }
 
 #[cfg(target_os = "linux")]
