@@ -183,7 +183,7 @@ async fn a_master_that_is_cut_off_is_not_believed() {
         .for_each(|other| other.stop().unwrap());
     timeout(PATIENCE, lease.lost()).await.unwrap();
     eventually("its slots are down", async || {
-        matches!(&redlock.nodes()[0].state, NodeState::Down(fault) if fault.to_string().contains("1 of its 3 cluster's masters"))
+        matches!(&redlock.nodes()[0].state, NodeState::Down(fault) if fault.to_string().contains("1 of its cluster's 3 masters"))
     })
     .await;
     assert!(matches!(

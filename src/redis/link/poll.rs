@@ -193,12 +193,12 @@ impl Poll {
         if let Some(count) = self.confirmed() {
             return Ok(count.master);
         }
-        let witnesses = match self.question {
-            Question::Service(_) => "sentinels",
+        let (whose, witnesses) = match self.question {
+            Question::Service(_) => ("its", "sentinels"),
             Question::Slot(_) if self.is_uncovered && self.reports.is_empty() => {
                 return Err(Fault::Unfit(Unfit::UncoveredSlot));
             }
-            Question::Slot(_) => "cluster's masters",
+            Question::Slot(_) => ("its cluster's", "masters"),
         };
         let is_silence = |fault: &Fault| {
             matches!(
@@ -209,14 +209,14 @@ impl Poll {
         let mistake = self.failures.iter().find(|(_, fault)| !is_silence(fault));
         let seen = match (self.count(), mistake) {
             (Some(count), _) => format!(
-                "{} of its {} {witnesses} name the master {}, and {} must",
+                "{} of {whose} {} {witnesses} name the master {}, and {} must",
                 count.agreeing,
                 count.size,
                 count.master,
                 count.needed()
             ),
             (None, Some((_, fault))) => return Err(fault.clone()),
-            (None, None) => format!("none of its {witnesses} answers"),
+            (None, None) => format!("none of {whose} {witnesses} answers"),
         };
         let seen = match self.has_strangers() {
             true => format!("{seen}; some of them do not know each other: does the URL mix two groups?"),
