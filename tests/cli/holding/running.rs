@@ -102,7 +102,17 @@ async fn a_missing_program_or_interpreter_is_named() {
     let shell = std::fs::read("/bin/sh").unwrap();
     let loader = b"/lib64/ld-";
     let at = shell.windows(loader.len()).position(|part| part == loader);
-    let mut cases = vec![(script, "/no/such/shell")];
+    let windows = executable(&testbed.folder().join("crlf"), b"#!/bin/sh\r\necho ran\r\n");
+    let indirect = executable(
+        &testbed.folder().join("indirect"),
+        format!("#!{script}\n").as_bytes(),
+    );
+    let mut cases = vec![
+        (script, "/no/such/shell is missing"),
+        (windows, "Windows line endings"),
+        (indirect, "/script needs a file that is missing"),
+        (testbed.folder().display().to_string(), "it is a folder"),
+    ];
     if let Some(at) = at {
         let mut other = shell.clone();
         other[at + 1] = b'L';

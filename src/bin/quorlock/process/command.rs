@@ -99,9 +99,16 @@ fn not_run(program: &OsStr, error: &io::Error) -> Failure {
     match (error.kind(), find(program)) {
         (ErrorKind::NotFound, None) => not_found(program),
         (ErrorKind::NotFound, Some(file)) => cannot(match interpreter(&file) {
+            Some(interpreter) if interpreter.ends_with('\r') => {
+                "it has Windows line endings (CRLF); convert them to LF".to_owned()
+            }
+            Some(interpreter) if Path::new(&interpreter).exists() => {
+                format!("its interpreter {interpreter} needs a file that is missing")
+            }
             Some(interpreter) => format!("its interpreter {interpreter} is missing"),
             None => "its loader or a library is missing".to_owned(),
         }),
+        (_, Some(file)) if file.is_dir() => cannot("it is a folder".to_owned()),
         _ => cannot(error.to_string()),
     }
 }
@@ -123,5 +130,8 @@ fn interpreter(script: &Path) -> Option<String> {
     let file = File::open(script).ok()?.take(FIRST_LINE);
     BufReader::new(file).read_until(b'\n', &mut line).ok()?;
     let line = String::from_utf8_lossy(line.strip_prefix(b"#!")?).into_owned();
-    line.split_whitespace().next().map(str::to_owned)
+    // As the kernel splits it: CR is a part of the name.
+    line.split([' ', '\t', '\n'])
+        .find(|word| !word.is_empty())
+        .map(str::to_owned)
 }
