@@ -85,23 +85,31 @@ async fn a_command_that_is_being_started_is_suspended() {
     let folder = testbed.folder();
     // The search through this PATH makes the start take a few tenths of a second.
     std::os::unix::fs::symlink("./".repeat(2_000), folder.join("s")).unwrap();
-    let detours = format!("{}:", "s/".repeat(30)).repeat(500);
-    let mut run = with(&testbed.urls(), &["--json", "run", "r", "--", "sleep", "600"]);
-    run.current_dir(folder)
-        .env("PATH", detours + &std::env::var("PATH").unwrap())
-        .env("MARK", folder)
-        .process_group(0);
-    let mut running = Running::start(run);
-    running.event("acquired").await;
-    let tool = running.child.id().unwrap().to_string();
-    let mark = format!("MARK={}", folder.display());
-    let commands = || marked(&mark).into_iter().filter(|pid| *pid != tool);
-    eventually("the start has begun", || async { commands().count() > 0 }).await;
-    running.signal(Signal::TSTP);
-    eventually("the command is suspended", || async {
-        commands().any(is_stopped)
+    // Linux follows 40 links at most, and may count each twice if a mount changes meanwhile.
+    let path = format!("{}:", "s/".repeat(15)).repeat(1_000) + &std::env::var("PATH").unwrap();
+    let (_running, command) = common::set_up("TSTP comes during the start", async || {
+        let name = format!("r{}", fastrand::u64(..));
+        let mut run = with(&testbed.urls(), &["--json", "run", &name, "--", "sleep", "600"]);
+        run.current_dir(folder)
+            .env("PATH", &path)
+            .env("MARK", &name)
+            .process_group(0);
+        let mut running = Running::start(run);
+        running.event("acquired").await;
+        let tool = running.child.id().unwrap().to_string();
+        let child = || {
+            marked(&format!("MARK={name}"))
+                .into_iter()
+                .find(|pid| *pid != tool)
+        };
+        eventually("the start has begun", || async { child().is_some() }).await;
+        running.signal(Signal::TSTP);
+        let command = child()?;
+        let program = |pid: &str| std::fs::read_link(format!("/proc/{pid}/exe")).ok();
+        (program(&command) == program(&tool)).then_some((running, command))
     })
     .await;
+    eventually("the command is suspended", || async { is_stopped(&command) }).await;
 }
 
 #[tokio::test]
