@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorlock::testbed::{SERVICE_NAME, TestNode, Testbed};
 
-use crate::{info, tell, within};
+use crate::{eventually, tell, within};
 
 /// How long sentinels may take. After a split vote of theirs, they wait for seconds.
 pub const SENTINELS_TAKE: Duration = Duration::from_secs(90);
@@ -100,12 +100,13 @@ impl Group {
             let mut is_settled = self.named_by(1).await? == master && self.named_by(2).await? == master;
             let port = self.0.nodes()[master].addr().port().to_string();
             for (number, server) in self.0.nodes().iter().enumerate() {
+                // A sentinel closes a server's connections when it changes the server's role.
+                let info = server.command(&["INFO", "replication"]).await.ok()?;
+                let info = info.as_str().unwrap();
+                let has = |wanted: &str| info.lines().any(|line| line == wanted);
                 is_settled &= match number == master {
-                    true => info(server, "role").await == "master",
-                    false => {
-                        info(server, "master_port").await == port
-                            && info(server, "master_link_status").await == "up"
-                    }
+                    true => has("role:master"),
+                    false => has(&format!("master_port:{port}")) && has("master_link_status:up"),
                 };
             }
             is_settled.then_some(master)
@@ -168,10 +169,10 @@ impl Group {
                 &["sentinel0"]
             };
             for user in others {
-                tell(server, &["ACL", "SETUSER", user, all]).await;
-                tell(server, &["CLIENT", "KILL", "USER", user]).await;
+                insist(server, &["ACL", "SETUSER", user, all]).await;
+                insist(server, &["CLIENT", "KILL", "USER", user]).await;
                 // A sentinel may have saved the other rule meanwhile.
-                tell(server, &["CONFIG", "REWRITE"]).await;
+                insist(server, &["CONFIG", "REWRITE"]).await;
             }
         }
         for sentinel in &self.0.sentinels()[1..] {
@@ -181,6 +182,17 @@ impl Group {
             tell(sentinel, &["SENTINEL", "FLUSHCONFIG"]).await;
         }
     }
+}
+
+/// Like [`tell`], but sends the command again if a sentinel closes the connection, as in [`Group::settled`].
+async fn insist(server: &TestNode, command: &[&str]) {
+    eventually("the server answers", async || {
+        let answer = server.command(command).await;
+        answer
+            .inspect(|answer| assert!(!answer.is_error(), "{command:?}: {answer:?}"))
+            .is_ok()
+    })
+    .await;
 }
 
 async fn add_user(server: &TestNode, name: &str) {
