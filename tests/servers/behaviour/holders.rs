@@ -248,7 +248,7 @@ async fn a_break_with_another_owner_deletes_nothing(world: &World) {
     let _ = lease.release().await;
 }
 
-async fn listed(redlock: &Redlock, pattern: &str, counters: bool) -> (Vec<Inspection>, usize) {
+async fn listed(redlock: &Redlock, pattern: &str, counters: bool) -> (Vec<Inspection>, Vec<String>) {
     let mut locks = match counters {
         true => redlock.locks_and_counters(pattern),
         false => redlock.locks(pattern),
@@ -257,8 +257,8 @@ async fn listed(redlock: &Redlock, pattern: &str, counters: bool) -> (Vec<Inspec
     while let Some(lock) = locks.next().await {
         found.push(lock);
     }
-    let faults = locks.faults().count();
-    (found, faults)
+    let faults = locks.faults().map(|(node, fault)| format!("{node}: {fault}"));
+    (found, faults.collect())
 }
 
 /// Acquires locks, and waits for the nodes that a quorum did not wait for: a list may miss a lock that is acquired meanwhile.
@@ -313,7 +313,7 @@ async fn all_locks_are_listed_once(world: &World) {
     let missing = world.nodes() - world.live().len();
     for (pattern, expected) in [("*", names.len()), ("job/1*", 111), ("job/17", 1), ("other*", 0)] {
         let (found, faults) = listed(&looks, pattern, false).await;
-        assert_eq!(faults, missing);
+        assert_eq!(faults.len(), missing, "{pattern}: {faults:#?}");
         let found_names: BTreeSet<String> = found.iter().map(|lock| lock.resource.to_string()).collect();
         assert_eq!(
             (found.len(), found_names.len()),
