@@ -1,7 +1,5 @@
 //! A cluster whose slots tests can move.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use quorlock::fred::util::redis_keyslot;
@@ -13,27 +11,24 @@ use crate::{eventually, tell, unique};
 /// The slots that are a client's nodes, and their tags.
 pub const SLOTS: [(i64, &str); 3] = [(2_730, "{21418}"), (8_192, "{8209}"), (13_653, "{16418}")];
 
-/// Returns the slots of a partition, and their tags, as `docs/formats.md` describes them.
-pub fn slots_of(partition: usize, partitions: usize) -> [(i64, String); 3] {
-    static TAGS: Mutex<BTreeMap<(usize, u16), String>> = Mutex::new(BTreeMap::new());
-    let head = if partitions > 1 {
-        format!("{partitions}/")
-    } else {
-        String::new()
-    };
-    [0, 1, 2].map(|third| {
-        let slot = ((2 * (third * partitions + partition) + 1) * 16_384 / (6 * partitions)) as u16;
-        let mut tags = (0..).map(|number| format!("{{{head}{number}}}"));
-        let search = || tags.find(|tag| redis_keyslot(tag.as_bytes()) == slot).unwrap();
-        (
-            slot.into(),
-            TAGS.lock()
-                .unwrap()
-                .entry((partitions, slot))
-                .or_insert_with(search)
-                .clone(),
-        )
-    })
+/// The same for two partitions. A search for the tags would block a test's clients, on a busy machine through a whole heartbeat.
+const SLOTS_OF_TWO: [[(i64, &str); 3]; 2] = [
+    [(1_365, "{2/10736}"), (6_826, "{2/32989}"), (12_288, "{2/69565}")],
+    [(4_096, "{2/6965}"), (9_557, "{2/49441}"), (15_018, "{2/11087}")],
+];
+
+/// Returns the slots of a partition, as `docs/formats.md` describes them.
+pub fn slot_numbers(partition: usize, partitions: usize) -> [i64; 3] {
+    [0, 1, 2].map(|third| ((2 * (third * partitions + partition) + 1) * 16_384 / (6 * partitions)) as i64)
+}
+
+/// Returns the slots of a partition with their tags. Panics for more than two partitions.
+pub fn slots_of(partition: usize, partitions: usize) -> [(i64, &'static str); 3] {
+    match partitions {
+        1 => SLOTS,
+        2 => SLOTS_OF_TWO[partition],
+        _ => panic!("no tags are known for {partitions} partitions"),
+    }
 }
 
 /// Returns the partition of a lock's name.

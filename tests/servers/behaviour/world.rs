@@ -220,7 +220,7 @@ impl World {
         let number = self.urls.iter().position(|known| known == url).unwrap();
         let partition = partition_of(name.split('#').next().unwrap(), self.partitions);
         match self.is_cluster {
-            true => slots_of(partition, self.partitions)[number].1.clone(),
+            true => slots_of(partition, self.partitions)[number].1.to_owned(),
             false => String::new(),
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use common::cluster::{Cluster, SLOTS, id, partition_of, slots_of};
+use common::cluster::{Cluster, SLOTS, id, partition_of, slot_numbers};
 use common::group::SENTINELS_TAKE;
 use common::{info, open, tell, within};
 use quorlock::testbed::{Data, TestNode};
@@ -70,7 +70,7 @@ impl<const PARTITIONS: usize> Deployment for Sharded<PARTITIONS> {
     async fn strike(&self, fault: Fault, random: &mut fastrand::Rng) {
         let cluster = &self.0;
         // The lock's slots, and the home slots. With one partition, they are the same.
-        let of_lock = slots_of(partition_of(LOCK, PARTITIONS), PARTITIONS).map(|(slot, _)| slot);
+        let of_lock = slot_numbers(partition_of(LOCK, PARTITIONS), PARTITIONS);
         let slots = random.choice([of_lock, SLOTS.map(|(slot, _)| slot)]).unwrap();
         let slot = if fault == Fault::TakeOver {
             SLOTS[0].0
