@@ -261,6 +261,10 @@ async fn listed(redlock: &Redlock, pattern: &str, counters: bool) -> (Vec<Inspec
     (found, faults.collect())
 }
 
+/// How many locks a test acquires or releases together. On a busy machine, a longer burst delays each round trip of its thread so
+/// much that a cluster's heartbeats time out, and its nodes no longer count.
+const AT_ONCE: usize = 10;
+
 /// Acquires locks, and waits for the nodes that a quorum did not wait for: a list may miss a lock that is acquired meanwhile.
 async fn on_all_nodes(
     world: &World,
@@ -278,8 +282,7 @@ async fn on_all_nodes(
     };
     world.all_up(redlock).await;
     let mut leases = Vec::new();
-    // In parts: a burst on a busy machine may delay the client until its nodes no longer count.
-    for part in Vec::from_iter(names).chunks(50) {
+    for part in Vec::from_iter(names).chunks(AT_ONCE) {
         let acquired = join_all(part.iter().copied().map(acquire)).await;
         leases.extend(acquired.into_iter().map(Result::unwrap));
     }
@@ -306,10 +309,10 @@ async fn all_locks_are_listed_once(world: &World) {
     // A prefix that is a pattern, too.
     let builder = || world.builder().key_prefix("list[1]*:");
     let holds = world.connect(builder().name("holds")).await;
-    let looks = world.connect(builder()).await;
     // More than two pages.
     let names: BTreeSet<String> = (0..600).map(|number| format!("job/{number}")).collect();
-    let leases = on_all_nodes(world, &holds, "list[1]*:", &names).await;
+    let mut leases = on_all_nodes(world, &holds, "list[1]*:", &names).await;
+    let looks = world.connect(builder()).await;
     let missing = world.nodes() - world.live().len();
     for (pattern, expected) in [("*", names.len()), ("job/1*", 111), ("job/17", 1), ("other*", 0)] {
         let (found, faults) = listed(&looks, pattern, false).await;
@@ -325,8 +328,9 @@ async fn all_locks_are_listed_once(world: &World) {
         let name = |lock: &Inspection| Some(lock.holder.as_ref()?.info.as_ref()?.name.clone());
         assert!(found.iter().all(|lock| name(lock).as_deref() == Some("holds")));
     }
-    for released in join_all(leases.into_iter().map(|lease| lease.release())).await {
-        drop(released);
+    while !leases.is_empty() {
+        let part = leases.split_off(leases.len().saturating_sub(AT_ONCE));
+        drop(join_all(part.into_iter().map(Lease::release)).await);
     }
     leftovers_are_told_apart(world, &looks).await;
 }
