@@ -506,7 +506,8 @@ pub enum RunError {
     /// The lock was not acquired, so the work was not started.
     #[error(transparent)]
     Acquire(#[from] AcquireError),
-    /// The lease was lost, so the work was cancelled (its future dropped) before the deadline.
+    /// The lease was lost, so the work was cancelled (its future dropped) before the deadline. Or the work has ended, but had
+    /// outlasted the lease, or the lock was [taken over](crate::LeaseHandle::taken_over) meanwhile.
     #[error(transparent)]
     Lost(#[from] Lost),
     /// It is not known whether the work is done in this period, so it was not started.

@@ -197,6 +197,24 @@ impl Votes {
         tie_break::holder(members.iter().filter_map(token).collect(), members.len())
     }
 
+    /// Returns whether a quorum of the members has answered that the key is another client's.
+    pub(crate) fn show_rival(&self) -> bool {
+        self.members_with(Some(Ok(Reply::Foreign))) >= self.quorum()
+    }
+
+    /// Returns whether the outstanding answers can still complete such a quorum.
+    pub(crate) fn may_yet_show_rival(&self) -> bool {
+        !self.show_rival()
+            && self.members_with(Some(Ok(Reply::Foreign))) + self.members_with(None) >= self.quorum()
+    }
+
+    fn members_with(&self, answer: Option<Result<Reply, Fault>>) -> usize {
+        self.of_members()
+            .iter()
+            .filter(|vote| vote.answer == answer)
+            .count()
+    }
+
     /// Returns how many nodes hold a key without an expiry, which never ends by itself.
     pub(crate) fn endless(&self) -> usize {
         let is_endless =

@@ -175,7 +175,9 @@ impl Attach<'_> {
         let (mut claim, least) = (self.claim(None), self.least());
         claim.take_over(None);
         claim.keep_for(least);
-        release::on_all_lists(claim, true, Instant::now() + least).await
+        release::on_all_lists(claim, true, Instant::now() + least)
+            .await
+            .outcome
     }
 
     /// Returns the faults of the nodes that this client may not connect to (N13), if no quorum is left without them. A release then

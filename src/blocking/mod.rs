@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::{AcquireError, ConnectError, RunError};
+use crate::lease::LeaseHandle;
 use crate::manager::builder::RedlockBuilder;
 use crate::manager::ready::NotReady;
 #[cfg(doc)]
@@ -141,15 +142,22 @@ impl LockRequest {
 
     /// Runs `work` under the lock, and releases it afterwards, also if `work` panics.
     ///
-    /// Nothing can cancel a thread's work. So check [`is_held`](crate::LeaseHandle::is_held) between steps, and let the store check
+    /// Nothing can cancel a thread's work. So check [`is_held`](LeaseHandle::is_held) between steps, and let the store check
     /// the fencing token.
     ///
     /// # Errors
-    /// [`RunError::Acquire`] if `work` was not started. [`RunError::Lost`] if the lease had ended when `work` returned.
+    /// [`RunError::Acquire`] if `work` was not started. [`RunError::Lost`] if the lease had ended when `work` returned, or if the
+    /// release finds the lock [taken over](LeaseHandle::taken_over).
     pub fn run<T>(self, work: impl FnOnce(&Lease) -> T) -> Result<T, RunError> {
         let lease = self.acquire()?;
         let output = work(&lease);
-        lease.lost().map_or(Ok(output), |lost| Err(lost.into()))
+        let ended = lease.lost();
+        let handle = LeaseHandle::clone(&lease);
+        drop(lease);
+        match ended.or_else(|| handle.taken_over()) {
+            Some(lost) => Err(lost.into()),
+            None => Ok(output),
+        }
     }
 
     /// Runs work that may fail as [`run`](Self::run) does, and returns one `Result` instead of two.

@@ -35,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
 
 use crate::error::{ExtendError, Lost, ReleaseOutcome};
+use crate::keys::claim::Deletion;
 use crate::node::OwnerToken;
 use crate::options::ConfigError;
 use crate::protocol::group::Kind;
@@ -50,7 +51,8 @@ use state::LeaseState;
 ///
 /// It is a *lease*: it ends by itself at its [`deadline`](LeaseHandle::deadline), whether this process notices or not. By
 /// default a watchdog renews it every third of its TTL. When [`lost`](LeaseHandle::lost) returns, stop
-/// the protected work. Where it matters, let the protected store check the fencing token as well.
+/// the protected work, and *then* drop the lease: its remaining keys keep other clients out meanwhile. Where it matters, let the
+/// protected store check the fencing token as well.
 ///
 /// Dropping a lease releases it in the background; [`release`](Self::release) waits, and returns the
 /// outcome. Either way, a later acquire through the same `Redlock` is ordered after the deletion on each node that answers.
@@ -88,7 +90,8 @@ impl Lease {
     /// quorum has answered. Of the nested leases of a [`Scope`](crate::Scope), only the last one releases.
     ///
     /// Whatever the outcome, this lease has ended. The outcome is a value and not an error, because no caller can do anything about
-    /// it. But after [`AlreadyGone`](ReleaseOutcome::AlreadyGone), the protected work may have overlapped with another holder's.
+    /// it. After [`AlreadyGone`](ReleaseOutcome::AlreadyGone), a handle's [`taken_over`](LeaseHandle::taken_over) tells whether
+    /// another client had the lock before the deadline.
     ///
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
@@ -315,6 +318,15 @@ impl LeaseHandle {
         self.state.lost_or_within(Duration::ZERO).await
     }
 
+    /// Returns the loss if another client is known to have taken the lock before the deadline: a quorum of nodes said so to a renewal,
+    /// or to the release. The work may then have overlapped with that client's. Call this after the release, on a
+    /// [handle](Lease::handle); [`run`](crate::LockRequest::run) does.
+    ///
+    /// `None` proves nothing. Nodes that are silent or were emptied name no other client.
+    pub fn taken_over(&self) -> Option<Lost> {
+        self.state.taken_over()
+    }
+
     /// Waits until the lease is lost *or has no more than `lead` left*: time to stop the work while the lock is still held.
     ///
     /// With a watchdog, a lease that is renewed in time always has about 60 % of its TTL left. With a longer `lead`, this returns
@@ -362,7 +374,6 @@ impl LeaseHandle {
     /// Releases the lock, whichever leases own it.
     pub(crate) async fn release(&self) -> ReleaseOutcome {
         let state = &self.state;
-        // No claim: the lease was lost, which started the deletion of its keys.
         let pending = OutcomeGuard::release(state.settings().label);
         let Some(claim) = state.end() else {
             pending.ended(ReleaseOutcome::AlreadyGone.kind());
@@ -371,7 +382,10 @@ impl LeaseHandle {
         let span = spans::release(claim.span());
         let kept_until = state.instant(state.started + state.settings().min_hold);
         let release = release::on_all_lists(claim, state.is_of_joint_view(), kept_until);
-        let outcome = release.instrument(span.clone()).await;
+        let Deletion { outcome, denial } = release.instrument(span.clone()).await;
+        if let Some(votes) = denial {
+            state.record_denial(&votes);
+        }
         pending.ended(outcome.kind());
         span.in_scope(|| report_release(state, &outcome));
         outcome

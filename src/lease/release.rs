@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::error::ReleaseOutcome;
-use crate::keys::claim::Claim;
+use crate::keys::claim::{Claim, Deletion};
 use crate::node::{Action, Request};
 use crate::round::Round;
 use crate::sys::timer::timeout;
@@ -14,11 +14,7 @@ use crate::sys::timer::timeout;
 const BUDGET: Duration = Duration::from_secs(1);
 
 /// Releases a claim, whose keys stay until `kept_until`. With `may_have_copies`, a quorum of a change's target must answer, too.
-pub(crate) async fn on_all_lists(
-    claim: Box<Claim>,
-    may_have_copies: bool,
-    kept_until: Instant,
-) -> ReleaseOutcome {
+pub(crate) async fn on_all_lists(claim: Box<Claim>, may_have_copies: bool, kept_until: Instant) -> Deletion {
     if !may_have_copies || !claim.context().nodes().lists().is_joint() {
         return claim.release().await;
     }
@@ -29,9 +25,9 @@ pub(crate) async fn on_all_lists(
         keep_until: Some(kept_until),
     };
     let request = Request::new(claim.key().clone(), claim.owner(), action);
-    let outcome = claim.release().await;
-    if outcome != ReleaseOutcome::Released {
-        return outcome;
+    let deletion = claim.release().await;
+    if deletion.outcome != ReleaseOutcome::Released {
+        return deletion;
     }
     // The claim waits for the members only. After any reply to a second deletion, the node does not block the lock.
     let nodes = context.nodes();
@@ -40,8 +36,11 @@ pub(crate) async fn on_all_lists(
     let answers = async { while !is_free(&round) && round.next_answer().await.is_some() {} };
     timeout(&context.runtime, BUDGET, answers).await;
     if is_free(&round) {
-        return outcome;
+        return deletion;
     }
     round.give_up();
-    ReleaseOutcome::Uncertain(round.votes())
+    Deletion {
+        outcome: ReleaseOutcome::Uncertain(round.votes()),
+        denial: None,
+    }
 }

@@ -5,7 +5,28 @@ use std::time::Duration;
 use futures_util::future::select_all;
 
 use super::LeaseHandle;
-use crate::error::Lost;
+use crate::error::{Lost, ReleaseOutcome};
+
+/// Runs work as [`run_under`] does, and then awaits `release`. Also fails if the work has ended after a lease, or if the release
+/// finds that another client has the lock (L7).
+pub(crate) async fn run_and_release<W: Future>(
+    leases: &[LeaseHandle],
+    work: impl FnOnce() -> W,
+    release: impl Future<Output = ReleaseOutcome>,
+) -> Result<W::Output, Lost> {
+    let outcome = run_under(leases, work).await;
+    // Work that blocks its thread cannot be cancelled in time.
+    let ended = leases
+        .iter()
+        .find(|lease| !lease.is_held())
+        .map(|lease| lease.state.loss());
+    let _ = release.await;
+    let output = outcome?;
+    match ended.or_else(|| leases.iter().find_map(LeaseHandle::taken_over)) {
+        Some(lost) => Err(lost),
+        None => Ok(output),
+    }
+}
 
 /// Runs work until it is done, or until shortly before one of the leases ends. `leases` must not be empty.
 pub(crate) async fn run_under<W: Future>(

@@ -34,8 +34,10 @@ pub struct Request {
     pub(crate) mark_key: Option<Arc<MarkKey>>,
     /// For the extension of a detached lease: the client's guard window (G6).
     pub(crate) guard_of_handle: Option<Duration>,
-    /// For an acquire or a heal: the entry in a group that it asks for, instead of the whole key (B1).
+    /// The owner's entry in a group, instead of the whole key (B1).
     pub(crate) share: Option<Share>,
+    /// Whether the lease's owner sends the request. An operator who deletes a key does not know its `share`.
+    pub(crate) is_from_owner: bool,
     /// Whether a reader passes reservations (B7).
     pub(crate) overtakes: bool,
 }
@@ -53,6 +55,7 @@ impl Request {
             mark_key: None,
             guard_of_handle: None,
             share: None,
+            is_from_owner: false,
             overtakes: false,
         }
     }
@@ -208,7 +211,7 @@ pub enum Reply {
     Announced,
     /// Raise, extend, release, mark or proclaim: there is no such key. Raise: or there is no counter.
     Missing,
-    /// Raise, extend, release, mark or proclaim: the key holds another token.
+    /// Raise, extend, release, mark or proclaim: the key holds another token. Release: or a group that excludes the owner.
     Foreign,
     /// `Held`, where a group is involved. A round takes it apart, so [`Votes`](crate::Votes) never have it.
     #[doc(hidden)]

@@ -229,7 +229,7 @@ impl Tally {
         }
     }
 
-    const fn pending(&self) -> usize {
+    pub(crate) const fn pending(&self) -> usize {
         self.nodes.saturating_sub(self.yes + self.no + self.fault)
     }
 }

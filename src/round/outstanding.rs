@@ -47,8 +47,12 @@ impl Future for Outstanding {
             let action = self.request.action;
             let answer = match (answer, self.lost.as_deref().cloned()) {
                 (Err(_), Some(first)) => Err(first),
-                // Either deletion may have deleted the key, so this answer does not tell whether the key was there.
-                (Ok(Reply::Missing), Some(first)) if matches!(action, Action::Release { .. }) => Err(first),
+                // The first copy may have deleted the key, so this answer does not tell whether the key was there (L7).
+                (Ok(Reply::Missing | Reply::Foreign), Some(first))
+                    if matches!(action, Action::Release { .. }) =>
+                {
+                    Err(first)
+                }
                 (answer, _) => answer.and_then(|reply| fitting(self.take_apart(reply), action)),
             };
             return Poll::Ready((self.number, answer));

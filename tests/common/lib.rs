@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorlock::node::NodeState;
-use quorlock::testbed::{TestNode, Testbed, Value};
+use quorlock::testbed::{TestNode, Testbed, TestbedBuilder, Value};
 use quorlock::{Lease, NodeStatus, Redlock, RedlockBuilder};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, FromRedisValue};
@@ -209,4 +209,19 @@ pub fn not_run(reason: &str) {
         let mut file = std::fs::File::options().append(true).open(file).unwrap();
         std::io::Write::write_all(&mut file, line.as_bytes()).unwrap();
     }
+}
+
+/// Starts two servers: a master, and its replica.
+pub async fn master_with_replica(builder: TestbedBuilder) -> Testbed {
+    let builder = builder.nodes(2).arg("repl-diskless-sync-delay", "0");
+    let testbed = builder.start().await.unwrap();
+    let (master, replica) = (&testbed.nodes()[0], &testbed.nodes()[1]);
+    let port = master.direct_addr().port().to_string();
+    tell(replica, &["REPLICAOF", "127.0.0.1", &port]).await;
+    eventually("the replica follows its master", async || {
+        let info = tell(replica, &["INFO", "replication"]).await;
+        info.as_str().unwrap().contains("master_link_status:up")
+    })
+    .await;
+    testbed
 }

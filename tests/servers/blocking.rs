@@ -150,3 +150,13 @@ fn a_lease_may_end_with_its_threads_local_values() {
     thread::spawn(keep).join().unwrap();
     until("it is released", || !mock.is_held("job"));
 }
+
+#[test]
+fn run_reports_a_loss_that_its_release_finds() {
+    let mock = Mock::new();
+    let redlock = mock.builder().connect_blocking().unwrap();
+    let mut rival = None;
+    let request = redlock.lock("job").watchdog(false);
+    let outcome = request.run(|_| rival = Some(mock.hold("job")));
+    assert!(matches!(outcome, Err(RunError::Lost(_))), "{outcome:?}");
+}

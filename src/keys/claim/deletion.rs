@@ -3,18 +3,19 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use super::{Announcing, Claim, PossibleKey, ReleaseObserver, late_by};
+use super::{Announcing, Claim, Deletion, PossibleKey, ReleaseObserver, late_by};
 use crate::error::ReleaseOutcome;
 use crate::keys::cleanup::deletion_answer;
 use crate::keys::pending_delete::{DeleteHorizon, OnNotified, PendingDelete};
 use crate::node::{Action, ReleaseKind, ReleaseNotice, Reply, Request, time_left};
 use crate::protocol::quorum::{Standing, quorum};
 use crate::round::Round;
+use crate::votes::Votes;
 
 impl Claim {
     /// Deletes the key on all nodes where it holds this owner token (L1). Returns when the outcome is known. Deletions that are not
     /// confirmed by then go on in the background, also if this future is dropped.
-    pub(crate) async fn release(mut self: Box<Self>) -> ReleaseOutcome {
+    pub(crate) async fn release(mut self: Box<Self>) -> Deletion {
         self.acquire.abandon();
         self.collecting = None;
         self.move_to_latest_view();
@@ -27,11 +28,12 @@ impl Claim {
         round
             .settle(|tally| tally.members.standing() != Standing::Pending)
             .await;
-        match round.tally().members.standing() {
-            Standing::Confirmed => ReleaseOutcome::Released,
-            Standing::Refused => ReleaseOutcome::AlreadyGone,
-            Standing::Unclear | Standing::Pending => ReleaseOutcome::Uncertain(round.votes()),
-        }
+        let (outcome, denial) = match round.tally().members.standing() {
+            Standing::Confirmed => (ReleaseOutcome::Released, None),
+            Standing::Refused => (ReleaseOutcome::AlreadyGone, Some(denial(round).await)),
+            Standing::Unclear | Standing::Pending => (ReleaseOutcome::Uncertain(round.votes()), None),
+        };
+        Deletion { outcome, denial }
     }
 
     /// Returns where the acquire may have set the key, or may yet set it.
@@ -96,6 +98,18 @@ impl Claim {
         if let Some(observer) = &self.observer {
             observer.freed();
         }
+    }
+}
+
+/// Returns the votes of a refused release, once further answers cannot change whether they show a rival (L7).
+async fn denial(round: &mut Round) -> Votes {
+    loop {
+        let votes = round.votes();
+        if round.is_over() || !votes.may_yet_show_rival() {
+            return votes;
+        }
+        let pending = round.tally().members.pending();
+        round.settle(|tally| tally.members.pending() < pending).await;
     }
 }
 

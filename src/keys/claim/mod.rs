@@ -14,6 +14,7 @@ use super::cleanup::Cleanup;
 use super::late_grants::LateGrants;
 use super::pending_delete::DeleteHorizon;
 use crate::context::Context;
+use crate::error::ReleaseOutcome;
 use crate::node::{Action, Answer, Fencing, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, Request};
 use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
@@ -63,6 +64,13 @@ pub(crate) struct Claim {
     span: Span,
     /// The waiters of this process, once the lock was won.
     observer: Option<Arc<dyn ReleaseObserver>>,
+}
+
+/// What the nodes have answered to a release.
+pub(crate) struct Deletion {
+    pub(crate) outcome: ReleaseOutcome,
+    /// The votes, if they rule out that a quorum had the key.
+    pub(crate) denial: Option<Votes>,
 }
 
 /// What the deletion of a claim's keys tells waiters in other processes.
@@ -247,6 +255,7 @@ impl Claim {
     fn request(&self, action: Action) -> Request {
         Request {
             share: self.share,
+            is_from_owner: true,
             overtakes: self.overtakes || matches!(action, Action::Heal { .. }),
             ..Request::new(self.key.clone(), self.owner, action)
         }

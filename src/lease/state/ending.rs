@@ -10,6 +10,7 @@ use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
 use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
 use crate::sys::{metrics, millis};
+use crate::votes::Votes;
 
 impl LeaseState {
     /// Ends the lease as lost if its deadline has passed (E3).
@@ -72,20 +73,49 @@ impl LeaseState {
             let (resource, reason, held_ms) = (&*self.resource, lost.reason.kind(), self.held_ms());
             metrics::lost(self.settings().label, reason);
             span.in_scope(|| tracing::warn!(resource, reason, held_ms, cause = %lost.reason, "lease lost"));
-            // Deletes the keys at once (A6).
-            drop(self.take_claim());
+            // After any other loss, the remaining keys keep the next holder out while the work stops (E6).
+            if lost.reason == LossReason::MaxHold {
+                drop(self.take_claim());
+            }
         }
         self.how_it_ended()
     }
 
-    /// Ends the lease as released. Returns the claim on its keys; `None` if the lease had ended already.
+    /// Ends the lease as released, and returns the claim on its keys. If the lease had ended already, deletes the remaining keys in
+    /// the background, and returns `None`.
     pub(crate) fn end(&self) -> Option<Box<Claim>> {
         self.expire_if_due();
         if self.leave_held(Phase::Released) {
-            self.take_claim()
-        } else {
-            None
+            return self.take_claim();
         }
+        // If another task has just released the lease, the claim is that task's.
+        if self.is_lost() {
+            drop(self.take_claim());
+        }
+        None
+    }
+
+    fn is_lost(&self) -> bool {
+        matches!(self.state.borrow().phase, Phase::Lost(_))
+    }
+
+    /// Records the votes with which nodes have denied the lease, if they prove that another client has taken the lock (L7).
+    pub(crate) fn record_denial(&self, votes: &Votes) {
+        if votes.show_rival() && self.now() < self.deadline() {
+            self.state.send_if_modified(|state| {
+                state.taken_over = Some(Box::new(votes.clone()));
+                false
+            });
+        }
+    }
+
+    /// Returns the loss, if nodes have proved that another client has taken the lock (L7).
+    pub(crate) fn taken_over(&self) -> Option<Lost> {
+        let votes = self.state.borrow().taken_over.clone()?;
+        Some(Lost {
+            resource: self.resource.clone(),
+            reason: LossReason::Gone(*votes),
+        })
     }
 
     /// Records how long the owner has kept the lease, also beyond its loss. Warns once for a label if its TTL is too short for that.

@@ -50,7 +50,7 @@ pub(crate) struct LeaseState {
     late_grants: (LateGrants, Vec<NodeBaseline>),
     /// The version of the view that numbers the nodes in `late_grants`.
     first_version: u64,
-    /// The keys on the nodes. Taken out when the lease ends: from then on, no extension can be sent (E2).
+    /// The keys on the nodes. Taken out when the owner gives the lease up, or at the end of `max_hold` (E6).
     claim: Mutex<Option<Box<Claim>>>,
     context: Context,
     state: watch::Sender<State>,
@@ -91,6 +91,8 @@ pub(crate) struct State {
     /// The number of clock jumps that `deadline` takes into account.
     jumps: u64,
     last_failure: Option<Votes>,
+    /// The votes that show another client's lock before the deadline (L7). Boxed, because few leases have them.
+    taken_over: Option<Box<Votes>>,
     pub(crate) renewals: u64,
 }
 
@@ -144,6 +146,7 @@ impl LeaseState {
                 ttl: settings.ttl,
                 jumps: 0,
                 last_failure: None,
+                taken_over: None,
                 renewals: 0,
             }),
             context,
@@ -284,7 +287,9 @@ impl LeaseState {
     /// Keeps the keys for this time from `t0` on (L4). Does nothing once the lease has ended.
     pub(crate) fn keep_for(&self, least: Duration) {
         self.change_settings(|own| own.min_hold = own.min_hold.max(least));
-        if let Some(claim) = self.claim().as_mut() {
+        if let Some(claim) = self.claim().as_mut()
+            && self.is_held()
+        {
             claim.keep_for(least);
         }
     }
@@ -364,6 +369,7 @@ impl LeaseState {
 
     /// Ends the lease: so many nodes deny it that no quorum is left (E3).
     pub(crate) fn gone(&self, votes: Votes) -> ExtendError {
+        self.record_denial(&votes);
         self.end_as(LossReason::Gone(votes))
     }
 
@@ -392,7 +398,7 @@ impl LeaseState {
             .map(|claim| claim.heal(node, &self.settings()))
     }
 
-    /// Returns the lease's span. A disabled one, once the lease has ended.
+    /// Returns the lease's span. A disabled one, once the claim is gone.
     pub(crate) fn span(&self) -> Span {
         self.claim()
             .as_ref()

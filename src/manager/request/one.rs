@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use super::{LockRequest, One};
 use crate::acquire::Acquire;
 use crate::error::{AcquireError, RunError};
-use crate::lease::scoped::run_under;
+use crate::lease::scoped::{run_and_release, run_under};
 use crate::lease::{Lease, LeaseHandle};
 use crate::options::{ConfigError, Wait};
 use crate::protocol::group::Kind;
@@ -104,7 +104,8 @@ impl LockRequest<One> {
     /// The cancellation takes effect when `work` awaits. Work that blocks its thread goes on past the deadline.
     ///
     /// # Errors
-    /// [`RunError::Acquire`] if `work` was not started, [`RunError::Lost`] if it was cancelled.
+    /// [`RunError::Acquire`] if `work` was not started. [`RunError::Lost`] if it was cancelled or ended after the lease, or if the
+    /// release finds the lock [taken over](LeaseHandle::taken_over).
     ///
     /// # Cancel safety
     /// Dropping the future drops `work` and releases the lock in the background.
@@ -114,9 +115,8 @@ impl LockRequest<One> {
         W: Future,
     {
         let lease = self.acquire().await?;
-        let outcome = run_under(&[lease.handle()], || work(lease.handle())).await;
-        let _ = lease.release().await;
-        Ok(outcome?)
+        let leases = [lease.handle()];
+        Ok(run_and_release(&leases, || work(leases[0].clone()), lease.release()).await?)
     }
 
     /// Runs `work` once in each period of this length, in whichever process comes first. Acquires the lock, and returns `None` if the
@@ -215,12 +215,20 @@ impl LockRequest<One> {
             let output = run_under(&[lease.handle()], || work(lease.handle()))
                 .await
                 .map_err(RunError::Lost)??;
-            lease.finish(&occurrence).await.map_err(RunError::NotMarked)?;
-            Ok(Some(output))
+            Ok::<_, E>(Some((output, lease.finish(&occurrence).await)))
         };
         let outcome = once.await;
+        let handle = lease.handle();
         let _ = lease.release().await;
-        outcome
+        match outcome? {
+            None => Ok(None),
+            // The nodes that set the mark still had the lease's key after the work.
+            Some((output, Ok(()))) => Ok(Some(output)),
+            Some((_, Err(not_marked))) => match handle.taken_over() {
+                Some(lost) => Err(RunError::Lost(lost).into()),
+                None => Err(RunError::NotMarked(not_marked).into()),
+            },
+        }
     }
 
     /// Runs work that may fail as [`run`](Self::run) does, and returns one `Result` instead of two: the work's own error, or a

@@ -4,7 +4,7 @@ use super::{LockRequest, Several};
 use crate::acquire::several::AcquireAll;
 use crate::error::{AcquireError, RunError};
 use crate::lease::multi::{MultiLease, MultiLeaseHandle};
-use crate::lease::scoped::run_under;
+use crate::lease::scoped::run_and_release;
 use crate::options::{ConfigError, MAX_RESOURCES, Wait};
 
 impl LockRequest<Several> {
@@ -66,7 +66,8 @@ impl LockRequest<Several> {
     /// shortly *before* the deadline.
     ///
     /// # Errors
-    /// [`RunError::Acquire`] if `work` was not started, [`RunError::Lost`] if it was cancelled.
+    /// [`RunError::Acquire`] if `work` was not started. [`RunError::Lost`] if it was cancelled or ended after a lease, or if the
+    /// release finds a lock [taken over](crate::LeaseHandle::taken_over).
     ///
     /// # Cancel safety
     /// Dropping the future drops `work` and releases the locks in the background.
@@ -76,9 +77,8 @@ impl LockRequest<Several> {
         W: Future,
     {
         let lease = self.acquire().await?;
-        let outcome = run_under(lease.leases(), || work(lease.handle())).await;
-        let _ = lease.release().await;
-        Ok(outcome?)
+        let handle = lease.handle();
+        Ok(run_and_release(handle.leases(), || work(handle.clone()), lease.release()).await?)
     }
 
     /// Runs work that may fail as `run` does, and returns one `Result` instead of two.

@@ -56,10 +56,7 @@ impl Replicas {
         answer: impl Future<Output = Answer>,
     ) -> Answer {
         let reply = answer.await?;
-        if !matches!(
-            reply,
-            Reply::Granted { .. } | Reply::Raised { .. } | Reply::Extended | Reply::Mark { mark: Some(_) }
-        ) {
+        if !needs_replicas(reply) {
             return Ok(reply);
         }
         let (outcome, acknowledged) = oneshot::channel();
@@ -71,6 +68,17 @@ impl Replicas {
         acknowledged
             .map(|()| reply)
             .map_err(|reason| Fault::NotReplicated { reason })
+    }
+}
+
+/// Returns whether a client relies on data behind this reply. The match has no wildcard, so that a new reply needs a decision.
+fn needs_replicas(reply: Reply) -> bool {
+    match reply {
+        Reply::Granted { .. } | Reply::Joined { .. } | Reply::Raised { .. } | Reply::Extended => true,
+        Reply::Mark { mark } => mark.is_some(),
+        // A key that a fail-over brings back only delays the next holder.
+        Reply::Released { .. } | Reply::Announced => false,
+        Reply::Held { .. } | Reply::Barred { .. } | Reply::Missing | Reply::Foreign => false,
     }
 }
 

@@ -66,6 +66,13 @@ end
 -- Returns the refusal of a writer. Reservations do not keep it out.
 local function against_writer(group) return those(group, '/', SEMAPHORE) or (those(group, 'r', READERS)) end
 
+-- Returns whether the group has an entry that excludes a holder: a writer (1), a reader (2), or a permit (3 plus its number).
+local function has_rival(group, kind)
+  if kind == 1 then return against_writer(group) end
+  if kind == 2 then return those(group, '/') end
+  return those(group, 'r') or those(group, '^' .. digits(kind - 3) .. '/')
+end
+
 -- Returns the refusal of a reader or a reservation. One that `overtakes` belongs to a lease that is held already.
 local function against_reader(group, share, overtakes)
   local full, number = those(group, share, TOO_MANY)

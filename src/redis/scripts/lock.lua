@@ -2,7 +2,7 @@
 -- KEYS[i] is a lock, ARGV[i] the request for it. A request is one string, because each argument costs the server time. The string holds
 -- the operation's letter, the owner token, a zero-terminated text, and numbers as little-endian doubles, because parsing digits costs
 -- the server more than struct.unpack. The first number is the least value that the counter is to have, or zero. For an extension, it is
--- 1 if the key must stay as it is before the earliest moment.
+-- 1 if the key must stay as it is before the earliest moment. For a release, it is the kind of holder, as `has_rival` takes it.
 --
 --   operation                                                                   text           further numbers
 --   a  acquire   set the key if it is free, and count                           TTL (ms)       window, counting
@@ -191,8 +191,15 @@ local function fence(_, key, token, _, to)
   return failed(raised) or group and to or raised
 end
 
-local function release(_, key, token, announcement)
+-- As not_ours, but a group that excludes this kind of holder counts as another client's key (L7).
+local function not_ours_to_release(key, token, kind)
   local refused, group = not_ours(key, token)
+  if refused == MISSING and kind > 0 and has_rival(read_group(try('GET', key)) or {}, kind) then return FOREIGN end
+  return refused, group
+end
+
+local function release(_, key, token, announcement, kind)
+  local refused, group = not_ours_to_release(key, token, kind)
   if not group then return refused or failed(try('DEL', key)) or announce(key, announcement) end
   group[token].expires = 0
   -- The lock is not free while other readers remain (B8).
@@ -201,8 +208,8 @@ local function release(_, key, token, announcement)
 end
 
 -- Only shortens the life (L4). Writes also if nothing changes, so that a replica refuses. A key without an expiry gets one.
-local function keep(_, key, token, announcement, _, wanted)
-  local refused, group = not_ours(key, token)
+local function keep(_, key, token, announcement, kind, wanted)
+  local refused, group = not_ours_to_release(key, token, kind)
   if refused then return refused end
   if group then
     group[token].expires = math.min(group[token].expires, millis() + wanted)

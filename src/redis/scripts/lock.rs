@@ -10,6 +10,7 @@ use super::announcement::{self, channel_suffix};
 use super::{LOCK, Script};
 use crate::node::{Action, Fault, Fencing, Request};
 use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
+use crate::protocol::group::Share;
 use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::restart_guard::{Guard, after};
 use crate::redis::wire::resp;
@@ -265,7 +266,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             if let Some(notice) = notice {
                 announcement::write_release(&owner, notice, to);
             }
-            end_of_text(0, to);
+            end_of_text(kind_of_holder(request), to);
             // Rounded up, so that the key is never gone early.
             numbers(keep.map(|keep| (millis(keep) + 1).clamp(0, LATEST) as u64), to);
         }
@@ -298,10 +299,23 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
     }
 }
 
-/// Ends a request's text, and appends the number that every request has: the value to raise the counter to, or zero.
-fn end_of_text(raise_to: u64, to: &mut BytesMut) {
+/// Returns the number by which `has_rival` in `group.lua` knows what a release gives up (L7). Zero if no rival is of interest.
+fn kind_of_holder(request: &Request) -> u64 {
+    if !request.is_from_owner {
+        return 0;
+    }
+    match request.share {
+        Some(Share::WaitingWriter) => 0,
+        None => 1,
+        Some(Share::Reader) => 2,
+        Some(Share::Permit { number, .. }) => 3 + u64::from(number),
+    }
+}
+
+/// Ends a request's text, and appends the first number, which every request has.
+fn end_of_text(first_number: u64, to: &mut BytesMut) {
     to.put_u8(0);
-    numbers([raise_to], to);
+    numbers([first_number], to);
 }
 
 /// Appends numbers as Lua keeps them, so that the script has no digits to parse. They are exact below 2^53.

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
-use quorlock::testbed::Testbed;
+use quorlock::testbed::{TestNode, Testbed};
 use rustix::process::{Pid, Signal};
 
 use crate::support::{
-    Group, PATIENCE, Running, alive, at_least, eventually, finish, free, nanos, numbers, program, text, with,
+    Group, PATIENCE, Running, WAIT_FOR_A_LINE, alive, at_least, eventually, finish, free, nanos, numbers,
+    program, text, with,
 };
 use crate::testbed;
 
@@ -230,4 +231,112 @@ async fn a_stderr_that_nobody_reads_holds_up_nothing() {
         .expect("the tool did not end in time");
     assert_eq!(status.unwrap().code(), Some(0));
     drop(reader);
+}
+
+/// Deletes the lock's key on all nodes but the last one, once each node has it.
+async fn leave_one_key(testbed: &Testbed) {
+    for node in testbed.nodes() {
+        eventually("the node has the key", async || has_key(node).await).await;
+    }
+    for node in &testbed.nodes()[..testbed.nodes().len() - 1] {
+        node.command(&["DEL", "quorlock:r"]).await.unwrap();
+    }
+}
+
+async fn has_key(node: &TestNode) -> bool {
+    common::tell(node, &["EXISTS", "quorlock:r"]).await.as_int() == Some(1)
+}
+
+#[tokio::test]
+async fn the_remaining_keys_stay_while_the_command_stops() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let script = format!("trap 'echo stopping; {WAIT_FOR_A_LINE}; exit' TERM; echo ready; {WAIT_FOR_A_LINE}");
+    let arguments = [
+        "run",
+        "--json",
+        "--ttl",
+        "24s",
+        "--kill-after",
+        "11s",
+        "--signal",
+        "command",
+    ];
+    let mut command = with(&testbed.urls(), &arguments);
+    command.args(["r", "--", "bash", "-c", &script]);
+    let mut running = Running::start(command);
+    assert_eq!(running.line().await, "ready");
+    leave_one_key(&testbed).await;
+    assert_eq!(running.event("lost").await["reason"], "gone");
+    assert_eq!(running.line().await, "stopping");
+    assert!(has_key(&testbed.nodes()[2]).await);
+    running.close_input();
+    assert_eq!(running.end().await.0, Some(79));
+    free(&testbed).await;
+}
+
+#[tokio::test]
+async fn hold_keeps_the_remaining_keys_until_its_input_is_closed() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let mut running = Running::start(with(&testbed.urls(), &["hold", "--ttl", "24s", "r"]));
+    assert!(running.line().await.contains("acquired"));
+    leave_one_key(&testbed).await;
+    assert!(running.line().await.contains("gone"));
+    // Another process starts and ends, which takes longer than a deletion would.
+    finish(with(&testbed.urls(), &["show", "r"])).await;
+    assert!(has_key(&testbed.nodes()[2]).await);
+    running.close_input();
+    assert_eq!(running.end().await.0, Some(79));
+    free(&testbed).await;
+}
+
+/// Starts a holder that ends with its input, and gives `command` to each node before the first renewal. Returns the holder's exit
+/// code and messages.
+async fn end_after(words: &[&str], command: &[&str]) -> (Option<i32>, String) {
+    let testbed = Testbed::start(3).await.unwrap();
+    let mut holder = with(&testbed.urls(), words);
+    // A holder checks its lease when it has subscribed to announcements. Without that right, only the release can notice.
+    for node in testbed.nodes() {
+        common::tell(node, &["ACL", "SETUSER", "default", "-subscribe"]).await;
+    }
+    holder.env("QUORLOCK_TTL", "30s");
+    let mut running = Running::start(holder);
+    running.line().await;
+    for node in testbed.nodes() {
+        eventually("the node has the key", async || has_key(node).await).await;
+        common::tell(node, command).await;
+    }
+    running.close_input();
+    running.end().await
+}
+
+const HOLDERS: [&[&str]; 4] = [
+    &["run", "r", "--", "sh", "-c", "echo held; cat"],
+    &[
+        "run",
+        "--once-per",
+        "365d",
+        "r",
+        "--",
+        "sh",
+        "-c",
+        "echo held; cat",
+    ],
+    &["lead", "r", "--", "sh", "-c", "echo held; cat"],
+    &["hold", "r"],
+];
+
+#[tokio::test]
+async fn a_release_that_finds_another_holder_is_a_loss() {
+    let ends = HOLDERS.map(|words| end_after(words, &["SET", "quorlock:r", "a rival", "PX", "60000"]));
+    for (code, said) in futures_util::future::join_all(ends).await {
+        assert_eq!(code, Some(79), "{said}");
+        assert!(said.contains("another client"), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn a_release_that_finds_no_key_suggests_no_overlap() {
+    let (code, said) = end_after(HOLDERS[0], &["DEL", "quorlock:r"]).await;
+    assert_eq!(code, Some(0), "{said}");
+    assert!(!said.contains("another client"), "{said}");
 }

@@ -1,13 +1,14 @@
 //! Everything that goes wrong with servers, their data and addresses, networks, clocks and clients, while several processes
 //! write under locks: no two hold one at the same time, unless clocks are set; and even then, tokens rise, a store that looks at
 //! them takes no stale write, and nothing stays locked. Two more trials do without the restart guard and lose counters: tokens
-//! rise in the order of the grants. `changes.rs`, `cold/`, `elections.rs`, `fail_overs/`, `shares.rs` and `transfers.rs` have a trial each.
+//! rise in the order of the grants. `changes.rs`, `cold/`, `commands.rs`, `elections.rs`, `fail_overs/`, `shares.rs` and `transfers.rs` have a trial each.
 //!
 //! `QUORLOCK_CHAOS_SECONDS` says how long each trial takes, `QUORLOCK_GRANTS` how many grants one without the restart guard
 //! sees, `QUORLOCK_SEED` which faults there are.
 
 mod changes;
 mod cold;
+mod commands;
 mod counters;
 mod elections;
 mod fail_overs;
@@ -127,6 +128,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         test("chaos::transfers_conserve_the_sum", transfers::trial),
         test("chaos::changes_of_the_set_end_no_lease", changes::trial),
         test("chaos::short_lived_clients_keep_the_promises", cold::trial),
+        test("chaos::commands_never_overlap", commands::trial),
         // Fail-overs take minutes: `make fail-overs`.
         test(
             "chaos::fail_overs::of_a_sentinel_group",

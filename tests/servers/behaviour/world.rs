@@ -33,6 +33,8 @@ struct Spec {
     plain: bool,
     /// Tests run on several threads.
     threads: bool,
+    /// The node has a replica, which must acknowledge each vote.
+    replicated: bool,
     /// The nodes are a mock's.
     in_memory: bool,
 }
@@ -46,6 +48,7 @@ const ALL_UP: Spec = Spec {
     silent: false,
     plain: false,
     threads: false,
+    replicated: false,
     in_memory: false,
 };
 
@@ -55,6 +58,7 @@ fn spec(name: &str) -> Spec {
     match name {
         "n1" => Spec { nodes: 1, ..ALL_UP },
         "n1_sentinel" => Spec { nodes: 1, sentinels: 3, ..ALL_UP },
+        "n1_replicated" => Spec { nodes: 1, replicated: true, ..ALL_UP },
         "n3" => ALL_UP,
         "n3_cluster" => Spec { shards: 3, ..ALL_UP },
         "n3_partitions" => Spec { shards: 3, partitions: 2, ..ALL_UP },
@@ -76,6 +80,7 @@ pub(crate) struct World {
     missing: usize,
     plain: bool,
     is_cluster: bool,
+    is_replicated: bool,
     partitions: usize,
     bed: Option<Testbed>,
     mock: Option<Mock>,
@@ -89,6 +94,15 @@ impl World {
             let world = World::without_testbed(super::in_memory::urls(&mock), 0);
             return World {
                 mock: Some(mock),
+                ..world
+            };
+        }
+        if spec.replicated {
+            let bed = common::master_with_replica(Testbed::builder().arg("appendfsync", "no")).await;
+            let world = World::without_testbed(vec![bed.nodes()[0].url()], 0);
+            return World {
+                is_replicated: true,
+                bed: Some(bed),
                 ..world
             };
         }
@@ -118,6 +132,7 @@ impl World {
             missing: spec.missing,
             plain: spec.plain,
             is_cluster: spec.shards > 0,
+            is_replicated: false,
             partitions: spec.partitions,
             bed: Some(bed),
             mock: None,
@@ -143,6 +158,7 @@ impl World {
             missing,
             plain: false,
             is_cluster: false,
+            is_replicated: false,
             partitions: 1,
             bed: None,
             mock: None,
@@ -226,6 +242,9 @@ impl World {
     }
 
     fn client_urls(&self) -> Vec<String> {
+        if self.is_replicated {
+            return self.urls.clone();
+        }
         let urls = self.bed.as_ref().map_or_else(|| self.urls.clone(), Testbed::urls);
         match self.partitions {
             1 => urls,
@@ -234,10 +253,15 @@ impl World {
     }
 
     pub(crate) fn builder(&self) -> RedlockBuilder {
-        let of_servers = || Redlock::builder().urls(self.client_urls());
-        self.mock
-            .as_ref()
-            .map_or_else(of_servers, Mock::builder)
+        let builder = if let Some(mock) = &self.mock {
+            mock.builder()
+        } else if self.is_replicated {
+            let master = NodeConfig::from_url(&self.urls[0]).unwrap();
+            Redlock::builder().node(master.acknowledged_by(1, PATIENCE))
+        } else {
+            Redlock::builder().urls(self.client_urls())
+        };
+        builder
             .fencing(!self.plain)
             // No TTL may be longer than the guard window.
             .guard_window(Duration::from_secs(365 * 24 * 3_600))
@@ -447,10 +471,10 @@ macro_rules! in_worlds {
 
 /// Runs behaviours in every world.
 macro_rules! behaviours {
-    ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_shared $name; all, n3_mock; external);)* };
+    ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_shared $name; all, n1_replicated, n3_mock; external);)* };
 }
 
-/// Runs behaviours that break nodes, or count what they are sent: in every world but the mock and the external one.
+/// Runs behaviours that break nodes, or count what they are sent: in every world but the replicated one, the mock and the external one.
 macro_rules! on_own_nodes {
     ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_alone $name; all;);)* };
 }

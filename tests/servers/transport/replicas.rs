@@ -11,19 +11,7 @@ use common::MOMENT;
 
 /// Returns a master and its replica.
 async fn pair() -> Testbed {
-    let builder = Testbed::builder().nodes(2).proxies(true);
-    let testbed = builder
-        .arg("repl-diskless-sync-delay", "0")
-        .start()
-        .await
-        .unwrap();
-    let [master, replica] = testbed.nodes() else {
-        unreachable!()
-    };
-    let port = master.direct_addr().port().to_string();
-    replica.command(&["REPLICAOF", "127.0.0.1", &port]).await.unwrap();
-    shows(replica, "master_link_status:up").await;
-    testbed
+    common::master_with_replica(Testbed::builder().proxies(true)).await
 }
 
 async fn shows(node: &TestNode, line: &str) {
@@ -190,4 +178,20 @@ async fn an_acknowledgement_out_of_bounds_is_refused() {
             Err(ConnectError::Config(ConfigError::Acknowledgement { .. }))
         ));
     }
+}
+
+#[tokio::test]
+async fn a_permit_beside_another_limit_needs_the_replica_too() {
+    let testbed = pair().await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    let redlock = connect(config(master).acknowledged_by(1, 5 * MOMENT)).await;
+    let _first = redlock.semaphore("pool", 2).forever().acquire().await.unwrap();
+    replica.command(&["REPLICAOF", "NO", "ONE"]).await.unwrap();
+    let refused = redlock.semaphore("pool", 3).try_acquire().await.unwrap_err();
+    assert!(
+        matches!(only_fault(&refused), Fault::NotReplicated { .. }),
+        "{refused}"
+    );
 }

@@ -7,7 +7,7 @@ use std::thread;
 use futures_util::FutureExt;
 use quorlock::{Lease, Redlock};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 
 use crate::args::Hold;
 use crate::connect::locking;
@@ -15,6 +15,7 @@ use crate::connect::nodes::{self, CLEAN_UP, clean_up};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire;
+use crate::holding::release::report_release;
 use crate::holding::supervise::Times;
 use crate::output::event::{Event, Weight};
 use crate::output::format::json_line;
@@ -92,10 +93,7 @@ async fn connected(
     let handle = lease.handle();
     let outcome = &lease.release().await;
     if end != End::Code(exit::LOST) {
-        report.event(&Event::Released {
-            lease: &handle,
-            outcome,
-        });
+        report_release(&handle, outcome, report)?;
     }
     Ok(end)
 }
@@ -114,8 +112,8 @@ async fn held(lease: &Lease, closed: impl Future<Output = ()>) -> Result<u8, Fai
         () = &mut closed => return Ok(if lease.is_held() { exit::OK } else { exit::LOST }),
         () = lease.asked_to_stop() => tell(Event::Broken { lease }),
     };
-    // The program has been told how long it may take to stop.
-    let _ = timeout(lease.remaining(), closed).await;
+    // The program has been told how long it may take to stop. After a loss, the remaining keys keep others out for that time.
+    let _ = timeout_at(lease.deadline().into(), closed).await;
     told.map(|_| exit::LOST)
 }
 

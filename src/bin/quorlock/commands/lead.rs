@@ -12,6 +12,7 @@ use crate::connect::nodes::{self, CLEAN_UP, clean_up};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire::not_acquired;
+use crate::holding::release::report_release;
 use crate::holding::supervise::{Outcome, Times, start, supervise};
 use crate::holding::{nested, ready};
 use crate::output::event::{Event, Weight};
@@ -112,8 +113,7 @@ impl Candidate<'_> {
                 }
                 Outcome::Lost { .. } => return Ok(End::Code(exit::LOST)),
                 Outcome::Ended(end) => {
-                    let outcome = &leadership.resign().await;
-                    self.report.event(&Event::Released { lease, outcome });
+                    report_release(lease, &leadership.resign().await, self.report)?;
                     return Ok(end);
                 }
             }

@@ -8,7 +8,7 @@ use quorlock::{AcquireError, LossReason, RunError};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::behaviour::world::{World, behaviours};
+use crate::behaviour::world::{World, behaviours, short};
 use common::PATIENCE;
 
 behaviours![
@@ -19,6 +19,8 @@ behaviours![
     dropping_the_run_drops_the_work_and_releases,
     work_that_panics_leaves_no_key,
     work_that_may_fail_gives_one_result,
+    it_reports_a_loss_that_its_release_finds,
+    it_reports_work_that_blocked_its_thread_beyond_the_deadline,
 ];
 
 async fn it_gives_the_output_and_releases(world: &World) {
@@ -166,4 +168,32 @@ async fn work_that_panics_leaves_no_key(world: &World) {
     assert!(task.await.unwrap_err().is_panic());
     assert!(reached.load(Ordering::Relaxed));
     world.gone(&resource).await;
+}
+
+async fn it_reports_a_loss_that_its_release_finds(world: &World) {
+    let resource = &world.resource("job");
+    // Without a watchdog, only the release can notice.
+    let request = world.redlock().await.lock(resource).watchdog(false);
+    let outcome = request
+        .run(async |_| {
+            world.spread(resource).await;
+            let _: Vec<()> = world.tell("SET", resource, &["a rival", "PX", "60000"]).await;
+        })
+        .await;
+    let Err(RunError::Lost(lost)) = outcome else {
+        panic!("{outcome:?}");
+    };
+    assert!(matches!(lost.reason, LossReason::Gone(_)), "{lost}");
+}
+
+async fn it_reports_work_that_blocked_its_thread_beyond_the_deadline(world: &World) {
+    let request = short(world.lock("job").await).watchdog(false);
+    let outcome = request
+        .run(async |lease| {
+            while lease.is_held() {
+                std::thread::sleep(lease.remaining());
+            }
+        })
+        .await;
+    assert!(matches!(outcome, Err(RunError::Lost(_))), "{outcome:?}");
 }

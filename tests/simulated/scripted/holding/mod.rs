@@ -4,4 +4,5 @@ pub(crate) mod breaking;
 pub(crate) mod healing;
 pub(crate) mod jumps;
 pub(crate) mod leading;
+pub(crate) mod losing;
 pub(crate) mod renewing;

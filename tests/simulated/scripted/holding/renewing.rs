@@ -186,7 +186,11 @@ async fn renewals_that_fail_are_tried_again_quickly_and_never_after_the_deadline
             // A thirtieth of the TTL, plus or minus half of it. Timers are at most a millisecond late.
             assert!(gap >= ms(50) && gap <= ms(151), "{gap:?}");
         }
-        // The lost lease is cleaned up, once (A6).
+    }
+    // The lost lease is cleaned up once, when its owner drops it (A6, E6).
+    drop(lease);
+    sleep(10 * TTL).await;
+    for node in &nodes {
         let calls = node.calls();
         assert!(calls.last().unwrap().is_release());
         assert_eq!(calls.iter().filter(|call| call.is_release()).count(), 1);

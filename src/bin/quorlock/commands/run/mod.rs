@@ -15,6 +15,7 @@ use crate::connect::nodes::{self, CLEAN_UP, clean_up};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire::acquire;
+use crate::holding::release::report_release;
 use crate::holding::supervise::{Outcome, Times, start, supervise};
 use crate::output::event::Event;
 use crate::output::report::Report;
@@ -109,11 +110,17 @@ async fn with_nodes(
         times,
         report,
     };
+    let mut has_run = false;
+    let command = async |signals: &mut Signals| {
+        let outcome = held
+            .run_command(due.map(|due| &due.occurrence), reaper, signals)
+            .await;
+        has_run = outcome.is_ok();
+        outcome
+    };
     let outcome = match due {
-        None => held.run_command(None, reaper, signals).await,
+        None => command(signals).await,
         Some(due) => {
-            let command =
-                async |signals: &mut Signals| held.run_command(Some(&due.occurrence), reaper, signals).await;
             let skipped = arguments.lock.conflict_exit_code;
             due.run((&lease, times), skipped, signals, report, command).await
         }
@@ -126,11 +133,9 @@ async fn with_nodes(
     let handle = lease.handle();
     let released = lease.release().await;
     // A loss has been reported already.
+    let mut taken_over = Ok(());
     if !lost {
-        report.event(&Event::Released {
-            lease: &handle,
-            outcome: &released,
-        });
+        taken_over = report_release(&handle, &released, report);
     }
     let enough = match released {
         ReleaseOutcome::Released => TIDY_UP,
@@ -138,6 +143,9 @@ async fn with_nodes(
         _ => CLEAN_UP,
     };
     clean_up(&redlock, enough).await;
+    if has_run {
+        taken_over?;
+    }
     Ok(match outcome? {
         Outcome::Lost { .. } => End::Code(exit::LOST),
         // A signal may have come after the command's end.

@@ -161,9 +161,9 @@ impl Event<'_> {
                         counted(lease.renewals() as usize, "renewal")
                     )
                 }
-                (ReleaseOutcome::AlreadyGone, resource) => format!(
-                    "the lock on {resource} was gone before its release: another client may have held it while the command ran"
-                ),
+                (ReleaseOutcome::AlreadyGone, resource) => {
+                    format!("the lock on {resource} was already gone at its release")
+                }
                 (other, resource) => {
                     format!("{resource}: {other}; the keys that are left expire by themselves")
                 }

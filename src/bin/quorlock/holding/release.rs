@@ -1,0 +1,24 @@
+//! Releases a lock after its work has ended in time, and reports what the nodes have answered.
+
+use quorlock::{LeaseHandle, ReleaseOutcome};
+
+use crate::exit::{self, Failure};
+use crate::output::event::Event;
+use crate::output::report::Report;
+
+/// Reports the outcome of a release. Fails if the nodes have shown that another client had the lock before the lease's deadline.
+pub(crate) fn report_release(
+    lease: &LeaseHandle,
+    outcome: &ReleaseOutcome,
+    report: &Report,
+) -> Result<(), Failure> {
+    report.event(&Event::Released { lease, outcome });
+    let Some(lost) = lease.taken_over() else {
+        return Ok(());
+    };
+    let message = format!(
+        "another client has taken {}, so its work may have overlapped with this one: {}",
+        lost.resource, lost.reason
+    );
+    Err(Failure::new(exit::LOST, message))
+}

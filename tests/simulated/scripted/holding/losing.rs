@@ -1,0 +1,276 @@
+//! What becomes of a lost lease's keys (E6), and losses that only the release finds (L7).
+
+use std::sync::Arc;
+
+use quorlock::simulation::{Action, Fault, Reply};
+use quorlock::{Lease, LockRequest, LossReason, Redlock, RunError};
+use tokio::time::{Instant, sleep};
+
+use crate::scripted::nodes::{Plan, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, yes};
+use crate::scripted::waiting::crowd::{manager, servers};
+
+const TTL: u64 = 3_000;
+
+/// Long enough for any request that was sent to arrive.
+async fn requests_arrive() {
+    sleep(ms(100)).await;
+}
+
+/// Empties two of three servers, and waits until the holder's next renewal has found that out.
+async fn lose(servers: &[Arc<Server>], lost: impl Future<Output = quorlock::Lost>) {
+    servers[..2].iter().for_each(|server| server.forget());
+    assert!(matches!(lost.await.reason, LossReason::Gone(_)));
+    requests_arrive().await;
+}
+
+fn has_key(server: &Server, resource: &str) -> bool {
+    server.with_keyspace(|keyspace| keyspace.string(&format!("quorlock:{resource}")).is_some())
+}
+
+fn each_kind(redlock: &Redlock) -> [LockRequest; 3] {
+    let requests = [
+        redlock.lock("writer"),
+        redlock.lock("reader").shared(),
+        redlock.semaphore("permit", 1),
+    ];
+    requests.map(|request| request.ttl(ms(TTL)))
+}
+
+#[tokio::test(start_paused = true)]
+async fn remaining_keys_stay_until_the_lost_lease_is_dropped_or_released() {
+    let servers = servers(3);
+    let manager = manager(&servers);
+    for is_dropped in [true, false] {
+        for request in each_kind(&manager) {
+            let lease = request.acquire().await.unwrap();
+            lose(&servers, lease.lost()).await;
+            // A handle is no owner, so it keeps no key.
+            let handle = lease.handle();
+            assert!(has_key(&servers[2], handle.resource()), "{lease:?}");
+            if is_dropped {
+                drop(lease);
+            } else {
+                assert_eq!(lease.release().await, quorlock::ReleaseOutcome::AlreadyGone);
+            }
+            requests_arrive().await;
+            assert!(!has_key(&servers[2], handle.resource()), "{handle:?}");
+            assert_eq!(servers[2].expired(), 0);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn remaining_keys_of_a_lost_term_stay_until_the_leader_resigns() {
+    let servers = servers(3);
+    let election = manager(&servers).election("cron").ttl(ms(TTL));
+    let leadership = election.campaign().await.unwrap();
+    lose(&servers, leadership.lost()).await;
+    assert!(has_key(&servers[2], "cron"));
+    let _ = leadership.resign().await;
+    requests_arrive().await;
+    assert!(!has_key(&servers[2], "cron"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn remaining_keys_of_lock_all_stay_until_it_is_dropped() {
+    let servers = servers(3);
+    let request = manager(&servers).lock_all(["a", "b"]).ttl(ms(TTL));
+    let lease = request.acquire().await.unwrap();
+    lose(&servers, lease.lost()).await;
+    assert_eq!(servers[2].keys(), 2);
+    drop(lease);
+    requests_arrive().await;
+    assert_eq!(servers[2].keys(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_lease_that_is_kept_blocks_its_own_process_for_no_longer_than_a_ttl() {
+    let servers = servers(3);
+    let manager = manager(&servers);
+    for request in [manager.lock("writer"), manager.semaphore("permit", 1)] {
+        let request = request.ttl(ms(TTL));
+        let lost = request.clone().acquire().await.unwrap();
+        let waiter = tokio::spawn(request.acquire());
+        lose(&servers, lost.lost()).await;
+        let since = Instant::now();
+        let _next: Lease = waiter.await.unwrap().unwrap();
+        assert!(since.elapsed() <= ms(TTL), "{:?}", since.elapsed());
+    }
+}
+
+fn releases(node: &ScriptedNode) -> usize {
+    node.calls().iter().filter(|call| call.is_release()).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expired_lease_keeps_its_keys_because_unconfirmed_renewals_may_have_extended_them() {
+    let nodes = scripted_nodes(3, |_, action| match action {
+        Action::Extend { .. } => Plan::Never,
+        other => at_once(Ok(yes(other))),
+    });
+    let request = redlock(&nodes, Redlock::builder()).lock("job").ttl(ms(TTL));
+    let lease = request.acquire().await.unwrap();
+    assert!(matches!(lease.lost().await.reason, LossReason::Expired { .. }));
+    requests_arrive().await;
+    assert_eq!(releases(&nodes[0]), 0);
+    drop(lease);
+    assert_eq!(releases(&nodes[0]), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loss_by_max_hold_deletes_the_keys_at_once() {
+    let servers = servers(3);
+    let request = manager(&servers).lock("job").ttl(ms(TTL)).max_hold(ms(500));
+    let lease = request.acquire().await.unwrap();
+    assert_eq!(lease.lost().await.reason, LossReason::MaxHold);
+    requests_arrive().await;
+    assert!(servers.iter().all(|server| server.keys() == 0));
+}
+
+/// Runs short work on three nodes that answer its release as planned.
+async fn run_with_release(plans: [Plan; 3]) -> Result<(), RunError> {
+    let nodes = scripted_nodes(3, move |node, action| match action {
+        Action::Release { .. } => plans[node].clone(),
+        other => at_once(Ok(yes(other))),
+    });
+    let request = redlock(&nodes, Redlock::builder()).lock("job").ttl(ms(TTL));
+    request
+        .watchdog(false)
+        .run(async |_| sleep(ms(2_500)).await)
+        .await
+}
+
+fn after(millis: u64, reply: Reply) -> Plan {
+    Plan::Answer(ms(millis), Ok(reply))
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_reports_a_quorum_of_other_owners_in_any_order_of_the_answers() {
+    for missing_after in [0, 15, 30] {
+        let plans = [
+            after(10, Reply::Foreign),
+            after(20, Reply::Foreign),
+            after(missing_after, Reply::Missing),
+        ];
+        let outcome = run_with_release(plans).await;
+        let Err(RunError::Lost(lost)) = outcome else {
+            panic!("{outcome:?}");
+        };
+        assert!(matches!(lost.reason, LossReason::Gone(_)), "{lost}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn emptied_silent_and_late_nodes_prove_no_loss() {
+    let (missing, foreign) = (after(0, Reply::Missing), after(0, Reply::Foreign));
+    // The lease has 468 ms left when the work ends.
+    let late = after(600, Reply::Foreign);
+    for plans in [
+        [missing.clone(), missing.clone(), missing.clone()],
+        [missing.clone(), missing.clone(), foreign.clone()],
+        [missing, foreign.clone(), Plan::Never],
+        [foreign.clone(), Plan::Never, Plan::Never],
+        [foreign, late.clone(), late],
+    ] {
+        let shown = format!("{plans:?}");
+        run_with_release(plans).await.expect(&shown);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resent_release_proves_no_loss() {
+    // The first copy may have deleted the key, and a waiter has taken the lock since.
+    let mut first = Some(Fault::ConnectionLost {
+        reason: "reset".into(),
+    });
+    let node = ScriptedNode::new(0, move |action| match action {
+        Action::Release { .. } => match first.take() {
+            Some(fault) => Plan::Answer(ms(10), Err(fault)),
+            None => at_once(Ok(Reply::Foreign)),
+        },
+        other => at_once(Ok(yes(other))),
+    });
+    node.connect(1);
+    let redlock = redlock(std::slice::from_ref(&node), Redlock::builder());
+    let reconnect = async {
+        sleep(ms(5)).await;
+        node.connect(2);
+    };
+    let (outcome, ()) = tokio::join!(redlock.lock("job").run(async |_| ()), reconnect);
+    assert!(releases(&node) >= 2);
+    outcome.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_reports_only_a_rival_that_its_kind_of_lock_excludes() {
+    type Request = fn(&Redlock) -> LockRequest;
+    let writer: Request = |redlock| redlock.lock("job");
+    let reader: Request = |redlock| redlock.lock("job").shared();
+    let only_permit: Request = |redlock| redlock.semaphore("job", 1);
+    for (number, (own, rival, is_excluded)) in [
+        (writer, writer, true),
+        (writer, reader, true),
+        (writer, only_permit, true),
+        (reader, writer, true),
+        (reader, reader, false),
+        (only_permit, only_permit, true),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        for min_hold in [0, TTL] {
+            let servers = servers(3);
+            let mut rival_lease = None;
+            let outcome = own(&manager(&servers)).min_hold(ms(min_hold)).run(async |_| {
+                servers.iter().for_each(|server| server.forget());
+                rival_lease = Some(rival(&manager(&servers)).acquire().await.unwrap());
+            });
+            let is_lost = matches!(outcome.await, Err(RunError::Lost(_)));
+            assert_eq!(is_lost, is_excluded, "case {number}, min_hold {min_hold}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_holder_of_another_permit_is_no_rival() {
+    let servers = servers(3);
+    let mut others = Vec::new();
+    let outcome = manager(&servers).semaphore("job", 2).run(async |own| {
+        servers.iter().for_each(|server| server.forget());
+        let permit = manager(&servers).semaphore("job", 2);
+        others.push(permit.clone().acquire().await.unwrap());
+        others.push(permit.acquire().await.unwrap());
+        others.retain(|other| other.permit() != own.permit());
+        requests_arrive().await;
+    });
+    outcome.await.unwrap();
+    assert_eq!(others.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_all_and_work_that_is_done_once_report_a_loss_that_their_release_finds() {
+    let servers = servers(3);
+    let take_over = async || {
+        servers.iter().for_each(|server| server.forget());
+        let rival = manager(&servers).lock("b").acquire().await.unwrap();
+        rival.detach().unwrap();
+    };
+    let outcome = manager(&servers)
+        .lock_all(["a", "b"])
+        .run(async |_| take_over().await)
+        .await;
+    assert!(
+        matches!(&outcome, Err(RunError::Lost(lost)) if &*lost.resource == "b"),
+        "{outcome:?}"
+    );
+
+    servers.iter().for_each(|server| server.forget());
+    let once = manager(&servers)
+        .lock("b")
+        .run_once_per(ms(3_600_000), async |_| {
+            take_over().await;
+            Ok::<_, RunError>(())
+        });
+    let outcome = once.await;
+    assert!(matches!(outcome, Err(RunError::Lost(_))), "{outcome:?}");
+}
