@@ -14,8 +14,9 @@ SIMULATED := scripts/test --config tests/optimised.toml --test simulated
 # One trial for as long as it is told, with its output.
 TRIAL := scripts/test --profile longest --no-capture
 
-.PHONY: help demo demo-fencing quick test test-all test-long test-computing compat install-test stress matrix model simulate \
-	fairness ordering chaos shares-chaos cold-chaos fail-overs elections transfers changes connections resources mutants lint options docs bench bench-quick compose-test \
+.PHONY: help demo demo-fencing quick test test-all test-long test-computing short-trials long-trials release-check examples benches-run compat \
+	install-test stress matrix model simulate \
+	fairness ordering chaos commands-chaos shares-chaos cold-chaos fail-overs elections transfers changes connections resources mutants lint options docs bench bench-quick compose-test \
 	setup setup-nextest setup-tests setup-long setup-bench
 
 help:
@@ -24,7 +25,8 @@ help:
 	@echo "make quick         the tests that need no server, after an edit"
 	@echo "make test          those, every behaviour on real servers, and that what was released keeps working"
 	@echo "make test-all      those, and what is long by nature: chaos, simulations, models, memory, Prometheus"
-	@echo "make compat        the tool of the last release beside today's, on the same nodes"
+	@echo "make compat        the tool of each release beside today's, on the same nodes"
+	@echo "make release-check what CI leaves out: long trials, the oldest and newest servers, examples, benches"
 	@echo "make lint          rustfmt, clippy, the scripts' linters, licences"
 	@echo "make docs          the documentation, without warnings"
 	@echo "make bench         speed beside a raw floor and peers, written into docs/benchmarks/"
@@ -70,8 +72,11 @@ test: setup-tests
 	$(LIMITED) --doc
 	$(CARGO) check --quiet --package quorlock-released
 
+test-all: test
+	$(MAKE) --no-print-directory long-trials
+
 # The trials on real servers mostly wait, so the others can have the processors meanwhile.
-test-all: test setup-long
+long-trials: setup-long
 	scripts/test --test long --no-run
 	$(MAKE) --jobs 2 --output-sync --no-print-directory test-long test-computing
 
@@ -86,6 +91,31 @@ test-computing: setup-nextest
 	QUORLOCK_YEARS=10 nice -n 19 scripts/test --profile long --test servers each_period_has_one_run
 	QUORLOCK_SIM_SECONDS=30 QUORLOCK_SIM_SEEDS=500 nice -n 19 $(SIMULATED) --profile long
 	nice -n 19 scripts/test --profile long --test models --run-ignored all -- --skip largest_worlds
+
+# For CI. The simulations use the build of `make test`, which is not optimised.
+short-trials: setup-tests
+	QUORLOCK_CHAOS_SECONDS=15 scripts/test --profile long --test long --test cli --test-threads 1 \
+		--filterset 'binary(long) & test(/locks_survive|commands_never_overlap/)'
+	QUORLOCK_SIM_SECONDS=5 scripts/test --profile long --test simulated --test-threads 1 whatever_goes_wrong they_also_hold
+
+# With .ci/run, all that a release must pass.
+release-check:
+	$(MAKE) --no-print-directory long-trials
+	SUITES="transport data_loss doctor released" $(MAKE) --no-print-directory matrix SERVERS="oldest newest"
+	$(MAKE) --no-print-directory examples
+	scripts/off-disk $(MAKE) --no-print-directory demo-fencing FEATURES="$(ALL)"
+	scripts/off-disk $(MAKE) --no-print-directory demo
+	$(MAKE) --no-print-directory benches-run
+
+examples: setup
+	$(CARGO) build --quiet --bins --examples $(ALL)
+	set -e; built=$${CARGO_TARGET_DIR:-target}/debug; for example in guard scoped try; do \
+		scripts/off-disk "$$built/quorlock" testbed -- "$$built/examples/$$example"; \
+	done
+
+# Not for their figures: that takes an optimised build and a quiet machine.
+benches-run: setup-bench
+	scripts/off-disk $(CARGO) test --quiet $(ALL) --bench uncontended --bench contended --bench composite --bench partitions
 
 compat: setup-tests
 	scripts/compat
@@ -127,6 +157,10 @@ MINUTES ?= 10
 
 chaos: setup-long
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 30 )) $(TRIAL) --test long survive
+
+# The tool is built only beside its own tests.
+commands-chaos: setup-tests
+	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long --test cli commands_never_overlap
 
 shares-chaos: setup-long
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long readers_and_permits
