@@ -4,12 +4,15 @@
 //! partition. Any sentinel may be out of a client's reach, and a client may stop for any time between two steps. Time passes in ticks.
 //!
 //! On a cluster, the three sentinels stand for its masters, and the first two are the servers themselves. Records have no epoch there.
+//!
+//! Three sentinels cannot show what a reset does to the count, so one world has five. To keep that world small, its polls are single steps,
+//! and its sentinels stand in a row: they learn of the fail-over from the last one on, and are reset from the first one on.
 
 use stateright::{Checker, Model, Property};
 
 use crate::protocol::set::poll::{Count, Master, Report};
 
-const SENTINELS: usize = 3;
+const MOST_SENTINELS: usize = 5;
 /// The heartbeat period and the guard window, in ticks.
 const P: u8 = 1;
 const W: u8 = 2;
@@ -29,6 +32,10 @@ enum Rules {
     NoGuard,
     /// The complete rules, but sentinels restart from a template.
     SentinelsForget,
+    /// The complete rules, with five sentinels that may be reset. Their `quorum` is 3.
+    FiveSentinels,
+    FiveWithQuorumAsTheSize,
+    FiveWithQuorumTwo,
     Cluster,
     ClusterOnce,
     ClusterBelievesTheOwner,
@@ -45,10 +52,13 @@ struct Server {
     key: Option<(usize, u8)>,
 }
 
+/// The epoch that each sentinel has named.
+type Answers = [Option<u8>; MOST_SENTINELS];
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Client {
     /// The answers of the poll in progress, and its age.
-    poll: Option<([Option<u8>; SENTINELS], u8)>,
+    poll: Option<(Answers, u8)>,
     /// The epoch that its last poll confirmed, and the ticks for which that lets votes count.
     confirmed: Option<(u8, u8)>,
     /// The ticks that its lease has left, and the server that confirmed it last.
@@ -58,7 +68,10 @@ struct Client {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct State {
     latest: u8,
-    sentinels: [u8; SENTINELS],
+    /// The epoch that each sentinel names.
+    sentinels: Vec<u8>,
+    /// How many sentinels were reset, and know no other.
+    reset: usize,
     servers: [Server; 2],
     clients: [Client; 2],
     /// What the last step has shown, for the properties.
@@ -82,6 +95,14 @@ enum Step {
     Ask {
         client: usize,
         sentinel: usize,
+    },
+    /// `SENTINEL RESET` on the next sentinel.
+    Reset,
+    /// A whole poll, which reaches the sentinels from `first` to `last`.
+    Poll {
+        client: usize,
+        first: usize,
+        last: usize,
     },
     GiveUpPoll {
         client: usize,
@@ -113,6 +134,30 @@ impl Rules {
         )
     }
 
+    fn has_five_sentinels(self) -> bool {
+        matches!(
+            self,
+            Rules::FiveSentinels | Rules::FiveWithQuorumAsTheSize | Rules::FiveWithQuorumTwo
+        )
+    }
+
+    fn sentinels(self) -> usize {
+        if self.has_five_sentinels() {
+            MOST_SENTINELS
+        } else {
+            3
+        }
+    }
+
+    /// Returns the `quorum` setting that the count is given.
+    fn quorum(self) -> usize {
+        match self {
+            Rules::FiveSentinels => 3,
+            Rules::FiveWithQuorumTwo => 2,
+            _ => 1,
+        }
+    }
+
     /// Returns the number of fail-overs. A weaker rule gets as few as it needs to fail.
     fn last_epoch(self) -> u8 {
         match self {
@@ -123,11 +168,11 @@ impl Rules {
         }
     }
 
-    /// Returns the epoch that these answers confirm.
-    fn confirmed(self, answers: &[Option<u8>; SENTINELS]) -> Option<u8> {
+    /// Returns the epoch that these answers confirm. The first `reset` sentinels name no other.
+    fn confirmed(self, answers: &Answers, reset: usize) -> Option<u8> {
         let id = |sentinel: usize| sentinel.to_string().into();
         let report = |(sentinel, epoch): (usize, &Option<u8>)| {
-            let others = (0..SENTINELS).filter(|other| *other != sentinel);
+            let others = (0..self.sentinels()).filter(|other| *other != sentinel && sentinel >= reset);
             let others =
                 others.filter(|other| self != Rules::MajorityOfTheAnswers || answers[*other].is_some());
             Some(Report {
@@ -137,11 +182,19 @@ impl Rules {
                     port: server_of((*epoch)?) as u16,
                     epoch: if self.is_cluster() { 0 } else { (*epoch)?.into() },
                 },
-                quorum: 1,
+                quorum: self.quorum(),
                 others: others.map(id).collect(),
             })
         };
-        let count = Count::of(&Vec::from_iter(answers.iter().enumerate().filter_map(report)), 0)?;
+        let least = if self == Rules::FiveWithQuorumAsTheSize {
+            3
+        } else {
+            0
+        };
+        let count = Count::of(
+            &Vec::from_iter(answers.iter().enumerate().filter_map(report)),
+            least,
+        )?;
         // A cluster's clients know only the server.
         let epoch = if self.is_cluster() {
             count.master.port as u8
@@ -153,7 +206,7 @@ impl Rules {
             Rules::ClusterBelievesTheOwner => {
                 answers[server_of(epoch)].map(server_of) == Some(server_of(epoch))
             }
-            _ => count.is_majority(),
+            _ => count.is_confirmed(),
         };
         is_believed.then_some(epoch)
     }
@@ -179,6 +232,31 @@ impl State {
                 || client.poll.is_some_and(|(answers, _)| answers.contains(&Some(0)))
         };
         self.sentinels.contains(&0) || self.clients.iter().any(remembers)
+    }
+
+    /// Adds the steps of three sentinels, which a client asks one by one.
+    fn steps_of_three(&self, rules: Rules, steps: &mut Vec<Step>) {
+        for (sentinel, epoch) in self.sentinels.iter().enumerate() {
+            steps.extend((epoch + 1..=self.latest).map(|epoch| Step::Learn { sentinel, epoch }));
+            steps.extend((rules == Rules::SentinelsForget).then_some(Step::Forget { sentinel }));
+            steps.extend([0, 1].map(|client| Step::Ask { client, sentinel }));
+        }
+    }
+
+    /// Adds the steps of five sentinels. A client reaches either side of a cut in their row, or all of them.
+    fn steps_of_five(&self, steps: &mut Vec<Step>) {
+        let epoch = self.latest;
+        if let Some(sentinel) = self.sentinels.iter().rposition(|named| *named < epoch) {
+            steps.push(Step::Learn { sentinel, epoch });
+        }
+        if self.reset < MOST_SENTINELS {
+            steps.push(Step::Reset);
+        }
+        for cut in 0..MOST_SENTINELS {
+            for (first, last) in [(0, cut), (cut, MOST_SENTINELS - 1)] {
+                steps.extend([0, 1].map(|client| Step::Poll { client, first, last }));
+            }
+        }
     }
 
     fn tick(&mut self) {
@@ -207,7 +285,8 @@ impl Model for Rules {
     fn init_states(&self) -> Vec<State> {
         vec![State {
             latest: 0,
-            sentinels: [0; SENTINELS],
+            sentinels: vec![0; self.sentinels()],
+            reset: 0,
             servers: [Some((0, W + P)), None].map(|record| Server { record, key: None }),
             clients: Default::default(),
             event: None,
@@ -221,11 +300,10 @@ impl Model for Rules {
         if state.latest < self.last_epoch() && !returns_too_soon {
             steps.extend([false, true].map(|with_the_key| Step::FailOver { with_the_key }));
         }
-        for sentinel in 0..SENTINELS {
-            let later = state.sentinels[sentinel] + 1..=state.latest;
-            steps.extend(later.map(|epoch| Step::Learn { sentinel, epoch }));
-            steps.extend((*self == Rules::SentinelsForget).then_some(Step::Forget { sentinel }));
-            steps.extend([0, 1].map(|client| Step::Ask { client, sentinel }));
+        if self.has_five_sentinels() {
+            state.steps_of_five(steps);
+        } else {
+            state.steps_of_three(*self, steps);
         }
         for client in 0..2 {
             steps.extend([
@@ -265,7 +343,7 @@ impl Model for Rules {
                 let (mut answers, age) = client.poll.unwrap_or_default();
                 answers[sentinel].get_or_insert(state.sentinels[sentinel]);
                 client.poll = Some((answers, age));
-                if let Some(epoch) = self.confirmed(&answers) {
+                if let Some(epoch) = self.confirmed(&answers, state.reset) {
                     let age = if *self == Rules::FreshFromThePollsEnd {
                         0
                     } else {
@@ -276,6 +354,16 @@ impl Model for Rules {
                     // A third answer confirms nothing that a poll of the two agreeing sentinels would not.
                     return None;
                 }
+            }
+            Step::Reset => next.reset += 1,
+            Step::Poll { client, first, last } => {
+                let mut answers = Answers::default();
+                for (sentinel, answer) in answers.iter_mut().enumerate() {
+                    *answer = (first..=last)
+                        .contains(&sentinel)
+                        .then_some(state.sentinels[sentinel]);
+                }
+                next.clients[client].confirmed = Some((self.confirmed(&answers, state.reset)?, P));
             }
             Step::GiveUpPoll { client } => next.clients[client].poll = None,
             // However long ago the poll was.
@@ -294,7 +382,8 @@ impl Model for Rules {
                     return None;
                 }
                 (server.key, next.clients[client].lease) = (Some((client, W)), Some((W, server_of(epoch))));
-                next.event = (state.sentinels == [self.last_epoch(); SENTINELS]).then_some(GOES_ON);
+                let have_all_learned = state.sentinels.iter().all(|named| *named == self.last_epoch());
+                next.event = have_all_learned.then_some(GOES_ON);
             }
             Step::Renew { client } => {
                 let (_, before) = state.clients[client].lease?;
@@ -323,7 +412,8 @@ fn exhaust(rules: Rules) {
     let checker = rules.checker().threads(2).spawn_bfs().join();
     println!("{rules:?}: {} states", checker.unique_state_count());
     checker.assert_properties();
-    assert!(checker.unique_state_count() > 50_000, "the model has shrunk");
+    let least = if rules.has_five_sentinels() { 5_000 } else { 50_000 };
+    assert!(checker.unique_state_count() > least, "the model has shrunk");
 }
 
 fn refute(weaker: &[Rules]) {
@@ -342,6 +432,11 @@ fn a_group_has_one_holder_through_a_fail_over() {
 }
 
 #[test]
+fn five_sentinels_have_one_holder_although_they_are_reset() {
+    exhaust(Rules::FiveSentinels);
+}
+
+#[test]
 fn a_slot_has_one_holder_through_a_move() {
     exhaust(Rules::ClusterOnce);
 }
@@ -354,6 +449,8 @@ fn each_weaker_rule_has_two_holders() {
         Rules::FreshFromThePollsEnd,
         Rules::NoGuard,
         Rules::SentinelsForget,
+        Rules::FiveWithQuorumAsTheSize,
+        Rules::FiveWithQuorumTwo,
         Rules::ClusterBelievesTheOwner,
         Rules::ClusterWithoutGuard,
     ]);

@@ -158,10 +158,11 @@ fn of_group(GroupFacts { count, failures }: &GroupFacts, node: &NodeFacts) -> Ve
         findings.push(Finding::warning(
             "sentinels_missing",
             with_failures(seen, failures),
-            "let clients reach every sentinel at the address that it announces; SENTINEL RESET forgets one that is gone for good",
+            "let clients reach every sentinel at the address that it announces. Use SENTINEL RESET only for a sentinel that is stopped \
+             for good, on one sentinel at a time, and while all others are in reach",
         ));
     }
-    if count.size < 3 {
+    if count.needed() == count.size {
         let seen = format!(
             "{0} of {0} sentinels are needed: locks survive the loss of none",
             count.size
@@ -169,20 +170,21 @@ fn of_group(GroupFacts { count, failures }: &GroupFacts, node: &NodeFacts) -> Ve
         findings.push(Finding::warning(
             "too_few_sentinels",
             seen,
-            "run three sentinels, on machines of their own",
+            "run three sentinels or more, on machines of their own, with the smallest majority as their quorum; change one sentinel at a \
+             time, while all others are in reach",
         ));
     }
-    if count.quorum < count.needed() {
+    if count.smallest_quorum < count.majority() {
         let seen = format!(
             "a sentinel's quorum is {} of {}: after SENTINEL RESET, a new client may take it for the whole group",
-            count.quorum, count.size
+            count.smallest_quorum, count.size
         );
         findings.push(Finding::warning(
             "small_sentinel_quorum",
             seen,
             format!(
                 "SENTINEL SET NAME quorum {}, and list all sentinels in the URL",
-                count.needed()
+                count.majority()
             ),
         ));
     }

@@ -44,8 +44,9 @@ pub(crate) struct Count {
     pub(crate) reported: usize,
     /// How many there are taken to be.
     pub(crate) size: usize,
-    /// The smallest `quorum` setting among the answers.
-    pub(crate) quorum: usize,
+    /// The smallest and the largest `quorum` setting among the answers.
+    pub(crate) smallest_quorum: usize,
+    pub(crate) largest_quorum: usize,
 }
 
 impl Count {
@@ -55,8 +56,9 @@ impl Count {
             .iter()
             .flat_map(|report| report.others.iter().chain([&report.id]));
         let settings = reports.iter().map(|report| report.quorum);
-        let (reported, quorum) = (BTreeSet::from_iter(ids).len(), settings.clone().min()?);
-        let size = settings.fold(reported.max(least), usize::max);
+        let smallest_quorum = settings.clone().min()?;
+        let largest_quorum = settings.max()?;
+        let reported = BTreeSet::from_iter(ids).len();
         let count = |report: &Report| {
             // By id, because one witness may answer under two addresses.
             let same = reports.iter().filter(|other| other.master == report.master);
@@ -64,19 +66,26 @@ impl Count {
                 master: report.master.clone(),
                 agreeing: BTreeSet::from_iter(same.map(|other| &other.id)).len(),
                 reported,
-                size,
-                quorum,
+                size: reported.max(least),
+                smallest_quorum,
+                largest_quorum,
             }
         };
         reports.iter().map(count).max_by_key(|count| count.agreeing)
     }
 
-    /// Returns how many witnesses must name a master.
-    pub(crate) fn needed(&self) -> usize {
+    /// Returns the smallest majority of the witnesses that are known.
+    pub(crate) fn majority(&self) -> usize {
         quorum(self.size)
     }
 
-    pub(crate) fn is_majority(&self) -> bool {
+    /// Returns how many witnesses must name a master. Sentinels that were reset know only a part of their group, so a majority of the known
+    /// ones may be a minority. Their `quorum` setting survives the reset.
+    pub(crate) fn needed(&self) -> usize {
+        self.majority().max(self.largest_quorum)
+    }
+
+    pub(crate) fn is_confirmed(&self) -> bool {
         self.agreeing >= self.needed()
     }
 }
@@ -101,7 +110,7 @@ mod tests {
 
     fn confirmed(reports: &[Report]) -> Option<u16> {
         Count::of(reports, 0)
-            .filter(Count::is_majority)
+            .filter(Count::is_confirmed)
             .map(|count| count.master.port)
     }
 
@@ -137,7 +146,25 @@ mod tests {
         let alone = report("a", 1, 0, "");
         assert_eq!(confirmed(std::slice::from_ref(&alone)), Some(1));
         // Or the client knows of more.
-        assert!(!Count::of(std::slice::from_ref(&alone), 3).unwrap().is_majority());
+        assert!(!Count::of(std::slice::from_ref(&alone), 3).unwrap().is_confirmed());
         assert_eq!(confirmed(&[Report { quorum: 2, ..alone }]), None);
+    }
+
+    #[test]
+    fn sentinels_that_were_reset_must_be_as_many_as_their_quorum() {
+        for (size, quorum) in [(3, 2), (4, 3), (5, 3), (7, 4), (9, 5)] {
+            for agreeing in 1..=size {
+                let side = &"abcdefghi"[..agreeing];
+                let reports = Vec::from_iter(side.chars().map(|id| Report {
+                    quorum,
+                    ..report(&id.to_string(), 1, 0, side)
+                }));
+                assert_eq!(
+                    confirmed(&reports).is_some(),
+                    agreeing >= quorum,
+                    "{agreeing} of {size}"
+                );
+            }
+        }
     }
 }

@@ -178,7 +178,7 @@ impl Poll {
     }
 
     fn confirmed(&self) -> Option<Count> {
-        self.count().filter(Count::is_majority)
+        self.count().filter(Count::is_confirmed)
     }
 
     fn has_strangers(&self) -> bool {
@@ -208,6 +208,18 @@ impl Poll {
         };
         let mistake = self.failures.iter().find(|(_, fault)| !is_silence(fault));
         let seen = match (self.count(), mistake) {
+            (Some(count), _) if count.largest_quorum > count.size => format!(
+                "a sentinel's quorum setting is {}, but its group is known to have only {}: bring the missing sentinels back in reach. \
+                 Lower the setting only if the group has no other sentinels, not even behind a network partition",
+                count.largest_quorum, count.size
+            ),
+            (Some(count), _) if count.needed() > count.majority() => format!(
+                "{} of its {} sentinels name the master {}, and {} must, because of a sentinel's quorum setting",
+                count.agreeing,
+                count.size,
+                count.master,
+                count.needed()
+            ),
             (Some(count), _) => format!(
                 "{} of {whose} {} {witnesses} name the master {}, and {} must",
                 count.agreeing,

@@ -1,7 +1,7 @@
 //! The doctor names the kind of deployment, and the URL to use.
 
 use common::group::Group;
-use quorlock::testbed::Testbed;
+use quorlock::testbed::{SERVICE_NAME, Testbed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -170,4 +170,44 @@ async fn a_clusters_user_needs_the_channels_that_its_servers_have() {
     }
     let lacking = ["0 cannot_publish", "0 cannot_subscribe", ON_ONE_HOST];
     finds("a restricted user", &[cluster.url()], &[], 0, &lacking).await;
+}
+
+/// Two of five sentinels are left, and were reset. They cannot tell whether the other three have promoted a replica.
+#[tokio::test]
+async fn sentinels_that_are_fewer_than_their_quorum_confirm_no_master() {
+    let testbed = Testbed::builder().nodes(1).sentinels(5).start().await.unwrap();
+    let (near, far) = testbed.sentinels().split_at(2);
+    for sentinel in far {
+        sentinel.kill().await.unwrap();
+    }
+    for sentinel in near {
+        common::tell(sentinel, &["SENTINEL", "RESET", SERVICE_NAME]).await;
+    }
+    for sentinel in near {
+        eventually("the two know each other", async || {
+            let others = common::tell(sentinel, &["SENTINEL", "SENTINELS", SERVICE_NAME]).await;
+            others.as_array().unwrap().len() == 1
+        })
+        .await;
+    }
+    let urls = [format!(
+        "redis-sentinel://{}?sentinelServiceName={SERVICE_NAME}",
+        near[0].addr()
+    )];
+    let output = finish(with(&urls, &["run", "--no-wait", "job", "--", "true"])).await;
+    let said = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(69), "{said}");
+    let words = "quorum setting is 3, but its group is known to have only 2";
+    assert!(said.contains(words), "{said}");
+    let (code, _, told) = examine(&urls, &[]).await;
+    assert!(code == Some(69) && told.to_string().contains(words), "{told:#}");
+}
+
+#[tokio::test]
+async fn a_quorum_of_all_sentinels_survives_the_loss_of_none() {
+    let group = Group::start(2).await;
+    for sentinel in group.0.sentinels() {
+        common::tell(sentinel, &["SENTINEL", "SET", SERVICE_NAME, "quorum", "3"]).await;
+    }
+    finds("quorum 3 of 3", &[group.url()], &[], 0, &["0 too_few_sentinels"]).await;
 }
