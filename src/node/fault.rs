@@ -107,12 +107,14 @@ pub enum Fault {
     )]
     OwnLeftover,
     /// The key holds something other than a lock, so this lock name collides with a data key.
-    #[error("the key holds other data than a lock (WRONGTYPE): pick another lock name or key prefix")]
+    #[error(
+        "the key holds other data than a lock (WRONGTYPE): give all clients another lock name or key prefix"
+    )]
     WrongType,
     /// A key beside the lock holds data that this version cannot read. It was left as it is.
     #[error(
         "the key {key:?} holds data of an unknown format, from a later version of quorlock or from another program: upgrade \
-         this client, or use another lock name or key prefix"
+         this client, or give all clients another lock name or key prefix"
     )]
     UnknownFormat {
         /// That key.
@@ -126,14 +128,14 @@ pub enum Fault {
     ReadOnly,
     /// The server has become a replica, has lost its master, and answers nothing meanwhile (`replica-serve-stale-data no`).
     #[error(
-        "server refuses all commands (MASTERDOWN): it has become a replica, and its master is out of reach; make it a master \
-         again (REPLICAOF NO ONE), or name another node"
+        "server refuses all commands (MASTERDOWN): it has become a replica, and its master is out of reach; bring that master \
+         back. Promote the replica only if no client can use its master for these locks"
     )]
     MasterDown,
     /// The server has fewer replicas than `min-replicas-to-write`.
     #[error(
-        "server refuses writes (NOREPLICAS): it has fewer replicas than its min-replicas-to-write; set that to 0, for a node \
-         needs none"
+        "server refuses writes (NOREPLICAS): it has fewer replicas than its min-replicas-to-write; bring its replicas back. \
+         Set that to 0 only if no replica can be promoted"
     )]
     NoReplicas,
     /// The node said yes, but too few of its replicas have acknowledged the write: see
@@ -373,18 +375,35 @@ pub enum Unfit {
     #[error("it is a sentinel: write redis-sentinel://HOST:PORT?sentinelServiceName=NAME")]
     Sentinel,
     /// A URL for sentinels leads to a server that is none.
-    #[error("it is no sentinel: write a sentinel's port (26379 by default), or redis:// for a master")]
+    #[error(
+        "it is no sentinel: write a sentinel's port (26379 by default). Write redis:// only for a master that no sentinel watches"
+    )]
     NoSentinel,
     /// A URL for a cluster leads to a server that is in none.
-    #[error("it is in no cluster: write redis:// for a master of its own")]
+    #[error(
+        "it is in no cluster: name a server of the cluster. Write redis:// only if the other clients use no cluster either"
+    )]
     NoCluster,
     /// No master of the cluster serves the node's hash slot.
-    #[error("no master of the cluster serves this slot: assign it, or let redis-cli --cluster fix do that")]
+    #[error(
+        "no master of the cluster serves this slot: check that the URL's seeds are in the cluster that the other clients use, and that \
+         all its masters are in reach. Only then repair the cluster (redis-cli --cluster fix)"
+    )]
     UncoveredSlot,
+    /// A seed of the URL knows no master that has slots. The seed has left its cluster, or the cluster is not created yet.
+    #[error(
+        "the seed {seed} knows no cluster: it was removed or reset, or its cluster is not created yet. Name a server of the cluster \
+         that the other clients use. Slots on this seed would make a second cluster, with locks of its own"
+    )]
+    #[non_exhaustive]
+    SeedWithoutCluster {
+        /// The seed's address.
+        seed: Arc<str>,
+    },
     /// The cluster's locks are spread over another number of [partitions](crate::docs::deployments#partitions).
     #[error(
         "this key prefix has partitions={stored} on the cluster, and the URL means partitions={own}: write partitions={stored} in \
-         the URL, or use another key prefix"
+         the URL"
     )]
     #[non_exhaustive]
     OtherPartitions {
@@ -414,7 +433,7 @@ pub enum Unfit {
     /// The key of the node's record holds other data.
     #[error(
         "the key {key:?} holds other data than the record of a node: it is from a later version of quorlock or from another program; \
-         upgrade this client, or use another key prefix"
+         upgrade this client, or give all clients another key prefix"
     )]
     OtherRecord {
         /// The record's key.
@@ -439,6 +458,9 @@ pub enum Unfit {
 impl Unfit {
     /// Returns whether this may pass without a change of the client's settings, so that the other nodes may go on meanwhile.
     pub fn is_passing(&self) -> bool {
-        matches!(self, Unfit::Replica | Unfit::UncoveredSlot)
+        matches!(
+            self,
+            Unfit::Replica | Unfit::UncoveredSlot | Unfit::SeedWithoutCluster { .. }
+        )
     }
 }

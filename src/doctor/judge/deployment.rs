@@ -82,7 +82,7 @@ pub(super) fn no_master(node: &NodeFacts) -> Option<Finding> {
         return Some(Finding::error(
             "proxy",
             "it answers PING, but closes the connection at INFO: it is a proxy such as twemproxy, which lacks commands that locks need",
-            "name the masters behind it, or use a proxy that passes on every command",
+            "name the masters behind it in all clients, or use a proxy that passes on every command",
         ));
     }
     let url = |service| format!("redis-sentinel://{}?sentinelServiceName={service}", node.name);
@@ -104,7 +104,7 @@ pub(super) fn unacknowledged(node: &NodeFacts) -> Option<Finding> {
         Finding::error(
             "too_few_replicas",
             seen,
-            "start the replicas, or lower --acknowledged-by",
+            "bring the replicas back; lower --acknowledged-by only if the missing ones cannot be promoted",
         )
     })
 }

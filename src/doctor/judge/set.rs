@@ -53,7 +53,7 @@ fn number(nodes: usize) -> Option<Finding> {
         1 | 2 => Some(Finding::warning(
             "too_few_nodes",
             format!("{nodes} of {nodes} nodes are needed: locks survive the loss of none"),
-            "use three or five nodes",
+            "use three or five nodes; `quorlock members change` changes a set of masters that is in use",
         )),
         _ if nodes.is_multiple_of(2) => Some(Finding::warning(
             "even_number",
@@ -61,7 +61,7 @@ fn number(nodes: usize) -> Option<Finding> {
                 "{nodes} nodes survive the loss of {survived}, as many as {} do",
                 nodes - 1
             ),
-            "use an odd number of nodes",
+            "use an odd number of nodes; `quorlock members change` changes a set that is in use",
         )),
         _ => None,
     }

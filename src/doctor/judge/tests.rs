@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::node::Fault;
+use crate::node::{Fault, Unfit};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::probe::finding::Severity;
 use crate::redis::probe::info::Info;
@@ -262,6 +262,38 @@ fn nodes_are_judged_together() {
     facts = set();
     facts.endless.locks = vec!["a".into(), "b".into(), "c".into(), "d".into()];
     assert!(judge(&facts)[0].seen.contains("4 keys") && judge(&facts)[0].seen.ends_with("a, b, c, ..."));
+}
+
+/// A server with one of these faults may be cut off from a part of its deployment that still gives locks.
+#[test]
+fn advice_that_could_split_a_set_states_its_condition() {
+    let risky_steps = [
+        "REPLICAOF",
+        "Promote",
+        "to 0",
+        "write 0",
+        "assign",
+        "give the slot",
+        "--cluster fix",
+        "take over",
+        "redis:// ",
+    ];
+    for fault in [
+        Fault::ReadOnly,
+        Fault::MasterDown,
+        Fault::NoReplicas,
+        Fault::HomeSlots { reason: "".into() },
+        Fault::Unfit(Unfit::Replica),
+        Fault::Unfit(Unfit::NoSentinel),
+        Fault::Unfit(Unfit::NoCluster),
+        Fault::Unfit(Unfit::UncoveredSlot),
+    ] {
+        let finding = faults::of(&fault);
+        for text in [finding.seen, finding.advice] {
+            let is_risky = risky_steps.iter().any(|step| text.contains(step));
+            assert!(!is_risky || text.to_lowercase().contains("only "), "{text}");
+        }
+    }
 }
 
 /// The document for users has a row for each code.

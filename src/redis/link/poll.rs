@@ -126,6 +126,15 @@ impl Witnesses {
                 if !answer.is_witness() && former.remove(&answer.id) {
                     poll.least = poll.least.saturating_sub(1);
                 }
+                // Such a server says nothing of the slot: the cluster may be whole without it.
+                if answer.witnesses.is_empty() {
+                    if self.listed.contains(&address) {
+                        let seed = shown(&address).into();
+                        poll.failures
+                            .push((address, Fault::Unfit(Unfit::SeedWithoutCluster { seed })));
+                    }
+                    continue;
+                }
                 ids.extend(answer.witnesses.keys().cloned());
                 ours.extend(answer.witnesses.keys().cloned());
                 let addresses = answer.witnesses.values().flatten().cloned();

@@ -211,3 +211,33 @@ async fn a_quorum_of_all_sentinels_survives_the_loss_of_none() {
     }
     finds("quorum 3 of 3", &[group.url()], &[], 0, &["0 too_few_sentinels"]).await;
 }
+
+#[tokio::test]
+async fn a_seed_that_has_left_its_cluster_is_named_and_gets_no_slots() {
+    let cluster = common::cluster::Cluster::start(1, 1).await;
+    let [member, seed] = cluster.0.nodes() else {
+        unreachable!()
+    };
+    common::tell(member, &["CLUSTER", "FORGET", &common::cluster::id(seed).await]).await;
+    common::tell(seed, &["CLUSTER", "RESET"]).await;
+    let urls = [cluster.url_of(1)];
+    let run = ["run", "--no-wait", "job", "--", "true"];
+    let output = finish(with(&urls, &run)).await;
+    assert_eq!(output.status.code(), Some(78));
+    let (_, found, told) = examine(&urls, &[]).await;
+    assert!(found.contains("0 seed_without_cluster"), "{told:#}");
+    for said in [text(&output.stderr), told.to_string()] {
+        assert!(
+            said.contains(&format!("the seed {} knows no cluster", seed.addr())),
+            "{said}"
+        );
+        assert!(
+            !said.contains("assign") && !said.contains("--cluster fix"),
+            "{said}"
+        );
+    }
+
+    let with_a_member = [format!("{}?node={}", urls[0], member.addr())];
+    let output = finish(with(&with_a_member, &run)).await;
+    assert!(output.status.success(), "{}", text(&output.stderr));
+}
