@@ -96,6 +96,13 @@ impl RedlockBuilder {
         }
         let runtime = Runtime::current_with_io()?;
         let (books, settings) = self.node_settings()?;
+        if self.prefix.is_empty() && books[0].own.iter().any(NodeConfig::is_on_cluster) {
+            tracing::warn!(
+                target: "quorlock::prefix",
+                "on a cluster, an empty key prefix shares no lock with other libraries, because each key has a slot's tag: both can hold \
+                 one name at once. Share locks on independent masters, or set a key prefix if no other library uses these names"
+            );
+        }
         let (count, client) = (books.len(), settings.client.id);
         let dialler = Dialler {
             shared: SharedBySlots::new(&books[0], &settings),

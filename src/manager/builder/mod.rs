@@ -167,7 +167,8 @@ impl RedlockBuilder {
     /// bytes.
     ///
     /// With an empty prefix, locks are shared with other Redlock clients that use the resource's name as the key. As in those clients, a
-    /// lock's value is a plain string, and a release is a compare-and-delete.
+    /// lock's value is a plain string, and a release is a compare-and-delete. **On a cluster, no lock is shared**, because each key has
+    /// a slot's tag. An empty prefix gets a warning in the log there.
     pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
         self.prefix = prefix.into();
         self

@@ -125,3 +125,22 @@ async fn without_two_home_slots_operators_see_that_there_are_no_locks() {
         }
     }
 }
+
+#[tokio::test]
+async fn an_empty_prefix_on_a_cluster_is_warned_about_also_when_quiet() {
+    let (cluster, masters) = (Cluster::start(1, 0).await, crate::testbed().await);
+    for (urls, prefix, warnings) in [
+        (vec![cluster.url()], "", 1),
+        (vec![cluster.url()], "app:", 0),
+        (masters.urls(), "", 0),
+    ] {
+        let options = ["run", "-q", "--no-restart-guard", "--key-prefix", prefix];
+        let (code, said) = run(&urls, &[&options[..], &["job", "--", "true"]].concat()).await;
+        assert_eq!((code, said.lines().count()), (Some(0), warnings), "{said}");
+        assert_eq!(
+            said.matches("shares no lock with other libraries").count(),
+            warnings,
+            "{said}"
+        );
+    }
+}

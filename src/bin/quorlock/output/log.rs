@@ -19,7 +19,8 @@ pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> R
     let filters = match std::env::var(LOG) {
         Ok(filters) if !filters.is_empty() => filters,
         _ => match (output.quiet, output.verbose) {
-            (true, _) => "error",
+            // The warning about a key prefix means that a lock can have two holders.
+            (true, _) => "error,quorlock::prefix=warn",
             (false, 0 | 1) if settings_shown => "warn,quorlock::redis::link::endpoint=error,quorlock::guard=error",
             // The tool itself reports a lost lease, another list of nodes, and a restart guard that matters.
             (false, 0 | 1) => "warn,quorlock::lease=error,quorlock::lease::leadership=warn,quorlock::redis::heartbeat::decide=error,quorlock::guard=error",
