@@ -1,10 +1,16 @@
 //! Declares nodes new, so that they give locks without the restart guard (M2).
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::Redlock;
-use crate::node::{ClientId, Fault, Node};
+use crate::node::{Agreement, ClientId, Fault, Node};
 use crate::options::{CLIENT_SUFFIX, PROBE_SUFFIX, RECORD_SUFFIX, VIEWS_SUFFIX, literal};
+use crate::protocol::set::incarnation::IncarnationId;
+use crate::protocol::set::restart_guard::LONGEST_PERIOD;
+use crate::sys::timer::sleep_until;
 
 /// Why the nodes were not declared new.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,6 +43,9 @@ impl Redlock {
     /// **For operators only: never call it at start-up.** Emptied nodes look like new ones, and a lock that they have forgotten would
     /// get a second holder. The Redis user needs the right `+scan`.
     ///
+    /// Takes up to five seconds, counted from when a client first met the nodes. Running clients show themselves within that time.
+    /// Detached leases and paused holders do not.
+    ///
     /// # Errors
     /// [`InitError`] unless all nodes answer, and none shows a sign of use.
     ///
@@ -56,61 +65,107 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn check_new(&self) -> Result<(), InitError> {
+        let first = self.unused_nodes().await?;
+        // Emptied nodes look new until the running clients have registered again, which takes a heartbeat period at most.
+        let youngest = first.iter().map(|node| node.age).min().unwrap_or_default();
+        if youngest >= LONGEST_PERIOD {
+            return Ok(());
+        }
+        let end = Instant::now() + (LONGEST_PERIOD - youngest);
+        sleep_until(&self.inner.context.runtime, end).await;
+        for node in self.unused_nodes().await? {
+            if !first.iter().any(|before| before.incarnation == node.incarnation) {
+                return Err(InitError::InUse {
+                    node: node.name,
+                    sign: "was emptied or restarted during the check".into(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks at each node once. Fails if one shows a sign of use.
+    async fn unused_nodes(&self) -> Result<Vec<NodeUse>, InitError> {
         let pattern = format!("{}*", literal(&self.inner.prefix));
         let guard = self
             .inner
             .defaults()
             .under(self.inner.context.set.connector.window())
             .guard();
-        let signs = self.ask_all_nodes(|node| Box::pin(sign_of_use(node.clone(), pattern.clone(), guard)));
-        match signs.await.map_err(unavailable)?.into_iter().flatten().next() {
-            Some((node, sign)) => Err(InitError::InUse { node, sign }),
-            None => Ok(()),
+        let asked = self.ask_all_nodes(|node| Box::pin(read_use(node.clone(), pattern.clone(), guard)));
+        let nodes = asked.await.map_err(unavailable)?;
+        for node in &nodes {
+            if let Some(sign) = &node.sign {
+                return Err(InitError::InUse {
+                    node: node.name.clone(),
+                    sign: sign.clone(),
+                });
+            }
         }
+        Ok(nodes)
     }
+}
+
+/// What one node shows of its use.
+struct NodeUse {
+    name: Arc<str>,
+    incarnation: IncarnationId,
+    /// For how long clients could register on the incarnation before the node was searched.
+    age: Duration,
+    sign: Option<String>,
 }
 
 fn unavailable((node, fault): (Arc<str>, Fault)) -> InitError {
     InitError::Unavailable { node, fault }
 }
 
-/// Returns the node's name and a sign that it has given locks. A client that the restart guard refused leaves no such sign.
-async fn sign_of_use(
-    node: Arc<dyn Node>,
-    pattern: String,
-    guard: Option<std::time::Duration>,
-) -> Result<Option<(Arc<str>, String)>, Fault> {
-    let found = |sign: String| Ok(Some((node.name().clone(), sign)));
+async fn read_use(node: Arc<dyn Node>, pattern: String, guard: Option<Duration>) -> Result<NodeUse, Fault> {
     let state = node.agreement(None).await?;
-    match node.left_out(guard) {
-        _ if !state.state.is_empty() => return found("knows of a change of the set".into()),
-        Some(Fault::Replaced { .. }) => {
-            return found("has taken the place of a server that a client has used".into());
-        }
-        Some(Fault::OtherNodes(_)) => return found("serves another list of nodes".into()),
-        None if !state.used_lists.is_empty() => {
-            return found("gives locks already, and clients use it".into());
-        }
-        _ => {}
+    let sign = match sign_in_records(&*node, &state, guard).await? {
+        Some(sign) => Some(sign.to_owned()),
+        None => sign_in_keys(&*node, &pattern).await?,
+    };
+    Ok(NodeUse {
+        name: node.name().clone(),
+        incarnation: state.memory,
+        age: state.age,
+        sign,
+    })
+}
+
+/// Returns a sign of use in the node's records. A client that the restart guard refused leaves no such sign.
+async fn sign_in_records(
+    node: &dyn Node,
+    state: &Agreement,
+    guard: Option<Duration>,
+) -> Result<Option<&'static str>, Fault> {
+    if !state.state.is_empty() {
+        return Ok(Some("knows of a change of the set"));
     }
+    Ok(match node.left_out(guard) {
+        Some(Fault::Replaced { .. }) => Some("has taken the place of a server that a client has used"),
+        Some(Fault::OtherNodes(_)) => Some("serves another list of nodes"),
+        None if !state.used_lists.is_empty() => Some("gives locks already, and clients use it"),
+        _ if node.was_used_before_guard().await? => Some("was used before its restart guard began"),
+        _ => None,
+    })
+}
+
+/// Returns a sign of use among the keys that match `pattern`.
+async fn sign_in_keys(node: &dyn Node, pattern: &str) -> Result<Option<String>, Fault> {
     let mut next = Some(0);
     while let Some(from) = next {
-        let page = node.scan(&pattern, from).await?;
+        let page = node.scan(pattern, from).await?;
         for key in &page.keys {
-            let client = key.strip_suffix(CLIENT_SUFFIX).and_then(ClientId::at_end_of);
-            let is_idle = match client {
-                Some(client) => node
-                    .client_info(client)
-                    .await?
-                    .is_none_or(|client| client.locks == 0),
-                None => [RECORD_SUFFIX, VIEWS_SUFFIX, PROBE_SUFFIX]
-                    .iter()
-                    .any(|end| key.ends_with(end)),
-            };
-            if !is_idle {
-                return found(client.map_or(format!("has the key {key:?}"), |_| {
-                    "knows a client that holds a lock".into()
-                }));
+            if let Some(client) = key.strip_suffix(CLIENT_SUFFIX).and_then(ClientId::at_end_of) {
+                if node.has_held_lock(client).await? {
+                    return Ok(Some("knows a client that has held a lock".into()));
+                }
+            } else if ![RECORD_SUFFIX, VIEWS_SUFFIX, PROBE_SUFFIX]
+                .iter()
+                .any(|end| key.ends_with(end))
+            {
+                return Ok(Some(format!("has the key {key:?}")));
             }
         }
         next = page.next;

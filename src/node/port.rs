@@ -139,6 +139,17 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         std::future::ready(Err(cannot_inspect())).boxed()
     }
 
+    /// Returns whether a client that is registered on this node has ever held a lock.
+    fn has_held_lock(&self, client: ClientId) -> BoxFuture<'static, Result<bool, Fault>> {
+        let info = self.client_info(client);
+        async { Ok(info.await?.is_some_and(|info| info.locks > 0)) }.boxed()
+    }
+
+    /// Returns whether clients used the node before its present restart guard began (M8).
+    fn was_used_before_guard(&self) -> BoxFuture<'static, Result<bool, Fault>> {
+        std::future::ready(Ok(false)).boxed()
+    }
+
     /// Dates the node's records back, so that its restart guard is over (M2).
     fn declare_new(&self) -> BoxFuture<'static, Result<(), Fault>> {
         std::future::ready(Err(cannot_inspect())).boxed()

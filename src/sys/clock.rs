@@ -58,6 +58,7 @@ pub(crate) struct Clock {
     jumps: Arc<ChangeCount>,
     leases: Arc<watch::Sender<usize>>,
     has_detached: Arc<AtomicBool>,
+    has_had_lease: Arc<AtomicBool>,
 }
 
 impl Clock {
@@ -68,6 +69,7 @@ impl Clock {
             jumps: Arc::default(),
             leases: Arc::new(watch::Sender::new(0)),
             has_detached: Arc::default(),
+            has_had_lease: Arc::default(),
         }
     }
 
@@ -108,6 +110,7 @@ impl Clock {
 
     /// Counts a lease until the returned value is dropped.
     pub(crate) fn count_lease(&self) -> LeaseCount {
+        self.has_had_lease.store(true, Relaxed);
         self.leases.send_if_modified(|leases| {
             *leases += 1;
             *leases == 1
@@ -122,6 +125,11 @@ impl Clock {
 
     pub(crate) fn has_leases(&self) -> bool {
         self.leases() > 0
+    }
+
+    /// Returns whether this manager has ever held a lease.
+    pub(crate) fn has_had_lease(&self) -> bool {
+        self.has_had_lease.load(Relaxed)
     }
 
     /// Records that a lease goes on without being counted.

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::incarnation::Record;
 
-const LONGEST_PERIOD: Duration = Duration::from_secs(5);
+/// No client has a longer heartbeat period, whatever its window is.
+pub(crate) const LONGEST_PERIOD: Duration = Duration::from_secs(5);
 const SHORTEST_PERIOD: Duration = Duration::from_millis(500);
 
 /// Returns the heartbeat period (P): the longest time between two heartbeats. It is well within the guard window.

@@ -177,11 +177,29 @@ impl Heartbeat {
     /// Backdates a node's records, as if it had always been in this client's list.
     pub(super) async fn declare_new(self: Arc<Self>, node: Participant) -> Result<(), Fault> {
         node.endpoint.store_partition_count().await?;
-        let known = |node: &Participant| (node.pipeline.incarnation(), node.address().clone());
-        let view = View::new(self.roster().nodes.iter().map(known));
+        let view = self.own_view();
         self.edit_set_record(&node, |record| record.found(view.clone()))
             .await?;
         date_back(&node.pipeline, &node.endpoint.prefix).await
+    }
+
+    /// Reads whether clients used a node before its guard for this client's list began.
+    pub(super) async fn was_used_before_guard(self: Arc<Self>, node: Participant) -> Result<bool, Fault> {
+        let link = node.pipeline.connected()?;
+        let view = self.own_view();
+        let reading = self.registration(Act::Read, &view);
+        let seen = self
+            .registrar
+            .register(&node.pipeline, &link, &reading)
+            .await?
+            .node;
+        Ok(seen.counted().was_used_before_guard(&seen.record, &view))
+    }
+
+    fn own_view(&self) -> View {
+        let roster = self.roster();
+        let nodes = roster.nodes.iter();
+        View::new(nodes.map(|node| (node.pipeline.incarnation(), node.address().clone())))
     }
 
     async fn edit_set_record(&self, node: &Participant, edit: impl Fn(&mut SetRecord)) -> Result<(), Fault> {
@@ -300,6 +318,7 @@ impl Heartbeat {
                 self.rules.window(stored)
             },
             locks: self.clock.leases(),
+            has_held_lock: self.clock.has_had_lease(),
         }
     }
 

@@ -37,6 +37,8 @@ pub(crate) struct Registration {
     pub(crate) window: Duration,
     /// How many locks this client holds.
     pub(crate) locks: usize,
+    /// Whether this client has ever held a lock. On emptied nodes, nothing else shows that they are not new.
+    pub(crate) has_held_lock: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +111,9 @@ impl Registrar {
         let mut who = client_info::encode(self.client.as_ref(), registration.locks);
         if self.client.is_some() {
             who += &client_info::window_field(registration.window);
+        }
+        if registration.has_held_lock {
+            who += client_info::HELD_FIELD;
         }
         if registration.is_own {
             who += &format!("&own={}", self.id);
@@ -263,10 +268,21 @@ pub(crate) async fn date_back(pipeline: &Pipeline, prefix: &str) -> Result<(), F
 
 /// Reads a client's description. `None` if there is none.
 pub(crate) async fn client_info(pipeline: &Pipeline, key: &str) -> Result<Option<ClientInfo>, Fault> {
+    let description = description(pipeline, key).await?;
+    Ok(description.as_deref().and_then(client_info::decode))
+}
+
+/// Reads whether a client has ever held a lock. `false` if the client is not registered.
+pub(crate) async fn has_held_lock(pipeline: &Pipeline, key: &str) -> Result<bool, Fault> {
+    let description = description(pipeline, key).await?;
+    Ok(description.as_deref().is_some_and(client_info::has_held_lock))
+}
+
+async fn description(pipeline: &Pipeline, key: &str) -> Result<Option<String>, Fault> {
     // The value has the time of registration, the description, and the list of nodes.
     let registered = pipeline.ask_one(resp::command(&["GET", key])).await?;
     let word = registered.as_str().and_then(|text| text.split(' ').nth(1));
-    Ok(word.and_then(client_info::decode))
+    Ok(word.map(str::to_owned))
 }
 
 /// Returns the key of a client's description.

@@ -266,6 +266,19 @@ impl Node for RedisNode {
             .boxed()
     }
 
+    fn has_held_lock(&self, client: ClientId) -> BoxFuture<'static, Result<bool, Fault>> {
+        let Participant { endpoint, pipeline } = self.participant.clone();
+        let key = register::client_key(&endpoint.prefix, client);
+        async move { register::has_held_lock(&pipeline, &key).await }.boxed()
+    }
+
+    fn was_used_before_guard(&self) -> BoxFuture<'static, Result<bool, Fault>> {
+        self.heartbeat
+            .clone()
+            .was_used_before_guard(self.participant.clone())
+            .boxed()
+    }
+
     fn declare_new(&self) -> BoxFuture<'static, Result<(), Fault>> {
         self.heartbeat
             .clone()

@@ -11,6 +11,8 @@ use crate::node::{ClientInfo, LocalClient};
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'&').add(b'=');
 /// The description of an anonymous client.
 const ANONYMOUS: &str = "-";
+/// The field of a client that has ever held a lock. An anonymous client has it, too.
+pub(crate) const HELD_FIELD: &str = "&held=1";
 
 /// Returns the description of this process. `name` replaces the executable's.
 pub(crate) fn this_process(name: Option<String>) -> ClientInfo {
@@ -78,6 +80,11 @@ pub(crate) fn window_field(window: Duration) -> String {
 pub(crate) fn window(word: &str) -> Option<Duration> {
     let millis = word.split('&').find_map(|field| field.strip_prefix("window="))?;
     millis.parse().ok().map(Duration::from_millis)
+}
+
+/// Returns whether the client has ever held a lock. Version 0.2.1 and earlier tell only of the locks that they hold now.
+pub(crate) fn has_held_lock(word: &str) -> bool {
+    word.contains(HELD_FIELD) || decode(word).is_some_and(|info| info.locks > 0)
 }
 
 /// Decodes a description. `None` if the client is anonymous, or the format is unknown.
@@ -161,6 +168,16 @@ mod tests {
             "quorlock/a_b_/00000000ab"
         );
         assert_eq!(connection_name(&LocalClient { id, info: None }), "quorlock");
+    }
+
+    #[test]
+    fn a_holder_is_known_by_either_field() {
+        let own = this_process(Some(HELD_FIELD.into()));
+        assert!(!has_held_lock(&encode(Some(&own), 0)));
+        assert!(has_held_lock(&encode(Some(&own), 1)));
+        let anonymous = encode(None, 0) + HELD_FIELD;
+        assert!(has_held_lock(&anonymous));
+        assert_eq!(readable(&anonymous), readable(ANONYMOUS));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 pub(crate) mod detached;
 pub(crate) mod first_lock;
+mod init;
 pub(crate) mod leading;
 pub(crate) mod occurrences;
 pub(crate) mod periods;

@@ -20,7 +20,12 @@ pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure
     let (outcome, text) = if redlock.nodes().iter().all(gives_locks) {
         ("unchanged", "the nodes give locks already")
     } else {
-        redlock.check_new().await.map_err(failure)?;
+        report.progress(Some((0, 1, "watching for running clients")));
+        let checked = redlock.check_new().await;
+        report.progress(None);
+        // The question must not be written into the progress bar.
+        report.flush();
+        checked.map_err(failure)?;
         if !arguments.yes && !question::is_possible() {
             return Err(Failure::usage(
                 "not on a terminal, so nobody can be asked: give --yes if no lock was ever taken on these nodes",

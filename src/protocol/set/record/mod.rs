@@ -186,6 +186,20 @@ impl SetRecord {
         (self.lists, self.evicted) = (vec![Joined { view, at: 0, used }], 0);
     }
 
+    /// Returns whether clients used the node before its guard for this list began. A later use proves nothing: the guard may have refused
+    /// that client.
+    pub(crate) fn was_used_before_guard(&self, record: &Record, view: &View) -> bool {
+        let addresses = view.addresses();
+        let own = self.lists.iter().find(|list| list.view.addresses() == addresses);
+        let guard = Guard {
+            joined: own.map_or(0, |list| list.at),
+            evicted: self.evicted,
+            ..Guard::default()
+        };
+        let mut uses = self.lists.iter().filter_map(|list| list.used);
+        uses.any(|used| used < guard.since(record))
+    }
+
     /// Returns the lists that clients have used.
     pub(crate) fn used_lists(&self) -> impl Iterator<Item = &View> {
         self.lists

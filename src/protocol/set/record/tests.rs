@@ -144,3 +144,21 @@ fn any_number_of_spellings_needs_no_guard_and_leaves_room_for_a_new_list() {
         (joined, 0)
     );
 }
+
+#[test]
+fn a_use_counts_only_if_the_guard_began_after_it() {
+    fn was_used(node: &Sighting, list: &str) -> bool {
+        let view = View::new(list.chars().map(|address| (None, address.to_string().into())));
+        node.counted().was_used_before_guard(&node.record, &view)
+    }
+    let mut node = node();
+    visit(&mut node, "abc", client);
+    assert!(!was_used(&node, "abc"));
+
+    visit(&mut node, "abcde", observer);
+    assert!(was_used(&node, "abcde"));
+    assert!(!was_used(&node, "abc"));
+
+    node.evictions = Some(1);
+    assert!(was_used(&node, "abc"));
+}
