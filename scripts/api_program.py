@@ -267,11 +267,14 @@ def refused(source: Path, lines: list[str]) -> dict[str, str]:
 
 def main() -> None:
     source = Path(sys.argv[1])
-    features = sorted(set(tomllib.loads((source / "Cargo.toml").read_text())["features"]) - NO_PROMISE)
+    features = tomllib.loads((source / "Cargo.toml").read_text())["features"]
     plain = read(source, "")
     lines = [f"const _: () = {{ {line} }};" for line in plain]
-    for feature in features:
-        own = [line for line in read(source, feature) if line not in plain]
+    for feature in sorted(set(features) - NO_PROMISE):
+        # The items of a feature that this one turns on are recorded under their own feature, or are not promised.
+        implied = ",".join(name for name in features[feature] if name in features)
+        inherited = read(source, implied) if implied else plain
+        own = [line for line in read(source, feature) if line not in inherited]
         lines += [f'#[cfg(feature = "{feature}")] const _: () = {{ {line} }};' for line in own]
     while errors := refused(source, lines):
         for line, reason in errors.items():

@@ -9,3 +9,6 @@ mod program_of_0_1;
 #[rustfmt::skip]
 #[path = "0.2/program.rs"]
 mod program_of_0_2;
+#[rustfmt::skip]
+#[path = "0.2.1/program.rs"]
+mod program_of_0_2_1;

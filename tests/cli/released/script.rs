@@ -8,6 +8,15 @@ use crate::testbed;
 
 #[tokio::test]
 async fn a_script_of_0_2_works() {
+    assert_script_works("0.2").await;
+}
+
+#[tokio::test]
+async fn a_script_of_0_2_1_works() {
+    assert_script_works("0.2.1").await;
+}
+
+async fn assert_script_works(release: &str) {
     let testbed = testbed().await;
     let folder = Path::new(env!("CARGO_BIN_EXE_quorlock")).parent().unwrap();
     let mut script = program("bash", &testbed.urls());
@@ -15,7 +24,7 @@ async fn a_script_of_0_2_works() {
         "PATH",
         format!("{}:{}", folder.display(), std::env::var("PATH").unwrap()),
     );
-    script.arg(records().join("0.2/script.sh"));
+    script.arg(records().join(release).join("script.sh"));
     let output = finish(script).await;
     assert_eq!(text(&output.stdout), "all is well\n", "{}", text(&output.stderr));
 }

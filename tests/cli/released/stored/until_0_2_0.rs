@@ -1,96 +1,13 @@
-//! What each release has stored opens whole.
-//!
-//! A fixture has a line for each key: its name, its life in milliseconds or `-`, and its value. Words in braces stand for what
-//! depends on the test's servers and on the time.
+//! The data of 0.1 and 0.2.0.
 
 use std::fs;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
-use quorlock::testbed::{TestNode, Testbed};
 use serde_json::json;
 
-use super::{ends, records, tell, value};
+use super::Stored;
+use crate::released::{ends, records, value};
 use crate::support::json;
-
-const MINUTE_MS: u64 = 60_000;
-const YEAR_MS: u64 = 365 * 24 * 60 * MINUTE_MS;
-
-/// Two servers. The first is the set, unless a change moves it to the other.
-struct Stored {
-    testbed: Testbed,
-    now_ms: u64,
-}
-
-impl Stored {
-    /// Gives each server the keys of a fixture, and no others.
-    async fn start(fixtures: &[&str]) -> Stored {
-        let testbed = Testbed::start(2).await.unwrap();
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-        let stored = Stored { testbed, now_ms };
-        for (node, fixture) in stored.testbed.nodes().iter().zip(fixtures) {
-            tell(node, &["FLUSHALL"]).await;
-            for line in stored
-                .filled_in(node, fixture)
-                .await
-                .lines()
-                .filter(|line| !line.starts_with('#'))
-            {
-                let (key, rest) = line.split_once(' ').unwrap();
-                let (life, value) = rest.trim_start().split_once(' ').unwrap();
-                tell(node, &["SET", key, &value.trim_start().replace("\\n", "\n")]).await;
-                if life != "-" {
-                    tell(node, &["PEXPIRE", key, life]).await;
-                }
-            }
-        }
-        stored
-    }
-
-    async fn filled_in(&self, node: &TestNode, fixture: &str) -> String {
-        let words = [
-            ("{run_id}", common::info(node, "run_id").await),
-            ("{node}", self.address(0)),
-            ("{other}", self.address(1)),
-            ("{now_ms}", self.now_ms.to_string()),
-            ("{in_a_minute_ms}", (self.now_ms + MINUTE_MS).to_string()),
-            ("{in_an_hour_us}", self.in_an_hour_us().to_string()),
-            ("{end_of_365_days_ms}", self.end_of_365_days_ms().to_string()),
-        ];
-        let text = fs::read_to_string(records().join(fixture)).unwrap();
-        words
-            .iter()
-            .fold(text, |text, (word, meant)| text.replace(word, meant))
-    }
-
-    /// A token that no clock gives yet, so only the stored data can lead to a larger one.
-    fn in_an_hour_us(&self) -> u64 {
-        (self.now_ms + 60 * MINUTE_MS) * 1_000
-    }
-
-    fn end_of_365_days_ms(&self) -> u64 {
-        (self.now_ms / YEAR_MS + 1) * YEAR_MS
-    }
-
-    fn address(&self, node: usize) -> String {
-        self.testbed.nodes()[node].addr().to_string()
-    }
-
-    fn node(&self) -> &TestNode {
-        &self.testbed.nodes()[0]
-    }
-
-    fn urls(&self) -> Vec<String> {
-        vec![self.node().url()]
-    }
-
-    async fn assert_token_is_ahead(&self, options: &[&str]) {
-        let acquired = json(&self.urls(), &[&["acquire", "report"], options].concat()).await;
-        assert!(
-            acquired["fencing_token"].as_u64() > Some(self.in_an_hour_us()),
-            "{acquired}"
-        );
-    }
-}
 
 #[tokio::test]
 async fn locks_and_counters_of_0_1() {

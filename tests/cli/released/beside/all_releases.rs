@@ -1,89 +1,40 @@
-//! The tool of the last release beside today's, on the same nodes. `make compat` builds it, and runs these tests.
-
-use std::env;
+//! What every release since 0.2.0 does together with today's tool.
 
 use quorlock::testbed::Testbed;
-use serde_json::{Value, json};
-use tokio::process::Command;
+use serde_json::json;
 
-use crate::support::{Running, eventually, finish, numbers, program, text};
+use super::{Release, TODAY, Tool, both_ways, end};
+use crate::support::{Running, eventually, finish, numbers, text};
 
-/// Short, so that a change of the set is soon over.
-const SETTINGS: [(&str, &str); 3] = [
-    ("QUORLOCK_GUARD_WINDOW", "6s"),
-    ("QUORLOCK_TTL", "6s"),
-    ("QUORLOCK_FOLLOW_CHANGES", "true"),
+/// Makes a test of each function for each release.
+macro_rules! for_each_release {
+    ($($name:ident),* $(,)?) => {$(
+        mod $name {
+            #[tokio::test]
+            #[ignore = "make compat"]
+            async fn v0_2_0() {
+                super::$name(super::Release::V0_2_0).await;
+            }
+
+            #[tokio::test]
+            #[ignore = "make compat"]
+            async fn v0_2_1() {
+                super::$name(super::Release::V0_2_1).await;
+            }
+        }
+    )*};
+}
+
+for_each_release![
+    they_exclude_each_other_and_tokens_rise,
+    each_names_the_holder_of_the_other_and_hears_its_release,
+    each_reads_the_marks_handles_and_terms_of_the_other,
+    each_refuses_another_list_of_the_other,
+    each_follows_and_finishes_a_change_of_the_other,
 ];
 
-struct Tool {
-    path: String,
-    urls: Vec<String>,
-}
-
-impl Tool {
-    fn command(&self, words: &str) -> Command {
-        let mut command = program(&self.path, &self.urls);
-        command.envs(SETTINGS).args(words.split(' '));
-        command
-    }
-
-    async fn ends(&self, words: &str, code: i32) -> String {
-        let output = finish(self.command(words)).await;
-        assert_eq!(
-            output.status.code(),
-            Some(code),
-            "{} {words}: {}",
-            self.path,
-            text(&output.stderr)
-        );
-        text(&output.stdout)
-    }
-
-    async fn json(&self, words: &str) -> Value {
-        serde_json::from_str(&self.ends(&format!("--json {words}"), 0).await).unwrap()
-    }
-
-    async fn token(&self, resource: &str) -> u64 {
-        let words = format!("run --wait 30s {resource} -- printenv QUORLOCK_FENCING_TOKEN");
-        self.ends(&words, 0).await.trim().parse().unwrap()
-    }
-
-    /// Holds a lock until its input is closed. Returns its token, too.
-    async fn hold(&self, verb: &str, resource: &str) -> (Running, u64) {
-        let mut running = Running::start(self.command(&format!("--json {verb} {resource} -- cat")));
-        let token = running.event("acquired").await["fencing_token"].as_u64().unwrap();
-        running.event("started").await;
-        (running, token)
-    }
-}
-
-/// Runs a test twice, with each tool in each part. The set is the first three of five nodes.
-async fn both_ways(test: impl AsyncFn(&Tool, &Tool, &Testbed)) {
-    let released =
-        env::var("QUORLOCK_RELEASED_TOOL").expect("QUORLOCK_RELEASED_TOOL is the path of a release's tool");
-    let today = env!("CARGO_BIN_EXE_quorlock");
-    let one_way = async |paths: [&str; 2]| {
-        let testbed = Testbed::start(5).await.unwrap();
-        let [one, other] = paths.map(|path| Tool {
-            path: path.to_owned(),
-            urls: testbed.urls()[..3].to_vec(),
-        });
-        assert_ne!(one.ends("--version", 0).await, other.ends("--version", 0).await);
-        test(&one, &other, &testbed).await;
-    };
-    tokio::join!(one_way([&released, today]), one_way([today, &released]));
-}
-
-async fn end(mut running: Running) {
-    running.close_input();
-    let (code, said) = running.end().await;
-    assert_eq!(code, Some(0), "{said}");
-}
-
-#[tokio::test]
-#[ignore = "make compat"]
-async fn they_exclude_each_other_and_tokens_rise() {
-    both_ways(async |one, other, testbed| {
+async fn they_exclude_each_other_and_tokens_rise(release: Release) {
+    both_ways(release, 3, async |one, other, testbed| {
         let (inside, tokens) = (testbed.folder().join("inside"), testbed.folder().join("tokens"));
         let work = r#"mkdir "$0" && echo "$QUORLOCK_FENCING_TOKEN" >>"$1" && sleep 0.02 && rmdir "$0""#;
         let contend = async |tool: &Tool| {
@@ -104,10 +55,8 @@ async fn they_exclude_each_other_and_tokens_rise() {
     .await;
 }
 
-#[tokio::test]
-#[ignore = "make compat"]
-async fn each_names_the_holder_of_the_other_and_hears_its_release() {
-    both_ways(async |one, other, _| {
+async fn each_names_the_holder_of_the_other_and_hears_its_release(release: Release) {
+    both_ways(release, 3, async |one, other, _| {
         let (holder, token) = one.hold("run --name first", "job").await;
         other.ends("run --wait 3s job -- true", 75).await;
         assert_eq!(other.json("show job").await["holder"]["name"], "first");
@@ -117,7 +66,8 @@ async fn each_names_the_holder_of_the_other_and_hears_its_release() {
         assert!(waiter.event("acquired").await["fencing_token"].as_u64() > Some(token));
         end(waiter).await;
 
-        let (mut holder, _) = one.hold("run", "job").await;
+        // The holder may notice the break only when it renews.
+        let (mut holder, _) = one.hold("run --ttl 12s", "job").await;
         let owner = other.json("show job").await["owner"].as_str().unwrap().to_owned();
         other.ends(&format!("break job --owner {owner}"), 0).await;
         assert_eq!(holder.event("lost").await["reason"], "gone");
@@ -125,10 +75,8 @@ async fn each_names_the_holder_of_the_other_and_hears_its_release() {
     .await;
 }
 
-#[tokio::test]
-#[ignore = "make compat"]
-async fn each_reads_the_marks_handles_and_terms_of_the_other() {
-    both_ways(async |one, other, _| {
+async fn each_reads_the_marks_handles_and_terms_of_the_other(release: Release) {
+    both_ways(release, 3, async |one, other, _| {
         one.ends("run --once-per 365d report -- true", 0).await;
         other.ends("run --once-per 365d -E 9 report -- true", 9).await;
 
@@ -150,10 +98,8 @@ async fn each_reads_the_marks_handles_and_terms_of_the_other() {
     .await;
 }
 
-#[tokio::test]
-#[ignore = "make compat"]
-async fn each_refuses_another_list_of_the_other() {
-    both_ways(async |one, other, testbed| {
+async fn each_refuses_another_list_of_the_other(release: Release) {
+    both_ways(release, 5, async |one, other, testbed| {
         let (holder, _) = one.hold("run", "job").await;
         other
             .ends(
@@ -166,10 +112,9 @@ async fn each_refuses_another_list_of_the_other() {
     .await;
 }
 
-#[tokio::test]
-#[ignore = "make compat"]
-async fn each_follows_and_finishes_a_change_of_the_other() {
-    both_ways(async |one, other, testbed| {
+async fn each_follows_and_finishes_a_change_of_the_other(release: Release) {
+    both_ways(release, 5, async |one, other, testbed| {
+        let (one, other) = (&one.for_a_change(), &other.for_a_change());
         other.ends("run --once-per 365d report -- true", 0).await;
         let ((first, token), (second, _)) = (one.hold("run", "job").await, other.hold("run", "second").await);
         let target = &testbed.nodes()[2..];
@@ -202,16 +147,10 @@ async fn each_follows_and_finishes_a_change_of_the_other() {
 
 #[tokio::test]
 #[ignore = "make compat"]
-async fn readers_and_permits_keep_the_release_out_and_are_kept_out_by_it() {
+async fn readers_and_permits_keep_0_2_0_out_and_are_kept_out_by_it() {
     let testbed = Testbed::start(3).await.unwrap();
-    let paths = [
-        env::var("QUORLOCK_RELEASED_TOOL").unwrap(),
-        env!("CARGO_BIN_EXE_quorlock").to_owned(),
-    ];
-    let [released, today] = paths.map(|path| Tool {
-        path,
-        urls: testbed.urls(),
-    });
+    let released = Tool::new(&Release::V0_2_0.path(), &testbed.urls());
+    let today = Tool::new(TODAY, &testbed.urls());
     let before = released.token("job").await;
     for (share, refusal) in [("--shared", 75), ("--permits 2", 78)] {
         let mut sharing = Running::start(today.command(&format!("--json run --wait 30s {share} job -- cat")));
