@@ -45,7 +45,7 @@ use crate::sys::spans;
 use crate::votes::Votes;
 pub use detached::{DetachedLease, NotAHandle};
 use renew::renew;
-use state::LeaseState;
+use state::{Ended, LeaseState};
 
 /// A lock that is held, until it is released, dropped or lost.
 ///
@@ -122,7 +122,7 @@ impl Lease {
 
     /// Detaches the lease from this process: it is neither renewed nor released any more, and its lock stays held until
     /// its TTL is over. Another process may [go on with it](crate::Redlock::attach). Returns `None` if the lease had ended,
-    /// or if another lease of its [`Scope`](crate::Scope) still has the lock.
+    /// or if another lease of its [`Scope`](crate::Scope) still has the lock. The remaining keys of a lost lease are left to expire.
     ///
     /// For locks that outlive a process, such as the steps of a script. If no process goes on with it, the lock blocks the
     /// resource for the rest of the TTL. The minimum and the maximum hold [stay in force](DetachedLease#limits).
@@ -133,7 +133,14 @@ impl Lease {
             return None;
         }
         let state = &self.handle.state;
-        let claim = state.end()?;
+        let claim = match state.end() {
+            Ended::Held(claim) => claim,
+            Ended::Lost(claim) => {
+                claim.detach();
+                return None;
+            }
+            Ended::NoKeys => return None,
+        };
         claim.context().clock.lease_detached();
         claim.detach();
         metrics::released(state.settings().label, "detached");
@@ -156,7 +163,7 @@ impl Drop for Lease {
             return;
         }
         let state = &self.handle.state;
-        if let Some(claim) = state.end() {
+        if let Ended::Held(claim) = state.end() {
             metrics::released(state.settings().label, "dropped");
             let _entered = claim.span().enter();
             tracing::debug!(
@@ -375,7 +382,7 @@ impl LeaseHandle {
     pub(crate) async fn release(&self) -> ReleaseOutcome {
         let state = &self.state;
         let pending = OutcomeGuard::release(state.settings().label);
-        let Some(claim) = state.end() else {
+        let Ended::Held(claim) = state.end() else {
             pending.ended(ReleaseOutcome::AlreadyGone.kind());
             return ReleaseOutcome::AlreadyGone;
         };

@@ -91,7 +91,8 @@ impl Election {
     }
 
     /// Campaigns, and runs `work` while this candidate leads. If the term is lost, cancels `work` (drops its future) shortly
-    /// *before* the deadline, and campaigns again. When `work` completes, resigns and returns its output.
+    /// *before* the deadline, and campaigns again. When `work` completes, resigns and returns its output. Completed work is not
+    /// repeated, even if the resignation finds the lock [taken over](crate::LeaseHandle::taken_over): keep a handle to find that out.
     ///
     /// The term goes on if `work` drops its [`Leadership`]. If `work` resigns, it is not cancelled, and should return.
     /// [`Redlock::shutdown`] ends a campaign, but no term: use [`lead_until`](Self::lead_until) to stop a leader.

@@ -1,6 +1,6 @@
 //! A lock or a permit that this process holds, and its release to the next waiter.
 
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -145,6 +145,8 @@ pub(crate) struct PermitUse<T: Send + 'static> {
     pub(crate) number: u16,
     /// When this process may ask for the permit after its release. `None` once the use has ended.
     terms: Mutex<Option<Terms>>,
+    /// Whether the queue counts the permit as this process's. A lost permit may be another process's before it is released.
+    is_counted: AtomicBool,
 }
 
 impl<T: Send + 'static> PermitUse<T> {
@@ -160,19 +162,30 @@ impl<T: Send + 'static> PermitUse<T> {
             queue_ref,
             number,
             terms: Mutex::new(Some(Terms::default())),
+            is_counted: AtomicBool::new(true),
         }
     }
 
     /// Ends the use, once, and lets the first waiter decide anew.
     fn end(&self, is_released: bool) {
+        let Some(terms) = lock(&self.terms).take() else {
+            return;
+        };
+        self.stop_counting(is_released.then_some(terms));
+    }
+
+    /// Lets the first waiter decide without this use. With `released`, the permit is offered on those terms.
+    fn stop_counting(&self, released: Option<Terms>) {
         let queue = &self.queue_ref.queue;
-        let (Some(terms), Some(offers)) = (lock(&self.terms).take(), &queue.offers) else {
+        let Some(offers) = &queue.offers else {
             return;
         };
         {
             let mut offers = lock(offers);
-            offers.end_use(self.number);
-            if is_released {
+            if self.is_counted.swap(false, SeqCst) {
+                offers.end_use(self.number);
+            }
+            if let Some(terms) = released {
                 offers.freed(self.number, terms, Instant::now());
             }
         }
@@ -188,6 +201,10 @@ impl<T: Send + 'static> ReleaseObserver for PermitUse<T> {
         let (notice, terms) = lock(&queue.fairness).permit_given_up(queue.waiting.load(SeqCst) > 0);
         *lock(&self.terms) = Some(terms);
         notice
+    }
+
+    fn lost(&self) {
+        self.stop_counting(None);
     }
 
     fn freed(&self) {

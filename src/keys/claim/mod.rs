@@ -87,6 +87,9 @@ pub(crate) trait ReleaseObserver: Send + Sync {
     /// The lock is about to be given up. Returns the announcement for other processes.
     fn notice(&self) -> ReleaseNotice;
 
+    /// The lease is lost, and its owner has not given it up yet (E6).
+    fn lost(&self) {}
+
     /// The deletions have been sent: a later acquire of this process is ordered after them on every node.
     fn freed(&self);
 
@@ -302,6 +305,11 @@ impl Claim {
             let collecting = self.late_grants.collect(outstanding, &self.context().runtime);
             self.collecting = Some(collecting);
         }
+    }
+
+    /// Returns this process's waiters for the lock, once it was won.
+    pub(crate) fn observer(&self) -> Option<Arc<dyn ReleaseObserver>> {
+        self.observer.clone()
     }
 
     /// Keeps the keys for this time from when the acquire was sent, also if the lock is released earlier (L4).

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{LeaseState, Phase, State};
+use super::{Ended, LeaseState, Phase, State};
 use crate::error::{ExtendError, LossReason, Lost};
 use crate::keys::claim::Claim;
 use crate::options::LockSettings;
@@ -73,30 +73,29 @@ impl LeaseState {
             let (resource, reason, held_ms) = (&*self.resource, lost.reason.kind(), self.held_ms());
             metrics::lost(self.settings().label, reason);
             span.in_scope(|| tracing::warn!(resource, reason, held_ms, cause = %lost.reason, "lease lost"));
-            // After any other loss, the remaining keys keep the next holder out while the work stops (E6).
             if lost.reason == LossReason::MaxHold {
                 drop(self.take_claim());
+            }
+            // After any other loss, the remaining keys keep the next holder out while the work stops (E6).
+            let observer = self.claim().as_ref().and_then(|claim| claim.observer());
+            if let Some(observer) = observer {
+                observer.lost();
             }
         }
         self.how_it_ended()
     }
 
-    /// Ends the lease as released, and returns the claim on its keys. If the lease had ended already, deletes the remaining keys in
-    /// the background, and returns `None`.
-    pub(crate) fn end(&self) -> Option<Box<Claim>> {
+    /// Ends the lease for its owner, and hands over the claim on its keys. Dropping a claim deletes the keys.
+    pub(crate) fn end(&self) -> Ended {
         self.expire_if_due();
         if self.leave_held(Phase::Released) {
-            return self.take_claim();
+            return self.take_claim().map_or(Ended::NoKeys, Ended::Held);
         }
         // If another task has just released the lease, the claim is that task's.
-        if self.is_lost() {
-            drop(self.take_claim());
+        if !matches!(self.state.borrow().phase, Phase::Lost(_)) {
+            return Ended::NoKeys;
         }
-        None
-    }
-
-    fn is_lost(&self) -> bool {
-        matches!(self.state.borrow().phase, Phase::Lost(_))
+        self.take_claim().map_or(Ended::NoKeys, Ended::Lost)
     }
 
     /// Records the votes with which nodes have denied the lease, if they prove that another client has taken the lock (L7).

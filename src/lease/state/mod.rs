@@ -105,6 +105,15 @@ pub(crate) enum Phase {
     Released,
 }
 
+/// What a lease had when its owner ended it.
+pub(crate) enum Ended {
+    Held(Box<Claim>),
+    /// The lease was lost before. The claim is on the keys that remain (E6).
+    Lost(Box<Claim>),
+    /// The keys were given up before.
+    NoKeys,
+}
+
 impl LeaseState {
     pub(crate) fn new(
         resource: Arc<str>,

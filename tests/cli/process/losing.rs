@@ -135,7 +135,7 @@ async fn a_command_of_another_user_is_said_to_go_on() {
     let mut command = program("setpriv", &testbed.urls());
     command
         .args(["--bounding-set=-kill", env!("CARGO_BIN_EXE_quorlock")])
-        .args(["run", "--json", "--ttl", "3s", "r", "--"])
+        .args(["run", "--json", "--ttl", "18s", "--kill-after", "1s", "r", "--"])
         .args(["setpriv", "--reuid=65534", "--clear-groups"])
         .args(["sh", "-c", "echo ready; exec sleep 600"]);
     let mut running = Running::start(command);
@@ -148,13 +148,12 @@ async fn a_command_of_another_user_is_said_to_go_on() {
         warning["message"].as_str().unwrap().contains("another user"),
         "{warning}"
     );
-    for node in testbed.nodes() {
-        node.command(&["DEL", "quorlock:r"]).await.unwrap();
-    }
+    leave_one_key(&testbed).await;
     running.event("lost").await;
     assert_eq!(running.event("not_stopped").await["reason"], "other_user");
     drop(group);
     assert_eq!(running.end().await.0, Some(79));
+    assert!(has_key(testbed.nodes().last().unwrap()).await);
 }
 
 #[tokio::test]

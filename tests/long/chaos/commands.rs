@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::{seconds, seed};
 
 const TTL: Duration = Duration::from_secs(3);
+const MOST_FAULTS_WITHOUT_LOSS: usize = 100;
 const OPTIONS: &str = "--json --ttl 3s --guard-window 3s --kill-after 1300ms --wait 5s";
 
 /// Appends a line every 50 ms, `$2` times. TERM leaves it 20 more lines, so it takes a second to end. Its input stays open and silent.
@@ -68,6 +69,10 @@ pub(crate) async fn trial() {
         let mut faults = 0;
         // A trial shows little before nodes have denied a lease whose command was running.
         while (started.elapsed().as_secs() as i64) < seconds || !has_lost.is_cancelled() {
+            assert!(
+                faults < MOST_FAULTS_WITHOUT_LOSS || has_lost.is_cancelled(),
+                "no lease was denied"
+            );
             faults += inject_faults(testbed.nodes(), &mut random).await;
         }
         over.cancel();

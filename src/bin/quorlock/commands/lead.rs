@@ -111,6 +111,11 @@ impl Candidate<'_> {
                         return Ok(End::by(signal));
                     }
                 }
+                Outcome::Lost { is_stopped: false } => {
+                    // The command is still running. Without a resignation, the remaining keys keep the next one out until they expire.
+                    std::mem::forget(leadership);
+                    return Ok(End::Code(exit::LOST));
+                }
                 Outcome::Lost { .. } => return Ok(End::Code(exit::LOST)),
                 Outcome::Ended(end) => {
                     report_release(lease, &leadership.resign().await, self.report)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorlock::simulation::{Action, Fault, Reply};
 use quorlock::{Lease, LockRequest, LossReason, Redlock, RunError};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::scripted::nodes::{Plan, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, yes};
 use crate::scripted::waiting::crowd::{manager, servers};
@@ -96,6 +96,29 @@ async fn a_lost_lease_that_is_kept_blocks_its_own_process_for_no_longer_than_a_t
         let _next: Lease = waiter.await.unwrap().unwrap();
         assert!(since.elapsed() <= ms(TTL), "{:?}", since.elapsed());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_beside_a_lost_permit_hears_another_process_release_it() {
+    let servers = servers(3);
+    let permit = manager(&servers).semaphore("pool", 1);
+    let lost = permit.clone().acquire().await.unwrap();
+    lose(&servers, lost.lost()).await;
+    let other = manager(&servers).semaphore("pool", 1).acquire().await.unwrap();
+    let waiter = tokio::spawn(permit.acquire());
+    sleep(ms(15_000)).await;
+    let _ = other.release().await;
+    let _next: Lease = timeout(ms(100), waiter).await.unwrap().unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn detaching_a_lost_lease_leaves_its_keys_to_expire() {
+    let servers = servers(3);
+    let lease = manager(&servers).lock("job").acquire().await.unwrap();
+    lose(&servers, lease.lost()).await;
+    assert!(lease.detach().is_none());
+    requests_arrive().await;
+    assert!(has_key(&servers[2], "job"));
 }
 
 fn releases(node: &ScriptedNode) -> usize {

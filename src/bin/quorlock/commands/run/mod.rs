@@ -130,6 +130,12 @@ async fn with_nodes(
         Err(failure) => failure.code == exit::LOST,
     };
     drop(spreading);
+    if matches!(outcome, Ok(Outcome::Lost { is_stopped: false })) {
+        // The command is still running, so the remaining keys keep the next one out for as long as they can.
+        let _ = lease.detach();
+        clean_up(&redlock, TIDY_UP).await;
+        return Ok(End::Code(exit::LOST));
+    }
     let handle = lease.handle();
     let released = lease.release().await;
     // A loss has been reported already.
