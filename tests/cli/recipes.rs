@@ -277,6 +277,57 @@ async fn a_node_service_holds_a_lock() {
     a_service_holds_a_lock("node", "service.mjs", &source).await;
 }
 
+/// Runs a recipe whose work starts a worker process, prints "working", and lasts until it gets a line. The worker outlives the work.
+async fn workers_do_not_keep_the_lock(interpreter: &str, file: &str, source: &str) {
+    if Command::new(interpreter).arg("--version").output().await.is_err() {
+        return common::not_run(&format!("{interpreter} is not installed"));
+    }
+    let (testbed, folder) = (testbed().await, tempfile::tempdir().unwrap());
+    fs::write(folder.path().join(file), source).unwrap();
+    for is_killed in [true, false] {
+        let mut service = sh(&testbed.urls(), &folder, &format!("exec {interpreter} {file}"));
+        service.process_group(0);
+        let mut running = Running::start(service);
+        let _workers = Group(Pid::from_raw(running.child.id().unwrap().try_into().unwrap()).unwrap());
+        assert_eq!(running.line().await, "working");
+        if is_killed {
+            running.signal(Signal::KILL);
+        } else {
+            let input = running.child.stdin.as_mut().unwrap();
+            input.write_all(b"done\n").await.unwrap();
+            assert_eq!(running.line().await, "released");
+        }
+        free(&testbed).await;
+    }
+}
+
+#[tokio::test]
+async fn a_python_pool_does_not_keep_the_lock() {
+    let work = "import concurrent.futures, multiprocessing
+pool = concurrent.futures.ProcessPoolExecutor(2, multiprocessing.get_context('fork'))
+def send_invoices(token, lost):
+    assert list(pool.map(abs, [-1, -2])) == [1, 2]
+    print('working', flush=True)
+    input()
+";
+    let after = "print('released', flush=True)\ninput()\n";
+    let source = format!("{work}{}{after}", block("python", "quorlock"));
+    workers_do_not_keep_the_lock("python3", "service.py", &source).await;
+}
+
+#[tokio::test]
+async fn a_node_worker_does_not_keep_the_lock() {
+    let after = "function sendInvoices() {
+  spawn('sleep', ['1000'], { stdio: 'inherit' });
+  console.log('working');
+  return new Promise((done) => process.stdin.once('data', done));
+}
+console.log('released');
+";
+    let source = format!("{}{after}", block("js", "quorlock"));
+    workers_do_not_keep_the_lock("node", "service.mjs", &source).await;
+}
+
 /// Nodes may come from a file, which the script cannot read.
 #[tokio::test]
 async fn a_rolling_restart_without_the_variable_fails() {

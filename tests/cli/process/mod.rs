@@ -4,4 +4,5 @@ pub(crate) mod interrupts;
 pub(crate) mod losing;
 pub(crate) mod overlapping;
 pub(crate) mod signals;
+mod streams;
 pub(crate) mod suspending;

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::ExitStatus;
 
+use rustix::fs::{Mode, OFlags};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{tcgetwinsize, tcsetwinsize};
@@ -26,6 +27,15 @@ pub(crate) struct Terminal {
 impl Terminal {
     /// Starts `command` as the session's first process. `set_up` adds to its environment.
     pub(crate) fn start(command: &[&str], set_up: impl FnOnce(&mut Command)) -> Terminal {
+        Terminal::start_with(command, OFlags::empty(), set_up)
+    }
+
+    /// Does the same on a terminal that an earlier program has left in non-blocking mode.
+    pub(crate) fn start_non_blocking(command: &[&str], set_up: impl FnOnce(&mut Command)) -> Terminal {
+        Terminal::start_with(command, OFlags::NONBLOCK, set_up)
+    }
+
+    fn start_with(command: &[&str], mode: OFlags, set_up: impl FnOnce(&mut Command)) -> Terminal {
         let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
         // A process that inherited it would keep the terminal alive.
         fcntl_setfd(&keyboard, FdFlags::CLOEXEC).unwrap();
@@ -33,7 +43,7 @@ impl Terminal {
         unlockpt(&keyboard).unwrap();
         let name = ptsname(&keyboard, Vec::new()).unwrap();
         let path = Path::new(std::ffi::OsStr::from_bytes(name.as_bytes()));
-        let end = || File::options().read(true).write(true).open(path).unwrap();
+        let end = || rustix::fs::open(path, OFlags::RDWR | OFlags::CLOEXEC | mode, Mode::empty()).unwrap();
         let keyboard = File::from(keyboard);
         let mut setsid = Command::new("setsid");
         setsid

@@ -69,7 +69,8 @@ Exit codes:
     0  the lock was held until standard input ended
     2  usage error: options, URLs, durations; standard input ended before the lock was acquired
    69  no quorum of nodes is in reach and gives locks
-   71  the token could not be printed: the lock was released
+   71  the token could not be printed: the lock was released. Or standard input could not be read:
+       the lock ends when its TTL is over
    75  the lock is held by another client (-E sets another code)
    78  a node may not vote, or other clients use another list of nodes
    79  the lease was lost

@@ -5,6 +5,7 @@
 //! | `out.rs` | results, on standard output |
 //! | `report.rs`, `event/` | events, on standard error and without blocking |
 //! | `log.rs`, `progress.rs`, `question.rs` | the library's log; a progress bar; a question to the user |
+//! | `stream.rs` | standard streams in non-blocking mode |
 //! | `format.rs`, `holder.rs` | times and numbers; a lock's holder |
 
 pub(crate) mod event;
@@ -15,3 +16,4 @@ pub(crate) mod out;
 pub(crate) mod progress;
 pub(crate) mod question;
 pub(crate) mod report;
+pub(crate) mod stream;

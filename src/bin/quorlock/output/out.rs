@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::format::json_line;
 use super::report::{Report, escape_lines};
+use super::stream::Blocking;
 use crate::exit::Failure;
 
 pub(crate) fn print(
@@ -41,7 +42,8 @@ pub(crate) fn print_for_scripts(
 
 /// Prints text of any kind. Returns `false` if no more is wanted.
 pub(crate) fn write(text: &[u8]) -> Result<bool, Failure> {
-    match stdout().lock().write_all(text) {
+    let mut out = Blocking(stdout().lock());
+    match out.write_all(text).and_then(|()| out.flush()) {
         // The reader has closed the pipe: it wants no more.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
         Err(error) => Err(Failure::system("print the result", &error)),

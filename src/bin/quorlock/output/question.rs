@@ -1,6 +1,8 @@
 //! Asks the user whether to go on.
 
-use std::io::{BufRead, IsTerminal, Write, stderr, stdin};
+use std::io::{BufRead, BufReader, IsTerminal, Write, stderr, stdin};
+
+use super::stream::Blocking;
 
 /// Returns whether there is a terminal to ask on.
 pub(crate) fn is_possible() -> bool {
@@ -15,10 +17,10 @@ pub(crate) async fn ask(question: String) -> bool {
 }
 
 fn ask_blocking(question: &str) -> bool {
-    let mut out = stderr().lock();
+    let mut out = Blocking(stderr().lock());
     let _ = out.write_all(question.as_bytes());
     let _ = out.flush();
     let mut answer = String::new();
-    let read = stdin().lock().read_line(&mut answer);
+    let read = BufReader::new(Blocking(stdin())).read_line(&mut answer);
     read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes")
 }

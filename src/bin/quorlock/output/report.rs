@@ -14,6 +14,7 @@ use anstyle::{AnsiColor, Style};
 use super::event::{Event, Weight};
 use super::format::{is_unprintable, json_line};
 use super::progress::Progress;
+use super::stream::Blocking;
 use crate::args::Output;
 use crate::exit::Failure;
 
@@ -145,7 +146,8 @@ pub(crate) fn escape_lines(text: &str) -> String {
 fn write(orders: &Receiver<Order>, choice: ColorChoice) {
     // With `stty tostop`, writing from the background would stop this process (TTOU).
     let _ = nix::sys::signal::SigSet::all().thread_block();
-    let mut out = AutoStream::new(stderr(), choice);
+    let stream: Box<dyn Write> = Box::new(Blocking(stderr()));
+    let mut out = AutoStream::new(stream, choice);
     let mut progress = Progress::default();
     for order in orders {
         match order {

@@ -1,0 +1,66 @@
+//! Blocking reads and writes on a standard stream that may be in non-blocking mode.
+//!
+//! All processes that share a pipe or a terminal share its mode. Any of them may set the mode at any time, and may rely on it.
+//! So the tool leaves the mode as it is, and waits with `poll`.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::fd::AsFd;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+
+/// A stream whose calls wait instead of failing with `WouldBlock` or `Interrupted`.
+#[derive(Debug)]
+pub(crate) struct Blocking<S>(pub(crate) S);
+
+impl<S: AsFd> Blocking<S> {
+    /// Returns whether the other end of the stream is closed.
+    pub(crate) fn is_hung_up(&self) -> bool {
+        let events = self.poll(PollFlags::IN, Some(&Timespec::default()));
+        events.is_ok_and(|events| events.contains(PollFlags::HUP))
+    }
+
+    /// Repeats `call` until it has a result, and waits for the event `ready` in between.
+    fn complete<T>(
+        &mut self,
+        ready: PollFlags,
+        mut call: impl FnMut(&mut S) -> io::Result<T>,
+    ) -> io::Result<T> {
+        loop {
+            match call(&mut self.0) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.poll(ready, None)?;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    fn poll(&self, wanted: PollFlags, limit: Option<&Timespec>) -> io::Result<PollFlags> {
+        let mut streams = [PollFd::new(&self.0, wanted)];
+        loop {
+            match poll(&mut streams, limit) {
+                Ok(_) => return Ok(streams[0].revents()),
+                Err(Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+impl<S: Read + AsFd> Read for Blocking<S> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.complete(PollFlags::IN, |stream| stream.read(buffer))
+    }
+}
+
+impl<S: Write + AsFd> Write for Blocking<S> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.complete(PollFlags::OUT, |stream| stream.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.complete(PollFlags::OUT, Write::flush)
+    }
+}
