@@ -1,12 +1,17 @@
 //! `run` does not wait for a node that is slow to connect, and sends little.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use common::{calls, info};
-use quorlock::testbed::Testbed;
+use quorlock::testbed::{TestNode, Testbed};
 use tokio::process::Command;
 
 use crate::support::{Running, eventually, finish, text, with};
+
+/// The shortest time between two heartbeats, with the default guard window.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(1_250);
+/// How long the library waits for the other nodes once a quorum is connected.
+const LONG_GRACE: Duration = Duration::from_millis(250);
 
 /// Returns `run` with its default grace.
 fn run(testbed: &Testbed, arguments: &[&str]) -> Command {
@@ -16,8 +21,13 @@ fn run(testbed: &Testbed, arguments: &[&str]) -> Command {
 }
 
 /// Uses the list of nodes once. Its first client waits for all nodes.
-async fn used_testbed() -> Testbed {
-    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+async fn used_testbed(nodes: usize) -> Testbed {
+    let testbed = Testbed::builder()
+        .nodes(nodes)
+        .proxies(true)
+        .start()
+        .await
+        .unwrap();
     let output = finish(with(&testbed.urls(), &["run", "job", "--", "true"])).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
     testbed
@@ -25,7 +35,7 @@ async fn used_testbed() -> Testbed {
 
 #[tokio::test]
 async fn a_node_that_connects_late_gets_the_lock_before_the_first_renewal() {
-    let testbed = used_testbed().await;
+    let testbed = used_testbed(3).await;
     let late = &testbed.nodes()[2];
     late.stop().unwrap();
     let arguments = [
@@ -53,60 +63,96 @@ async fn a_node_that_connects_late_gets_the_lock_before_the_first_renewal() {
     assert_eq!(running.end().await.0, Some(0));
 }
 
-#[tokio::test]
-async fn no_script_is_sent_to_a_server_that_knows_it() {
-    let testbed = used_testbed().await;
-    let node = &testbed.nodes()[0];
-    let state = async || {
-        let bytes: u64 = info(node, "total_net_input_bytes").await.parse().unwrap();
-        (
-            bytes,
-            calls(node, "script|load").await,
-            common::heartbeats(node).await,
-        )
-    };
-    common::set_up("one probe, and one heartbeat of two calls", async || {
-        let before = state().await;
-        let output = finish(with(&testbed.urls(), &["run", "job", "--", "true"])).await;
-        assert!(output.status.success(), "{}", text(&output.stderr));
-        let (after, idle) = (state().await, state().await);
-        assert_eq!(after.1, before.1);
-        // Reading the state sends bytes, too.
-        let sent = (after.0 - before.0) - (idle.0 - after.0);
-        (after.2 - before.2 == 3).then(|| assert!(sent < 3_000, "{sent} bytes"))
-    })
-    .await;
+/// What a server has received so far.
+struct Received {
+    bytes: u64,
+    scripts: u64,
+    probes: u64,
+    /// The calls of probes and heartbeats.
+    calls: u64,
 }
 
-/// The node is 30 ms slower to connect: too slow for the short grace, and well within the long one.
+async fn received(node: &TestNode) -> Received {
+    Received {
+        bytes: info(node, "total_net_input_bytes").await.parse().unwrap(),
+        scripts: calls(node, "script|load").await,
+        probes: common::probes(node).await,
+        calls: common::heartbeats(node).await,
+    }
+}
+
+/// There is one node, because each further node that connects late starts another heartbeat.
 #[tokio::test]
-async fn a_slow_node_is_waited_for_where_it_decides() {
-    let testbed = used_testbed().await;
+async fn no_script_is_sent_to_a_server_that_knows_it() {
+    let testbed = used_testbed(1).await;
+    let node = &testbed.nodes()[0];
+    let (before, after) = common::set_up("the run ends before its second heartbeat is due", async || {
+        let before = received(node).await;
+        let started = Instant::now();
+        let output = finish(with(&testbed.urls(), &["run", "job", "--", "true"])).await;
+        let is_in_time = started.elapsed() < HEARTBEAT_INTERVAL;
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        is_in_time.then_some((before, received(node).await))
+    })
+    .await;
+    assert_eq!(after.scripts, before.scripts);
+    assert_eq!(after.probes - before.probes, 1);
+    assert_eq!(
+        after.calls - before.calls,
+        3,
+        "one probe, and one heartbeat of two calls"
+    );
+    // Reading the counts sends bytes, too.
+    let of_reading = received(node).await.bytes - after.bytes;
+    let sent = after.bytes - before.bytes - of_reading;
+    assert!(sent < 3_000, "{sent} bytes");
+}
+
+/// A busy machine only makes the wait longer.
+#[tokio::test]
+async fn a_slow_node_is_waited_for_where_it_may_decide() {
+    let testbed = used_testbed(3).await;
+    testbed.nodes()[2].stop().unwrap();
+    for (resource, option) in [("once", "--once-for=today"), ("hasty", "--no-wait")] {
+        let started = Instant::now();
+        let mut running = Running::start(run(&testbed, &[option, resource, "--", "echo", "ran"]));
+        assert_eq!(running.line().await, "ran");
+        let waited = started.elapsed();
+        assert!(waited >= LONG_GRACE, "{option}: {waited:?}");
+        assert_eq!(running.end().await.0, Some(0));
+    }
+}
+
+#[tokio::test]
+async fn a_slow_node_that_was_waited_for_decides() {
+    let testbed = used_testbed(3).await;
     let [stale, emptied, slow] = testbed.nodes() else {
         unreachable!()
     };
-    let once = ["--once-for", "today", "job", "--", "echo", "ran"];
+    let patient = ["--connect-grace", "1m", "--connect-timeout", "1m"];
+    let once = [&patient[..], &["--once-for", "today", "job", "--", "echo", "ran"]].concat();
     let first = finish(run(&testbed, &once)).await;
     assert_eq!(text(&first.stdout), "ran\n", "{}", text(&first.stderr));
+    for node in testbed.nodes() {
+        eventually("the node has the mark", async || {
+            let count = "return #redis.call('KEYS', '*#done')";
+            common::tell(node, &["EVAL", count, "0"]).await.as_int() > Some(0)
+        })
+        .await;
+    }
+    let drop_marks = "for _, key in ipairs(redis.call('KEYS', '*#done')) do redis.call('DEL', key) end";
+    for node in [stale, emptied] {
+        common::tell(node, &["EVAL", drop_marks, "0"]).await;
+    }
     slow.proxy().unwrap().delay(Duration::from_millis(3));
-    // On a busy machine, it may miss the long grace, too. With the short one, it misses each time.
-    eventually("its mark is seen", async || {
-        let drop_marks = "for _, key in ipairs(redis.call('KEYS', '*#done')) do redis.call('DEL', key) end";
-        for node in [stale, emptied] {
-            common::tell(node, &["EVAL", drop_marks, "0"]).await;
-        }
-        let output = finish(run(&testbed, &once)).await;
-        output.status.success() && output.stdout.is_empty()
-    })
-    .await;
+    let second = finish(run(&testbed, &once)).await;
+    let ended = (second.status.code(), text(&second.stdout));
+    assert_eq!(ended, (Some(0), String::new()), "{}", text(&second.stderr));
+
     common::tell(stale, &["SET", "quorlock:other", "somebody"]).await;
-    eventually("its vote is counted", async || {
-        finish(run(&testbed, &["--no-wait", "other", "--", "true"]))
-            .await
-            .status
-            .success()
-    })
-    .await;
+    let hasty = [&patient[..], &["--no-wait", "other", "--", "true"]].concat();
+    let output = finish(run(&testbed, &hasty)).await;
+    assert!(output.status.success(), "{}", text(&output.stderr));
 }
 
 #[tokio::test]

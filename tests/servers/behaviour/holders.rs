@@ -234,7 +234,7 @@ async fn a_broken_lock_is_lost_and_goes_to_the_next_waiter(world: &World) {
     assert_ne!(next.owner(), shown);
     let lost = lease.lost().await;
     assert!(matches!(lost.reason, LossReason::Gone(_)), "{lost}");
-    assert!(next.fencing_token() > lease.fencing_token() || next.fencing_token().is_none());
+    world.assert_token_rises(lease.fencing_token(), next.fencing_token());
     let _ = next.release().await;
 }
 

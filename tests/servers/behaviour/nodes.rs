@@ -177,10 +177,15 @@ async fn the_database_number_is_used() {
     assert_eq!(ask::<i64>(&url, &exists).await.unwrap(), 1);
     assert_eq!(ask::<i64>(&testbed.urls()[0], &exists).await.unwrap(), 0);
     // Also over a new connection.
-    let _: i64 = ask(&url, &[b"CLIENT", b"KILL", b"TYPE", b"normal"])
-        .await
-        .unwrap();
-    eventually("the lease is extended", || async { lease.extend().await.is_ok() }).await;
+    let node = &testbed.nodes()[0];
+    common::tell(node, &["CLIENT", "KILL", "TYPE", "normal"]).await;
+    eventually("the client has a new connection", async || {
+        let clients = common::tell(node, &["CLIENT", "LIST", "TYPE", "normal"]).await;
+        clients.as_str().unwrap().contains(" name=quorlock")
+            && matches!(redlock.nodes()[0].state, NodeState::Up { .. })
+    })
+    .await;
+    lease.extend().await.unwrap();
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
 

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use quorlock::mock::Mock;
 use quorlock::node::NodeState;
 use quorlock::testbed::{TestNode, Testbed};
-use quorlock::{Lease, LockRequest, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
+use quorlock::{FencingToken, Lease, LockRequest, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
 use redis::FromRedisValue;
 
 use crate::behaviour::in_memory::ask;
@@ -325,6 +325,19 @@ impl World {
             Duration::from_secs(3_600)
         } else {
             Duration::from_secs(5)
+        }
+    }
+
+    /// Checks that the later grant has the larger token. In a world without fencing, checks that neither has a token.
+    #[track_caller]
+    pub(crate) fn assert_token_rises(&self, earlier: Option<FencingToken>, later: Option<FencingToken>) {
+        if self.plain {
+            assert_eq!((earlier, later), (None, None));
+        } else {
+            assert!(
+                earlier.is_some() && earlier < later,
+                "{earlier:?}, then {later:?}"
+            );
         }
     }
 

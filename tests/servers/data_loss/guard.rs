@@ -26,11 +26,16 @@ async fn faults(redlock: &Redlock) -> Vec<Option<Fault>> {
 
 /// Returns whether the node is left out for about the locks' lifetime.
 fn is_left_out(fault: Option<&Fault>) -> bool {
-    let limits = LONG - WINDOW..=LONG + WINDOW;
+    is_left_out_for(fault, LONG)
+}
+
+/// Returns whether the node is left out for about this time.
+fn is_left_out_for(fault: Option<&Fault>, guard: Duration) -> bool {
+    let limits = guard - WINDOW..=guard + WINDOW;
     match fault {
         Some(Fault::Restarted { ago, remaining }) => limits.contains(&(*ago + *remaining)),
         // The node's earlier incarnation may have held a lock.
-        Some(Fault::Replaced { remaining }) => *remaining <= LONG + WINDOW,
+        Some(Fault::Replaced { remaining }) => *remaining <= guard + WINDOW,
         _ => false,
     }
 }
@@ -88,22 +93,33 @@ async fn without_the_guard_it_does() {
     );
 }
 
+/// Connects a client whose heartbeats stay fresh for seconds. A renewal counts only that long, and a busy machine may be slow.
+async fn with_long_window(testbed: &Testbed) -> Redlock {
+    let builder = on(testbed).guard_window(LONG).node_budget(PATIENCE);
+    builder.connect().await.unwrap()
+}
+
 /// The node confirms renewals at once. Its data may be an old image, so new locks wait for the guard (M2).
 #[tokio::test]
 async fn a_node_that_keeps_everything_confirms_leases_and_gives_no_locks() {
     let testbed = durable(1).await;
-    let redlock = on(&testbed).connect().await.unwrap();
+    let redlock = with_long_window(&testbed).await;
+    // The guard lasts the window and one heartbeat period.
+    let guard = LONG + Duration::from_secs(5);
     let known = id(&testbed.nodes()[0]).await;
     let lease = redlock.lock("held").acquire().await.unwrap();
     for _ in 0..3 {
         restart(&testbed, 0, Data::Keep).await;
+        eventually("the client has connected to the new process", async || {
+            common::probes(&testbed.nodes()[0]).await > 0
+        })
+        .await;
         all_up(&redlock, &testbed).await;
-        // A busy client's heartbeat may be too old for the vote to count.
-        eventually("the lease is renewed", async || lease.extend().await.is_ok()).await;
-        assert!(is_left_out(faults(&redlock).await[0].as_ref()));
+        lease.extend().await.unwrap();
+        assert!(is_left_out_for(faults(&redlock).await[0].as_ref(), guard));
     }
-    let other = on(&testbed).connect().await.unwrap();
-    assert!(is_left_out(faults(&other).await[0].as_ref()));
+    let other = with_long_window(&testbed).await;
+    assert!(is_left_out_for(faults(&other).await[0].as_ref(), guard));
     assert_eq!(id(&testbed.nodes()[0]).await, known);
 }
 

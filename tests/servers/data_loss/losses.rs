@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorlock::testbed::{Data, TestNode, Testbed};
-use quorlock::{AcquireError, Lease, ReleaseOutcome};
+use quorlock::{AcquireError, Lease, Redlock, ReleaseOutcome};
 
-use crate::data_loss::{all_up, chosen, flush, grant, holding, known_to_all, lease, masters, unguarded};
-use common::eventually;
+use crate::data_loss::{
+    LONG, all_up, chosen, flush, grant, holding, known_to_all, lease, masters, unguarded,
+};
+use common::{PATIENCE, eventually};
 
 /// Tokens rise whichever nodes lose their data between two leases.
 #[tokio::test]
@@ -44,8 +46,7 @@ async fn any_nodes_flushed() {
 #[tokio::test]
 async fn any_minority_flushed_under_a_lease() {
     let testbed = masters(5).await;
-    let redlock = unguarded(&testbed).await;
-    let other = unguarded(&testbed).await;
+    let (redlock, other) = (patient(&testbed).await, patient(&testbed).await);
     all_up(&redlock, &testbed).await;
     all_up(&other, &testbed).await;
     for losers in (1u32..1 << 5).filter(|losers| losers.count_ones() <= 2) {
@@ -54,8 +55,7 @@ async fn any_minority_flushed_under_a_lease() {
         join_all(chosen(&testbed, losers).map(flush)).await;
         let error = other.lock("job").try_acquire().await.unwrap_err();
         assert!(matches!(error, AcquireError::Held { .. }), "{error}");
-        // A busy client's heartbeat may be too old for votes to count.
-        eventually("the lease is extended", async || held.extend().await.is_ok()).await;
+        held.extend().await.unwrap();
         assert_eq!(held.fencing_token(), Some(before));
         assert_eq!(held.release().await, ReleaseOutcome::Released);
         let after = grant(&other.lock("job")).await;
@@ -130,6 +130,12 @@ async fn nodes_restarted_with_old_data() {
     }
     let after = grant(&request).await;
     assert!(before < after, "{before}, then {after}");
+}
+
+/// Connects a client that awaits the nodes' answers however busy the machine is.
+async fn patient(testbed: &Testbed) -> Redlock {
+    let builder = common::unguarded(testbed.urls()).ttl(LONG).node_budget(PATIENCE);
+    builder.connect().await.unwrap()
 }
 
 async fn counter(node: &TestNode) -> u64 {

@@ -62,7 +62,7 @@ async fn another_client_goes_on_with_a_detached_lease(world: &World) {
     world.gone(&resource).await;
     // Counters agree, so the next token is larger on whichever quorum it is counted.
     let next = other.lock(&resource).ttl(world.ttl()).acquire().await.unwrap();
-    assert!(next.fencing_token() > detached.fencing_token() || detached.fencing_token().is_none());
+    world.assert_token_rises(detached.fencing_token(), next.fencing_token());
     let _ = next.release().await;
 }
 

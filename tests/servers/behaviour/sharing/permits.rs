@@ -42,10 +42,9 @@ async fn each_permit_has_one_holder_and_a_released_one_is_found(world: &World) {
             .into_iter()
             .eq(0..4)
     );
-    assert!(
-        leases.is_sorted_by(|earlier, later| earlier.fencing_token().is_none()
-            || earlier.fencing_token() < later.fencing_token())
-    );
+    for pair in leases.windows(2) {
+        world.assert_token_rises(pair[0].fencing_token(), pair[1].fencing_token());
+    }
     let refusal = one.semaphore(name, 4).try_acquire().await.unwrap_err();
     assert!(
         refusal.is_held() && refusal.to_string().contains("no permit is free"),
@@ -79,7 +78,7 @@ async fn tasks_of_two_clients_never_exceed_the_permits(world: &World) {
             let before = last.lock().unwrap()[lease.permit().unwrap()].replace(lease.handle());
             if let Some(before) = before {
                 assert!(!before.is_held(), "two holders of {:?}", lease.permit());
-                assert!(lease.fencing_token().is_none() || before.fencing_token() < lease.fencing_token());
+                world.assert_token_rises(before.fencing_token(), lease.fencing_token());
             }
             sleep(Duration::from_millis(2)).await;
             let _ = lease.release().await;

@@ -42,6 +42,7 @@ async fn nodes_that_forget_one_after_the_other_have_it_again_after_the_next_rene
         let redlock = redlock(&servers, Redlock::builder());
         let lease = acquire(&redlock, fencing).await;
         let token = lease.fencing_token();
+        assert_eq!(token.is_some(), fencing);
         for round in 0..10 {
             let loser = &servers[round % 5];
             loser.forget();
