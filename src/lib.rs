@@ -65,7 +65,9 @@ pub use error::{
 pub use fencing::gate::{FenceGate, StaleToken};
 /// The client library, for [`NodeConfig::from_fred`].
 pub use fred;
-pub use inspect::{ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection, Sharer};
+pub use inspect::{
+    ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection, NodeMarks, Sharer,
+};
 pub use lease::leadership::Leadership;
 pub use lease::multi::{MultiLease, MultiLeaseHandle};
 pub use lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
@@ -76,7 +78,7 @@ pub use manager::ready::NotReady;
 pub use manager::scope::Scope;
 pub use manager::window::WindowError;
 pub use manager::{LockRequest, NodeStatus, One, Redlock, Several};
-pub use node::{ClientId, ClientInfo, Counter, GroupEntry, Holder, KeyState, KeyValue};
+pub use node::{ClientId, ClientInfo, Counter, GroupEntry, Holder, KeyState, KeyValue, MarkState};
 pub use options::{
     Backoff, ConfigError, Drift, MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_PERMITS,
     MAX_PREFIX_BYTES, MAX_READERS, MAX_RESOURCE_BYTES, MAX_RESOURCES, MAX_RETENTION, MAX_TTL, MIN_TTL,

@@ -8,6 +8,7 @@ pub use crate::node::announcement::{
     Announcement, Listener, Listening, ReleaseKind, ReleaseNotice, Sender, Successor, Turn, WaitNotice,
     WaiterId,
 };
+pub use crate::node::inspection::MarkPage;
 pub use crate::node::port::Node;
 pub use crate::node::request::{Action, Fencing, Request, SetMark};
 pub use crate::node::set::Connector;

@@ -76,15 +76,21 @@ impl Inspector {
     /// Deletes the lock's counter where it is too far ahead to be credible (F5).
     pub(crate) async fn break_counter(&self, key: Arc<str>) -> Votes {
         let least = self.nodes.time().get().saturating_add(TEN_YEARS);
+        self.delete_on_all(|node| node.delete_counter(key.clone(), least))
+            .await
+    }
+
+    /// Runs a deletion on all nodes. A node that had something to delete answers as to a release.
+    pub(super) async fn delete_on_all(
+        &self,
+        delete: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<bool, Fault>>,
+    ) -> Votes {
         let reply = |is_deleted| match is_deleted {
             true => Reply::Released { notified: false },
             false => Reply::Missing,
         };
-        let deletions = self
-            .nodes
-            .iter()
-            .map(|node| self.in_time(node.delete_counter(key.clone(), least)));
-        let answers = join_all(deletions).await;
+        let deletions = self.nodes.iter().map(|node| self.in_time(delete(node)));
+        let answers = join_all(Vec::from_iter(deletions)).await;
         let votes = self.nodes.iter().zip(answers).map(|(node, answer)| NodeVote {
             node: node.name().clone(),
             answer: Some(answer.map(reply)),

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, join_all};
 use super::Redlock;
 use crate::acquire::attach::Attach;
 use crate::error::{AttachError, ReleaseOutcome};
-use crate::inspect::{Inspection, Inspector, Locks};
+use crate::inspect::{Inspection, Inspector, Locks, NodeMarks};
 use crate::lease::{DetachedLease, Lease};
 use crate::node::{Fault, Holder, Node, OwnerToken};
 use crate::options::{self, ConfigError, LockOptions};
@@ -161,6 +161,37 @@ impl Redlock {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
         let inspector = self.inner.inspector_of(resource.as_ref()).await;
         Ok(inspector.break_counter(key).await)
+    }
+
+    /// Lists what each node remembers of a lock's [scheduled work](crate::LockRequest::run_once): the periods and keys that are done,
+    /// or have had attempts. Changes nothing. Needs the right `+scan`, and scans all keys of each node.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if the name is invalid.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn marks(&self, resource: impl AsRef<str>) -> Result<Vec<NodeMarks>, ConfigError> {
+        let key = options::key(&self.inner.prefix, resource.as_ref())?;
+        let inspector = self.inner.inspector_of(resource.as_ref()).await;
+        Ok(inspector.marks(&key).await)
+    }
+
+    /// Deletes one of a lock's [marks](Self::marks) by its [name](crate::MarkState::name), so that its work can be done again.
+    ///
+    /// Returns each node's answer, after two seconds at most: [`Released`](crate::node::Reply::Released) if it deleted the mark,
+    /// [`Missing`](crate::node::Reply::Missing) if it has no such mark. Repeat the call until all nodes have answered: a mark that
+    /// remains on one node still counts, and the next holder copies it to the others.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if the lock's name is invalid.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not take the deletions back.
+    pub async fn break_mark(&self, resource: impl AsRef<str>, mark: &str) -> Result<Votes, ConfigError> {
+        let key = options::key(&self.inner.prefix, resource.as_ref())?;
+        let inspector = self.inner.inspector_of(resource.as_ref()).await;
+        Ok(inspector.break_mark(key, mark.into()).await)
     }
 
     /// Writes a key that expires to each node, and deletes it. Returns how long the write took, or why the node refuses writes now,

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::server::{self, Keyspace};
 use crate::node::{
-    Announcement, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, Node, NodeState,
-    Reply, Request,
+    Announcement, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, Node,
+    NodeState, Reply, Request,
 };
 use crate::redis::scripts::exchange::{self, Exchange, Incarnation};
 use crate::sys::mutex::lock;
@@ -176,6 +176,14 @@ impl Node for MockNode {
 
     fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
         self.answer(|keyspace| server::inspect(keyspace, &keys))
+    }
+
+    fn marks(&self, key: Arc<str>, _: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {
+        self.answer(|keyspace| server::list_marks(keyspace, &key))
+    }
+
+    fn delete_mark(&self, key: Arc<str>, name: Arc<str>) -> BoxFuture<'static, Result<bool, Fault>> {
+        self.answer(|keyspace| server::delete_mark(keyspace, &key, &name))
     }
 
     fn scan(&self, pattern: &str, _: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {

@@ -7,15 +7,17 @@ use std::thread::LocalKey;
 
 pub use super::keyspace::{Effects, Keyspace, Resp, Snapshot, Trouble};
 pub use super::lua::Runner;
-use crate::node::{Fault, KeyState};
-use crate::redis::admin::inspection;
+use crate::node::{Fault, KeyState, MarkPage};
+use crate::redis::admin::{inspection, marks};
 use crate::redis::scripts::exchange::{self, Exchange, Incarnation, Replies, Value};
-use crate::redis::scripts::{INSPECT, LOCK};
+use crate::redis::scripts::{DELETE_MARK, INSPECT, LIST_MARKS, LOCK};
 
 thread_local! {
     // Lua cannot move between threads, and keeps nothing from call to call.
     static LOCKING: mlua::Result<Runner> = Runner::new(LOCK);
     static INSPECTING: mlua::Result<Runner> = Runner::new(INSPECT);
+    static LISTING_MARKS: mlua::Result<Runner> = Runner::new(LIST_MARKS);
+    static DELETING_MARK: mlua::Result<Runner> = Runner::new(DELETE_MARK);
 }
 
 /// Runs the lock script for `exchanges`, as one call over a connection to `incarnation`.
@@ -32,6 +34,18 @@ pub fn run(
 pub fn inspect(keyspace: &mut Keyspace, keys: &[Arc<str>]) -> Result<Vec<KeyState>, Fault> {
     let names = Vec::from_iter(keys.iter().map(|key| key.as_bytes().to_vec()));
     inspection::states(keys, call(&INSPECTING, keyspace, &names, &[])?)
+}
+
+/// Lists all marks of the lock with this key.
+pub(super) fn list_marks(keyspace: &mut Keyspace, key: &str) -> Result<MarkPage, Fault> {
+    let args = marks::list_arguments("", 0).map(String::into_bytes);
+    marks::page(key, call(&LISTING_MARKS, keyspace, &[key.into()], &args)?)
+}
+
+/// Deletes a mark. The prefix plays no part, because a mock never evicts, and so has no backups.
+pub(super) fn delete_mark(keyspace: &mut Keyspace, key: &str, name: &str) -> Result<bool, Fault> {
+    let keys = marks::delete_keys("", key, name).map(String::into_bytes);
+    marks::was_deleted(&call(&DELETING_MARK, keyspace, &keys, &[])?)
 }
 
 fn call(

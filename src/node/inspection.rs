@@ -104,3 +104,26 @@ impl KeyPage {
         KeyPage { keys, next }
     }
 }
+
+/// What a node remembers of one period or key of a lock's scheduled work.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MarkState {
+    /// The name by which the mark can be [deleted](crate::Redlock::break_mark): `period`, or such as `day:3` or `for:monday`.
+    pub name: Arc<str>,
+    /// The key or the period that the mark is about, as text for people.
+    pub occurrence: Arc<str>,
+    /// How many attempts have begun. `None` if the work is done.
+    pub attempts: Option<u8>,
+    /// How long until the mark expires. `None` if it has no expiry, as version 0.2.1 leaves it on a node that may evict.
+    pub remaining: Option<Duration>,
+}
+
+/// One page of a lock's marks on a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MarkPage {
+    /// Marks, in no order. A mark may occur on two pages.
+    pub marks: Vec<MarkState>,
+    /// Where the next page begins. `None` after the last one.
+    pub next: Option<u64>,
+}

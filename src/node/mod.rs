@@ -7,7 +7,7 @@ pub(crate) mod agreement;
 pub(crate) mod announcement;
 mod client;
 mod fault;
-mod inspection;
+pub(crate) mod inspection;
 mod news;
 mod nodes;
 pub(crate) mod owner;
@@ -23,7 +23,8 @@ pub(crate) use announcement::{
 pub(crate) use client::LocalClient;
 pub use client::{ClientId, ClientInfo, Holder};
 pub use fault::{Fault, ListConflict, Unfit};
-pub use inspection::{Counter, GroupEntry, KeyPage, KeyState, KeyValue};
+pub(crate) use inspection::MarkPage;
+pub use inspection::{Counter, GroupEntry, KeyPage, KeyState, KeyValue, MarkState};
 pub(crate) use nodes::{Nodes, begin_in_one_call, in_one_call, listen_to_all};
 pub use owner::OwnerToken;
 pub use port::NodeState;

@@ -10,7 +10,7 @@ use super::agreement::{Agreement, Export, StoredMark, Swap};
 use super::announcement::{Listener, Listening};
 use super::client::{ClientId, ClientInfo};
 use super::fault::Fault;
-use super::inspection::{KeyPage, KeyState};
+use super::inspection::{KeyPage, KeyState, MarkPage};
 use super::request::{Reply, Request};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
@@ -108,6 +108,18 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     /// Deletes the counter of the lock with this key, if it is `least` or more. Returns whether it was deleted.
     fn delete_counter(&self, key: Arc<str>, least: u64) -> BoxFuture<'static, Result<bool, Fault>> {
         let _ = (key, least);
+        std::future::ready(Err(cannot_inspect())).boxed()
+    }
+
+    /// Lists the marks of the lock with this key: the page that begins at `from`, which is zero for the first one.
+    fn marks(&self, key: Arc<str>, from: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {
+        let _ = (key, from);
+        std::future::ready(Err(cannot_inspect())).boxed()
+    }
+
+    /// Deletes the mark `name` of the lock with this key. Returns whether there was such a mark.
+    fn delete_mark(&self, key: Arc<str>, name: Arc<str>) -> BoxFuture<'static, Result<bool, Fault>> {
+        let _ = (key, name);
         std::future::ready(Err(cannot_inspect())).boxed()
     }
 

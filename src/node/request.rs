@@ -204,7 +204,8 @@ pub enum Reply {
     },
     /// Mark: the key is ours.
     Mark {
-        /// The mark that is there now. `None` if there is none.
+        /// The mark that is there now. `None` if there is none. For an [`Occurrence`](crate::Occurrence) with a mark of its own, the
+        /// length is the time until the mark expires.
         mark: Option<DoneMark>,
     },
     /// Announce: done, or not allowed. Proclaim: stored.

@@ -24,7 +24,8 @@ pub enum CalendarUnit {
 
 /// The days, weeks, months or years of a time zone.
 ///
-/// A period is identified by its date, so processes in different zones do the work of one date only once.
+/// A period is identified by its date, so processes in different zones do the work of one date only once. But one moment can be on two
+/// dates, so give all processes the same zone. Processes whose zones differ get a [`Doubt::Zone`](crate::Doubt::Zone).
 ///
 /// ```no_run
 /// # async fn example(redlock: quorlock::Redlock) -> Result<(), Box<dyn std::error::Error>> {
@@ -93,7 +94,14 @@ impl Calendar {
         let midnight = |day: Date| SystemTime::try_from(day.to_zoned_datetime(self.zone.clone()).ok()?).ok();
         let span = (midnight(first)?, midnight(first.checked_add(length).ok()?)?);
         let label = today.strftime(label).to_string();
-        Some(Occurrence::numbered(kind, number.try_into().ok()?, label, span))
+        let mut period = Occurrence::numbered(kind, number.try_into().ok()?, label, span);
+        // At one moment, the dates of two zones differ by two days at most.
+        let nearby = (-2..=2).filter_map(|step: i32| {
+            let start = first.checked_add(length.checked_mul(step.into()).ok()?).ok()?;
+            Some((u64::try_from(number + step).ok()?, midnight(start)?))
+        });
+        period.nearby = nearby.collect();
+        Some(period)
     }
 }
 

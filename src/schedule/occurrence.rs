@@ -9,8 +9,8 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::period::{DoneMark, LEAST, MOST, Period};
 
-/// Periods of one kind rotate through this many keys, because their marks never expire on nodes that may evict.
-const SLOTS: u64 = 8;
+/// Periods of one kind rotate through this many keys, so that a job has few marks however long nodes keep them.
+pub(super) const SLOTS: u64 = 8;
 /// A mark's number is the occurrence's number times this, plus the attempts that have begun, or [`DONE`].
 const STEPS: u64 = 1_000;
 const DONE: u64 = STEPS - 1;
@@ -31,7 +31,11 @@ pub struct Occurrence {
     /// A period of fixed length has its own mark for being done (L5). Only its attempts are counted in `key`.
     pub(crate) period: Option<Period>,
     pub(crate) key: Arc<MarkKey>,
-    number: u64,
+    /// The kind of its period, as in `key`. `None` for a named occurrence.
+    pub(super) kind: Option<Arc<str>>,
+    pub(super) number: u64,
+    /// For a period of the calendar: the numbers and first moments of this period and its neighbours, in this host's zone.
+    pub(super) nearby: Vec<(u64, SystemTime)>,
     /// How long nodes keep its mark.
     pub(crate) life: Duration,
     pub(crate) attempts: Option<NonZeroU8>,
@@ -42,8 +46,6 @@ pub struct Occurrence {
 pub(crate) struct MarkKey {
     /// The text between the lock's key and `#done`. It also ends with `#done`, which no lock's name does.
     pub(crate) infix: String,
-    /// Whether the mark expires on every node, because the number of such keys is unbounded.
-    pub(crate) always_expires: bool,
 }
 
 /// How far the work of an occurrence has come.
@@ -112,6 +114,22 @@ pub enum Doubt {
         /// Whether this host's clock shows the later time.
         is_ahead: bool,
     },
+    /// The last process that asked for this work counts its periods in another time zone.
+    #[error(
+        "the host before this one used another time zone, in which periods begin {} earlier or later. That can repeat a run, or \
+         cost a period its run: give all hosts the same zone (--tz)",
+        humantime::format_duration(*by)
+    )]
+    Zone {
+        /// The time between the beginnings of the same period in the two zones.
+        by: Duration,
+    },
+    /// The work is not started, and a process whose clock was ahead has started that of this period or the next before its time.
+    #[error(
+        "a host whose clock was ahead of the nodes' clocks has started the work of this period or the next too early. That can cost \
+         a period its run: set the clocks"
+    )]
+    StartedEarly,
 }
 
 impl Occurrence {
@@ -146,9 +164,10 @@ impl Occurrence {
             period: None,
             key: Arc::new(MarkKey {
                 infix: format!("#for:{}#done", utf8_percent_encode(key, ESCAPED)),
-                always_expires: true,
             }),
+            kind: None,
             number: 0,
+            nearby: Vec::new(),
             life: remember,
             attempts: None,
         })
@@ -167,9 +186,10 @@ impl Occurrence {
             period: None,
             key: Arc::new(MarkKey {
                 infix: format!("#{kind}:{}#done", number % SLOTS),
-                always_expires: false,
             }),
+            kind: Some(kind.into()),
             number,
+            nearby: Vec::new(),
             // The mark outlives the next period, even if it is set at the start of its own.
             life: 2 * span.1.duration_since(span.0).unwrap_or_default().max(LEAST),
             attempts: None,
@@ -237,14 +257,20 @@ impl Occurrence {
 
     /// Returns the progress in a node's mark. A mark of another period in the same key counts as no attempt.
     pub(crate) fn progress(&self, mark: Option<DoneMark>) -> Progress {
-        match mark
-            .filter(|mark| mark.end_ms / STEPS == self.number)
-            .map(|mark| mark.end_ms % STEPS)
-        {
-            Some(DONE) => Progress::Done,
-            step => Progress::Attempts(step.unwrap_or(0).try_into().unwrap_or(u8::MAX)),
+        match mark.map(split_progress) {
+            Some((number, progress)) if number == self.number => progress,
+            _ => Progress::Attempts(0),
         }
     }
+}
+
+/// Returns the number of the occurrence that a mark is about, and its progress.
+pub(super) fn split_progress(mark: DoneMark) -> (u64, Progress) {
+    let progress = match mark.end_ms % STEPS {
+        DONE => Progress::Done,
+        attempts => Progress::Attempts(attempts.try_into().unwrap_or(u8::MAX)),
+    };
+    (mark.end_ms / STEPS, progress)
 }
 
 impl From<Period> for Occurrence {

@@ -1,13 +1,12 @@
 //! Work that is done once for an occurrence: counts its attempts, and marks it as done (L6).
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use super::period::{read_marks, set_mark};
 use crate::error::PeriodError;
 use crate::lease::LeaseHandle;
 use crate::node::SetMark;
-use crate::schedule::occurrence::{Doubt, Occurrence, Progress, Standing};
-use crate::schedule::period;
+use crate::schedule::occurrence::{Occurrence, Progress, Standing};
 
 impl LeaseHandle {
     /// Asks the nodes whether the work of `occurrence` is to be done, as [`is_done`](Self::is_done) does for a period. If so, and
@@ -27,7 +26,7 @@ impl LeaseHandle {
             }
         }
         let (marks, complete) = read_marks(&self.state, Some(&occurrence.key)).await;
-        let all: Vec<Progress> = marks.into_iter().map(|mark| occurrence.progress(mark)).collect();
+        let all: Vec<Progress> = marks.iter().map(|mark| occurrence.progress(*mark)).collect();
         let furthest = all.iter().copied().max().unwrap_or(Progress::Attempts(0));
         let settled = match (furthest, occurrence.attempts) {
             (Progress::Done, _) => Standing::Done,
@@ -41,7 +40,8 @@ impl LeaseHandle {
                     {
                         return Err(PeriodError::Forgotten);
                     }
-                    self.note(occurrence, Progress::Attempts(begun + 1)).await?;
+                    self.record(occurrence, Progress::Attempts(begun + 1), occurrence.life)
+                        .await?;
                     let attempts_left = Some(most.get() - begun - 1);
                     return Ok(Standing::Open { attempts_left });
                 }
@@ -50,7 +50,13 @@ impl LeaseHandle {
         };
         // Nodes that were down, or have lost the mark, get it now.
         if all.iter().any(|progress| *progress != furthest) {
-            let repaired = self.note(occurrence, furthest).await;
+            // The copies end when the mark does (L7). A reply has the time that the mark has left in place of its length.
+            let copies = marks
+                .iter()
+                .filter(|mark| occurrence.progress(**mark) == furthest);
+            let left_ms = copies.flatten().map(|mark| mark.length_ms).max().unwrap_or(0);
+            let life = Duration::from_millis(left_ms);
+            let repaired = self.record(occurrence, furthest, life).await;
             tracing::debug!(resource = self.resource(), ?repaired, "mark set on more nodes");
         }
         Ok(settled)
@@ -66,28 +72,19 @@ impl LeaseHandle {
     pub async fn finish(&self, occurrence: &Occurrence) -> Result<(), PeriodError> {
         match occurrence.period {
             Some(period) => self.mark_done(period).await,
-            None => self.note(occurrence, Progress::Done).await,
+            None => self.record(occurrence, Progress::Done, occurrence.life).await,
         }
     }
 
-    /// Returns [`Doubt::Clock`] if, by the nodes' clocks, a start at `started` was in another period than `occurrence`. Asks no node.
-    pub fn clock_doubt(&self, occurrence: &Occurrence, started: SystemTime) -> Option<Doubt> {
-        // Not `Nodes::time`: that may be this host's clock, which is being checked.
-        let mut clocks: Vec<u64> = self
-            .state
-            .nodes()
-            .iter()
-            .filter_map(|node| node.clock())
-            .collect();
-        clocks.sort_unstable();
-        let there = period::moment(clocks.get(clocks.len() / 2)? / 1_000)?;
-        occurrence.by_other_clocks(started, SystemTime::now(), there)
-    }
-
-    async fn note(&self, occurrence: &Occurrence, progress: Progress) -> Result<(), PeriodError> {
+    async fn record(
+        &self,
+        occurrence: &Occurrence,
+        progress: Progress,
+        life: Duration,
+    ) -> Result<(), PeriodError> {
         let set = SetMark {
             mark: occurrence.mark(progress),
-            ttl: occurrence.life,
+            ttl: life,
             latest_plausible_ms: occurrence.mark(Progress::Done).end_ms,
         };
         set_mark(&self.state, Some(&occurrence.key), set).await

@@ -19,7 +19,7 @@ const BUDGET: Duration = Duration::from_secs(1);
 
 impl LeaseHandle {
     /// Asks the nodes whether this resource's work is [marked as done](Self::mark_done) in `period`, or in a later one of the same
-    /// length. Waits up to a second for all nodes (less with a shorter TTL), then for a quorum until the node budget is over.
+    /// length. Waits up to a second for all connected nodes (less with a shorter TTL), then for a quorum until the node budget is over.
     /// Sets the mark on nodes that lack it, which may take as long again.
     ///
     /// Ask under the lock: as long as the lease is held, no other holder marks a period. The mark is lost if every node that has
@@ -82,17 +82,28 @@ pub(crate) async fn read_marks(
     key: Key<'_>,
 ) -> (Vec<Option<DoneMark>>, Result<(), PeriodError>) {
     let round = ask(lease, key, None).await;
-    let marks = (0..round.answers().len()).filter_map(|node| match round.reply(node) {
-        Some(Reply::Mark { mark }) => Some(mark),
-        _ => None,
-    });
     let votes = round.votes();
     let complete = match round.tally().members.verdict() {
         _ if votes.unknown_format().is_some() => Err(PeriodError::UnknownFormat { votes }),
         Verdict::Won => Ok(()),
         _ => Err(PeriodError::NoQuorum { votes }),
     };
-    (marks.collect(), complete)
+    (marks_of(&round), complete)
+}
+
+/// Returns the marks of the nodes that have answered.
+pub(super) fn marks_of(round: &Round) -> Vec<Option<DoneMark>> {
+    let marks = (0..round.answers().len()).filter_map(|node| match round.reply(node) {
+        Some(Reply::Mark { mark }) => Some(mark),
+        _ => None,
+    });
+    marks.collect()
+}
+
+/// Returns how long a node may take to read or set a mark.
+pub(super) fn budget(lease: &LeaseState) -> Duration {
+    let settings = lease.settings();
+    settings.node_budget.max(settings.ttl.min(BUDGET))
 }
 
 pub(crate) async fn set_mark(lease: &Arc<LeaseState>, key: Key<'_>, set: SetMark) -> Result<(), PeriodError> {
@@ -115,8 +126,7 @@ async fn ask(lease: &Arc<LeaseState>, key: Key<'_>, set: Option<SetMark>) -> Rou
 }
 
 async fn ask_once(lease: &LeaseState, key: Key<'_>, set: Option<SetMark>) -> Round {
-    let settings = &lease.settings();
-    let budget = settings.node_budget.max(settings.ttl.min(BUDGET));
+    let budget = budget(lease);
     let mut round = lease.ask_mark(key.cloned(), set, budget);
     // Wait for all nodes, but only briefly. After that, a quorum is enough.
     let all = round.settle(|_| false);

@@ -191,13 +191,11 @@ impl LockRequest<One> {
         let lease = self.acquire_unscoped().await.map_err(RunError::Acquire)?;
         let once = async {
             let standing = lease.begin(&occurrence).await.map_err(RunError::PeriodUnknown)?;
-            let doubt = started.and_then(|started| {
-                let near = occurrence
-                    .near_the_end(started)
-                    .filter(|_| standing == Standing::Done);
-                lease.clock_doubt(&occurrence, started).or(near)
-            });
-            if let Some(doubt) = doubt {
+            let doubts = match started {
+                Some(started) => lease.doubts(&occurrence, started, standing).await,
+                None => Vec::new(),
+            };
+            for doubt in doubts {
                 tracing::warn!(resource = lease.resource(), %occurrence, "the period is in doubt: {doubt}");
             }
             match standing {

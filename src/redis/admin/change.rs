@@ -12,6 +12,7 @@ use crate::protocol::set::record::SetRecord;
 use crate::protocol::set::view::View;
 use crate::redis::pipeline::Pipeline;
 use crate::redis::scripts::answer::OTHER_INCARNATION;
+use crate::redis::scripts::marks::backup_key;
 use crate::redis::scripts::{CHANGE, LISTS};
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
@@ -139,6 +140,7 @@ impl ChangeScript {
                 key.to_string(),
                 format!("{}:{}", mark.end_ms, mark.length_ms),
                 ttl.as_millis().to_string(),
+                backup_key(&self.prefix, &key),
             ]
         };
         let arguments = marks.into_iter().flat_map(words).collect();

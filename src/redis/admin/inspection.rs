@@ -8,6 +8,7 @@ use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, TERM_SUFFIX};
 use crate::protocol::group::Share;
 use crate::redis::pipeline::Pipeline;
 use crate::redis::scripts::INSPECT;
+use crate::redis::scripts::marks::backup_key;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::schedule::period::{self, DoneMark};
@@ -23,10 +24,21 @@ const ENTRIES: usize = 7;
 const PAGE: &str = "64";
 
 /// Reads the state of each key.
-pub(crate) async fn inspect(pipeline: &Pipeline, keys: &[Arc<str>]) -> Result<Vec<KeyState>, Fault> {
+pub(crate) async fn inspect(
+    pipeline: &Pipeline,
+    prefix: &str,
+    keys: &[Arc<str>],
+) -> Result<Vec<KeyState>, Fault> {
     pipeline.check_readable()?;
     let names: Vec<String> = keys.iter().map(|key| key.to_string()).collect();
-    states(keys, pipeline.ask_one(resp::eval(INSPECT, &names, &[])).await?)
+    let backups = Vec::from_iter(
+        keys.iter()
+            .map(|key| backup_key(prefix, &format!("{key}{DONE_SUFFIX}"))),
+    );
+    states(
+        keys,
+        pipeline.ask_one(resp::eval(INSPECT, &names, &backups)).await?,
+    )
 }
 
 /// Decodes the script's answer for these keys.

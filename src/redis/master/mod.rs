@@ -16,15 +16,15 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::admin::{inspection, write_probe};
+use super::admin::{inspection, marks, write_probe};
 use super::heartbeat::{Heartbeat, Participant, register};
 use super::link::endpoint::Endpoint;
 use super::pipeline::Pipeline;
 use super::pubsub::announcements::Announcements;
 use super::pubsub::subscriber::Subscribers;
 use crate::node::{
-    Action, Agreement, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener, Listening, Node,
-    NodeState, Reply, Request, StoredMark, Swap,
+    Action, Agreement, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener, Listening, MarkPage,
+    Node, NodeState, Reply, Request, StoredMark, Swap,
 };
 use crate::options::literal;
 use crate::protocol::set::incarnation::IncarnationId;
@@ -189,9 +189,19 @@ impl Node for RedisNode {
     }
 
     fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
-        let pipeline = self.participant.pipeline.clone();
-        let keys = Vec::from_iter(keys.iter().map(|key| self.participant.endpoint.key(key)));
-        async move { inspection::inspect(&pipeline, &keys).await }.boxed()
+        let Participant { endpoint, pipeline } = self.participant.clone();
+        let keys = Vec::from_iter(keys.iter().map(|key| endpoint.key(key)));
+        async move { inspection::inspect(&pipeline, &endpoint.prefix, &keys).await }.boxed()
+    }
+
+    fn marks(&self, key: Arc<str>, from: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {
+        let Participant { endpoint, pipeline } = self.participant.clone();
+        async move { marks::list(&pipeline, &endpoint.prefix, &endpoint.key(&key), from).await }.boxed()
+    }
+
+    fn delete_mark(&self, key: Arc<str>, name: Arc<str>) -> BoxFuture<'static, Result<bool, Fault>> {
+        let Participant { endpoint, pipeline } = self.participant.clone();
+        async move { marks::delete(&pipeline, &endpoint.prefix, &endpoint.key(&key), &name).await }.boxed()
     }
 
     fn delete_counter(&self, key: Arc<str>, least: u64) -> BoxFuture<'static, Result<bool, Fault>> {

@@ -1,4 +1,4 @@
--- Reads and writes what a change of the set of nodes needs (N).
+-- Reads and writes what a change of the set of nodes needs (N). Follows marks.lua.
 --
 --   KEYS   the node's record; the lists of nodes in use
 --   ARGV   the 34 characters that the record begins with; the operation; its arguments
@@ -7,8 +7,7 @@
 --            state as it is now, the time in microseconds, and the ms until all registrations have ended.
 --   export   Takes a cursor and a pattern. Returns the next cursor, the counters, the marks as key, value, ms to live (-1: no
 --            expiry), and the time in seconds.
---   import   Takes marks in that form. A stored mark that ends no earlier stays. On a node that may evict, marks get no expiry:
---            volatile policies would evict them.
+--   import   Takes marks in that form, each followed by the key of its backup. A stored mark that ends no earlier stays.
 --
 -- Returns -4 if the node has another incarnation. Fails with "FORMAT" and the key if a counter or a mark cannot be read.
 
@@ -25,43 +24,37 @@ if operation == 'state' then
   return { state, time[1] * 1000000 + time[2], math.max(redis.call('PTTL', KEYS[2]), 0) }
 end
 
--- A pattern, and the most digits of a number in it.
-local COUNTER, MARK = { '^%-?%d+$', 16 }, { '^%d+:%d+$', 15 }
-
--- Returns a key's value, or '' if there is none; nil if it does not match. Fails if the key may not be read: a counter must not
--- be overlooked.
-local function text(key, format)
-  local value = redis.pcall('GET', key)
-  if type(value) == 'table' then return not value.err:find('^WRONGTYPE') and redis.call('GET', key) or nil end
-  return not value and '' or not value:find(('%d'):rep(format[2] + 1)) and value:match(format[1]) or nil
-end
+local function any_key() return true end
 
 if operation == 'export' then
   local page, counters, marks = redis.call('SCAN', ARGV[3], 'MATCH', ARGV[4], 'COUNT', 200), {}, {}
   for _, key in ipairs(page[2]) do
-    local format = key:find('#fence$') and COUNTER or key:find('#done$') and MARK
-    local value = format and text(key, format)
-    if format and not value then return { err = 'FORMAT ' .. key } end
-    if format == COUNTER then
-      counters[#counters + 1] = value
-    elseif format == MARK then
-      local n = #marks
-      marks[n + 1], marks[n + 2], marks[n + 3] = key, value, redis.call('PTTL', key)
+    local failure = collect_marks(key, any_key, marks)
+    if key:find('#fence$') then
+      -- Also a counter that may not be read is a failure: a counter must not be overlooked.
+      local counter
+      counter, failure = read_string(key)
+      if counter and (not counter:find('^%-?%d+$') or counter:find(('%d'):rep(17))) then failure = 'FORMAT ' .. key end
+      counters[#counters + 1] = counter or nil
     end
+    if failure then return { err = failure } end
   end
   return { page[1], counters, marks, redis.call('TIME')[1] }
 end
 
-local function its_end(mark) return tonumber(mark:match('^(%d+):') or 0) end
+local function its_end(mark) return tonumber(mark:match('^(%d+):')) end
 local may_evict = not redis.call('INFO', 'memory'):find('maxmemory_policy:noeviction', 1, true)
-for i = 3, #ARGV, 3 do
-  local stored = text(ARGV[i], MARK)
-  if not stored then return { err = 'FORMAT ' .. ARGV[i] } end
-  local is_later = its_end(stored) < its_end(ARGV[i + 1])
-  if may_evict then
-    redis.call('SET', ARGV[i], (is_later or stored == '') and ARGV[i + 1] or stored)
-  elseif is_later then
-    redis.call('SET', ARGV[i], ARGV[i + 1], 'PX', ARGV[i + 2])
+for i = 3, #ARGV, 4 do
+  local key, value, life, backup = ARGV[i], ARGV[i + 1], ARGV[i + 2] + 0, ARGV[i + 3]
+  local stored, left = read_mark(key, backup)
+  if stored == nil then return { err = left } end
+  local failure
+  if not stored or its_end(stored) < its_end(value) then
+    failure = store_mark(key, backup, value, life, may_evict)
+  elseif may_evict and left > 0 then
+    -- The mark may lack its copy: an earlier version has set it, or the policy has changed since.
+    failure = store_mark(key, backup, stored, left, true)
   end
+  if failure then return { err = failure } end
 end
 return {}

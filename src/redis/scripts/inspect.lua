@@ -1,6 +1,7 @@
--- Reads the state of locks on a node, without changing anything.
+-- Reads the state of locks on a node, without changing anything. Follows marks.lua.
 --
 --   KEYS   the keys of locks
+--   ARGV   for each lock, the backup of its mark; or nothing
 --
 -- Returns seven entries for each key: 0 if there is none, 1 for a string, 2 for other data; the beginning of the string, or the group; for how
 -- many ms more it lives (-1: for ever); its counter, or an empty string; for how many ms more the counter lives; the mark of the
@@ -38,6 +39,7 @@ for i, key in ipairs(KEYS) do
   answer[n + 1], answer[n + 2], answer[n + 3] = kind, kind == 1 and value:sub(1, value:find(GROUP) and 65536 or 64) or '', left
   answer[n + 4], answer[n + 5] = count, count ~= '' and redis.call('PTTL', counter) or -2
   answer[n + 6] = matching(key .. '#done', '^%d+:%d+$', 15)
+  if answer[n + 6] == '' and ARGV[i] then answer[n + 6] = read_mark(key .. '#done', ARGV[i]) or '' end
   local term = matching(key .. '#term', TERM, 52)
   answer[n + 7] = term == '?' and term or term:sub(1, 36) == value and term:sub(37) or ''
 end

@@ -15,8 +15,9 @@
 --                                                                               or nothing
 --   k  keep      as r, but let the key expire earlier instead of deleting it    as r           for how long (ms)
 --   d  done      return the mark; or, if the key is ours, first store the given infix, or      the mark's end, or zero; its length;
---                one, unless the stored one ends later                          nothing (L6)   its life (ms; zero: for ever); the
---                                                                                              latest plausible end
+--                one, unless the stored one ends later                          nothing (L6)   its life (ms); the latest plausible
+--                                                                                              end; the number of its backup; 1 if
+--                                                                                              the node may evict (L7)
 --   t  term      if the key is ours, store the owner token and the term;        TTL            the term
 --                announce that if it is new
 --   w  wait      announce that a process waits                                  announcement
@@ -35,11 +36,11 @@
 --
 -- Announcements (lock.rs) go to the lock's channel. Its name is the lock's name, "#free", and the database's suffix.
 --
--- The keys of a counter, a mark (L5) and a term (V2) are the lock's name plus COUNTER, DONE_MARK or TERM. They are in KEYS only on a cluster,
--- behind the record (`Dialect` in lock.rs), because each argument takes time.
+-- The keys of a counter, a mark (L5) and a term (V2) are the lock's name plus COUNTER, DONE_MARK or TERM. They and a mark's backup are in
+-- KEYS only on a cluster, behind the record (`Dialect` in lock.rs), because each argument takes time.
 --
--- The answer has one entry for each request: the counter that was counted or raised; {end, length} of the mark, or DONE without
--- one; NOTIFIED if a listener received the announcement; another of the numbers below; {remaining ms, token} if another token
+-- The answer has one entry for each request: the counter that was counted or raised; {end, length} of the mark, {end, ms left} of
+-- a mark with an infix, or DONE without one; NOTIFIED if a listener received the announcement; another of the numbers below; {remaining ms, token} if another token
 -- holds the key, or a longer refusal of group.lua; {counter, limit} for a permit beside another limit; or an error's text.
 -- If the node's time was read, it follows in microseconds. Errors are caught one by one, so
 -- that no request spoils the others. A counter, mark or term that cannot be read stays as it is: the error is "FORMAT" and its key.
@@ -48,8 +49,8 @@
 --
 -- One script serves all operations: under load, acquires and releases go out together, and two scripts would mean smaller batches.
 -- It begins with short.lua, which answers the common requests. From there come `try` (redis.pcall), `fields` (struct.unpack), `last`
--- (the record's place in KEYS), `channel`, the `answer` so far, and `now` if the time was read. group.lua comes next. Where a key holds
--- a group, the operations act on the owner's entry.
+-- (the record's place in KEYS), `channel`, the `answer` so far, and `now` if the time was read. group.lua and marks.lua come next.
+-- Where a key holds a group, the operations act on the owner's entry.
 
 local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_INCARNATION, TOO_EARLY, EVICTED = 1, 0, -1, -2, -3, -4, -5, -6
 local COUNTER, DONE_MARK, TERM = '#fence', '#done', '#term'
@@ -221,24 +222,27 @@ local function keep(_, key, token, announcement, kind, wanted)
   return failed(try('PEXPIRE', key, digits(wanted))) or announce(key, announcement)
 end
 
--- Reads or stores the mark of the last period that is done (L5).
-local function mark(_, key, token, infix, _, new_end, new_length, life, latest_end)
+-- Reads or stores the mark of the last period that is done (L5), or of an occurrence (L6).
+local function mark(_, key, token, infix, _, new_end, new_length, life, latest_end, backup_number, may_evict)
   local refused, name = not_ours(key, token), key .. infix .. DONE_MARK
-  local there = try('GET', name)
+  local backup = sub(KEYS[last], 1, -#'#node' - 1) .. '#marks:' .. digits(backup_number) .. '#views'
+  local there, left = read_mark(name, backup)
   -- Any node's mark shows that the work is done.
-  if refused and not (new_end == 0 and there) then return refused end
-  if failed(there) and not there.err:find('^WRONGTYPE') then return there.err end
-  local stored_end, length = (failed(there) and '' or there or '0:0'):match('^(%d+):(%d+)$')
-  if not stored_end or #stored_end > 15 or #length > 15 then return 'FORMAT ' .. name end
+  if refused and not (new_end == 0 and there ~= false) then return refused end
+  if there == nil then return left end
+  local stored_end, length = (there or '0:0'):match('^(%d+):(%d+)$')
   stored_end, length = stored_end + 0, length + 0
   local is_later = length == new_length and stored_end > new_end and stored_end <= latest_end
   if new_end > 0 and not is_later then
-    stored_end, length = new_end, new_length
-    local value = digits(new_end) .. ':' .. digits(new_length)
-    local set = life > 0 and try('SET', name, value, 'PX', digits(life)) or try('SET', name, value)
-    if failed(set) then return set.err end
+    stored_end, length, left = new_end, new_length, life
+    local failure = store_mark(name, backup, digits(new_end) .. ':' .. digits(new_length), life, may_evict > 0)
+    if failure then return failure end
+  elseif left == -1 and infix:find('^#for:') then
+    -- Version 0.2.1 has removed the expiry. A key can recur, so its mark must end. After a failure, the next read tries again.
+    store_mark(name, backup, there, length, may_evict > 0)
   end
-  return stored_end > 0 and length > 0 and { stored_end, length } or DONE
+  if stored_end == 0 or length == 0 then return DONE end
+  return { stored_end, infix ~= '' and left >= 0 and math.max(left, 1) or length }
 end
 
 local function proclaim(_, key, token, ttl, _, number)
@@ -253,7 +257,7 @@ end
 local function wait(_, key, _, announcement) return announce(key, announcement) end
 
 local OPERATIONS = { a = acquire, s = acquire, m = acquire, e = extend, f = fence, r = release, k = keep, d = mark, t = proclaim, w = wait }
-local NUMBERS = { a = 'dddddd', s = 'ddd', m = 'dddddd', e = 'ddd', f = 'd', r = 'd', k = 'dd', d = 'ddddd', t = 'dd', w = 'd' }
+local NUMBERS = { a = 'dddddd', s = 'ddd', m = 'dddddd', e = 'ddd', f = 'd', r = 'd', k = 'dd', d = 'ddddddd', t = 'dd', w = 'd' }
 local refusal
 
 local function execute(key, operation, token, text, first, latest, ...)

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio_util::bytes::{BufMut, BytesMut};
 
 use super::announcement::{self, channel_suffix};
+use super::marks::{backup_key, backup_number};
 use super::{LOCK, Script};
 use crate::node::{Action, Fault, Fencing, Request};
 use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
@@ -31,9 +32,10 @@ pub(crate) enum Dialect {
 
 impl Dialect {
     pub(crate) fn script(self) -> &'static Script {
-        /// Behind the record, each request has one more key.
+        /// Further keys follow the record. No lock's key ends as the record's does.
         fn declaring() -> String {
-            LOCK.replace("local last = #KEYS", "local last = (#KEYS + 1) / 2")
+            let find_record = "local last = 1 while sub(KEYS[last], -5) ~= '#node' do last = last + 1 end";
+            LOCK.replace("local last = #KEYS", find_record)
         }
         static STANDALONE: Script = Script::new(|| LOCK.into());
         static DECLARING: Script = Script::new(declaring);
@@ -119,6 +121,10 @@ impl Item<'_> {
         }
     }
 
+    fn is_for_mark(&self) -> bool {
+        matches!(self.request.action, Action::Mark { .. })
+    }
+
     /// For a detached lease on a server that may have missed its release: returns when that key has expired for sure (G6).
     fn handles_from(&self, target: &Target) -> Option<i64> {
         let window = self.request.guard_of_handle?;
@@ -157,11 +163,8 @@ pub(crate) fn encode<'a>(
     to: &mut BytesMut,
 ) {
     let keys = items.len() + 1;
-    let declared = if target.dialect == Dialect::Standalone {
-        0
-    } else {
-        items.len()
-    };
+    let declaring = items.clone().filter(|_| target.dialect != Dialect::Standalone);
+    let declared = declaring.clone().count() + declaring.clone().filter(Item::is_for_mark).count();
     // The earliest view: a request must never pass as one of a later view than its round's.
     let voting = items.clone().filter(|item| !item.request.is_deletion());
     let view = voting
@@ -192,8 +195,12 @@ pub(crate) fn encode<'a>(
         .clone()
         .for_each(|item| resp::word(item.request.key.as_bytes(), to));
     resp::word(target.record_key.as_bytes(), to);
-    for item in items.clone().take(declared) {
-        resp::word(item.second_key().as_bytes(), to);
+    for item in declaring {
+        let second_key = item.second_key();
+        resp::word(second_key.as_bytes(), to);
+        if item.is_for_mark() {
+            resp::word(backup_key(&target.prefix, &second_key).as_bytes(), to);
+        }
     }
     for item in items {
         resp::word_with(|to| pack(&item, target, to), to);
@@ -276,15 +283,15 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             to.extend_from_slice(key.map_or("", |key| &key.infix).as_bytes());
             end_of_text(0, to);
             let (mark, life, last) = set.map_or((DoneMark::default(), 0, 0), |set| {
-                // The usual policies evict only keys that have an expiry.
-                let life = if item.guard.may_evict && !key.is_some_and(|key| key.always_expires) {
-                    0
-                } else {
-                    millis(set.ttl).clamp(1, LATEST)
-                };
-                (set.mark, life, set.latest_plausible_ms)
+                (
+                    set.mark,
+                    millis(set.ttl).clamp(1, LATEST),
+                    set.latest_plausible_ms,
+                )
             });
             numbers([mark.end_ms, mark.length_ms, life as u64, last], to);
+            let backup = backup_number(&item.second_key());
+            numbers([backup.into(), item.guard.may_evict.into()], to);
         }
         Action::Proclaim { term, ttl } => {
             head_with_ttl(b't', ttl, to);

@@ -1,8 +1,9 @@
 //! All Lua, and the encoding of its arguments and replies. Each script documents its keys and arguments in its first lines.
 //!
-//! `short.lua`, `group.lua` and `lock.lua` are one script. `lock.rs` encodes its requests, `answer.rs` decodes its answers, and
+//! `short.lua`, `group.lua`, `marks.lua` and `lock.lua` are one script.
+//! `lock.rs` encodes its requests, `answer.rs` decodes its answers, and
 //! `announcement.rs` is what it publishes. `exchange.rs` offers all that to nodes in memory. `client_info.rs` encodes a client's
-//! description. `script.rs` prepares the scripts that each client runs.
+//! description. `marks.rs` chooses a mark's backup. `script.rs` prepares the scripts that each client runs.
 //! `docs/design/README.md` says what a change to a script may touch.
 
 pub(crate) mod announcement;
@@ -11,6 +12,7 @@ pub(crate) mod client_info;
 #[cfg(feature = "simulation")]
 pub mod exchange;
 pub(crate) mod lock;
+pub(crate) mod marks;
 mod script;
 
 pub(crate) use script::Script;
@@ -19,6 +21,7 @@ pub(crate) use script::Script;
 pub(crate) const LOCK: &str = concat!(
     include_str!("short.lua"),
     include_str!("group.lua"),
+    include_str!("marks.lua"),
     include_str!("lock.lua")
 );
 /// Creates or replaces a node's record (M1).
@@ -32,6 +35,10 @@ pub(crate) const SWAP: &str = include_str!("swap.lua");
 /// Reads the registered lists of nodes.
 pub(crate) const LISTS: &str = include_str!("lists.lua");
 /// Reads locks without taking them (H4).
-pub(crate) const INSPECT: &str = include_str!("inspect.lua");
+pub(crate) const INSPECT: &str = concat!(include_str!("marks.lua"), include_str!("inspect.lua"));
+/// Lists a lock's marks (L7).
+pub(crate) const LIST_MARKS: &str = concat!(include_str!("marks.lua"), include_str!("list_marks.lua"));
+/// Deletes a mark (L7).
+pub(crate) const DELETE_MARK: &str = concat!(include_str!("marks.lua"), include_str!("delete_mark.lua"));
 /// A node's part in a change of the set (N).
-pub(crate) const CHANGE: &str = include_str!("change.lua");
+pub(crate) const CHANGE: &str = concat!(include_str!("marks.lua"), include_str!("change.lua"));

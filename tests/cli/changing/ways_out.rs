@@ -14,7 +14,7 @@ fn this_year() -> Period {
     Period::containing(SystemTime::now(), YEAR).unwrap()
 }
 
-/// Stores the mark of this year without an expiry, as a node that may evict has it.
+/// Stores the mark of this year without an expiry, as 0.2.1 leaves it on a node that may evict.
 async fn mark(node: &TestNode) {
     let end = this_year().end().duration_since(UNIX_EPOCH).unwrap();
     let text = format!("{}:{}", end.as_millis(), YEAR.as_millis());
@@ -96,7 +96,7 @@ async fn a_change_without_a_quorum_of_either_list_is_replaced_by_force() {
 }
 
 #[tokio::test]
-async fn a_mark_without_an_expiry_moves_and_expires_only_on_nodes_that_never_evict() {
+async fn a_mark_without_an_expiry_moves_and_gets_one() {
     let testbed = Testbed::start(3).await.unwrap();
     let (urls, nodes) = (testbed.urls(), testbed.nodes());
     mark(&nodes[0]).await;
@@ -107,6 +107,7 @@ async fn a_mark_without_an_expiry_moves_and_expires_only_on_nodes_that_never_evi
     succeed(&urls[..1], &["change", "--to", &urls[1..].join(","), "--yes"]).await;
     let life = async |node: &TestNode| node.command(&["TTL", MARK]).await.unwrap().as_int().unwrap();
     let year = YEAR.as_secs() as i64;
-    assert!((year - 60..=2 * year).contains(&life(&nodes[1]).await));
-    assert_eq!(life(&nodes[2]).await, -1);
+    for node in &nodes[1..] {
+        assert!((year - 60..=2 * year).contains(&life(node).await));
+    }
 }

@@ -4,6 +4,7 @@ pub(crate) mod detached;
 pub(crate) mod first_lock;
 mod init;
 pub(crate) mod leading;
+mod marks;
 pub(crate) mod occurrences;
 pub(crate) mod periods;
 mod quick_start;

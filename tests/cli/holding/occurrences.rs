@@ -2,14 +2,16 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use common::server::{shift, tampered};
 use common::tell;
+use quorlock::testbed::Testbed;
 use tokio::time::sleep;
 
 use crate::support::{Running, finish, holder, text, with};
 use crate::testbed;
 
 /// Returns the exit code, what the command printed, and what quorlock said.
-async fn run(urls: &[String], options: &[&str], script: &str) -> (i32, String, String) {
+pub(super) async fn run(urls: &[String], options: &[&str], script: &str) -> (i32, String, String) {
     let command = [&["run"], options, &["job", "--", "sh", "-c", script]].concat();
     let output = finish(with(urls, &command)).await;
     (
@@ -40,7 +42,7 @@ async fn each_key_has_one_run_in_any_order() {
             "{said}"
         );
     }
-    // There is no end to such keys, so they expire also where other marks do not.
+    // The mark's own key expires also on a node that may evict.
     let node = &testbed.nodes()[0];
     tell(
         node,
@@ -156,5 +158,45 @@ async fn what_can_lose_a_run_is_said_also_under_quiet() {
     ] {
         let ran = run(&urls, &[&["-q"], options].concat(), "true").await;
         assert!(ran.0 == code && ran.2.contains(told), "{options:?}: {ran:?}");
+    }
+}
+
+#[tokio::test]
+async fn hosts_that_disagree_on_the_zone_are_told_also_under_quiet() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    for (zone, is_told) in [
+        ("UTC", false),
+        ("Etc/UTC", false),
+        ("Asia/Tokyo", true),
+        ("UTC", true),
+        ("UTC", false),
+    ] {
+        let (code, _, said) = run(&urls, &["-q", "--once-per=month", "--tz", zone], "true").await;
+        let told = said.contains("another time zone, in which periods begin 9h earlier or later");
+        assert_eq!((code, told), (0, is_told), "{zone}: {said}");
+    }
+}
+
+#[tokio::test]
+async fn a_run_that_a_clock_ahead_has_used_up_is_not_skipped_silently() {
+    const YEAR_MICROS: i64 = 366 * 24 * 3_600 * 1_000_000;
+    for once in ["--once-per=365days", "--once-per=year"] {
+        let testbed = Testbed::builder().nodes(1).server(tampered());
+        let testbed = testbed.start().await.unwrap();
+        let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+        shift(node, -YEAR_MICROS);
+        let (code, printed, said) = run(&urls, &["-q", once], "echo x").await;
+        assert!(
+            (code, &*printed) == (0, "x\n") && said.contains("ahead of"),
+            "{said}"
+        );
+        // The period begins by the node's clock, and a host with the right time comes.
+        shift(node, 0);
+        let (code, printed, said) = run(&urls, &["-q", once], "echo x").await;
+        assert!(
+            (code, &*printed) == (0, "") && said.contains("too early"),
+            "{once}: {said}"
+        );
     }
 }

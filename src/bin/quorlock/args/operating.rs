@@ -76,6 +76,9 @@ pub(crate) struct Locks {
 pub(crate) struct Show {
     /// The lock's name
     pub(crate) resource: String,
+    /// Also list the marks of --once-per and --once-for: what is done, and how long the nodes remember that. Needs the right +scan
+    #[arg(long)]
+    pub(crate) marks: bool,
     #[command(flatten)]
     pub(crate) inspected: Inspected,
 }
@@ -105,6 +108,10 @@ pub(crate) struct Break {
     /// such a counter, so it blocks the lock. The lock's keys and other counters stay
     #[arg(long, conflicts_with = "owner")]
     pub(crate) counter: bool,
+    /// Delete this mark of --once-per or --once-for, as `quorlock show --marks` names it, so that its job can run again. The lock's
+    /// keys stay
+    #[arg(long, value_name = "MARK", conflicts_with_all = ["owner", "patience", "now", "counter"])]
+    pub(crate) mark: Option<String>,
     #[command(flatten)]
     pub(crate) existing: Existing,
 }

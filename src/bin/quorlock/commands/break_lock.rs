@@ -1,9 +1,9 @@
-//! `quorlock break`: takes a lock away from its holder, or deletes counters that block it.
+//! `quorlock break`: takes a lock away from its holder, or deletes counters that block it, or a mark.
 
 use std::io::{Write, stderr};
 
 use quorlock::node::{OwnerToken, Reply};
-use quorlock::{Inspection, KeyValue, LockStatus, NodeVote, Redlock, Share};
+use quorlock::{Inspection, KeyValue, LockStatus, NodeVote, Redlock, Share, Votes};
 use serde_json::json;
 
 use crate::args::Break;
@@ -18,6 +18,9 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
     let given = arguments.owner.as_deref().map(owner).transpose()?;
     let resource = &*arguments.resource;
     let redlock = connect_to_all(&arguments.existing, Some(resource), GRACE_OF_REPORTS).await?;
+    if let Some(mark) = &arguments.mark {
+        return break_mark(&redlock, resource, mark, report).await;
+    }
     let owner = match given {
         None if !arguments.counter => match confirmed(&redlock, resource, report).await? {
             None => return Ok(exit::OK),
@@ -48,6 +51,48 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
         Some(_) => outcome.words(&votes),
         None => outcome.words_for_counters(&votes),
     };
+    print(resource, owner, (outcome, &summary), &votes, missing, report)
+}
+
+async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Report) -> Result<u8, Failure> {
+    let votes = redlock.break_mark(resource, mark).await.map_err(Failure::usage)?;
+    let (deleted, nodes) = (votes.yes(), votes.iter().count());
+    // A quorum is not enough: the next holder would copy a remaining mark to the other nodes.
+    let all_answered = votes.iter().all(|vote| matches!(vote.answer, Some(Ok(_))));
+    let (outcome, summary) = if !all_answered {
+        let summary = format!(
+            "mark deleted on {deleted} of {nodes} nodes, but a mark on any node counts: run this again when all nodes answer"
+        );
+        (Outcome::Unclear, summary)
+    } else if deleted == 0 {
+        let summary =
+            "there was nothing to break: no node has this mark; `quorlock show --marks` lists the marks";
+        (Outcome::Nothing, summary.to_owned())
+    } else {
+        (
+            Outcome::Broken,
+            format!("mark deleted on {deleted} of {nodes} nodes"),
+        )
+    };
+    print(
+        resource,
+        None,
+        (outcome, &summary),
+        &votes,
+        "no such mark",
+        report,
+    )
+}
+
+/// Prints the outcome and each node's answer, and returns the exit code. `missing` is the text for a node that had nothing to delete.
+fn print(
+    resource: &str,
+    owner: Option<OwnerToken>,
+    (outcome, summary): (Outcome, &str),
+    votes: &Votes,
+    missing: &str,
+    report: &Report,
+) -> Result<u8, Failure> {
     out::print(
         report,
         || {

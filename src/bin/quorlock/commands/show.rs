@@ -1,6 +1,6 @@
 //! `quorlock show`: shows who holds a lock, and what each node has of it.
 
-use quorlock::{LockStatus, NodeInspection};
+use quorlock::{LockStatus, NodeInspection, NodeMarks};
 
 use crate::args::Show;
 use crate::connect::nodes::{self, observe_nodes, quorum};
@@ -8,6 +8,7 @@ use crate::exit::{self, Failure};
 use crate::output::report::Report;
 use crate::output::{holder, out};
 use crate::survey::lock_text::{require_known_format, text};
+use crate::survey::marks;
 
 pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure> {
     let redlock = observe_nodes(&arguments.inspected, Some(&arguments.resource)).await?;
@@ -17,8 +18,16 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
         .map_err(Failure::usage)?;
     let forgetful = nodes::forgetful(&redlock);
     nodes::warn_of_forgetful(&forgetful, report);
-    out::print(report, || holder::lock_document(&lock), || text(&lock))?;
+    let (mut document, mut text) = (holder::lock_document(&lock), text(&lock));
+    let mut listed = Vec::new();
+    if arguments.marks {
+        listed = redlock.marks(&arguments.resource).await.map_err(Failure::usage)?;
+        document["marks"] = marks::document(&listed);
+        text += &marks::text(&listed);
+    }
+    out::print(report, || document, || text)?;
     require_known_format(&lock)?;
+    require_all_listed(&listed)?;
     let knows = |node: &&NodeInspection| {
         node.key.is_ok() && forgetful.iter().all(|(forgetful, _)| *forgetful != node.node)
     };
@@ -28,4 +37,15 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
         LockStatus::Free | LockStatus::Partial if is_known => exit::OK,
         _ => exit::NO_QUORUM,
     })
+}
+
+/// Fails if a node's marks are unknown: a mark on that node alone can skip a run.
+fn require_all_listed(listed: &[NodeMarks]) -> Result<(), Failure> {
+    for NodeMarks { node, marks, .. } in listed {
+        if let Err(fault) = marks {
+            let what = format!("marks may be missing, because {node} has not listed its own: {fault}");
+            return Err(Failure::new(exit::NO_QUORUM, what));
+        }
+    }
+    Ok(())
 }

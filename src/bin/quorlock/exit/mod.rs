@@ -136,7 +136,7 @@ Exit codes:
     0  a quorum of nodes answered; the output says whether the lock is held
     2  usage error: options, URLs, the lock's name
    69  too many nodes are out of reach, or left out by the restart guard; or the lock has a counter,
-       mark or term of an unknown format
+       mark or term of an unknown format; with --marks, a node has not listed its marks
    71  the result could not be printed
    78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";
 
@@ -145,7 +145,7 @@ Exit codes:
     0  the lock was broken, or there was nothing to break, or the answer was no
     2  usage error: options, URLs, the lock's name; no terminal to ask on, and no --owner; the key
        is no owner token
-   69  too few nodes are in reach: the lock may still be held
+   69  too few nodes are in reach: the lock may still be held; with --mark, a node has not answered
    71  the result could not be printed
    75  another owner holds the lock by now: nothing was deleted there
    78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";

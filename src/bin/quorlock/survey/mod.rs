@@ -5,5 +5,6 @@
 pub(crate) mod breaking;
 pub(crate) mod election;
 pub(crate) mod lock_text;
+pub(crate) mod marks;
 pub(crate) mod node_states;
 pub(crate) mod surveyor;

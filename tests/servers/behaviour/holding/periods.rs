@@ -17,6 +17,7 @@ behaviours![
     marks_of_other_periods_do_not_count,
     a_late_process_neither_repeats_work_nor_undoes_a_mark,
     without_the_lock_nothing_is_known_and_nothing_is_marked,
+    a_mark_is_listed_and_deleted,
 ];
 
 fn this_year() -> Period {
@@ -138,4 +139,18 @@ async fn without_the_lock_nothing_is_known_and_nothing_is_marked(world: &World) 
     }
     assert_eq!(marks(world, &resource).await, vec![None; world.live().len()]);
     let _ = other.release().await;
+}
+
+async fn a_mark_is_listed_and_deleted(world: &World) {
+    let resource = world.resource("report");
+    let lease = world.hold(&resource, world.ttl()).await;
+    assert_eq!(lease.mark_done(this_year()).await, Ok(()));
+    let redlock = world.redlock().await;
+    let listed = redlock.marks(&resource).await.unwrap();
+    let found = listed.iter().flat_map(|node| node.marks.iter().flatten());
+    let names = Vec::from_iter(found.map(|mark| &*mark.name));
+    assert_eq!(names, vec!["period"; world.live().len()], "{listed:?}");
+    let votes = redlock.break_mark(&resource, "period").await.unwrap();
+    assert_eq!(votes.yes(), world.live().len(), "{votes}");
+    assert_eq!(lease.is_done(this_year()).await, Ok(false));
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use quorlock::{Calendar, Doubt, Lease, Occurrence, Period, Standing};
+use quorlock::{Calendar, Doubt, Lease, Occurrence, Period, PeriodError, Standing};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
@@ -77,7 +77,7 @@ impl Due {
         command: impl AsyncFnOnce(&mut Signals) -> Result<Outcome, Failure>,
     ) -> Result<Outcome, Failure> {
         let (resource, occurrence) = (lease.resource(), &self.occurrence);
-        let standing = match signals.or(lease.begin(occurrence)).await {
+        let standing = match signals.or(self.begin(lease, report)).await {
             Ok(standing) => standing,
             Err(signal) => return Ok(Outcome::Ended(End::by(signal))),
         };
@@ -87,17 +87,10 @@ impl Due {
                 format!("it is not known whether {resource} is done, so the command was not run: {error}");
             Failure::new(exit::NO_QUORUM, what)
         })?;
-        let doubt = |what: &str, doubt: Option<Doubt>| {
-            let Some(doubt) = doubt else { return };
-            let text = &format!("this run of {resource} {what} {occurrence}, but {doubt}");
-            warn(text, report);
-        };
-        doubt("counts for", lease.clock_doubt(occurrence, self.started));
         let attempts_left = match standing {
             Standing::Open { attempts_left } => attempts_left,
             Standing::Done => {
                 report.event(&Event::Done { resource, occurrence });
-                doubt("was skipped as done for", occurrence.near_the_end(self.started));
                 return Ok(Outcome::Ended(End::Code(skipped.unwrap_or(exit::OK))));
             }
             Standing::NoAttemptLeft => {
@@ -122,6 +115,24 @@ impl Due {
         }
         let signal = self.mark(lease, signals, report).await;
         signal.map_or(outcome, |signal| Ok(Outcome::Ended(End::by(signal))))
+    }
+
+    /// Asks whether the command is to run, and warns of each doubt about its period.
+    async fn begin(&self, lease: &Lease, report: &Report) -> Result<Standing, PeriodError> {
+        let (resource, occurrence) = (lease.resource(), &self.occurrence);
+        let standing = lease.begin(occurrence).await?;
+        for doubt in lease.doubts(occurrence, self.started, standing).await {
+            let what = match doubt {
+                Doubt::NearTheEnd => "was skipped as done for",
+                Doubt::StartedEarly => "was skipped for",
+                _ => "counts for",
+            };
+            warn(
+                &format!("this run of {resource} {what} {occurrence}, but {doubt}"),
+                report,
+            );
+        }
+        Ok(standing)
     }
 
     /// Marks the occurrence as done. Retries for some seconds, until the lease ends or a signal tells this process to end. If it gives

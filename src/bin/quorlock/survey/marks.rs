@@ -1,0 +1,80 @@
+//! The marks of a lock's scheduled work on all nodes, as `show --marks` prints them.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use quorlock::{MarkState, NodeMarks};
+use serde_json::{Value, json};
+
+use crate::output::format::{counted, millis, short};
+use crate::output::report::escape_control_characters;
+
+/// A mark, and the number of nodes on which it says the same.
+struct Summary<'a> {
+    /// The copy that is kept the longest: one node's mark is enough to skip a run.
+    longest: &'a MarkState,
+    nodes: usize,
+}
+
+fn summaries(listed: &[NodeMarks]) -> impl Iterator<Item = Summary<'_>> {
+    let mut found = BTreeMap::new();
+    for mark in listed.iter().flat_map(|node| node.marks.iter().flatten()) {
+        let first = Summary {
+            longest: mark,
+            nodes: 0,
+        };
+        let summary = found
+            .entry((&mark.name, &mark.occurrence, mark.attempts))
+            .or_insert(first);
+        summary.nodes += 1;
+        if outlasts(mark, summary.longest) {
+            summary.longest = mark;
+        }
+    }
+    found.into_values()
+}
+
+fn outlasts(one: &MarkState, other: &MarkState) -> bool {
+    match (one.remaining, other.remaining) {
+        (Some(one), Some(other)) => one > other,
+        (one, _) => one.is_none(),
+    }
+}
+
+/// Returns a line for each mark.
+pub(crate) fn text(listed: &[NodeMarks]) -> String {
+    let mut text = String::new();
+    for Summary { longest: mark, nodes } in summaries(listed) {
+        let progress = match mark.attempts {
+            Some(attempts) => format!("has had {}", counted(attempts, "attempt")),
+            None => "is done".to_owned(),
+        };
+        let expiry = match mark.remaining {
+            Some(remaining) => format!("expires in {}", short(remaining)),
+            None => "no expiry".to_owned(),
+        };
+        let line = format!(
+            "mark {}: {} {progress}, {expiry}, on {nodes} of {} nodes",
+            mark.name,
+            mark.occurrence,
+            listed.len()
+        );
+        let _ = writeln!(text, "{}", escape_control_characters(&line));
+    }
+    if text.is_empty() {
+        text.push_str("no marks found\n");
+    }
+    text
+}
+
+/// Returns an object for each mark.
+pub(crate) fn document(listed: &[NodeMarks]) -> Value {
+    summaries(listed)
+        .map(|Summary { longest: mark, nodes }| {
+            json!({
+                "name": &*mark.name, "occurrence": &*mark.occurrence, "is_done": mark.attempts.is_none(),
+                "attempts": mark.attempts, "remaining_ms": mark.remaining.map(millis), "nodes": nodes,
+            })
+        })
+        .collect()
+}

@@ -1,0 +1,87 @@
+//! Lists the marks of a lock on a node, and deletes one (L7).
+
+use std::time::Duration;
+
+use super::inspection::mark;
+use crate::node::{Fault, MarkPage, MarkState};
+use crate::options::{DONE_SUFFIX, literal};
+use crate::redis::pipeline::Pipeline;
+use crate::redis::scripts::marks::backup_key;
+use crate::redis::scripts::{DELETE_MARK, LIST_MARKS};
+use crate::redis::wire::fault;
+use crate::redis::wire::resp::{self, Value};
+use crate::schedule::mark_name;
+use crate::schedule::occurrence::Progress;
+
+/// Lists one page of the marks of the lock with this key.
+pub(crate) async fn list(pipeline: &Pipeline, prefix: &str, key: &str, from: u64) -> Result<MarkPage, Fault> {
+    pipeline.check_readable()?;
+    let command = resp::eval(LIST_MARKS, &[key.to_owned()], &list_arguments(prefix, from));
+    page(key, pipeline.ask_one(command).await.map_err(fault::of_scan)?)
+}
+
+/// Returns the arguments of `list_marks.lua`.
+pub(crate) fn list_arguments(prefix: &str, from: u64) -> [String; 2] {
+    [from.to_string(), format!("{}*#*", literal(prefix))]
+}
+
+/// Decodes the answer of `list_marks.lua` for the lock with this key.
+pub(crate) fn page(key: &str, answer: Value) -> Result<MarkPage, Fault> {
+    let Value::List(answer) = answer else {
+        return Err(nonsense());
+    };
+    let [cursor, Value::List(found)] = &answer[..] else {
+        return Err(nonsense());
+    };
+    let next: u64 = cursor
+        .as_str()
+        .and_then(|text| text.parse().ok())
+        .ok_or_else(nonsense)?;
+    let marks = found.chunks_exact(3).filter_map(|entries| state(key, entries));
+    Ok(MarkPage {
+        marks: marks.collect(),
+        next: (next != 0).then_some(next),
+    })
+}
+
+/// Reads a mark's key, value and life. `None` for a key that tells of no work, such as a note (L8).
+fn state(lock_key: &str, entries: &[Value]) -> Option<MarkState> {
+    let infix = entries[0].as_str()?.strip_prefix(lock_key)?;
+    let name = mark_name::from_infix(infix.strip_suffix(DONE_SUFFIX)?)?;
+    let (occurrence, progress) = mark_name::describe(name, mark(entries[1].as_str()?)?)?;
+    Some(MarkState {
+        name: name.into(),
+        occurrence: occurrence.into(),
+        attempts: match progress {
+            Progress::Attempts(attempts) => Some(attempts),
+            Progress::Done => None,
+        },
+        remaining: u64::try_from(entries[2].as_i64()?)
+            .ok()
+            .map(Duration::from_millis),
+    })
+}
+
+/// Deletes the mark `name` of the lock with this key. Returns whether there was such a mark.
+pub(crate) async fn delete(pipeline: &Pipeline, prefix: &str, key: &str, name: &str) -> Result<bool, Fault> {
+    let command = resp::eval(DELETE_MARK, &delete_keys(prefix, key, name), &[]);
+    was_deleted(&pipeline.ask_one(command).await?)
+}
+
+/// Returns the keys of `delete_mark.lua`.
+pub(crate) fn delete_keys(prefix: &str, key: &str, name: &str) -> [String; 2] {
+    let mark_key = format!("{key}{}{DONE_SUFFIX}", mark_name::to_infix(name));
+    let backup = backup_key(prefix, &mark_key);
+    [mark_key, backup]
+}
+
+/// Decodes the answer of `delete_mark.lua`.
+pub(crate) fn was_deleted(answer: &Value) -> Result<bool, Fault> {
+    Ok(answer.as_i64().ok_or_else(nonsense)? > 0)
+}
+
+fn nonsense() -> Fault {
+    Fault::Protocol {
+        detail: "not an answer about marks".into(),
+    }
+}

@@ -1,0 +1,208 @@
+//! A mark ends when it was meant to, survives eviction until then, and can be seen and deleted (L7).
+
+use std::time::Duration;
+
+use common::{set_up, tell};
+use quorlock::testbed::{TestNode, Testbed};
+use quorlock::{Occurrence, Standing};
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::occurrences::run;
+use crate::support::{finish, json, text, with};
+use crate::testbed;
+
+const MONDAY: &str = "quorlock:job#for:monday#done#done";
+const HOUR_MS: i64 = 3_600_000;
+
+async fn evicting(nodes: usize) -> Testbed {
+    let testbed = Testbed::builder().nodes(nodes);
+    testbed
+        .arg("maxmemory-policy", "volatile-lru")
+        .start()
+        .await
+        .unwrap()
+}
+
+/// Deletes the marks that a `volatile-*` policy can evict.
+async fn evict(nodes: &[TestNode]) {
+    let script = "for _, key in ipairs(redis.call('KEYS', '*#done')) do \
+                  if redis.call('PTTL', key) >= 0 then redis.call('DEL', key) end end";
+    for node in nodes {
+        tell(node, &["EVAL", script, "0"]).await;
+    }
+}
+
+/// Starts the job with all nodes connected. Returns whether its command ran.
+async fn runs(urls: &[String], options: &[&str]) -> bool {
+    let ran = run(urls, &[options, &["--connect-grace=5s"]].concat(), "echo x").await;
+    assert_eq!(ran.0, 0, "{options:?}: {ran:?}");
+    ran.1 == "x\n"
+}
+
+async fn runs_for_monday(urls: &[String]) -> bool {
+    runs(urls, &["--once-for=monday", "--remember=1h"]).await
+}
+
+async fn life_ms(node: &TestNode) -> i64 {
+    tell(node, &["PTTL", MONDAY]).await.as_int().unwrap()
+}
+
+/// Returns the key of the node's only backup.
+async fn backup(node: &TestNode) -> String {
+    let keys = tell(node, &["KEYS", "*#marks:*"]).await;
+    let [key] = keys.as_array().unwrap() else {
+        panic!("{keys:?}")
+    };
+    key.as_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn no_kind_of_mark_is_lost_to_a_volatile_policy() {
+    let testbed = evicting(3).await;
+    let mut urls = testbed.urls();
+    for (node, url) in testbed.nodes().iter().zip(&mut urls) {
+        let user = ["ACL", "SETUSER", "locker", "on", ">secret"];
+        tell(node, &[&user[..], &common::recommended_rights()].concat()).await;
+        *url = url.replace("://", "://locker:secret@");
+    }
+    for once in ["--once-for=100% a#b", "--once-per=year", "--once-per=365days"] {
+        let failed = run(&urls, &[once, "--attempts=1"], "exit 3").await;
+        assert_eq!(failed.0, 3, "{failed:?}");
+        evict(testbed.nodes()).await;
+        let refused = run(&urls, &[once, "--attempts=1"], "exit 3").await;
+        assert_eq!(refused.0, 75, "{once}: {refused:?}");
+        assert!(runs(&urls, &[once]).await);
+        evict(testbed.nodes()).await;
+        assert!(!runs(&urls, &[once]).await, "{once}");
+    }
+    assert!(json(&urls, &["show", "job"]).await["done_until"].is_string());
+}
+
+#[tokio::test]
+async fn a_copy_ends_with_its_mark_and_is_removed_by_the_next_write() {
+    let testbed = evicting(1).await;
+    let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+    assert!(runs_for_monday(&urls).await);
+    let backup = backup(node).await;
+    let ended = format!("1\n5 999:3600000 {MONDAY}\n5 999:1000 quorlock:other#done");
+    tell(node, &["SET", &backup, &ended]).await;
+    evict(testbed.nodes()).await;
+    assert!(runs_for_monday(&urls).await);
+    let stored = tell(node, &["GET", &backup]).await;
+    assert_eq!(stored.as_str().unwrap().lines().count(), 2, "{stored:?}");
+}
+
+#[tokio::test]
+async fn a_backup_of_a_later_version_is_neither_not_done_nor_replaced() {
+    let testbed = evicting(1).await;
+    let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+    assert!(runs_for_monday(&urls).await);
+    let backup = backup(node).await;
+    tell(node, &["SET", &backup, "v2 later"]).await;
+    evict(testbed.nodes()).await;
+    let (code, _, said) = run(&urls, &["--once-for=monday"], "true").await;
+    assert!(code == 69 && said.contains(&backup), "{said}");
+    assert_eq!(tell(node, &["GET", &backup]).await.as_str(), Some("v2 later"));
+}
+
+#[tokio::test]
+async fn a_change_of_the_set_keeps_the_end_of_a_mark_that_was_evicted_or_not() {
+    for is_evicted in [false, true] {
+        let testbed = evicting(2).await;
+        let (urls, nodes) = (testbed.urls(), testbed.nodes());
+        let window = finish(with(&urls[..1], &["window", "2s", "--force"])).await;
+        assert!(window.status.success(), "{window:?}");
+        assert!(runs_for_monday(&urls[..1]).await);
+        let before = life_ms(&nodes[0]).await;
+        if is_evicted {
+            evict(nodes).await;
+        }
+        json(&urls[..1], &["members", "change", "--to", &urls[1], "--yes"]).await;
+        let after = life_ms(&nodes[1]).await;
+        assert!((HOUR_MS / 2..=before).contains(&after), "{before} {after}");
+        evict(nodes).await;
+        assert!(!runs_for_monday(&urls[1..]).await);
+    }
+}
+
+#[tokio::test]
+async fn a_repair_keeps_the_end_of_a_mark() {
+    let testbed = testbed().await;
+    tell(&testbed.nodes()[0], &["SET", MONDAY, "999:3600000", "EX", "600"]).await;
+    assert!(!runs_for_monday(&testbed.urls()).await);
+    for node in testbed.nodes() {
+        let life = life_ms(node).await;
+        assert!((1..=HOUR_MS / 4).contains(&life), "{life}");
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_0_2_1_made_permanent_gets_an_end_when_it_is_read() {
+    let testbed = evicting(1).await;
+    let node = &testbed.nodes()[0];
+    tell(node, &["SET", MONDAY, "999:3600000"]).await;
+    assert!(!runs_for_monday(&testbed.urls()).await);
+    assert!((HOUR_MS / 2..=HOUR_MS).contains(&life_ms(node).await));
+}
+
+#[tokio::test]
+async fn an_operator_sees_and_deletes_marks() {
+    let testbed = evicting(3).await;
+    let (urls, nodes) = (testbed.urls(), testbed.nodes());
+    assert!(runs(&urls, &["--once-for=a#b"]).await);
+    evict(nodes).await;
+    tell(&nodes[0], &["SET", MONDAY, "999:3600000"]).await;
+    tell(&nodes[0], &["SET", "quorlock:job#x#for:1#done#done", "999:1000"]).await;
+
+    let mut marks = json(&urls, &["show", "--marks", "job"]).await["marks"].take();
+    assert!(marks[0]["remaining_ms"].take().is_u64(), "{marks}");
+    let expected = json!([
+        {"name": "for:a%23b", "occurrence": "a#b", "is_done": true, "attempts": null, "remaining_ms": null, "nodes": 3},
+        {"name": "for:monday", "occurrence": "monday", "is_done": true, "attempts": null, "remaining_ms": null, "nodes": 1},
+    ]);
+    assert_eq!(marks, expected);
+    let shown = text(&finish(with(&urls, &["show", "--marks", "job"])).await.stdout);
+    let permanent = "mark for:monday: monday is done, no expiry, on 1 of 3 nodes\n";
+    assert!(shown.ends_with(permanent), "{shown}");
+
+    for (mark, outcome) in [
+        ("for:a%23b", "broken"),
+        ("for:monday", "broken"),
+        ("for:monday", "nothing_to_break"),
+        ("x#for:1", "nothing_to_break"),
+    ] {
+        let broken = json(&urls, &["break", "--mark", mark, "job"]).await;
+        assert_eq!(broken["outcome"], outcome, "{broken}");
+    }
+    assert!(runs(&urls, &["--once-for=a#b"]).await && runs_for_monday(&urls).await);
+
+    // A quorum is not enough: the third node may have the mark.
+    nodes[2].kill().await.unwrap();
+    for command in [
+        &["show", "--marks", "job"][..],
+        &["break", "--mark=for:monday", "job"],
+    ] {
+        assert_eq!(finish(with(&urls, command)).await.status.code(), Some(69));
+    }
+}
+
+/// Asks for a key whose only mark is 0.6 s away. `None` if the client has waited its whole second, as it may on a busy machine.
+async fn standing_by_a_distant_node() -> Option<Standing> {
+    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+    let distant = &testbed.nodes()[2];
+    tell(distant, &["SET", MONDAY, "999:3600000", "EX", "600"]).await;
+    let redlock = common::connect(&testbed).await;
+    let lease = common::acquire_on_all(&redlock, "job").await;
+    let monday = Occurrence::named("monday", Duration::from_secs(3_600)).unwrap();
+    let asked = Instant::now();
+    distant.proxy().unwrap().delay(Duration::from_millis(300));
+    let standing = lease.begin(&monday).await.unwrap();
+    (standing == Standing::Done || asked.elapsed() < Duration::from_secs(1)).then_some(standing)
+}
+
+#[tokio::test]
+async fn a_connected_node_has_a_second_to_tell_the_only_mark() {
+    let standing = set_up("the node answers within a second", standing_by_a_distant_node).await;
+    assert_eq!(standing, Standing::Done);
+}
