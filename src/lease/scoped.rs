@@ -8,7 +8,7 @@ use super::LeaseHandle;
 use crate::error::{Lost, ReleaseOutcome};
 
 /// Runs work as [`run_under`] does, and then awaits `release`. Also fails if the work has ended after a lease, or if the release
-/// finds that another client has the lock (L7).
+/// finds that another client has the lock (E7).
 pub(crate) async fn run_and_release<W: Future>(
     leases: &[LeaseHandle],
     work: impl FnOnce() -> W,

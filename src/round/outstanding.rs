@@ -47,7 +47,7 @@ impl Future for Outstanding {
             let action = self.request.action;
             let answer = match (answer, self.lost.as_deref().cloned()) {
                 (Err(_), Some(first)) => Err(first),
-                // The first copy may have deleted the key, so this answer does not tell whether the key was there (L7).
+                // The first copy may have deleted the key, so this answer does not tell whether the key was there (E7).
                 (Ok(Reply::Missing | Reply::Foreign), Some(first))
                     if matches!(action, Action::Release { .. }) =>
                 {

@@ -101,7 +101,7 @@ impl Claim {
     }
 }
 
-/// Returns the votes of a refused release, once further answers cannot change whether they show a rival (L7).
+/// Returns the votes of a refused release, once further answers cannot change whether they show a rival (E7).
 async fn denial(round: &mut Round) -> Votes {
     loop {
         let votes = round.votes();

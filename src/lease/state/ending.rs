@@ -98,7 +98,7 @@ impl LeaseState {
         self.take_claim().map_or(Ended::NoKeys, Ended::Lost)
     }
 
-    /// Records the votes with which nodes have denied the lease, if they prove that another client has taken the lock (L7).
+    /// Records the votes with which nodes have denied the lease, if they prove that another client has taken the lock (E7).
     pub(crate) fn record_denial(&self, votes: &Votes) {
         if votes.show_rival() && self.now() < self.deadline() {
             self.state.send_if_modified(|state| {
@@ -108,7 +108,7 @@ impl LeaseState {
         }
     }
 
-    /// Returns the loss, if nodes have proved that another client has taken the lock (L7).
+    /// Returns the loss, if nodes have proved that another client has taken the lock (E7).
     pub(crate) fn taken_over(&self) -> Option<Lost> {
         let votes = self.state.borrow().taken_over.clone()?;
         Some(Lost {

@@ -91,7 +91,7 @@ pub(crate) struct State {
     /// The number of clock jumps that `deadline` takes into account.
     jumps: u64,
     last_failure: Option<Votes>,
-    /// The votes that show another client's lock before the deadline (L7). Boxed, because few leases have them.
+    /// The votes that show another client's lock before the deadline (E7). Boxed, because few leases have them.
     taken_over: Option<Box<Votes>>,
     pub(crate) renewals: u64,
 }

@@ -192,7 +192,7 @@ local function fence(_, key, token, _, to)
   return failed(raised) or group and to or raised
 end
 
--- As not_ours, but a group that excludes this kind of holder counts as another client's key (L7).
+-- As not_ours, but a group that excludes this kind of holder counts as another client's key (E7).
 local function not_ours_to_release(key, token, kind)
   local refused, group = not_ours(key, token)
   if refused == MISSING and kind > 0 and has_rival(read_group(try('GET', key)) or {}, kind) then return FOREIGN end

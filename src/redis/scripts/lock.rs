@@ -306,7 +306,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
     }
 }
 
-/// Returns the number by which `has_rival` in `group.lua` knows what a release gives up (L7). Zero if no rival is of interest.
+/// Returns the number by which `has_rival` in `group.lua` knows what a release gives up (E7). Zero if no rival is of interest.
 fn kind_of_holder(request: &Request) -> u64 {
     if !request.is_from_owner {
         return 0;

@@ -1,4 +1,4 @@
-//! What becomes of a lost lease's keys (E6), and losses that only the release finds (L7).
+//! What becomes of a lost lease's keys (E6), and losses that only the release finds (E7).
 
 use std::sync::Arc;
 
