@@ -143,7 +143,7 @@ async fn sign_in_records(
         return Ok(Some("knows of a change of the set"));
     }
     Ok(match node.left_out(guard) {
-        Some(Fault::Replaced { .. }) => Some("has taken the place of a server that a client has used"),
+        Some(Fault::Replaced { .. }) => Some("was emptied or replaced after a client had used it"),
         Some(Fault::OtherNodes(_)) => Some("serves another list of nodes"),
         None if !state.used_lists.is_empty() => Some("gives locks already, and clients use it"),
         _ if node.was_used_before_guard().await? => Some("was used before its restart guard began"),

@@ -81,6 +81,7 @@ async fn a_lease_that_a_quorum_has_forgotten_is_lost_and_not_brought_back() {
     }
     let lost = lease.lost().await;
     assert!(matches!(lost.reason, LossReason::Gone(_)), "{lost}");
+    drop(lease);
     redlock.shutdown().await;
     assert_eq!(holding(&testbed).await, 0);
 }

@@ -16,9 +16,9 @@ pub(crate) fn report_release(
     let Some(lost) = lease.taken_over() else {
         return Ok(());
     };
+    let resource = lost.resource;
     let message = format!(
-        "another client has taken {}, so its work may have overlapped with this one: {}",
-        lost.resource, lost.reason
+        "another client took {resource} before its release, so the two clients' work may have overlapped"
     );
     Err(Failure::new(exit::LOST, message))
 }

@@ -101,5 +101,6 @@ async fn extending_after_the_deadline_is_a_loss(world: &World) {
         other => panic!("{other:?}"),
     }
     assert!(!lease.is_held());
+    drop(lease);
     world.gone(&resource).await;
 }

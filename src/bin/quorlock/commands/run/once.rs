@@ -125,6 +125,7 @@ impl Due {
             let what = match doubt {
                 Doubt::NearTheEnd => "was skipped as done for",
                 Doubt::StartedEarly => "was skipped for",
+                _ if standing == Standing::Done => "was skipped as done for",
                 _ => "counts for",
             };
             warn(
