@@ -520,3 +520,19 @@ pub enum RunError {
     #[error("the work was not started: all its attempts have begun, and none is known to have succeeded")]
     NoAttemptLeft,
 }
+
+impl RunError {
+    /// Returns whether the work was not started because another holder has the lock. That is no outage.
+    pub fn is_held(&self) -> bool {
+        matches!(self, RunError::Acquire(error) if error.is_held())
+    }
+
+    /// Turns a run that found its lock held into `None`.
+    pub(crate) fn none_if_held<T>(outcome: Result<T, RunError>) -> Result<Option<T>, RunError> {
+        match outcome {
+            Ok(output) => Ok(Some(output)),
+            Err(error) if error.is_held() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}

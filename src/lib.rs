@@ -22,6 +22,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod acquire;
+mod any_error;
 #[cfg(feature = "blocking")]
 pub mod blocking;
 pub mod change;
@@ -52,6 +53,7 @@ pub mod testbed;
 mod votes;
 mod waiting;
 
+pub use any_error::{Error, Result};
 /// For the tool.
 #[doc(hidden)]
 pub use doctor::{

@@ -12,8 +12,9 @@ use crate::sys::millis;
 
 /// Each node's answer in one round.
 ///
-/// `Display` writes one line: the counts, then each node's fault. Nodes in the restart guard share one entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// `Display` writes one line: the counts, then each node's fault. Nodes in the restart guard share one entry. `Debug` writes the same
+/// line, so that an error from `main` can be read; `{:#?}` lists each answer.
+#[derive(Clone, PartialEq, Eq)]
 pub struct Votes(Box<[NodeVote]>, Lists, Option<Barrier>);
 
 /// One node's answer.
@@ -243,6 +244,15 @@ impl Votes {
 
     fn count(&self, wanted: Option<Vote>) -> usize {
         self.0.iter().filter(|vote| vote.vote() == wanted).count()
+    }
+}
+
+impl fmt::Debug for Votes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() {
+            return f.debug_tuple("Votes").field(&self.0).finish();
+        }
+        write!(f, "Votes({self})")
     }
 }
 

@@ -112,7 +112,7 @@ impl Attach<'_> {
             settings.label,
             token.map(u64::from),
         ));
-        let taken = Taken::now(1, began.elapsed());
+        let taken = Taken::now(1, began.elapsed(), context);
         let state = LeaseState::new(resource, settings, votes, token, expiries, claim, taken);
         state.keep_for(min_until.since(state.started));
         Ok(start(state, slot))

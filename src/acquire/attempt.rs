@@ -147,7 +147,7 @@ impl Acquire {
             settings.label,
             token_value,
         ));
-        let taken = Taken::now(self.retry.attempts() + 1, self.retry.waited());
+        let taken = Taken::now(self.retry.attempts() + 1, self.retry.waited(), &self.context);
         let state = LeaseState::new(
             self.resource.clone(),
             *settings,

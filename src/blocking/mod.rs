@@ -17,19 +17,22 @@
 //! Within a task of tokio, a call that would block fails with [`ConfigError::InAsyncCode`]. Calls within `spawn_blocking` work.
 
 mod driver;
+mod election;
 mod lease;
+mod request;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::{AcquireError, ConnectError, RunError};
-use crate::lease::LeaseHandle;
+use crate::error::ConnectError;
+use crate::manager::Several;
 use crate::manager::builder::RedlockBuilder;
 use crate::manager::ready::NotReady;
-#[cfg(doc)]
 use crate::options::ConfigError;
 use driver::{Driver, wait};
-pub use lease::Lease;
+pub use election::{Election, Leadership};
+pub use lease::{Lease, MultiLease};
+pub use request::LockRequest;
 
 /// A blocking [`Redlock`](crate::Redlock). Create one per process and clone it freely.
 ///
@@ -76,95 +79,41 @@ impl Redlock {
         self.request(self.0.redlock.semaphore(name, permits))
     }
 
+    /// Returns a request to lock all of `resources`, or none: see [`crate::Redlock::lock_all`].
+    #[track_caller]
+    pub fn lock_all(&self, resources: impl IntoIterator<Item: AsRef<str>>) -> LockRequest<Several> {
+        self.request(self.0.redlock.lock_all(resources))
+    }
+
+    /// Returns the election of this name: see [`crate::Redlock::election`].
+    #[track_caller]
+    pub fn election(&self, name: impl AsRef<str>) -> Election {
+        Election::new(self.0.redlock.election(name), self.0.clone())
+    }
+
+    /// Refuses new locks, ends the waits of other threads, and waits until leftover keys are gone: see [`crate::Redlock::shutdown`].
+    ///
+    /// # Errors
+    /// [`ConfigError::InAsyncCode`] within a task. Nothing is shut down then.
+    pub fn shutdown(&self) -> Result<(), ConfigError> {
+        wait(self.0.redlock.shutdown())
+    }
+
+    /// Shuts down, but waits for `limit` at most: see [`crate::Redlock::shutdown_within`].
+    ///
+    /// # Errors
+    /// As [`shutdown`](Self::shutdown).
+    pub fn shutdown_within(&self, limit: Duration) -> Result<bool, ConfigError> {
+        wait(self.0.redlock.shutdown_within(limit))
+    }
+
     /// Returns the async client behind this one, for the calls that have no blocking form. They work on any executor, while this
     /// value lives.
     pub fn as_async(&self) -> &crate::Redlock {
         &self.0.redlock
     }
 
-    fn request(&self, request: crate::LockRequest) -> LockRequest {
-        let driver = self.0.clone();
-        LockRequest { request, driver }
-    }
-}
-
-/// A blocking [`LockRequest`](crate::LockRequest).
-#[derive(Clone, Debug)]
-#[must_use = "nothing is locked before acquire, try_acquire or run"]
-pub struct LockRequest {
-    request: crate::LockRequest,
-    driver: Arc<Driver>,
-}
-
-/// Hands settings on to the async request.
-macro_rules! settings {
-    ($($name:ident($($value:ident: $kind:ty)?)),* $(,)?) => {$(
-        #[doc = concat!("See [`crate::LockRequest::", stringify!($name), "`].")]
-        pub fn $name(mut self $(, $value: $kind)?) -> Self {
-            self.request = self.request.$name($($value)?);
-            self
-        }
-    )*};
-}
-
-impl LockRequest {
-    settings![
-        shared(),
-        ttl(ttl: Duration),
-        expected_hold(hold: Duration),
-        ttl_from_history(),
-        node_budget(budget: Duration),
-        within(limit: Duration),
-        forever(),
-        watchdog(on: bool),
-        max_hold(most: Duration),
-        min_hold(least: Duration),
-        label(label: &'static str),
-        fencing(on: bool),
-        counter_retention(retention: Duration),
-    ];
-
-    /// Acquires the lock. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
-    ///
-    /// # Errors
-    /// As [`crate::LockRequest::acquire`], and [`ConfigError::InAsyncCode`].
-    pub fn acquire(self) -> Result<Lease, AcquireError> {
-        Ok(Lease::new(wait(self.request.acquire())??, self.driver))
-    }
-
-    /// Acquires the lock in a single attempt.
-    ///
-    /// # Errors
-    /// As [`acquire`](Self::acquire).
-    pub fn try_acquire(self) -> Result<Lease, AcquireError> {
-        Ok(Lease::new(wait(self.request.try_acquire())??, self.driver))
-    }
-
-    /// Runs `work` under the lock, and releases it afterwards, also if `work` panics.
-    ///
-    /// Nothing can cancel a thread's work. So check [`is_held`](LeaseHandle::is_held) between steps, and let the store check
-    /// the fencing token.
-    ///
-    /// # Errors
-    /// [`RunError::Acquire`] if `work` was not started. [`RunError::Lost`] if the lease had ended when `work` returned, or if the
-    /// release finds the lock [taken over](LeaseHandle::taken_over).
-    pub fn run<T>(self, work: impl FnOnce(&Lease) -> T) -> Result<T, RunError> {
-        let lease = self.acquire()?;
-        let output = work(&lease);
-        let ended = lease.lost();
-        let handle = LeaseHandle::clone(&lease);
-        drop(lease);
-        match ended.or_else(|| handle.taken_over()) {
-            Some(lost) => Err(lost.into()),
-            None => Ok(output),
-        }
-    }
-
-    /// Runs work that may fail as [`run`](Self::run) does, and returns one `Result` instead of two.
-    ///
-    /// # Errors
-    /// The work's own error, or a [`RunError`] converted into it.
-    pub fn try_run<T, E: From<RunError>>(self, work: impl FnOnce(&Lease) -> Result<T, E>) -> Result<T, E> {
-        self.run(work)?
+    fn request<R>(&self, request: crate::LockRequest<R>) -> LockRequest<R> {
+        LockRequest::new(request, self.0.clone())
     }
 }

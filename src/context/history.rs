@@ -16,6 +16,7 @@ pub(crate) struct History {
     /// Includes attempts that timed out, so that a TTL that is too short for the nodes corrects itself.
     attempts: Recent,
     warned: BTreeSet<Label>,
+    shortened: BTreeSet<Label>,
     other_limits: BTreeSet<(Arc<str>, u16)>,
 }
 
@@ -40,6 +41,11 @@ impl History {
             self.other_limits.clear();
         }
         self.other_limits.insert((key.clone(), limit))
+    }
+
+    /// Records a warning that the guard window has shortened this label's TTL. Returns whether it is the first one.
+    pub(crate) fn mark_shortened(&mut self, label: Label) -> bool {
+        self.shortened.insert(label)
     }
 
     /// Records a warning about this label's TTL. Returns whether it is the first one.

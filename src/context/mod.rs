@@ -7,6 +7,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use tokio::sync::SetOnce;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -26,8 +27,8 @@ pub(crate) struct Shared {
     /// Cancelled once the manager takes no new locks.
     pub(crate) closed: CancellationToken,
     pub(crate) set: Arc<NodeSet>,
-    /// For a partition that was started on its first use. Cancelled when the wait for its quorum has ended.
-    connecting: Option<CancellationToken>,
+    /// Set when the first wait for the partition's quorum has ended.
+    is_connected: Arc<SetOnce<()>>,
     history: Arc<Mutex<History>>,
     owners: Owners,
     /// The number of this manager in its owner tokens.
@@ -35,6 +36,16 @@ pub(crate) struct Shared {
 }
 
 pub(crate) type Owners = Arc<dyn Fn() -> OwnerToken + Send + Sync>;
+
+/// The first wait for a quorum. Dropping it lets the waiting calls go on.
+#[derive(Default)]
+pub(crate) struct Connecting(Arc<SetOnce<()>>);
+
+impl Drop for Connecting {
+    fn drop(&mut self) {
+        let _ = self.0.set(());
+    }
+}
 
 impl Deref for Context {
     type Target = Shared;
@@ -66,21 +77,21 @@ impl Context {
             clock,
             closed,
             set,
-            connecting: None,
+            is_connected: Arc::new(SetOnce::new_with(Some(()))),
             history: Arc::default(),
             owners,
             client,
         }))
     }
 
-    /// Returns the context of another partition of the same manager.
-    pub(crate) fn with_set(&self, set: Arc<NodeSet>, connecting: Option<CancellationToken>) -> Context {
+    /// Returns the context of a partition of the same manager. Its calls wait until `connecting` is dropped.
+    pub(crate) fn with_set(&self, set: Arc<NodeSet>, connecting: &Connecting) -> Context {
         Context(Arc::new(Shared {
             runtime: self.runtime.clone(),
             clock: self.clock.clone(),
             closed: self.closed.clone(),
             set,
-            connecting,
+            is_connected: connecting.0.clone(),
             history: self.history.clone(),
             owners: self.owners.clone(),
             client: self.client,
@@ -89,8 +100,9 @@ impl Context {
 
     /// Waits until a quorum of the nodes is up, for the connect timeout at most. Only a partition's first users have to wait.
     pub(crate) async fn connected(&self) {
-        if let Some(connecting) = &self.connecting {
-            connecting.cancelled().await;
+        // One atomic load, once the nodes are connected: each acquire passes here.
+        if !self.is_connected.initialized() {
+            self.is_connected.wait().await;
         }
     }
 

@@ -24,16 +24,23 @@ pub struct Leadership {
     _lease: Option<Lease>,
 }
 
-impl Leadership {
-    /// Begins a term. `None` if the lease has no fencing token.
-    pub(crate) fn begin(lease: Lease) -> Option<Leadership> {
-        let (term, state) = (lease.fencing_token()?, lease.state());
+impl Lease {
+    /// Begins a leader's term, and returns it. `None` if the lease has no fencing token.
+    pub(crate) fn begin_term(&self) -> Option<FencingToken> {
+        let (term, state) = (self.fencing_token()?, self.state());
         state.runtime().spawn(proclaim(state.clone(), term));
-        Some(Leadership {
+        Some(term)
+    }
+}
+
+impl Leadership {
+    /// Takes a lease whose term has [begun](Lease::begin_term).
+    pub(crate) fn new(lease: Lease, term: FencingToken) -> Leadership {
+        Leadership {
             handle: lease.handle(),
             term,
             _lease: Some(lease),
-        })
+        }
     }
 
     pub(crate) fn view(&self) -> Leadership {

@@ -37,7 +37,7 @@ use tracing::{Instrument, Span};
 use crate::error::{ExtendError, Lost, ReleaseOutcome};
 use crate::keys::claim::Deletion;
 use crate::node::OwnerToken;
-use crate::options::ConfigError;
+use crate::options::{ConfigError, LockSettings};
 use crate::protocol::group::Kind;
 use crate::protocol::token::{FencingToken, ReadToken};
 use crate::sys::metrics::{self, OutcomeGuard};
@@ -109,13 +109,15 @@ impl Lease {
     /// out not to be due: call this when it starts. Never shortens a minimum, and does nothing once the lease has ended.
     ///
     /// # Errors
-    /// [`ConfigError::MinHold`] if `least` is longer than the TTL.
+    /// [`ConfigError::MinHold`] or [`ConfigError::ShortenedTtl`] if `least` is longer than the TTL.
     pub fn min_hold(&self, least: Duration) -> Result<(), ConfigError> {
         let state = &self.handle.state;
-        let ttl = state.ttl();
-        if least > ttl {
-            return Err(ConfigError::MinHold { min_hold: least, ttl });
-        }
+        // The TTL that the nodes have confirmed: a nested lease may be asking for a longer one.
+        let confirmed = LockSettings {
+            ttl: state.ttl(),
+            ..state.settings()
+        };
+        confirmed.check_min_hold(least)?;
         state.keep_for(least);
         Ok(())
     }
@@ -126,7 +128,29 @@ impl Lease {
     ///
     /// For locks that outlive a process, such as the steps of a script. If no process goes on with it, the lock blocks the
     /// resource for the rest of the TTL. The minimum and the maximum hold [stay in force](DetachedLease#limits).
-    pub fn detach(mut self) -> Option<DetachedLease> {
+    ///
+    /// If the guard window has [shortened the TTL](crate::LockRequest::ttl), the lock would end earlier than the caller expects. The lease is
+    /// then released instead, with an error in the log, and the result is `None`. [`try_detach`](Self::try_detach) returns that error.
+    pub fn detach(self) -> Option<DetachedLease> {
+        let resource = self.state().resource.clone();
+        self.try_detach().unwrap_or_else(|error| {
+            tracing::error!(resource = &*resource, "released instead of detached: {error}");
+            None
+        })
+    }
+
+    /// Detaches the lease as [`detach`](Self::detach) does.
+    ///
+    /// # Errors
+    /// [`ConfigError::ShortenedTtl`] if the guard window has shortened the TTL. The lease is released.
+    pub fn try_detach(self) -> Result<Option<DetachedLease>, ConfigError> {
+        if self.is_held() {
+            self.state().settings().check_full_ttl("a detached lease")?;
+        }
+        Ok(self.leave_keys())
+    }
+
+    fn leave_keys(mut self) -> Option<DetachedLease> {
         // The hold goes on elsewhere, so its length is unknown.
         self.mark_unused();
         if !self.leave() {
@@ -376,6 +400,11 @@ impl LeaseHandle {
     pub async fn extend(&self) -> Result<Duration, ExtendError> {
         renew(&self.state).await?;
         Ok(self.remaining())
+    }
+
+    /// Returns how the lease has ended; `None` while it is held. For its owner, who has not released it.
+    pub(crate) fn loss_if_ended(&self) -> Option<Lost> {
+        (!self.is_held()).then(|| self.state.loss())
     }
 
     /// Releases the lock, whichever leases own it.

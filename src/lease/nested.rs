@@ -56,6 +56,9 @@ impl Lease {
         if !wanted.min_hold.is_zero() {
             state.keep_for(wanted.min_hold + t0.since(state.started));
         }
+        if wanted.requested_ttl.is_some() {
+            state.change_settings(|own| own.requested_ttl = own.requested_ttl.max(wanted.requested_ttl));
+        }
         if wanted.watchdog && !state.change_settings(|own| std::mem::replace(&mut own.watchdog, true)) {
             watchdog::start(state);
         }

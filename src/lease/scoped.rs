@@ -16,10 +16,7 @@ pub(crate) async fn run_and_release<W: Future>(
 ) -> Result<W::Output, Lost> {
     let outcome = run_under(leases, work).await;
     // Work that blocks its thread cannot be cancelled in time.
-    let ended = leases
-        .iter()
-        .find(|lease| !lease.is_held())
-        .map(|lease| lease.state.loss());
+    let ended = leases.iter().find_map(LeaseHandle::loss_if_ended);
     let _ = release.await;
     let output = outcome?;
     match ended.or_else(|| leases.iter().find_map(LeaseHandle::taken_over)) {

@@ -9,9 +9,11 @@ use super::Redlock;
 use super::request::LockRequest;
 use crate::error::AcquireError;
 use crate::inspect::{ElectionState, Observer};
+use crate::lease::Lease;
 use crate::lease::leadership::Leadership;
 use crate::lease::scoped::run_under;
 use crate::options::{self, ConfigError};
+use crate::protocol::token::FencingToken;
 use crate::sys::timer::sleep_until;
 
 /// Chooses one leader among all candidates with the same name: the holder of the lock of that name.
@@ -69,20 +71,29 @@ impl Election {
     /// # Cancel safety
     /// As [`LockRequest::acquire`].
     pub fn campaign(&self) -> impl Future<Output = Result<Leadership, AcquireError>> + Send + use<> {
-        self.clone().win()
+        let election = self.clone();
+        async move {
+            let (lease, term) = election.campaign_for_lease().await?;
+            Ok(Leadership::new(lease, term))
+        }
     }
 
-    async fn win(self) -> Result<Leadership, AcquireError> {
+    /// Campaigns, and returns the leader's lease with its term.
+    pub(crate) async fn campaign_for_lease(&self) -> Result<(Lease, FencingToken), AcquireError> {
         let mut has_warned = false;
         loop {
-            match self.request.acquire_unscoped().await.map(Leadership::begin) {
-                Ok(Some(leadership)) => return Ok(leadership),
+            match self.request.acquire_unscoped().await {
+                Ok(lease) => {
+                    if let Some(term) = lease.begin_term() {
+                        return Ok((lease, term));
+                    }
+                }
                 Err(error) if !error.is_retryable() => return Err(error),
                 Err(error) if !std::mem::replace(&mut has_warned, true) => {
                     let resource = &*self.request.resources.0;
                     tracing::warn!(target: "quorlock::acquire", resource, cause = %error, "campaign goes on");
                 }
-                Ok(None) | Err(_) => {}
+                Err(_) => {}
             }
             // Pause here: the next acquire may inherit another waiter's outage, and fail at once.
             let pause = self.request.options.backoff.delay(u32::MAX, fastrand::u32(..));

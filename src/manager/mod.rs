@@ -17,15 +17,17 @@ pub(crate) mod window;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use crate::context::Context;
 use crate::node::{Fault, NodeState};
-use crate::options::LockOptions;
+use crate::options::{LockOptions, MAX_TTL};
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::sys::running_calls::End;
+use crate::sys::timer::timeout;
 use inner::Inner;
 use partitions::{Partition, Partitions};
 pub use request::{LockRequest, One, Several};
@@ -72,7 +74,7 @@ impl Redlock {
 
     /// Returns a request to lock `resource`: any UTF-8 text of 1 to [`MAX_RESOURCE_BYTES`](crate::MAX_RESOURCE_BYTES) bytes.
     ///
-    /// Nothing is sent before [`acquire`](LockRequest::acquire), [`try_acquire`](LockRequest::try_acquire) or
+    /// Nothing is sent before the request is awaited, or before [`acquire`](LockRequest::acquire), [`try_acquire`](LockRequest::try_acquire) or
     /// [`run`](LockRequest::run).
     #[track_caller]
     pub fn lock(&self, resource: impl AsRef<str>) -> LockRequest {
@@ -154,7 +156,8 @@ impl Redlock {
     /// leftover keys are gone from the nodes.
     ///
     /// Acquires end even if their futures are kept and not polled. Dropped leases, lost attempts and cancelled calls leave keys, which
-    /// are deleted or expire. The wait is at most the longest TTL in use, plus two node budgets and a second.
+    /// are deleted or expire. The wait is at most the longest TTL in use, plus two node budgets and a second. In an outage,
+    /// that is longer than most service managers allow: use [`shutdown_within`](Self::shutdown_within).
     ///
     /// Leases that are held stay held; release them first. Call this before the runtime ends: deletions end with it.
     ///
@@ -165,6 +168,18 @@ impl Redlock {
         self.inner.context.closed.cancel();
         let partitions = Vec::from_iter(self.inner.partitions.started());
         join_all(partitions.into_iter().map(Partition::shut_down)).await;
+    }
+
+    /// Shuts down as [`shutdown`](Self::shutdown) does, but waits for `limit` at most. Returns whether all leftover keys are gone.
+    /// Any others expire within their TTL, so `false` needs no action.
+    ///
+    /// # Cancel safety
+    /// Cancel safe; the deletions go on.
+    pub async fn shutdown_within(&self, limit: Duration) -> bool {
+        let limit = limit.min(2 * MAX_TTL);
+        timeout(&self.inner.context.runtime, limit, self.shutdown())
+            .await
+            .is_some()
     }
 }
 

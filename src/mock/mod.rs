@@ -21,8 +21,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! The periods of [`run_once`](crate::LockRequest::run_once) go by the system's clock, which a test cannot pause. The calls that change
-//! the set of nodes, or its guard, fail.
+//! New nodes have no restart guard. After a [restart](Mock::restart_all) or a [flush](Mock::flush_all) they have one, as servers do.
+//! The periods of [`run_once_per`](crate::LockRequest::run_once_per) go by [the mock's clock](Mock::now), so a test can sleep through
+//! days. The calls that change the set of nodes, or its guard, fail.
 
 #[doc(hidden)]
 mod keyspace;
@@ -33,10 +34,11 @@ mod node;
 pub mod server;
 
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use crate::error::ConnectError;
 use crate::manager::Redlock;
-use crate::manager::builder::RedlockBuilder;
+use crate::manager::builder::{InMemory, RedlockBuilder};
 use crate::node::{KeyValue, LocalClient, Node, OwnerToken};
 use crate::protocol::group::Share;
 use crate::redis::scripts::exchange;
@@ -54,6 +56,7 @@ const RIVAL_TTL: &str = "315360000000";
 pub struct Mock {
     nodes: Arc<[Arc<MockNode>]>,
     clients: Descriptions,
+    time: Time,
     prefix: Arc<str>,
 }
 
@@ -79,6 +82,7 @@ impl Mock {
             nodes: (0..3).map(node).collect(),
             prefix: RedlockBuilder::new().prefix.into(),
             clients,
+            time,
         }
     }
 
@@ -102,16 +106,25 @@ impl Mock {
 
     /// Returns a builder for a client of these nodes. It ignores further nodes that it is given.
     pub fn builder(&self) -> RedlockBuilder {
-        let mock = self.clone();
+        let (mock, time) = (self.clone(), self.time);
         let mut builder = Redlock::builder().key_prefix(&*self.prefix);
-        builder.in_memory = Some(Box::new(move |LocalClient { id, info }| {
-            lock(&mock.clients).extend(info.map(|info| (id, info)));
-            mock.nodes
-                .iter()
-                .map(|node| Arc::clone(node) as Arc<dyn Node>)
-                .collect()
-        }));
+        builder.in_memory = Some(InMemory {
+            nodes: Box::new(move |client, heartbeat_period| mock.nodes_for(client, heartbeat_period)),
+            wall_clock: Arc::new(move || time.now()),
+        });
         builder
+    }
+
+    fn nodes_for(&self, client: LocalClient, heartbeat_period: Duration) -> Vec<Arc<dyn Node>> {
+        lock(&self.clients).extend(client.info.map(|info| (client.id, info)));
+        let nodes = self.nodes.iter().map(|node| node.for_client(heartbeat_period));
+        nodes.map(|node| Arc::new(node) as Arc<dyn Node>).collect()
+    }
+
+    /// Returns the date and time of the nodes and their clients. It begins at the system's time, and follows tokio's clock. Give it to
+    /// code that asks a calendar for today's period.
+    pub fn now(&self) -> SystemTime {
+        self.time.now()
     }
 
     /// Lets another client hold a lock, for as long as the returned value lives. Leases on that name are [lost](Self::lose), and an
@@ -155,6 +168,17 @@ impl Mock {
     /// Ends an outage.
     pub fn start_all(&self) {
         self.nodes().iter().for_each(NodeSwitch::start);
+    }
+
+    /// [Restarts](NodeSwitch::restart) all nodes with their data. Leases go on, and new locks wait for the restart guard.
+    pub fn restart_all(&self) {
+        self.nodes().iter().for_each(NodeSwitch::restart);
+    }
+
+    /// [Empties](NodeSwitch::flush) all nodes. Leases are lost, work that was done once is forgotten, and new locks wait for the restart
+    /// guard.
+    pub fn flush_all(&self) {
+        self.nodes().iter().for_each(NodeSwitch::flush);
     }
 
     fn key(&self, resource: &str) -> String {
@@ -211,6 +235,18 @@ impl NodeSwitch {
     /// Lets the node answer again.
     pub fn start(&self) {
         self.0.set_down(false);
+    }
+
+    /// Restarts the node with all its data, as a server with `appendfsync always`. It confirms renewals at once, and gives no new locks
+    /// during the [restart guard](RedlockBuilder::restart_guard). A stopped node answers again.
+    pub fn restart(&self) {
+        self.0.restart();
+    }
+
+    /// Deletes all data of the node, as `FLUSHALL` or a restart without persistence does. The
+    /// [restart guard](RedlockBuilder::restart_guard) follows. Holders notice with their next renewal.
+    pub fn flush(&self) {
+        self.0.flush();
     }
 
     /// Runs a command of Redis, for this library's own tests.

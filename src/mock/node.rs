@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
-use super::server::{self, Keyspace};
+use super::server::{self, Keyspace, Snapshot};
 use crate::node::{
     Announcement, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, Node,
     NodeState, Reply, Request,
@@ -31,17 +31,22 @@ impl Time {
         )
     }
 
+    pub(super) fn now(self) -> SystemTime {
+        UNIX_EPOCH + self.0 + self.1.elapsed()
+    }
+
     fn micros(self) -> i64 {
         i64::try_from((self.0 + self.1.elapsed()).as_micros()).unwrap_or(i64::MAX)
     }
 }
 
-#[derive(Debug)]
+/// A node as one client reaches it. Clones share the server.
+#[derive(Clone, Debug)]
 pub(super) struct MockNode {
     name: Arc<str>,
     time: Time,
-    /// `None` only if the library cannot read its own record.
-    incarnation: Option<Incarnation>,
+    /// The client's heartbeat period, which is a part of the restart guard.
+    heartbeat_period: Duration,
     clients: Descriptions,
     state: Arc<Mutex<State>>,
 }
@@ -50,6 +55,8 @@ pub(super) struct MockNode {
 struct State {
     keyspace: Keyspace,
     is_down: bool,
+    flushes: u64,
+    restarts: u64,
     /// By their numbers, with their channels. Ordered, so that a test repeats exactly.
     listeners: BTreeMap<u64, (String, Listener)>,
     next_listener: u64,
@@ -58,15 +65,55 @@ struct State {
 impl MockNode {
     /// Returns a node whose incarnation began in 1970, so that no restart guard applies.
     pub(super) fn new(number: usize, time: Time, clients: Descriptions) -> MockNode {
-        let (record, mut state) = (exchange::record(number as u128 + 1, 1), State::default());
-        state.keyspace.execute(&["SET", &exchange::record_key(), &record]);
+        let mut state = State::default();
+        store_record(&mut state.keyspace, &exchange::record(number as u128 + 1, 1));
         MockNode {
             name: format!("mock:{number}").into(),
             time,
-            incarnation: Incarnation::of(&record, Duration::ZERO),
+            heartbeat_period: Duration::ZERO,
             clients,
             state: Arc::new(Mutex::new(state)),
         }
+    }
+
+    /// Returns the same node, for a client with this heartbeat period.
+    pub(super) fn for_client(&self, heartbeat_period: Duration) -> MockNode {
+        MockNode {
+            heartbeat_period,
+            ..self.clone()
+        }
+    }
+
+    /// Deletes all keys. Another incarnation begins, as it does when a client finds a server emptied.
+    pub(super) fn flush(&self) {
+        let mut state = lock(&self.state);
+        state.flushes += 1;
+        let record = exchange::record(u128::from(state.flushes) << 64, self.time.micros());
+        state.keyspace.restore(Snapshot::default());
+        store_record(&mut state.keyspace, &record);
+    }
+
+    /// Restarts the server with all its data, which ends its connections.
+    pub(super) fn restart(&self) {
+        self.set_down(true);
+        let run_id = {
+            let mut state = lock(&self.state);
+            state.restarts += 1;
+            format!("restart{}", state.restarts)
+        };
+        self.with_keyspace(|keyspace| {
+            let before = self.incarnation(keyspace);
+            if let Some(record) = before.and_then(|before| before.record_after_restart(&run_id, keyspace.now))
+            {
+                store_record(keyspace, &record);
+            }
+        });
+        self.set_down(false);
+    }
+
+    /// Returns the incarnation that the node's record names. A mock's clients know of each new one at once.
+    fn incarnation(&self, keyspace: &Keyspace) -> Option<Incarnation> {
+        Incarnation::of(keyspace.string(&exchange::record_key())?, self.heartbeat_period)
     }
 
     pub(super) fn set_down(&self, is_down: bool) {
@@ -126,6 +173,10 @@ impl State {
     }
 }
 
+fn store_record(keyspace: &mut Keyspace, record: &str) {
+    keyspace.execute(&["SET", &exchange::record_key(), record]);
+}
+
 fn down() -> Fault {
     Fault::Disconnected {
         reason: "the test has stopped this node".into(),
@@ -139,7 +190,7 @@ impl Node for MockNode {
 
     fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>> {
         self.answer(|keyspace| {
-            let incarnation = self.incarnation.as_ref().ok_or(Fault::OtherMemory)?;
+            let incarnation = &self.incarnation(keyspace).ok_or(Fault::OtherMemory)?;
             let latest = keyspace
                 .now
                 .saturating_add(i64::try_from(budget.as_micros()).unwrap_or(i64::MAX));
@@ -151,6 +202,15 @@ impl Node for MockNode {
     /// Requests are executed during their calls, so their order is never lost.
     fn connection(&self) -> Option<u64> {
         Some(1)
+    }
+
+    fn epoch(&self) -> u64 {
+        lock(&self.state).flushes
+    }
+
+    fn left_out(&self, guard: Option<Duration>) -> Option<Fault> {
+        let incarnation = self.incarnation(&lock(&self.state).keyspace)?;
+        incarnation.left_out(guard, self.time.micros())
     }
 
     fn clock(&self) -> Option<u64> {

@@ -9,6 +9,13 @@ use super::limits::{
 };
 use super::suffixes::reserved_for;
 use crate::protocol::group::MAX_PERMITS;
+use crate::protocol::set::restart_guard::heartbeat_period;
+
+/// Says what a guard window of this length costs.
+fn price(window: Duration) -> String {
+    let guard = window.saturating_add(heartbeat_period(window));
+    format!("With that window, a node gives no locks for {guard:?} after each restart")
+}
 
 /// An invalid setting. The message names the value and its bounds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -68,8 +75,9 @@ pub enum ConfigError {
     },
     /// The TTL is longer than both the manager's guard window and its default TTL.
     #[error(
-        "a TTL of {ttl:?} is longer than the guard window of {window:?}: if nodes lose data, or clients use different lists of \
-         nodes, another client could get the lock before it ends; give all clients of these nodes a guard_window of {ttl:?}"
+        "a TTL of {ttl:?} is longer than the guard window of {window:?}, so a restarted node could give the lock to a second holder: \
+         let the watchdog renew the lease, or give all clients of these nodes a guard_window of {ttl:?}. {}",
+        price(*ttl)
     )]
     TtlBeyondGuard {
         /// The given value.
@@ -80,7 +88,8 @@ pub enum ConfigError {
     /// The TTL is longer than the guard window that the nodes store.
     #[error(
         "a TTL of {ttl:?} is longer than the set's guard window of {window:?}: use a shorter TTL, which is renewed while the holder \
-         lives, or have the window changed (quorlock window)"
+         lives, or have the window changed (quorlock window). {}",
+        price(*ttl)
     )]
     #[non_exhaustive]
     TtlBeyondSet {
@@ -88,6 +97,21 @@ pub enum ConfigError {
         ttl: Duration,
         /// The stored window.
         window: Duration,
+    },
+    /// The guard window has shortened a request's TTL, and the call would rely on the longer one.
+    #[error(
+        "{relying} relies on the TTL of {ttl:?}, which the guard window has shortened to {window:?}: set a window of {ttl:?} for all \
+         clients of these nodes (quorlock window). {}",
+        price(*ttl)
+    )]
+    #[non_exhaustive]
+    ShortenedTtl {
+        /// The TTL that the request asked for.
+        ttl: Duration,
+        /// The longest TTL that the window allows.
+        window: Duration,
+        /// What was refused, in words.
+        relying: &'static str,
     },
     /// No TTL that is allowed covers the expected hold.
     #[error(

@@ -41,6 +41,8 @@ pub(crate) enum Wait {
 pub(crate) struct LockOptions {
     /// `None`: [`DEFAULT_TTL`], or the guard window if that is shorter.
     pub(crate) ttl: Option<Duration>,
+    /// Whether `ttl` gives way to the guard window, if the lease is renewed. A manager's default TTL and a handle's do not.
+    pub(crate) may_shorten_ttl: bool,
     /// `expected_hold` and `learned_ttl` each give a TTL. The longer one replaces `ttl`, within the bounds of the other options.
     pub(crate) expected_hold: Option<Duration>,
     pub(crate) learned_ttl: Option<Duration>,
@@ -77,6 +79,7 @@ impl Default for LockOptions {
     fn default() -> Self {
         LockOptions {
             ttl: None,
+            may_shorten_ttl: false,
             expected_hold: None,
             learned_ttl: None,
             uses_history: false,
@@ -108,6 +111,8 @@ impl Default for LockOptions {
 pub(crate) struct LockSettings {
     /// The TTL that is set on the nodes, in whole milliseconds.
     pub(crate) ttl: Duration,
+    /// The longer TTL that the request asked for, if the guard window has shortened it.
+    pub(crate) requested_ttl: Option<Duration>,
     /// TTL less drift: `deadline = t0 + validity` (A5).
     pub(crate) validity: Duration,
     /// The time that a node has to answer (A3).
@@ -141,6 +146,30 @@ impl LockSettings {
             min_hold: Duration::ZERO,
             ..self
         }
+    }
+
+    /// Fails if the TTL was shortened. `relying` names what would rely on the longer one.
+    pub(crate) fn check_full_ttl(&self, relying: &'static str) -> Result<(), ConfigError> {
+        match self.requested_ttl {
+            Some(ttl) => Err(ConfigError::ShortenedTtl {
+                ttl,
+                window: self.ttl,
+                relying,
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the keys would expire before the end of this minimum hold.
+    pub(crate) fn check_min_hold(&self, min_hold: Duration) -> Result<(), ConfigError> {
+        if min_hold <= self.ttl {
+            return Ok(());
+        }
+        self.check_full_ttl("a min_hold beyond the window")?;
+        Err(ConfigError::MinHold {
+            min_hold,
+            ttl: self.ttl,
+        })
     }
 
     /// Returns how long after `t0` a lease ends if it is not renewed.
@@ -205,7 +234,7 @@ impl LockOptions {
     }
 
     pub(crate) fn settings(&self) -> Result<LockSettings, ConfigError> {
-        let ttl = self.ttl();
+        let mut ttl = self.ttl();
         if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
             return Err(ConfigError::Ttl { ttl });
         }
@@ -213,6 +242,11 @@ impl LockOptions {
             return Err(ConfigError::GuardWindow {
                 window: self.own_window(),
             });
+        }
+        let mut requested_ttl = None;
+        if ttl > self.longest_ttl && self.may_shorten_ttl && self.watchdog {
+            requested_ttl = Some(ttl);
+            ttl = self.longest_ttl;
         }
         if ttl > self.longest_ttl {
             let window = self.longest_ttl;
@@ -240,12 +274,9 @@ impl LockOptions {
         if self.max_hold.is_some_and(|limit| limit.is_zero()) {
             return Err(ConfigError::MaxHold);
         }
-        if self.min_hold > ttl {
-            let min_hold = self.min_hold;
-            return Err(ConfigError::MinHold { min_hold, ttl });
-        }
-        Ok(LockSettings {
+        let settings = LockSettings {
             ttl,
+            requested_ttl,
             validity,
             node_budget,
             watchdog: self.watchdog,
@@ -259,7 +290,9 @@ impl LockOptions {
             guard: self.guard(),
             label: self.label,
             location: self.location,
-        })
+        };
+        settings.check_min_hold(self.min_hold)?;
+        Ok(settings)
     }
 
     fn kind(&self) -> Result<Kind, ConfigError> {

@@ -62,7 +62,8 @@ fn distance(one: SystemTime, other: SystemTime) -> Duration {
         .unwrap_or_else(|before| before.duration())
 }
 
-#[cfg(all(test, feature = "calendar"))]
+#[cfg(test)]
+#[cfg(feature = "calendar")]
 mod tests {
     use super::*;
     use crate::schedule::calendar::{Calendar, CalendarUnit};

@@ -6,7 +6,7 @@ use std::fmt;
 use std::ops::Add;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -48,10 +48,14 @@ impl Add<Duration> for Moment {
 /// Returns how long the machine has been suspended since a fixed point. Never falls.
 pub(crate) type Slept = Arc<dyn Fn() -> Duration + Send + Sync>;
 
+pub(crate) type WallClock = Arc<dyn Fn() -> SystemTime + Send + Sync>;
+
 /// The clock of one manager, its nodes and its leases.
 #[derive(Clone)]
 pub(crate) struct Clock {
     slept: Slept,
+    /// A mock's date and time. `None`: the system's.
+    wall_clock: Option<WallClock>,
     /// The last result of `slept`, in milliseconds.
     last_slept: Arc<AtomicU64>,
     /// The number of clock jumps noticed. After each, deadlines must be computed anew.
@@ -65,12 +69,23 @@ impl Clock {
     pub(crate) fn new(slept: Slept) -> Self {
         Clock {
             slept,
+            wall_clock: None,
             last_slept: Arc::default(),
             jumps: Arc::default(),
             leases: Arc::new(watch::Sender::new(0)),
             has_detached: Arc::default(),
             has_had_lease: Arc::default(),
         }
+    }
+
+    pub(crate) fn with_wall_clock(mut self, wall_clock: WallClock) -> Self {
+        self.wall_clock = Some(wall_clock);
+        self
+    }
+
+    /// Returns the date and time. Periods go by it, and no deadline does.
+    pub(crate) fn wall_time(&self) -> SystemTime {
+        self.wall_clock.as_ref().map_or_else(SystemTime::now, |now| now())
     }
 
     pub(crate) fn now(&self) -> Moment {

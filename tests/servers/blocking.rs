@@ -8,7 +8,10 @@ use common::{PATIENCE, unguarded};
 use quorlock::blocking::Redlock;
 use quorlock::mock::Mock;
 use quorlock::testbed::Testbed;
-use quorlock::{AcquireError, ConfigError, ConnectError, ExtendError, NotReady, ReleaseOutcome, RunError};
+use quorlock::{
+    AcquireError, ConfigError, ConnectError, ExtendError, LeaseHandle, NotReady, Occurrence, ReleaseOutcome,
+    RunError,
+};
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread()
@@ -159,4 +162,67 @@ fn run_reports_a_loss_that_its_release_finds() {
     let request = redlock.lock("job").watchdog(false);
     let outcome = request.run(|_| rival = Some(mock.hold("job")));
     assert!(matches!(outcome, Err(RunError::Lost(_))), "{outcome:?}");
+}
+
+#[test]
+fn several_locks_are_held_together_and_released() {
+    let mock = Mock::new();
+    let redlock = mock.builder().connect_blocking().unwrap();
+    let request = redlock.lock_all(["a", "b"]).watchdog(false);
+    let tokens = request.clone().run(|lease| {
+        assert!(mock.is_held("a") && mock.is_held("b") && lease.lost().is_none());
+        lease.extend().unwrap();
+        [lease.fencing_token("a"), lease.fencing_token("b")]
+    });
+    assert!(tokens.unwrap().iter().all(Option::is_some));
+    assert!(!mock.is_held("a") && !mock.is_held("b"));
+
+    let mut rival = None;
+    let outcome = request.clone().run(|_| rival = Some(mock.hold("b")));
+    assert!(matches!(outcome, Err(RunError::Lost(_))), "{outcome:?}");
+    assert_eq!(request.run_unless_held(|_| ()).unwrap(), None);
+    assert_eq!(redlock.lock("b").run_unless_held(|_| ()).unwrap(), None);
+    assert_eq!(redlock.lock("a").run_unless_held(|_| ()).unwrap(), Some(()));
+}
+
+#[test]
+fn work_is_done_once_and_may_take_further_locks() {
+    let redlock = Mock::new().builder().connect_blocking().unwrap();
+    let year = Duration::from_secs(365 * 24 * 3_600);
+    let key = Occurrence::named("invoice 7", year).unwrap();
+    let failed = redlock
+        .lock("job")
+        .run_once(key.clone(), |_| Err::<(), _>(RunError::NoAttemptLeft));
+    assert!(failed.is_err());
+    for expected in [Some(7), None] {
+        let work = |_: &LeaseHandle| redlock.lock("inner").run(|_| 7);
+        assert_eq!(redlock.lock("job").run_once(key.clone(), work).unwrap(), expected);
+        assert_eq!(redlock.lock("yearly").run_once_per(year, work).unwrap(), expected);
+    }
+}
+
+#[test]
+fn a_leader_campaigns_again_after_a_loss_and_a_shutdown_ends_a_campaign() {
+    let mock = Mock::new();
+    let redlock = mock.builder().connect_blocking().unwrap();
+    let (election, mut terms) = (redlock.election("cron"), Vec::new());
+    let led = election.lead(|leadership| {
+        terms.push(leadership.term());
+        if terms.len() == 1 {
+            mock.lose("cron");
+            until("the term is lost", || !leadership.is_leader());
+        }
+        terms.len()
+    });
+    assert_eq!(led.unwrap(), 2);
+    assert!(terms[0] < terms[1] && !mock.is_held("cron"));
+
+    let leadership = election.campaign().unwrap();
+    thread::scope(|threads| {
+        let candidate = threads.spawn(|| election.campaign());
+        assert_eq!(redlock.shutdown_within(PATIENCE), Ok(true));
+        assert!(matches!(candidate.join().unwrap(), Err(AcquireError::ShutDown)));
+    });
+    assert_eq!(leadership.resign(), Ok(ReleaseOutcome::Released));
+    assert_eq!(redlock.shutdown(), Ok(()));
 }

@@ -1,5 +1,6 @@
 //! The protocol without servers: the library's clients and `lock.lua`, on simulated nodes and a paused clock.
 
+mod calls;
 mod cold;
 mod mock;
 mod node_model;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorlock::mock::Mock;
-use quorlock::{LossReason, RunError};
+use quorlock::{Calendar, CalendarUnit, LossReason, Period, RunError};
 use tokio::time::{Instant, sleep};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -79,4 +79,64 @@ async fn one_stopped_node_changes_nothing_and_two_are_an_outage() {
     mock.start_all();
     let next = redlock.lock("job").acquire().await.unwrap();
     assert!(lease.fencing_token() < next.fencing_token());
+}
+
+const GUARD: Duration = Duration::from_secs(35);
+
+#[tokio::test(start_paused = true)]
+async fn after_a_restart_leases_go_on_and_new_locks_wait_for_the_guard() {
+    let mock = Mock::new();
+    let redlock = mock.connect().await.unwrap();
+    let lease = redlock.lock("old").await.unwrap();
+    for _ in 0..2 {
+        mock.restart_all();
+        assert_eq!(redlock.ready_in(), Some(GUARD));
+        let refusal = redlock.lock("new").try_acquire().await.unwrap_err();
+        assert!(refusal.to_string().contains("restart guard"), "{refusal}");
+        lease.extend().await.unwrap();
+        redlock.ready().await.unwrap();
+        drop(redlock.lock("new").try_acquire().await.unwrap());
+    }
+    assert!(lease.is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flush_ends_leases_and_only_a_client_without_the_guard_goes_on_at_once() {
+    let mock = Mock::new();
+    let redlock = mock.connect().await.unwrap();
+    let lease = redlock.lock("job").await.unwrap();
+    mock.nodes()[0].flush();
+    drop(redlock.lock("other").try_acquire().await.unwrap());
+
+    mock.flush_all();
+    let flushed = Instant::now();
+    let unguarded = mock.builder().restart_guard(false).connect().await.unwrap();
+    drop(unguarded.lock("other").try_acquire().await.unwrap());
+    assert!(matches!(lease.lost().await.reason, LossReason::Gone(_)));
+    let next = redlock.lock("job").forever().await.unwrap();
+    assert!((GUARD..GUARD + Duration::from_secs(1)).contains(&flushed.elapsed()));
+    assert!(next.fencing_token() > lease.fencing_token());
+}
+
+#[tokio::test(start_paused = true)]
+async fn daily_work_runs_once_on_each_day_of_the_paused_clock() {
+    let (log, _guard) = common::log::Log::start();
+    let mock = Mock::new();
+    let redlock = mock.connect().await.unwrap();
+    // From noon on, so that no run is near the end of its day.
+    let today = Period::containing(mock.now(), 24 * HOUR).unwrap();
+    sleep(today.end().duration_since(mock.now()).unwrap() + 12 * HOUR).await;
+    let calendar = Calendar::new(CalendarUnit::Day, "UTC").unwrap();
+    for day in 0..4 {
+        for is_first in [true, false] {
+            let work = async |_| Ok::<_, RunError>(());
+            let by_length = redlock.lock("length").run_once_per(24 * HOUR, work).await;
+            let today = calendar.containing(mock.now()).unwrap();
+            let by_calendar = redlock.lock("calendar").run_once(today, work).await;
+            let ran = [by_length, by_calendar].map(|outcome| outcome.unwrap().is_some());
+            assert_eq!(ran, [is_first; 2], "day {day}");
+        }
+        sleep(24 * HOUR).await;
+    }
+    assert!(!log.text().contains("in doubt"));
 }

@@ -39,7 +39,10 @@ const LIBRARY: Rows = &[
 ];
 
 /// Folders and files beside the library's rows. Neither side imports the other.
-const ASIDE: [&str; 3] = ["docs", "testbed", "lib"];
+const ASIDE: [&str; 2] = ["docs", "testbed"];
+
+/// These gather the public names and errors of all others, and nothing imports them.
+const ROOTS: [&str; 2] = ["lib", "any_error"];
 
 const REDIS: Rows = &[
     &["master"],
@@ -205,7 +208,7 @@ fn graph(folder: &str) -> Graph {
     let all = modules(folder);
     let named = all
         .iter()
-        .filter(|(module, _)| !module.is_empty() && module[0] != "lib");
+        .filter(|(module, _)| !module.is_empty() && !ROOTS.contains(&module[0].as_str()));
     named
         .map(|(module, code)| (module.clone(), imports(module, code, &all)))
         .collect()

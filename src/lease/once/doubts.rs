@@ -58,7 +58,7 @@ impl LeaseHandle {
             .collect();
         clocks.sort_unstable();
         let there = period::moment(clocks.get(clocks.len() / 2)? / 1_000)?;
-        occurrence.by_other_clocks(started, SystemTime::now(), there)
+        occurrence.by_other_clocks(started, self.state.wall_time(), there)
     }
 
     /// Compares this host's zone with that of the last host. Replaces that host's note, so that hosts on both sides are told.

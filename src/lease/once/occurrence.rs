@@ -1,6 +1,6 @@
 //! Work that is done once for an occurrence: counts its attempts, and marks it as done (L6).
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use super::period::{read_marks, set_mark};
 use crate::error::PeriodError;
@@ -36,7 +36,7 @@ impl LeaseHandle {
                 if begun < most.get() {
                     if occurrence
                         .start()
-                        .is_some_and(|start| start + occurrence.life <= SystemTime::now())
+                        .is_some_and(|start| start + occurrence.life <= self.state.wall_time())
                     {
                         return Err(PeriodError::Forgotten);
                     }

@@ -1,7 +1,7 @@
 //! Work that is done once in a period: asks the nodes whether it is done, and marks it (L5).
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use crate::error::PeriodError;
 use crate::lease::LeaseHandle;
@@ -33,7 +33,7 @@ impl LeaseHandle {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn is_done(&self, period: Period) -> Result<bool, PeriodError> {
-        let now = SystemTime::now();
+        let now = self.state.wall_time();
         let (mut marks, complete) = read_marks(&self.state, None).await;
         for mark in &mut marks {
             *mark = mark.filter(|mark| period.is_done_by(*mark, now));
@@ -64,7 +64,7 @@ impl LeaseHandle {
 }
 
 async fn mark_all(lease: &Arc<LeaseState>, period: Period, mark: DoneMark) -> Result<(), PeriodError> {
-    let now = SystemTime::now();
+    let now = lease.wall_time();
     let set = SetMark {
         mark,
         ttl: mark.ttl(now),

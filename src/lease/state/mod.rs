@@ -69,8 +69,8 @@ pub(crate) struct Taken {
 }
 
 impl Taken {
-    pub(crate) fn now(attempts: u32, waited: Duration) -> Taken {
-        let at = SystemTime::now();
+    pub(crate) fn now(attempts: u32, waited: Duration, context: &Context) -> Taken {
+        let at = context.clock.wall_time();
         Taken { attempts, waited, at }
     }
 }
@@ -229,6 +229,10 @@ impl LeaseState {
 
     pub(crate) fn now(&self) -> Moment {
         self.context.clock.now()
+    }
+
+    pub(crate) fn wall_time(&self) -> SystemTime {
+        self.context.clock.wall_time()
     }
 
     pub(crate) fn runtime(&self) -> &Runtime {

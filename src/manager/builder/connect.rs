@@ -1,16 +1,18 @@
 //! Connects: turns the builder into a manager, or into a proposer.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio_util::sync::CancellationToken;
 
 use super::RedlockBuilder;
 use super::dialler::Dialler;
 use super::quorum_wait::missing_quorum;
 use crate::change::{Acceptors, Proposer, Times};
-use crate::context::Context;
+use crate::context::{Connecting, Context};
 use crate::error::{AcquireError, ConnectError, LossReason};
 use crate::manager::Redlock;
 use crate::manager::partitions::Partitions;
@@ -25,6 +27,8 @@ use crate::redis::{
 use crate::sys::clock::Clock;
 use crate::sys::metrics;
 use crate::sys::runtime::Runtime;
+
+type QuorumWait = BoxFuture<'static, Result<(), ConnectError>>;
 
 impl RedlockBuilder {
     /// Asks the nodes which clients use them, and with which lists of nodes. Registers nothing itself.
@@ -85,14 +89,44 @@ impl RedlockBuilder {
     /// # Cancel safety
     /// Dropping the future closes the connections.
     #[doc(hidden)]
-    pub async fn connect_without_quorum(mut self) -> Result<(Redlock, Option<ConnectError>), ConnectError> {
+    pub async fn connect_without_quorum(self) -> Result<(Redlock, Option<ConnectError>), ConnectError> {
+        let (redlock, quorum) = self.start()?;
+        Ok((redlock, quorum.await.err()))
+    }
+
+    /// Returns a manager at once, and connects in the background: for a service that must start while Redis is down. Call it within a
+    /// tokio runtime.
+    ///
+    /// The first calls wait for a quorum as [`connect`](Self::connect) would, up to the [`connect_timeout`](Self::connect_timeout). If
+    /// none comes up, the log has a warning. Acquires then fail with [`AcquireError::NoQuorum`] until the nodes are there.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
+    pub fn connect_lazy(self) -> Result<Redlock, ConnectError> {
+        let (redlock, quorum) = self.connect_within(Duration::ZERO).start()?;
+        let context = &redlock.inner.context;
+        let report = async move {
+            if let Err(error) = quorum.await {
+                tracing::warn!(target: "quorlock::connect", "no locks yet, still connecting: {error}");
+            }
+        };
+        context
+            .runtime
+            .spawn(context.closed.clone().run_until_cancelled_owned(report));
+        Ok(redlock)
+    }
+
+    /// Begins to connect. Returns the manager, and the wait for its quorums. The manager's calls wait until that has ended or is dropped.
+    fn start(mut self) -> Result<(Redlock, QuorumWait), ConnectError> {
         metrics::describe(&LossReason::KINDS, &AcquireError::OF_NODES);
         if let Some(in_memory) = self.in_memory.take() {
             let client = self.client()?;
-            let (id, nodes) = (client.id, in_memory(client));
-            let redlock = self.with_nodes(nodes.clone(), Arc::new(nodes), id)?;
+            let id = client.id;
+            let nodes = (in_memory.nodes)(client, heartbeat_period(self.defaults.own_window()));
+            let clock = Clock::new(self.slept.clone()).with_wall_clock(in_memory.wall_clock);
+            let redlock = self.with_nodes(nodes.clone(), Arc::new(nodes), id, clock)?;
             let outage = missing_quorum(&redlock.inner.context.nodes());
-            return Ok((redlock, outage));
+            return Ok((redlock, Box::pin(ready(outage.map_or(Ok(()), Err)))));
         }
         let runtime = Runtime::current_with_io()?;
         let (books, settings) = self.node_settings()?;
@@ -115,22 +149,23 @@ impl RedlockBuilder {
         let named = BTreeSet::from_iter(self.first_resources.iter().map(|name| partition_of(name, count)));
         let numbers = Vec::from_iter((0..count).filter(|number| named.is_empty() || named.contains(number)));
         let (sets, quorums): (Vec<_>, Vec<_>) = numbers.iter().map(|number| dialler.dial(*number)).unzip();
-        let errors = join_all(quorums).await.into_iter().filter_map(Result::err);
-        // A mistake goes before an outage.
-        let error = errors.min_by_key(|error| matches!(error, ConnectError::NoQuorum { .. }));
+        let connecting = Connecting::default();
         let (clock, closed) = (dialler.clock.clone(), dialler.closed.clone());
         let first = Context::new(runtime, clock, closed, sets[0].clone(), client, owners(client));
-        let connected = numbers
-            .into_iter()
-            .zip(sets.into_iter().map(|set| first.with_set(set, None)));
-        let partitions = Partitions::new(count, connected.collect(), {
+        let contexts = sets.into_iter().map(|set| first.with_set(set, &connecting));
+        let partitions = Partitions::new(count, numbers.into_iter().zip(contexts).collect(), {
             let first = first.clone();
             Box::new(move |number| dialler.dial_later(number, &first))
         });
-        Ok((
-            Redlock::from_parts(self.prefix, self.defaults.of_manager(), first, partitions),
-            error,
-        ))
+        let redlock = Redlock::from_parts(self.prefix, self.defaults.of_manager(), first, partitions);
+        let quorum = async move {
+            let errors = join_all(quorums).await.into_iter().filter_map(Result::err);
+            drop(connecting);
+            // Prefer a configuration error to an outage.
+            let error = errors.min_by_key(|error| matches!(error, ConnectError::NoQuorum { .. }));
+            error.map_or(Ok(()), Err)
+        };
+        Ok((redlock, Box::pin(quorum)))
     }
 
     /// Returns a proposer, which [changes](crate::change) the set of these nodes. It connects in the background.
@@ -244,7 +279,8 @@ impl RedlockBuilder {
         nodes: Vec<Arc<dyn Node>>,
         connector: Arc<dyn Connector>,
     ) -> Result<Redlock, ConnectError> {
-        self.with_nodes(nodes, connector, ClientId::random())
+        let clock = Clock::new(self.slept.clone());
+        self.with_nodes(nodes, connector, ClientId::random(), clock)
     }
 
     fn with_nodes(
@@ -252,6 +288,7 @@ impl RedlockBuilder {
         nodes: Vec<Arc<dyn Node>>,
         connector: Arc<dyn Connector>,
         client: ClientId,
+        clock: Clock,
     ) -> Result<Redlock, ConnectError> {
         let runtime = Runtime::current()?;
         let defaults = self.defaults.of_manager();
@@ -260,14 +297,7 @@ impl RedlockBuilder {
         check_count(nodes.len())?;
         let owners = self.owners.unwrap_or_else(|| owners(client));
         let set = Arc::new(NodeSet::new(Nodes::initial(nodes), connector));
-        let context = Context::new(
-            runtime,
-            Clock::new(self.slept),
-            CancellationToken::new(),
-            set,
-            client,
-            owners,
-        );
+        let context = Context::new(runtime, clock, CancellationToken::new(), set, client, owners);
         Ok(Redlock::from_parts(
             self.prefix,
             defaults,

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::quorum_wait::wait_for_quorum;
 use crate::change::AgreedView;
-use crate::context::Context;
+use crate::context::{Connecting, Context};
 use crate::error::ConnectError;
 use crate::node::{Connector, NodeSet, Nodes};
 use crate::redis::{AddressBook, RedisConnector, Settings, SharedBySlots};
@@ -66,9 +66,10 @@ impl Dialler {
     /// Begins to connect to a further partition of the manager that has `first`. Its calls report what goes wrong.
     pub(super) fn dial_later(&self, partition: usize, first: &Context) -> Context {
         let _entered = self.runtime.enter();
-        let ((set, quorum), connecting) = (self.dial(partition), CancellationToken::new());
-        let ended = connecting.clone().drop_guard();
-        first.in_background(self.settings.timeout, async move { (quorum.await, ended) });
-        first.with_set(set, Some(connecting))
+        let (set, quorum) = self.dial(partition);
+        let connecting = Connecting::default();
+        let context = first.with_set(set, &connecting);
+        first.in_background(self.settings.timeout, async move { (quorum.await, connecting) });
+        context
     }
 }

@@ -48,10 +48,17 @@ pub struct RedlockBuilder {
     is_anonymous: bool,
     owners: Option<crate::context::Owners>,
     /// Gives a client the nodes of a mock, instead of `nodes`.
-    pub(crate) in_memory: Option<Box<InMemory>>,
+    pub(crate) in_memory: Option<InMemory>,
 }
 
-type InMemory = dyn Fn(LocalClient) -> Vec<Arc<dyn Node>> + Send + Sync;
+/// What a mock gives its clients.
+pub(crate) struct InMemory {
+    pub(crate) nodes: Box<NodesForClient>,
+    pub(crate) wall_clock: clock::WallClock,
+}
+
+/// Takes a client and its heartbeat period.
+type NodesForClient = dyn Fn(LocalClient, Duration) -> Vec<Arc<dyn Node>> + Send + Sync;
 
 impl Redlock {
     /// Connects to the nodes at `urls`, with the safe defaults of [`builder`](Self::builder).
@@ -281,8 +288,8 @@ impl RedlockBuilder {
     /// Sets how long the [restart guard](Self::restart_guard) leaves a node out; a sixth of it (0.5 to 5 s) is added. Default 30 s. The
     /// manager widens the window to its default [`ttl`](Self::ttl), if that is longer.
     ///
-    /// The window must cover the longest TTL that *any* client uses on these nodes. A request with a TTL beyond the widened window is
-    /// refused ([`ConfigError::TtlBeyondGuard`](crate::ConfigError::TtlBeyondGuard)), even if the guard is off.
+    /// The window must cover the longest TTL that *any* client uses on these nodes. A request's TTL beyond the widened window is
+    /// [shortened or refused](crate::LockRequest::ttl), even if the guard is off.
     ///
     /// All clients of a prefix should use the same window: store it on the nodes with [`Redlock::set_guard_window`]. The stored window
     /// limits every TTL, and this setting can then only lengthen the guard.

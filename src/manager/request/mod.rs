@@ -18,8 +18,10 @@ use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
 use crate::waiting::Retry;
 
 /// A request for the lock of [`One`] resource, or for those of [`Several`]. Its settings override the manager's.
+///
+/// Awaiting it is the same as awaiting [`acquire`](LockRequest::acquire).
 #[derive(Clone, Debug)]
-#[must_use = "nothing is locked before acquire, try_acquire or run"]
+#[must_use = "nothing is locked before the request is awaited, acquired or run"]
 pub struct LockRequest<R = One> {
     pub(super) redlock: Arc<Inner>,
     pub(super) resources: R,
@@ -51,14 +53,18 @@ impl<R> LockRequest<R> {
         }
     }
 
-    /// Sets how long the lock lives on the nodes if it is not renewed. Default 30 s; 10 ms to 365 days, rounded down to milliseconds. At
-    /// most the [`guard_window`](crate::RedlockBuilder::guard_window), which the manager widens to its default TTL unless the nodes
-    /// store a window.
+    /// Sets how long the lock lives on the nodes if it is not renewed. Default 30 s; 10 ms to 365 days, rounded down to milliseconds.
     ///
     /// A crashed holder blocks the resource for this long. A shorter TTL needs more renewals, and bridges shorter pauses of
     /// this process or the network.
+    ///
+    /// A TTL beyond the [`guard_window`](crate::RedlockBuilder::guard_window) is shortened to that window, with one warning in the log.
+    /// The watchdog keeps the lease for as long as the work takes all the same. Whatever would rely on the longer TTL is refused:
+    /// [`watchdog(false)`](Self::watchdog), a [`min_hold`](Self::min_hold) beyond the window, and [`detach`](crate::Lease::detach).
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        (self.options.ttl, self.options.expected_hold) = (Some(ttl), None);
+        self.options.ttl = Some(ttl);
+        self.options.may_shorten_ttl = true;
+        self.options.expected_hold = None;
         self
     }
 
@@ -159,12 +165,29 @@ impl<R> LockRequest<R> {
         self
     }
 
+    /// Limits the request to a single attempt.
+    pub(crate) fn without_waiting(mut self) -> Self {
+        self.options.wait = Wait::Try;
+        self
+    }
+
     pub(super) fn settings(&self, partition: &Partition) -> Result<LockSettings, ConfigError> {
         let mut options = self.options.clone();
         if options.uses_history {
             options.learned_ttl = self.redlock.context.history().ttl(options.label);
         }
-        partition.under_window(options).settings()
+        let settings = partition.under_window(options).settings()?;
+        if let Some(requested) = settings.requested_ttl
+            && self.redlock.context.history().mark_shortened(settings.label)
+        {
+            tracing::warn!(
+                target: "quorlock::acquire",
+                label = settings.label,
+                "a TTL of {requested:?} is shortened to the guard window of {:?}; the lease is renewed for as long as it is held",
+                settings.ttl
+            );
+        }
+        Ok(settings)
     }
 
     pub(super) fn scope(&self) -> Option<ScopeLeases> {

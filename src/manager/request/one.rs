@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::BoxFuture;
+
 use super::{LockRequest, One};
 use crate::acquire::Acquire;
 use crate::error::{AcquireError, RunError};
@@ -83,9 +85,8 @@ impl LockRequest<One> {
     ///
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
-    pub async fn try_acquire(mut self) -> Result<Lease, AcquireError> {
-        self.options.wait = Wait::Try;
-        self.acquire().await
+    pub async fn try_acquire(self) -> Result<Lease, AcquireError> {
+        self.without_waiting().acquire().await
     }
 
     /// Runs `work` under the lock: acquires it, renews it while `work` runs, and releases it afterwards. If the lease is lost,
@@ -125,7 +126,8 @@ impl LockRequest<One> {
     ///
     /// Periods are counted from 1970, in UTC: see [`Period`]. Use the same length for a resource everywhere. The work runs again if it
     /// fails, if the lease is lost, or if the nodes lose their data. [`min_hold`](Self::min_hold) applies only if the work runs. The
-    /// call ignores any [`Scope`](crate::Scope), because two tasks of one scope would both do the work.
+    /// call ignores any [`Scope`](crate::Scope), because two tasks of one scope would both do the work. The work names its error type, as
+    /// under [`try_run`](Self::try_run).
     ///
     /// ```no_run
     /// # async fn rebuild() -> std::io::Result<u32> { Ok(0) }
@@ -150,9 +152,9 @@ impl LockRequest<One> {
     where
         F: FnOnce(LeaseHandle) -> W,
         W: Future<Output = Result<T, E>>,
-        E: From<RunError>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
-        let period = Period::containing(SystemTime::now(), length)
+        let period = Period::containing(self.redlock.context.clock.wall_time(), length)
             .ok_or(AcquireError::Config(ConfigError::Period { length }))
             .map_err(RunError::Acquire)?;
         self.run_once(period.into(), work).await
@@ -170,11 +172,11 @@ impl LockRequest<One> {
     where
         F: FnOnce(LeaseHandle) -> W,
         W: Future<Output = Result<T, E>>,
-        E: From<RunError>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
         // Only the current period can be in doubt: a caller names any other on purpose.
         let is_current = |now: &SystemTime| occurrence.start() <= Some(*now) && Some(*now) < occurrence.end();
-        let started = Some(SystemTime::now()).filter(is_current);
+        let started = Some(self.redlock.context.clock.wall_time()).filter(is_current);
         let partition = self.redlock.partitions.connected(&self.resources.0).await;
         let settings = self
             .settings(partition)
@@ -185,7 +187,7 @@ impl LockRequest<One> {
         }
         // Fix the TTL before `min_hold` is taken out: the TTL may depend on it.
         self.options.uses_history = false;
-        self = self.ttl(settings.ttl);
+        self = self.ttl(settings.requested_ttl.unwrap_or(settings.ttl));
         // The minimum hold is set later, and only if the work runs.
         let min_hold = std::mem::take(&mut self.options.min_hold);
         let lease = self.acquire_unscoped().await.map_err(RunError::Acquire)?;
@@ -213,7 +215,8 @@ impl LockRequest<One> {
             let output = run_under(&[lease.handle()], || work(lease.handle()))
                 .await
                 .map_err(RunError::Lost)??;
-            Ok::<_, E>(Some((output, lease.finish(&occurrence).await)))
+            let ended = lease.loss_if_ended();
+            Ok::<_, E>(Some((output, ended, lease.finish(&occurrence).await)))
         };
         let outcome = once.await;
         let handle = lease.handle();
@@ -221,8 +224,8 @@ impl LockRequest<One> {
         match outcome? {
             None => Ok(None),
             // The nodes that set the mark still had the lease's key after the work.
-            Some((output, Ok(()))) => Ok(Some(output)),
-            Some((_, Err(not_marked))) => match handle.taken_over() {
+            Some((output, _, Ok(()))) => Ok(Some(output)),
+            Some((_, ended, Err(not_marked))) => match ended.or_else(|| handle.taken_over()) {
                 Some(lost) => Err(RunError::Lost(lost).into()),
                 None => Err(RunError::NotMarked(not_marked).into()),
             },
@@ -232,10 +235,23 @@ impl LockRequest<One> {
     /// Runs work that may fail as [`run`](Self::run) does, and returns one `Result` instead of two: the work's own error, or a
     /// [`RunError`] converted into it.
     ///
+    /// Each `?` converts an error, so the compiler cannot infer the work's error type (E0282, E0283). Name it in the last line of the work:
+    ///
     /// ```no_run
-    /// # async fn rebuild() -> std::io::Result<u32> { Ok(0) }
-    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), Box<dyn std::error::Error>> {
-    /// let pages = redlock.lock("nightly").try_run(|_lease| async { Ok::<_, Box<dyn std::error::Error>>(rebuild().await?) }).await?;
+    /// # async fn save() -> std::io::Result<()> { Ok(()) }
+    /// #[derive(Debug, thiserror::Error)]
+    /// enum MyError {
+    ///     #[error(transparent)]
+    ///     Lock(#[from] quorlock::RunError),
+    ///     #[error(transparent)]
+    ///     Io(#[from] std::io::Error),
+    /// }
+    ///
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), MyError> {
+    /// redlock.lock("nightly").try_run(async |_lease| {
+    ///     save().await?;
+    ///     Ok::<_, MyError>(()) // or anyhow::Ok(()), or Ok::<_, Box<dyn std::error::Error>>(())
+    /// }).await?;
     /// # Ok(()) }
     /// ```
     ///
@@ -248,8 +264,58 @@ impl LockRequest<One> {
     where
         F: FnOnce(LeaseHandle) -> W,
         W: Future<Output = Result<T, E>>,
-        E: From<RunError>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
         self.run(work).await?
+    }
+
+    /// Runs `work` as [`run`](Self::run) does, unless another holder has the lock. Does not wait: returns `None` then. An outage is an
+    /// error, and never `None`.
+    ///
+    /// ```no_run
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// if redlock.lock("sweep").run_unless_held(async |_| println!("sweeping")).await?.is_none() {
+    ///     println!("another process is at it");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`run`](Self::run), except [`AcquireError::Held`].
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn run_unless_held<F, W>(self, work: F) -> Result<Option<W::Output>, RunError>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future,
+    {
+        RunError::none_if_held(self.without_waiting().run(work).await)
+    }
+
+    /// Runs work that may fail as [`run_unless_held`](Self::run_unless_held) does, and returns one `Result` instead of two.
+    /// [`try_run`](Self::try_run) has an example of such work.
+    ///
+    /// # Errors
+    /// The work's own error, or as [`run_unless_held`](Self::run_unless_held).
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn try_run_unless_held<F, W, T, E>(self, work: F) -> Result<Option<T>, E>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
+    {
+        self.run_unless_held(work).await?.transpose()
+    }
+}
+
+impl IntoFuture for LockRequest<One> {
+    type Output = Result<Lease, AcquireError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.acquire())
     }
 }

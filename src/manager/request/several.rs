@@ -1,11 +1,13 @@
 //! Carries out a request for the locks of several resources.
 
+use futures_util::future::BoxFuture;
+
 use super::{LockRequest, Several};
 use crate::acquire::several::AcquireAll;
 use crate::error::{AcquireError, RunError};
 use crate::lease::multi::{MultiLease, MultiLeaseHandle};
 use crate::lease::scoped::run_and_release;
-use crate::options::{ConfigError, MAX_RESOURCES, Wait};
+use crate::options::{ConfigError, MAX_RESOURCES};
 
 impl LockRequest<Several> {
     /// Acquires all locks, or none. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
@@ -57,9 +59,8 @@ impl LockRequest<Several> {
     ///
     /// # Cancel safety
     /// As `acquire`.
-    pub async fn try_acquire(mut self) -> Result<MultiLease, AcquireError> {
-        self.options.wait = Wait::Try;
-        self.acquire().await
+    pub async fn try_acquire(self) -> Result<MultiLease, AcquireError> {
+        self.without_waiting().acquire().await
     }
 
     /// Runs `work` under all locks, and releases them afterwards. If one is lost, `work` is cancelled (its future is dropped)
@@ -92,8 +93,49 @@ impl LockRequest<Several> {
     where
         F: FnOnce(MultiLeaseHandle) -> W,
         W: Future<Output = Result<T, E>>,
-        E: From<RunError>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
         self.run(work).await?
+    }
+
+    /// Runs `work` as `run` does, unless another holder has one of the locks. Does not wait: returns `None` then. An outage is an
+    /// error, and never `None`.
+    ///
+    /// # Errors
+    /// As `run`, except [`AcquireError::Held`].
+    ///
+    /// # Cancel safety
+    /// As `run`.
+    pub async fn run_unless_held<F, W>(self, work: F) -> Result<Option<W::Output>, RunError>
+    where
+        F: FnOnce(MultiLeaseHandle) -> W,
+        W: Future,
+    {
+        RunError::none_if_held(self.without_waiting().run(work).await)
+    }
+
+    /// Runs work that may fail as `run_unless_held` does, and returns one `Result` instead of two.
+    ///
+    /// # Errors
+    /// The work's own error, or as `run_unless_held`.
+    ///
+    /// # Cancel safety
+    /// As `run`.
+    pub async fn try_run_unless_held<F, W, T, E>(self, work: F) -> Result<Option<T>, E>
+    where
+        F: FnOnce(MultiLeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
+    {
+        self.run_unless_held(work).await?.transpose()
+    }
+}
+
+impl IntoFuture for LockRequest<Several> {
+    type Output = Result<MultiLease, AcquireError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.acquire())
     }
 }

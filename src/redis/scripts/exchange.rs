@@ -15,7 +15,7 @@ use crate::options::RECORD_SUFFIX;
 use crate::protocol::group::Share;
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
-use crate::protocol::set::incarnation::{Durability, IncarnationId, Process, Record};
+use crate::protocol::set::incarnation::{Continuity, Durability, IncarnationId, Process, Record};
 use crate::protocol::set::restart_guard::Guard;
 use crate::redis::wire::resp;
 pub use crate::redis::wire::resp::Value;
@@ -49,6 +49,26 @@ impl Incarnation {
     /// Returns its id.
     pub fn id(&self) -> IncarnationId {
         self.0.record.id
+    }
+
+    /// Returns the fault of the restart guard at `now`, for a client with this window. `None` if the node gives locks.
+    pub fn left_out(&self, window: Option<Duration>, now: i64) -> Option<Fault> {
+        let Incarnation(target, guard) = self;
+        target.too_early(guard, guard.locks_from(&target.record, window), now)
+    }
+
+    /// Returns the record after a restart at `now` that has lost no data. `run_id` names the new process.
+    pub fn record_after_restart(&self, run_id: &str, now: i64) -> Option<String> {
+        let process = Process {
+            epoch: None,
+            run_id: run_id.into(),
+            former_master: None,
+        };
+        let Continuity::Resumed(resumed) = self.0.record.judge(&process, Durability::Full) else {
+            return None;
+        };
+        let (head, tail) = resumed.around_since();
+        Some(format!("{head}{now:016}{tail}"))
     }
 }
 

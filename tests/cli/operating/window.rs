@@ -33,7 +33,9 @@ async fn clients_adopt_the_stored_window_and_it_outlives_all_nodes_but_one() {
     );
     eventually("it is adopted", async || running.guard_window() == Some(MINUTES)).await;
     drop(running.lock("long").ttl(MINUTES).try_acquire().await.unwrap());
-    let refused = running.lock("long").ttl(2 * MINUTES).try_acquire().await;
+    let beyond = running.lock("long").ttl(2 * MINUTES);
+    assert_eq!(beyond.clone().await.unwrap().ttl(), MINUTES);
+    let refused = beyond.watchdog(false).try_acquire().await;
     assert!(matches!(
         refused,
         Err(AcquireError::Config(ConfigError::TtlBeyondSet { .. }))

@@ -4,6 +4,7 @@ mod announcing;
 mod connections;
 mod credentials;
 mod faults;
+mod lazy;
 mod metrics;
 mod replicas;
 mod requests;

@@ -1,0 +1,171 @@
+//! One error for callers that use several operations, and treat their failures alike.
+
+use std::fmt;
+
+use crate::change::ChangeError;
+use crate::error::{AcquireError, AttachError, ConnectError, ExtendError, Lost, PeriodError, RunError};
+use crate::fencing::gate::StaleToken;
+use crate::lease::NotAHandle;
+use crate::manager::init::InitError;
+use crate::manager::ready::NotReady;
+use crate::manager::window::WindowError;
+use crate::options::ConfigError;
+use crate::protocol::token::NotAToken;
+#[cfg(feature = "tls")]
+use crate::redis::TlsError;
+use crate::schedule::occurrence::OccurrenceError;
+#[cfg(feature = "testbed")]
+use crate::testbed::TestbedError;
+
+/// A result whose error is, by default, any [`Error`] of this library.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Any error of this library. Each converts into it with `?`.
+///
+/// The errors of connecting, acquiring, running, extending and attaching are unwrapped: an invalid setting is [`Config`](Error::Config),
+/// a lost lease is [`Lost`](Error::Lost), and a lock that was not acquired is [`Acquire`](Error::Acquire). `Debug` writes the message, so `main` can return this error.
+///
+/// ```no_run
+/// async fn charge(url: &str) -> quorlock::Result<()> {
+///     let redlock = quorlock::Redlock::connect([url]).await?;
+///     redlock.ready().await?;
+///     let lease = redlock.lock("invoice:42").await?;
+///     lease.extend().await?;
+///     Ok(())
+/// }
+/// ```
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A setting, a URL or a name is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// No client was made.
+    #[error(transparent)]
+    Connect(ConnectError),
+    /// The nodes give no locks yet.
+    #[error(transparent)]
+    NotReady(#[from] NotReady),
+    /// A lock was not acquired.
+    #[error(transparent)]
+    Acquire(AcquireError),
+    /// A lease was lost.
+    #[error(transparent)]
+    Lost(#[from] Lost),
+    /// A lease was not extended.
+    #[error(transparent)]
+    Extend(ExtendError),
+    /// A detached lease was not attached.
+    #[error(transparent)]
+    Attach(AttachError),
+    /// The nodes did not tell or store whether work is done.
+    #[error(transparent)]
+    Period(#[from] PeriodError),
+    /// Work that is done once was not started, or not marked.
+    #[error(transparent)]
+    Run(RunError),
+    /// A key, a period or a time zone is invalid.
+    #[error(transparent)]
+    Occurrence(#[from] OccurrenceError),
+    /// A write was refused, because a newer holder has written.
+    #[error(transparent)]
+    StaleToken(#[from] StaleToken),
+    /// A text or a number is no fencing token.
+    #[error(transparent)]
+    NotAToken(#[from] NotAToken),
+    /// A text is no handle of a detached lease.
+    #[error(transparent)]
+    NotAHandle(#[from] NotAHandle),
+    /// The nodes were not declared new.
+    #[error(transparent)]
+    Init(#[from] InitError),
+    /// The guard window was not stored.
+    #[error(transparent)]
+    Window(#[from] WindowError),
+    /// The set of nodes was not changed.
+    #[error(transparent)]
+    Change(#[from] ChangeError),
+    /// Certificates or keys could not be used.
+    #[cfg(feature = "tls")]
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// A testbed's server failed.
+    #[cfg(feature = "testbed")]
+    #[error(transparent)]
+    Testbed(#[from] TestbedError),
+}
+
+impl Error {
+    /// Returns whether another holder has the lock. That is no outage.
+    pub fn is_held(&self) -> bool {
+        matches!(self, Error::Acquire(error) if error.is_held())
+    }
+
+    /// Returns whether a later try may succeed: the lock was held or lost, or too few nodes voted.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Error::Acquire(error) => error.is_retryable(),
+            Error::Lost(_)
+            | Error::NotReady(NotReady::Guard { .. } | NotReady::NoQuorum { .. })
+            | Error::Connect(ConnectError::NoQuorum { .. } | ConnectError::OtherNodes(_))
+            | Error::Extend(ExtendError::NoQuorum { .. })
+            | Error::Attach(AttachError::NoQuorum { .. })
+            | Error::Period(PeriodError::NoQuorum { .. })
+            | Error::Run(RunError::PeriodUnknown(PeriodError::NoQuorum { .. })) => true,
+            _ => false,
+        }
+    }
+}
+
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl From<ConnectError> for Error {
+    fn from(error: ConnectError) -> Error {
+        match error {
+            ConnectError::Config(error) => Error::Config(error),
+            error => Error::Connect(error),
+        }
+    }
+}
+
+impl From<AcquireError> for Error {
+    fn from(error: AcquireError) -> Error {
+        match error {
+            AcquireError::Config(error) => Error::Config(error),
+            error => Error::Acquire(error),
+        }
+    }
+}
+
+impl From<ExtendError> for Error {
+    fn from(error: ExtendError) -> Error {
+        match error {
+            ExtendError::Lost(lost) => Error::Lost(lost),
+            error => Error::Extend(error),
+        }
+    }
+}
+
+impl From<AttachError> for Error {
+    fn from(error: AttachError) -> Error {
+        match error {
+            AttachError::Config(error) => Error::Config(error),
+            AttachError::Lost(lost) => Error::Lost(lost),
+            error => Error::Attach(error),
+        }
+    }
+}
+
+impl From<RunError> for Error {
+    fn from(error: RunError) -> Error {
+        match error {
+            RunError::Acquire(error) => error.into(),
+            RunError::Lost(lost) => Error::Lost(lost),
+            error => Error::Run(error),
+        }
+    }
+}

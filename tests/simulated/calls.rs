@@ -1,0 +1,148 @@
+//! The library's calls, written as Rust users write them. They run on the mock.
+
+use std::time::Duration;
+
+use common::log::Log;
+use quorlock::mock::Mock;
+use quorlock::{AcquireError, ConfigError, Error, RunError};
+use tokio::time::{Instant, sleep};
+
+const WINDOW: Duration = Duration::from_secs(30);
+const MINUTE: Duration = Duration::from_secs(60);
+
+#[tokio::test(start_paused = true)]
+async fn a_ttl_beyond_the_window_is_shortened_and_the_log_says_so_once() {
+    let (log, _guard) = Log::start();
+    let redlock = Mock::new().connect().await.unwrap();
+    let lease = redlock.lock("a").ttl(MINUTE).await.unwrap();
+    let several = redlock.lock_all(["b", "c"]).ttl(MINUTE).await.unwrap();
+    let leader = redlock.election("d").ttl(MINUTE).campaign().await.unwrap();
+    assert_eq!(
+        [lease.ttl(), several.leases()[0].ttl(), leader.ttl()],
+        [WINDOW; 3]
+    );
+    sleep(2 * MINUTE).await;
+    assert!(lease.is_held() && several.is_held() && leader.is_leader());
+    assert_eq!(log.text().matches("a TTL of 60s is shortened").count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_may_rely_on_the_longer_ttl() {
+    let mock = Mock::new();
+    let redlock = mock.connect().await.unwrap();
+    let request = redlock.lock("a").ttl(MINUTE);
+    let longer = WINDOW + Duration::from_secs(1);
+    let mut refusals = vec![
+        request.clone().watchdog(false).await.unwrap_err().to_string(),
+        request.clone().min_hold(longer).await.unwrap_err().to_string(),
+    ];
+    let lease = request.clone().await.unwrap();
+    refusals.push(lease.min_hold(longer).unwrap_err().to_string());
+    refusals.push(lease.try_detach().unwrap_err().to_string());
+    for refusal in refusals {
+        assert!(
+            refusal.contains("no locks for 65s after each restart"),
+            "{refusal}"
+        );
+    }
+
+    assert!(request.clone().await.unwrap().detach().is_none());
+    assert!(!mock.is_held("a"));
+    assert!(request.min_hold(WINDOW).await.is_ok());
+
+    // Nor may a scope's lease, after a nested request has asked for the longer TTL.
+    let scope = redlock.scope();
+    let outer = scope.lock("b").await.unwrap();
+    let inner = scope.lock("b").ttl(MINUTE).await.unwrap();
+    drop(outer);
+    assert!(matches!(
+        inner.try_detach(),
+        Err(ConfigError::ShortenedTtl { .. })
+    ));
+}
+
+#[tokio::test(start_paused = true)]
+async fn awaiting_a_request_acquires_its_lock() {
+    let mock = Mock::new();
+    let redlock = mock.connect().await.unwrap();
+    let _one = redlock.lock("a").await.unwrap();
+    let _several = redlock.lock_all(["b", "c"]).await.unwrap();
+    assert!(["a", "b", "c"].iter().all(|name| mock.is_held(name)));
+    assert!(redlock.lock("a").await.unwrap_err().is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_unless_held_skips_a_held_lock_at_once_and_reports_an_outage() {
+    let (mock, began) = (Mock::new(), Instant::now());
+    let redlock = mock.connect().await.unwrap();
+    let (one, several) = (redlock.lock("a"), redlock.lock_all(["a", "b"]));
+    assert_eq!(one.clone().run_unless_held(async |_| 7).await.unwrap(), Some(7));
+    assert_eq!(
+        several.clone().run_unless_held(async |_| 7).await.unwrap(),
+        Some(7)
+    );
+    let failing = one
+        .clone()
+        .try_run_unless_held(async |_| Err::<(), _>(RunError::NoAttemptLeft));
+    assert!(matches!(failing.await, Err(RunError::NoAttemptLeft)));
+
+    let rival = mock.hold("a");
+    assert_eq!(one.clone().run_unless_held(async |_| 7).await.unwrap(), None);
+    assert_eq!(several.run_unless_held(async |_| 7).await.unwrap(), None);
+    assert!(
+        began.elapsed() < Duration::from_millis(10),
+        "{:?}",
+        began.elapsed()
+    );
+    assert!(one.clone().run(async |_| ()).await.unwrap_err().is_held());
+
+    drop(rival);
+    mock.stop_all();
+    assert!(!one.run_unless_held(async |_| 7).await.unwrap_err().is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_error_takes_all_others_and_can_be_read() {
+    async fn work(mock: &Mock) -> quorlock::Result<()> {
+        let redlock = mock.connect().await?;
+        redlock.ready().await?;
+        let lease = redlock.lock("a").await?;
+        lease.extend().await?;
+        lease.min_hold(Duration::ZERO)?;
+        redlock.lock("b").try_run(async |_| Ok(())).await
+    }
+    let mock = Mock::new();
+    work(&mock).await.unwrap();
+    let _rival = mock.hold("b");
+    let error = work(&mock).await.unwrap_err();
+    assert!(matches!(error, Error::Acquire(AcquireError::Held { .. })));
+    assert!(error.is_held() && error.is_retryable());
+    assert_eq!(format!("{error:?}"), error.to_string());
+
+    // As `main` prints it from a `Box<dyn Error>`.
+    let redlock = mock.connect().await.unwrap();
+    let printed = format!("{:?}", redlock.lock("b").await.unwrap_err());
+    assert!(
+        printed.contains("3 nodes, quorum 2: ") && !printed.contains("NodeVote"),
+        "{printed}"
+    );
+
+    let invalid = Error::from(redlock.lock("").run(async |_| ()).await.unwrap_err());
+    assert!(matches!(invalid, Error::Config(ConfigError::EmptyResource)) && !invalid.is_retryable());
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_within_keeps_its_limit_in_an_outage() {
+    let mock = Mock::new();
+    let (healthy, redlock) = (mock.connect().await.unwrap(), mock.connect().await.unwrap());
+    drop(healthy.lock("a").await.unwrap());
+    assert!(healthy.shutdown_within(Duration::MAX).await);
+
+    let lease = redlock.lock("a").await.unwrap();
+    mock.stop_all();
+    drop(lease);
+    let (began, limit) = (Instant::now(), Duration::from_secs(5));
+    assert!(!redlock.shutdown_within(limit).await);
+    assert_eq!(began.elapsed(), limit);
+    assert!(matches!(redlock.lock("b").await, Err(AcquireError::ShutDown)));
+}
