@@ -77,6 +77,11 @@ impl Redlock {
             })
     }
 
+    /// Returns whether the [restart guard](crate::RedlockBuilder::restart_guard) is on for this client.
+    pub fn has_restart_guard(&self) -> bool {
+        self.inner.defaults().restart_guard
+    }
+
     /// Waits while the restart guard keeps a quorum from giving locks, and a node that may complete one is still connecting. For
     /// `limit` at most.
     ///

@@ -7,6 +7,13 @@ use std::time::Duration;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::sys::millis;
 
+/// The ways out of the restart guard for a node that may be new. An emptied server looks like a new one, so only the user can tell.
+pub(crate) const IF_NEW: &str = "after a restart, a flush or a fail-over, wait; on new servers, run `quorlock init`; for development \
+                                 and tests, add ?restart_guard=off to each URL";
+/// The ways out for a node that clients have used. Their locks may still be held, so `quorlock init` is none.
+pub(crate) const IF_USED: &str = "wait, because earlier locks may still be held; for development and tests, add ?restart_guard=off \
+                                  to each URL";
+
 /// Why a node gave no vote. A lock that is held, or a key that is missing, is no fault.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -318,6 +325,17 @@ impl Fault {
     #[doc(hidden)]
     pub fn is_restart_guard(&self) -> bool {
         matches!(self, Fault::Restarted { .. } | Fault::Replaced { .. })
+    }
+
+    /// Returns what to do about a node in the restart guard, as a clause to follow the fault's message. `None` for other faults, and
+    /// for [`Evicted`](Self::Evicted), whose message has its own advice.
+    #[doc(hidden)]
+    pub fn guard_advice(&self) -> Option<&'static str> {
+        match self {
+            Fault::Restarted { .. } => Some(IF_NEW),
+            Fault::Replaced { .. } => Some(IF_USED),
+            _ => None,
+        }
     }
 
     pub(crate) fn is_of_closed_connection(&self) -> bool {

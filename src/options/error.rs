@@ -224,6 +224,22 @@ pub enum ConfigError {
         /// Why it cannot be used.
         reason: Arc<str>,
     },
+    /// A list of URLs cannot be split into its URLs.
+    #[error("{reason}")]
+    #[non_exhaustive]
+    UrlList {
+        /// What is wrong, and what to write. It has no part of the list, which may contain passwords.
+        reason: &'static str,
+    },
+    /// An environment variable that [`from_env`](crate::RedlockBuilder::from_env) reads is missing or invalid.
+    #[error("the variable {name} {reason}")]
+    #[non_exhaustive]
+    Variable {
+        /// The variable's name.
+        name: &'static str,
+        /// What is wrong, and what to write.
+        reason: Arc<str>,
+    },
     /// The limit of a semaphore is out of bounds.
     #[error("a semaphore of {permits} permits is out of bounds: use 1 to {MAX_PERMITS}")]
     #[non_exhaustive]

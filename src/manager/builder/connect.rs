@@ -130,6 +130,7 @@ impl RedlockBuilder {
         }
         let runtime = Runtime::current_with_io()?;
         let (books, settings) = self.node_settings()?;
+        self.warn_if_unguarded();
         if self.prefix.is_empty() && books[0].own.iter().any(NodeConfig::is_on_cluster) {
             tracing::warn!(
                 target: "quorlock::prefix",
@@ -229,6 +230,7 @@ impl RedlockBuilder {
             spare: self.spare_nodes.iter().cloned().collect::<Result<_, _>>()?,
             follows: self.follows_changes,
         };
+        self.check_guard_choice()?;
         let books = book.partitions(&self.prefix)?;
         books
             .iter()

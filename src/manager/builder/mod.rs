@@ -1,8 +1,13 @@
-//! Builds a manager: its nodes and defaults. `connect.rs` connects, and `quorum_wait.rs` waits for a quorum.
+//! Builds a manager: its nodes and defaults. `connect.rs` connects, and `quorum_wait.rs` waits for a quorum. `environment.rs` reads
+//! the tool's variables, and `guard_choice.rs` decides whether the restart guard is on.
 
 mod connect;
 mod dialler;
+mod environment;
+mod guard_choice;
 mod quorum_wait;
+pub(crate) mod typed;
+pub(crate) mod url_list;
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,6 +42,8 @@ pub struct RedlockBuilder {
     /// The resources whose partitions are connected at once. Empty: all partitions.
     pub(crate) first_resources: Vec<String>,
     accepts_eviction: bool,
+    /// The argument of `restart_guard`, if that was called. `defaults` has the outcome of this and the URLs.
+    chosen_guard: Option<bool>,
     pub(crate) prefix: String,
     pub(crate) connect_timeout: Duration,
     connect_within: Duration,
@@ -77,6 +84,35 @@ impl Redlock {
         Redlock::builder().urls(urls).connect().await
     }
 
+    /// Connects to the node at `url`, with the safe defaults of [`builder`](Self::builder). `url` may also be a list of URLs,
+    /// separated by commas or blanks, as in `QUORLOCK_NODES`.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), quorlock::ConnectError> {
+    /// let redlock = quorlock::Redlock::connect_url("redis://localhost?restart_guard=off").await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`RedlockBuilder::connect`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future closes the connections.
+    pub async fn connect_url(url: &str) -> Result<Redlock, ConnectError> {
+        Redlock::connect(url_list::split_urls(url)?).await
+    }
+
+    /// Connects to the nodes in `QUORLOCK_NODES`. [`RedlockBuilder::from_env`] lists the other variables that are read.
+    ///
+    /// # Errors
+    /// See [`RedlockBuilder::connect`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future closes the connections.
+    pub async fn connect_from_env() -> Result<Redlock, ConnectError> {
+        RedlockBuilder::from_env().connect().await
+    }
+
     /// Returns a builder, with safe defaults.
     pub fn builder() -> RedlockBuilder {
         RedlockBuilder::new()
@@ -91,6 +127,7 @@ impl RedlockBuilder {
             follows_changes: false,
             first_resources: Vec::new(),
             accepts_eviction: false,
+            chosen_guard: None,
             prefix: "quorlock:".to_owned(),
             connect_timeout: Duration::from_secs(5),
             connect_within: Duration::ZERO,
@@ -114,7 +151,7 @@ impl RedlockBuilder {
     pub fn urls<U: AsRef<str>>(mut self, urls: impl IntoIterator<Item = U>) -> Self {
         let read = |url: U| NodeConfig::from_url(url.as_ref()).and_then(NodeConfig::check);
         self.nodes.extend(urls.into_iter().map(read));
-        self
+        self.with_guard_decided()
     }
 
     /// Checks the name of a resource before connecting. [`acquire`](crate::LockRequest::acquire) makes the same check.
@@ -128,7 +165,7 @@ impl RedlockBuilder {
     /// Adds a node.
     pub fn node(mut self, node: NodeConfig) -> Self {
         self.nodes.push(node.check());
-        self
+        self.with_guard_decided()
     }
 
     /// Adds a node that is not in the list. The client connects to it if a [change](crate::change) of the set names its address.
@@ -279,10 +316,14 @@ impl RedlockBuilder {
     /// such a node confirms renewals at once.
     ///
     /// With the guard off, every node votes at once, even while other clients use the previous server at its address. That is safe only
-    /// if no lock is held while nodes restart or move.
+    /// if no lock is held while nodes restart or move. The client logs a warning when it connects (target `quorlock::guard_off`).
+    ///
+    /// For development and tests, prefer `?restart_guard=off` in the URL, so that production runs the same code. Every URL must then
+    /// have the parameter, also those of [spare nodes](Self::spare_node). A URL that contradicts another URL or this setting is a
+    /// [`ConfigError::Url`].
     pub fn restart_guard(mut self, on: bool) -> Self {
-        self.defaults.restart_guard = on;
-        self
+        self.chosen_guard = Some(on);
+        self.with_guard_decided()
     }
 
     /// Sets how long the [restart guard](Self::restart_guard) leaves a node out; a sixth of it (0.5 to 5 s) is added. Default 30 s. The

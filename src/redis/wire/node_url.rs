@@ -18,13 +18,16 @@ const CLUSTER_URL: &str = "redis-cluster://HOST:PORT?node=HOST:PORT";
 pub(crate) const MAX_PARTITIONS: usize = 64;
 const SENTINEL_PORT: u16 = 26379;
 const GROUP_URL: &str = "redis-sentinel://HOST:PORT?sentinelServiceName=NAME";
-const GROUP_PARAMETERS: &str = "sentinelServiceName, node, sentinelUsername, sentinelPassword and db";
+const GROUP_PARAMETERS: &str =
+    "sentinelServiceName, node, sentinelUsername, sentinelPassword, db and restart_guard";
 
 /// What a URL says.
 pub(crate) struct NodeUrl {
     pub(crate) config: Config,
     pub(crate) sentinel_login: Login,
     pub(crate) partitions: usize,
+    /// `None` if the URL has no parameter `restart_guard`.
+    pub(crate) restart_guard: Option<bool>,
 }
 
 /// The user and the password for a group's sentinels.
@@ -67,7 +70,11 @@ pub(crate) fn read(text: &str) -> Result<NodeUrl, ConfigError> {
     if has_bare_ipv6(text) {
         return Err(wrong("an IPv6 address needs brackets: redis://[::1]:6379".into()));
     }
-    for (name, value) in [("node", "HOST:PORT"), ("partitions", "NUMBER")] {
+    for (name, value) in [
+        ("node", "HOST:PORT"),
+        ("partitions", "NUMBER"),
+        ("restart_guard", "off"),
+    ] {
         if text.contains(&format!("&{name}=")) && !text.contains('?') {
             return Err(wrong(format!(
                 "the first parameter follows a '?': write ?{name}={value}"
@@ -82,6 +89,51 @@ pub(crate) fn read(text: &str) -> Result<NodeUrl, ConfigError> {
 }
 
 fn parse(text: &str, url: &Url) -> Result<NodeUrl, String> {
+    let mut rest = url.clone();
+    let restart_guard = take_restart_guard(&mut rest)?;
+    Ok(NodeUrl {
+        restart_guard,
+        ..by_scheme(text, &rest)?
+    })
+}
+
+/// Removes the parameter `restart_guard`, which every form of URL has, and returns its value.
+fn take_restart_guard(url: &mut Url) -> Result<Option<bool>, String> {
+    // The other parameters keep their bytes: a '+' means a blank in some of them only.
+    let query = url.query().unwrap_or_default().to_owned();
+    let mut others = Vec::new();
+    let mut restart_guard = None;
+    for parameter in query.split('&') {
+        // Otherwise the parameter would become a part of the value before it, which may be a password.
+        if parameter.contains("?restart_guard=") {
+            return Err("it has a second '?'; write &restart_guard= behind another parameter".into());
+        }
+        let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
+        if name != "restart_guard" {
+            others.push(parameter);
+            continue;
+        }
+        let is_on = match &*value.to_ascii_lowercase() {
+            "on" => true,
+            "off" => false,
+            _ if value.contains('=') => {
+                return Err(
+                    "restart_guard is on or off; write '&' in front of each further parameter".into(),
+                );
+            }
+            _ => return Err("restart_guard is on or off".into()),
+        };
+        if restart_guard.replace(is_on).is_some() {
+            return Err("the parameter \"restart_guard\" is given twice".into());
+        }
+    }
+    if restart_guard.is_some() {
+        url.set_query(Some(&others.join("&")));
+    }
+    Ok(restart_guard)
+}
+
+fn by_scheme(text: &str, url: &Url) -> Result<NodeUrl, String> {
     let config = match url.scheme() {
         "redis" | "valkey" => over_tcp(text, url, false),
         "rediss" | "valkeys" => over_tcp(text, url, true),
@@ -102,6 +154,7 @@ fn parse(text: &str, url: &Url) -> Result<NodeUrl, String> {
         config: config?,
         sentinel_login: Login::default(),
         partitions: 1,
+        restart_guard: None,
     })
 }
 
@@ -138,7 +191,7 @@ fn of_cluster(text: &str, url: &Url, tls: bool) -> Result<NodeUrl, String> {
             }
             _ => {
                 return Err(format!(
-                    "{}; a cluster has only the parameters node and partitions",
+                    "{}; a cluster has only the parameters node and partitions, and restart_guard",
                     unknown_parameter(&name)
                 ));
             }
@@ -155,6 +208,7 @@ fn of_cluster(text: &str, url: &Url, tls: bool) -> Result<NodeUrl, String> {
             },
             sentinel_login: Login::default(),
             partitions: partitions.unwrap_or(1),
+            restart_guard: None,
         }),
         Some(_) => Err("a cluster has only the database 0".into()),
     }
@@ -212,6 +266,7 @@ fn of_group(text: &str, url: &Url, tls: bool) -> Result<NodeUrl, String> {
         config,
         sentinel_login: login,
         partitions: 1,
+        restart_guard: None,
     })
 }
 
@@ -380,6 +435,9 @@ fn unknown_parameter(name: &str) -> String {
         "ssl_cert_reqs" => format!(
             "unknown parameter {name:?}; to trust a self-signed certificate, give it to --tls-ca (TlsOptions::ca_file)"
         ),
+        "restart-guard" | "restartGuard" | "no_restart_guard" | "no-restart-guard" => {
+            format!("unknown parameter {name:?}; write restart_guard=off")
+        }
         "ssl" | "tls" => format!("unknown parameter {name:?}; write rediss:// for TLS"),
         _ if KNOWN_ELSEWHERE.contains(&name) => format!("unknown parameter {name:?}"),
         _ => "unknown parameter; write %3F for a '?' and %26 for a '&' in a password".into(),

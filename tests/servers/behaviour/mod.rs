@@ -4,6 +4,7 @@
 //! key there. `QUORLOCK_DEAD=k` says that the last k do not answer.
 
 pub(crate) mod acquiring;
+mod disposable;
 mod holders;
 pub(crate) mod holding;
 mod in_memory;

@@ -31,6 +31,7 @@ use crate::redis::wire::{
 /// | `redis-sentinel://a:26379?sentinelServiceName=NAME&node=b:26379` | a [Sentinel group](crate::docs::deployments#a-sentinel-group); `rediss-sentinel://` for TLS |
 /// | `redis-cluster://a:6379?node=b:6379` | a [cluster](crate::docs::deployments#a-cluster), which is a whole set; `rediss-cluster://` for TLS |
 /// | `redis-cluster://a:6379?partitions=4` | the same, with the names spread over [partitions](crate::docs::deployments#partitions) |
+/// | `redis://localhost?restart_guard=off` | a disposable server, for development and tests: no [restart guard](crate::RedlockBuilder::restart_guard). Every form has this parameter; its other value is `on` |
 ///
 /// Anything else is refused, such as an unknown scheme or parameter. `Debug` shows no credentials.
 #[derive(Clone)]
@@ -42,6 +43,8 @@ pub struct NodeConfig {
     /// Set for one of the nodes that a cluster stands for.
     slot: Option<Slot>,
     partitions: usize,
+    /// What the URL says of the restart guard, if anything.
+    pub(crate) restart_guard: Option<bool>,
     pub(crate) acknowledgement: Option<Acknowledgement>,
     #[cfg(feature = "tls")]
     tls: Option<TlsOptions>,
@@ -71,10 +74,12 @@ impl NodeConfig {
             config,
             sentinel_login,
             partitions,
+            restart_guard,
         } = node_url::read(text)?;
         let node = NodeConfig {
             sentinel_login,
             partitions,
+            restart_guard,
             ..NodeConfig::from_fred(config)?
         };
         #[cfg(feature = "tls")]
@@ -108,6 +113,7 @@ impl NodeConfig {
             sentinel_login: Login::default(),
             slot: None,
             partitions: 1,
+            restart_guard: None,
             acknowledgement: None,
             #[cfg(feature = "tls")]
             tls: None,
