@@ -16,7 +16,7 @@ use crate::lease::state::{LeaseState, Taken};
 use crate::node::OwnerToken;
 use crate::protocol::group::Barrier;
 use crate::protocol::quorum::Verdict;
-use crate::round::may_retry;
+use crate::round::{may_retry, wait_for_emptied};
 use crate::sys::metrics::{self, Label};
 use crate::sys::spans;
 use crate::waiting::{HolderSlot, LocalLease};
@@ -47,7 +47,11 @@ impl Acquire {
             // The clock jumps are known now. This client's leftover keys are deleted before the next attempt.
             FailureKind::ClocksMoved | FailureKind::BlockedByOwnKeys | FailureKind::ReadByOwnKeys => true,
             FailureKind::NoQuorum => {
-                may_retry(&failure.votes, self.settings.node_budget, &self.context).await
+                let (votes, limit) = (&failure.votes, self.settings.node_budget);
+                if self.settings.guard.is_none() && wait_for_emptied(votes, limit, &self.context).await {
+                    return true;
+                }
+                may_retry(votes, limit, &self.context).await
             }
             FailureKind::Held | FailureKind::TooLate => false,
         }

@@ -25,7 +25,7 @@ use crate::votes::{NodeVote, Votes, vote};
 
 use outstanding::take_next;
 pub(crate) use outstanding::{Outstanding, ask, next_of};
-pub(crate) use overdue::may_retry;
+pub(crate) use overdue::{may_retry, wait_for_emptied};
 
 /// One request to all nodes, with the answers so far.
 ///

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::node::{Fault, NodeState};
-use crate::sys::timer::sleep_until;
+use crate::sys::timer::{sleep_until, timeout};
 use crate::votes::Votes;
 
 /// Returns whether a retry may succeed.
@@ -51,4 +52,22 @@ pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context)
     }
     // Under the new view, the faults at least say what is missing.
     enough() || votes.any_fault(|fault| matches!(fault, Fault::OtherView(_)))
+}
+
+/// Returns whether `votes` show an emptied node. If so, waits up to `limit` until the nodes that failed are probed again.
+///
+/// Only a client without the restart guard gains by this: an emptied node gives it locks at once.
+pub(crate) async fn wait_for_emptied(votes: &Votes, limit: Duration, context: &Context) -> bool {
+    if !votes.any_fault(|fault| *fault == Fault::OtherMemory) {
+        return false;
+    }
+    let nodes = context.nodes();
+    let failed = nodes.iter().filter(|node| {
+        votes
+            .iter()
+            .any(|vote| vote.node == *node.name() && matches!(vote.answer, Some(Err(_))))
+    });
+    let probed = join_all(Vec::from_iter(failed.filter_map(|node| node.overdue())));
+    timeout(&context.runtime, limit, probed).await;
+    true
 }

@@ -235,7 +235,7 @@ mod tests {
         ]);
         // Without the password file, a user name alone would be refused.
         let (books, settings) = builder.node_settings().unwrap();
-        assert_eq!(books[0].own_list(), ["a:6379".into(), "b:6379".into()]);
+        assert_eq!(books[0].own_list().join(" "), "a:6379 b:6379");
         assert!(books[0].follows);
         let acknowledgement = books[0].own[1].acknowledgement.unwrap();
         assert_eq!(

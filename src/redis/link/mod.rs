@@ -295,6 +295,11 @@ impl Link {
         self.changed.cancel();
     }
 
+    /// Returns whether the connection is about to be closed, so that the server is probed again.
+    pub(super) fn awaits_probe(&self) -> bool {
+        self.changed.is_cancelled()
+    }
+
     pub(super) fn warnings(&self) -> &[String] {
         &self.warnings
     }

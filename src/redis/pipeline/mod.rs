@@ -459,6 +459,7 @@ impl Pipeline {
         }
         let state = self.state();
         state.is_returning
+            || state.link().is_some_and(|link| link.awaits_probe())
             || state.up.is_some() && state.admission.is_overdue(self.time.moment(Instant::now()))
     }
 

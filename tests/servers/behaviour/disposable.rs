@@ -1,7 +1,10 @@
 //! Disposable servers: with `?restart_guard=off`, locks work at once.
 
+use quorlock::node::NodeState;
 use quorlock::testbed::{Data, Testbed};
-use quorlock::{Redlock, ReleaseOutcome};
+use quorlock::{NodeStatus, Redlock, ReleaseOutcome};
+
+use common::eventually;
 
 fn list(testbed: &Testbed) -> String {
     let urls = testbed
@@ -65,6 +68,9 @@ async fn a_running_client_locks_at_once() {
             assert_locks(&redlock, "flush").await;
         }
         restart(&testbed).await;
+        // The time without a server is an outage like any other.
+        let is_up = |node: &NodeStatus| matches!(node.state, NodeState::Up { .. });
+        eventually("connected again", || async { redlock.nodes().iter().all(is_up) }).await;
         assert_locks(&redlock, "restart").await;
     }
 }

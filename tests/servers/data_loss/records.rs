@@ -119,11 +119,11 @@ async fn other_data_under_the_key_of_the_record_is_left_alone() {
 /// Each of these ends the incarnation. A client learns that from its next request, which sets no key.
 #[tokio::test]
 async fn the_end_of_an_incarnation_shows_in_the_next_request() {
-    let testbed = durable(1).await;
-    let node = &testbed.nodes()[0];
     for losses in 0..4 {
-        // A heartbeat only every few seconds.
-        let asks = on(&testbed).guard_window(LONG).restart_guard(false);
+        let testbed = durable(1).await;
+        let node = &testbed.nodes()[0];
+        // A heartbeat only every few seconds. Without the guard, the client would try again at once.
+        let asks = on(&testbed).guard_window(LONG);
         let asks = asks.connect().await.unwrap();
         let before = id(node).await;
         match losses {
