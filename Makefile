@@ -14,7 +14,7 @@ SIMULATED := scripts/test --config tests/optimised.toml --test simulated
 # One trial for as long as it is told, with its output.
 TRIAL := scripts/test --profile longest --no-capture
 
-.PHONY: help demo demo-fencing quick test test-all test-long test-computing short-trials long-trials release-check examples benches-run compat \
+.PHONY: help demo demo-fencing quick test test-all test-long test-computing short-trials long-trials release-check portability examples benches-run compat \
 	install-test stress matrix model simulate \
 	fairness ordering chaos commands-chaos shares-chaos cold-chaos fail-overs elections transfers changes connections resources mutants lint options docs bench bench-quick compose-test \
 	setup setup-nextest setup-tests setup-long setup-bench
@@ -102,10 +102,13 @@ short-trials: setup-tests
 release-check:
 	$(MAKE) --no-print-directory long-trials
 	SUITES="transport data_loss doctor released" $(MAKE) --no-print-directory matrix SERVERS="oldest newest"
-	$(MAKE) --no-print-directory examples
+	$(MAKE) --no-print-directory portability examples
 	scripts/off-disk $(MAKE) --no-print-directory demo-fencing FEATURES="$(ALL)"
 	scripts/off-disk $(MAKE) --no-print-directory demo
 	$(MAKE) --no-print-directory benches-run
+
+portability:
+	scripts/portability
 
 examples: setup
 	$(CARGO) build --quiet --bins --examples $(ALL)
@@ -192,7 +195,7 @@ resources: setup-long
 
 # Older scripts are not linted.
 SCRIPTS := .ci/run tests/released/*/script.sh \
-	$(addprefix scripts/,compat fuzz install-test install-tool matrix off-disk record-release stress test tools)
+	$(addprefix scripts/,compat fuzz install-test install-tool matrix off-disk portability record-release stress test tools)
 
 lint:
 	@scripts/tools cargo-deny shellcheck ruff mypy

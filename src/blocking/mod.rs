@@ -27,6 +27,7 @@ use std::time::Duration;
 use crate::error::ConnectError;
 use crate::manager::Several;
 use crate::manager::builder::RedlockBuilder;
+use crate::manager::builder::url_list::split_urls;
 use crate::manager::ready::NotReady;
 use crate::options::ConfigError;
 use driver::{Driver, wait};
@@ -57,6 +58,22 @@ impl Redlock {
     /// As `connect_blocking`.
     pub fn connect<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> Result<Redlock, ConnectError> {
         crate::Redlock::builder().urls(urls).connect_blocking()
+    }
+
+    /// Connects to one URL, or to a list of URLs in one text: see [`crate::Redlock::connect_url`].
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect).
+    pub fn connect_url(urls: &str) -> Result<Redlock, ConnectError> {
+        Redlock::connect(split_urls(urls)?)
+    }
+
+    /// Connects as the tool's variables say: see [`RedlockBuilder::from_env`].
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect).
+    pub fn connect_from_env() -> Result<Redlock, ConnectError> {
+        RedlockBuilder::from_env().connect_blocking()
     }
 
     /// Waits until a quorum of nodes gives locks: see [`crate::Redlock::ready`].

@@ -40,7 +40,8 @@ fn host() -> String {
 
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 fn host() -> String {
-    std::env::var("HOSTNAME").unwrap_or_else(|_| "unknown host".to_owned())
+    let name = std::env::var("HOSTNAME").or_else(|_| std::env::var("COMPUTERNAME"));
+    name.unwrap_or_else(|_| "unknown host".to_owned())
 }
 
 /// Returns the name of this client's connections in `CLIENT LIST`, where blanks are not allowed.

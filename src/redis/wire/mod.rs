@@ -17,3 +17,4 @@ pub(crate) mod socket;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
 pub(crate) mod trunk;
+pub(crate) mod unix;

@@ -1,6 +1,5 @@
 //! The URL of a node.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use fred::types::config::{Config, Server, ServerConfig};
@@ -357,9 +356,7 @@ fn over_unix(url: &Url) -> Result<Config, String> {
     }
     refuse_fragment(url)?;
     let mut config = Config {
-        server: ServerConfig::Unix {
-            path: PathBuf::from(path),
-        },
+        server: super::unix::server_at(&path)?,
         ..Config::default()
     };
     for (name, value) in url.query_pairs() {

@@ -11,7 +11,9 @@ use fred::types::config::{Config, Server, ServerConfig};
 use futures_util::stream::Stream;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
+#[cfg(unix)]
+use tokio::net::UnixStream;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio_util::bytes::{Buf, BytesMut};
 use tokio_util::codec::{Decoder, FramedRead};
@@ -277,6 +279,7 @@ async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<BoxSocket,
     let failed = |error: io::Error| fault::from_io(&error);
     let server = match &config.server {
         ServerConfig::Centralized { server } => server,
+        #[cfg(unix)]
         ServerConfig::Unix { path } => return Ok(Box::new(UnixStream::connect(path).await.map_err(failed)?)),
         _ => return Err(fault::disconnected("more than one server configured".into())),
     };

@@ -3,9 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
-use rustix::process::{child_subreaper, getpid};
-
 /// Children that other code reaps.
 static AWAITED: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
 
@@ -37,11 +34,15 @@ pub(crate) fn spawn<C, E>(
 /// Makes this process the parent of its descendants' orphans, so that they can be found. Only Linux can do this.
 pub(crate) fn adopt() {
     #[cfg(target_os = "linux")]
-    let _ = rustix::process::set_child_subreaper(Some(getpid()));
+    let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
 }
 
 /// Reaps orphans that have ended. Stops at a child whose exit status is still wanted.
+#[cfg(target_os = "linux")]
 pub(crate) fn reap() {
+    use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
+    use rustix::process::{child_subreaper, getpid};
+
     let adopts = getpid().is_init() || child_subreaper().is_ok_and(|adopts| adopts.is_some());
     if !adopts {
         return;
@@ -53,6 +54,10 @@ pub(crate) fn reap() {
         let _ = waitpid(pid, Some(WaitPidFlag::WNOHANG)); // does not block: it has ended
     }
 }
+
+/// Other systems give all orphans to their own first process.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn reap() {}
 
 fn awaited() -> MutexGuard<'static, BTreeSet<i32>> {
     AWAITED.lock().unwrap_or_else(PoisonError::into_inner)

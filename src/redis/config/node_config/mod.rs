@@ -11,13 +11,13 @@ use super::slots::Slot;
 use crate::node::Fault;
 use crate::options::ConfigError;
 use crate::redis::wire::address::{HostAndPort, shown};
-use crate::redis::wire::fault;
 use crate::redis::wire::node_url::{self, Login, NodeUrl};
 #[cfg(feature = "tls")]
 use crate::redis::wire::{
     blocking::on_a_thread,
     tls::{TlsError, TlsOptions},
 };
+use crate::redis::wire::{fault, unix};
 
 /// How to reach one node: its address and credentials.
 ///
@@ -242,7 +242,7 @@ impl NodeConfig {
             .and_then(|(address, database)| Some((address, Some(database.parse().ok()?))));
         let (address, database) = with_database.unwrap_or((name, None));
         let server = match address.starts_with('/') {
-            true => ServerConfig::Unix { path: address.into() },
+            true => unix::server_at(address).ok()?,
             false => {
                 let group = address.rsplit_once('@');
                 let (host, port) = group.map_or(address, |(_, sentinel)| sentinel).rsplit_once(':')?;
@@ -413,6 +413,7 @@ fn name_of(config: &Config) -> Option<Arc<str>> {
                 shown(&hosts.iter().map(host_and_port).min()?)
             )
         }
+        #[cfg(unix)]
         ServerConfig::Unix { path } => path.display().to_string(),
         ServerConfig::Clustered { hosts, .. } => {
             format!("cluster@{}", shown(&hosts.iter().map(host_and_port).min()?))
