@@ -9,6 +9,8 @@ use url::{Host, Url};
 use crate::options::ConfigError;
 
 const ENCODED: &str = "write %2F for a '/' in a password";
+/// The characters that end the part of a URL with the user name and the password, and their escapes.
+const ESCAPES: [(char, &str); 3] = [('/', "%2F"), ('?', "%3F"), ('#', "%23")];
 const DEFAULT_PORT: u16 = 6379;
 #[cfg(not(feature = "tls"))]
 pub(crate) const NEEDS_TLS: &str = "TLS needs quorlock's feature \"tls\", which this build does not have";
@@ -80,15 +82,50 @@ pub(crate) fn read(text: &str) -> Result<NodeUrl, ConfigError> {
             )));
         }
     }
-    let url = Url::parse(text).map_err(|error| match text.contains('@') {
-        true => wrong(format!("{error}; {ENCODED}, %40 for a '@', %3A for a ':'")),
-        false => wrong(error.to_string()),
-    })?;
-    parse(text, &url).map_err(wrong)
+    parse(text).map_err(|reason| wrong(unescaped_characters(text).unwrap_or(reason)))
 }
 
-fn parse(text: &str, url: &Url) -> Result<NodeUrl, String> {
-    let mut rest = url.clone();
+/// Names the characters that end the user name or the password too early. `None` unless the URL is valid once they are escaped.
+fn unescaped_characters(text: &str) -> Option<String> {
+    let (scheme, rest) = text.split_once("://")?;
+    let (login, address) = rest.rsplit_once('@')?;
+    // The '@' is in a socket's path, or in the value of a parameter.
+    if scheme.contains("unix") || login.to_lowercase().contains("password=") {
+        return None;
+    }
+    let mut escaped = login.to_owned();
+    let mut advice = Vec::new();
+    for (character, escape) in ESCAPES {
+        if login.contains(character) {
+            escaped = escaped.replace(character, escape);
+            advice.push(format!("{escape} for '{character}'"));
+        }
+    }
+    if advice.is_empty() || parse(&format!("{scheme}://{escaped}@{address}")).is_err() {
+        return None;
+    }
+    Some(format!(
+        "the user name or password has a character that must be escaped; write {}",
+        advice.join(", ")
+    ))
+}
+
+/// Names a character that no host or port has. `None` if there is none, or if the text may be a password.
+fn stray_character(text: &str) -> Option<String> {
+    let (_, rest) = text.split_once("://")?;
+    let address = rest.rsplit('@').next()?.split(['/', '?', '#']).next()?;
+    let is_usual = |c: char| c.is_alphanumeric() || ".-_:[]%".contains(c);
+    let (at, stray) = address.char_indices().find(|(_, c)| !is_usual(*c))?;
+    // Without an '@', what follows a colon may be a password whose host is missing.
+    let is_shown = rest.contains('@') || !address[..at].contains(':');
+    is_shown.then(|| format!("its host or port contains {stray:?}; remove that character"))
+}
+
+fn parse(text: &str) -> Result<NodeUrl, String> {
+    let mut rest = Url::parse(text).map_err(|error| match stray_character(text) {
+        Some(stray) => format!("{error}: {stray}"),
+        None => error.to_string(),
+    })?;
     let restart_guard = take_restart_guard(&mut rest)?;
     Ok(NodeUrl {
         restart_guard,
@@ -444,7 +481,7 @@ fn unknown_parameter(name: &str) -> String {
 fn decoded(text: &str) -> Result<String, String> {
     let bytes = percent_decode_str(text)
         .decode_utf8()
-        .map_err(|_| "its percent-encoding is not UTF-8")?;
+        .map_err(|_| "its percent-encoding is not UTF-8; write %25 for '%'")?;
     Ok(bytes.into_owned())
 }
 

@@ -102,7 +102,7 @@ fn unusable_urls_are_refused_with_the_reason_and_without_secrets() {
         ("redis://h/300", "not the number of a database"),
         ("redis://h?protocol=resp3", "unknown parameter \"protocol\""),
         ("redis://h/2?db=3", "two databases"),
-        ("redis://u:1?db=SECRET@h", "not the number of a database"),
+        ("redis://u:1?db=SECRET@h", "write %3F for '?'"),
         ("redis://h?password=SECRET", "write redis://user:password@host"),
         ("redis://h?ssl=true", "write rediss://"),
         ("\"redis://:SECRET@h\"", "a quote"),
@@ -115,8 +115,8 @@ fn unusable_urls_are_refused_with_the_reason_and_without_secrets() {
         ("redis://:SECRET", ""),
         ("redis://u:SECRET?@h", ""),
         ("redis://user:123/SECRET@db1:6379", "write %2F"),
-        ("redis://user:1?SECRET@h", "unknown parameter"),
-        ("redis://tok?SECRET@h", "unknown parameter"),
+        ("redis://user:1?SECRET@h", "write %3F for '?'"),
+        ("redis://tok?SECRET@h", "write %3F for '?'"),
         ("redis://u:12/SECRET", "not the number"),
         ("unix:///r.sock?password=abc&SECRET", "unknown parameter"),
         ("unix:///r.sock?x=1&password=@SECRET", "unknown parameter"),
@@ -134,6 +134,34 @@ fn unusable_urls_are_refused_with_the_reason_and_without_secrets() {
         let error = checked.expect_err(url).to_string();
         assert!(error.contains(reason), "{url}: {error}");
         assert!(!error.contains("SECRET"), "{error}");
+    }
+}
+
+#[test]
+fn errors_name_only_the_character_at_fault() {
+    for (url, ending) in [
+        ("redis://:SECRET#x@h", "write %23 for '#'"),
+        ("redis://u:SECRET?x@h/1?restart_guard=off", "write %3F for '?'"),
+        ("redis://:x@SECRET/x@h", "write %2F for '/'"),
+        (
+            "redis-cluster://:SECRET/#@h?node=b",
+            "write %2F for '/', %23 for '#'",
+        ),
+        (
+            "redis-sentinel://:SECRET#@h?sentinelServiceName=m",
+            "write %23 for '#'",
+        ),
+        ("redis://:SECRET%ff@h", "write %25 for '%'"),
+        ("redis://:SECRET@h:1;", "contains ';'; remove that character"),
+        ("redis://<host>:1", "contains '<'; remove that character"),
+        ("redis://:SECRET@h:99999", "invalid port number"),
+        ("redis://u:SECRET!", "invalid port number"),
+    ] {
+        let error = NodeConfig::from_url(url).expect_err(url).to_string();
+        assert!(
+            error.ends_with(ending) && !error.contains("SECRET"),
+            "{url}: {error}"
+        );
     }
 }
 
