@@ -35,9 +35,10 @@ pub enum KeyValue {
     Free,
     /// An owner token of this library, or of another one that uses UUIDs.
     Owner(OwnerToken),
-    /// Another text: another library's lock, or data. At most its first 64 bytes, lossily decoded.
+    /// Another text: another library's lock, or data. At most its first 64 bytes, lossily decoded. A key of another type that has
+    /// an expiry, such as a lock that is kept as a hash, has the text `(not a string)`.
     Other(Arc<str>),
-    /// Data that is no string: no lock can be taken here.
+    /// Data that is no string and has no expiry: no lock can be taken here.
     WrongType,
     /// Readers, or holders of permits, in the order in which they came.
     Group(Arc<[GroupEntry]>),

@@ -19,6 +19,8 @@ const DELETE_COUNTER: &str = "\
     return count >= tonumber(ARGV[1]) and redis.call('DEL', KEYS[1]) or 0";
 /// The script's word for data that it cannot read.
 const UNKNOWN: &str = "?";
+/// Stands for the value of a lock that another library keeps as a hash, or as another type.
+const NO_STRING: &str = "(not a string)";
 const ENTRIES: usize = 7;
 /// The size of a page, approximately: reading it takes the server well below a tenth of a millisecond.
 const PAGE: &str = "64";
@@ -106,6 +108,8 @@ fn state(key: &str, entries: &[Value]) -> Option<KeyState> {
     let value = match kind.as_i64()? {
         0 => KeyValue::Free,
         1 => value(text, lifetime(remaining)?)?,
+        // As in lock.lua, the expiry tells another library's lock from data.
+        2 if lifetime(remaining)?.is_some() => KeyValue::Other(NO_STRING.into()),
         2 => KeyValue::WrongType,
         _ => return None,
     };

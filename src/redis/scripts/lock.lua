@@ -68,13 +68,20 @@ local function refusal_of_call()
   return not is_earlier and 'VIEW ' .. view
 end
 
+-- Returns the refusal by another library's lock that is no string, such as a hash; or false. `reply` is that of GET. The expiry tells
+-- such a lock from data (A7), because a user may lack the right to TYPE.
+local function held_as_other_type(key, reply)
+  local left = failed(reply) and reply.err:find('^WRONGTYPE') and try('PTTL', key)
+  return type(left) == 'number' and left >= 0 and { left, '' }
+end
+
 -- Returns the answer if the key is not ours. Otherwise returns nil, and the group if the key holds one.
 local function not_ours(key, token)
   local holder = try('GET', key)
   if holder == token then return end
   local group = read_group(holder)
   if group and group[token] then return nil, group end
-  return (group or not holder) and MISSING or failed(holder) or FOREIGN
+  return (group or not holder) and MISSING or not held_as_other_type(key, holder) and failed(holder) or FOREIGN
 end
 
 -- Without the right to publish, the request still succeeds (W2).
@@ -114,7 +121,7 @@ local function join(operation, key, token, text, ...)
   local ttl, share, overtakes = text:match('^(%d+) ([^!]+)(!?)$')
   local value, is_permit = try('GET', key), share:find('/')
   local group = not value and {} or read_group(value)
-  if not group then return failed(value) or held_by(key, value, is_permit and LOCK) end
+  if not group then return held_as_other_type(key, value) or failed(value) or held_by(key, value, is_permit and LOCK) end
   local barred, other_limit
   if not group[token] then
     barred, other_limit = (is_permit and against_permit or against_reader)(group, share, overtakes == '!')
@@ -144,7 +151,7 @@ local function acquire(operation, key, token, ttl, least, _, earliest, ...)
   -- A key that has our token counts as granted (A7).
   local holder = set and token or try('GET', key)
   if holder ~= token then
-    if not holder or failed(holder) then return failed(holder) or MISSING end
+    if not holder or failed(holder) then return held_as_other_type(key, holder) or failed(holder) or MISSING end
     local group = read_group(holder)
     local barred = not group and held_by(key, holder) or against_writer(group)
     if barred then return barred end

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use quorlock::node::Fault;
-use quorlock::{AcquireError, Redlock, ReleaseOutcome, Votes};
+use quorlock::testbed::Testbed;
+use quorlock::{AcquireError, LockStatus, Redlock, ReleaseOutcome, Votes};
 
 use crate::behaviour::in_memory::ask;
 use crate::behaviour::world::{World, behaviours, on_own_nodes};
@@ -73,6 +74,31 @@ async fn a_name_that_collides_with_data_is_not_held_with_or_without_a_script(wor
             .iter()
             .all(|length| *length == 1)
     );
+}
+
+/// Some libraries keep a lock as a hash. The mock has no hashes, so this test runs in no world.
+#[tokio::test]
+async fn a_hash_with_an_expiry_is_held() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let (node, key) = (&testbed.nodes()[0], "quorlock:job");
+    let redlock = common::connect(&testbed).await;
+    let lock = redlock.lock("job").ttl(TTL);
+    let lease = lock.clone().acquire().await.unwrap();
+    node.command(&["DEL", key]).await.unwrap();
+    node.command(&["HSET", key, "client:1", "1"]).await.unwrap();
+    node.command(&["EXPIRE", key, "3600"]).await.unwrap();
+    assert_eq!(lease.release().await, ReleaseOutcome::AlreadyGone);
+    for request in [lock.clone(), lock.shared(), redlock.semaphore("job", 2)] {
+        let error = request.try_acquire().await.unwrap_err();
+        assert!(matches!(error, AcquireError::Held { .. }), "{error}");
+    }
+    let inspection = redlock.inspect("job").await.unwrap();
+    assert_eq!(
+        (inspection.status, inspection.leaks(false)),
+        (LockStatus::Held, vec![])
+    );
+    redlock.shutdown().await;
+    assert_eq!(node.command(&["HLEN", key]).await.unwrap().as_int(), Some(1));
 }
 
 async fn a_collision_on_a_minority_does_not_matter(world: &World) {
