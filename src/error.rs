@@ -16,11 +16,15 @@ fn tries(attempts: u32, waited: Duration) -> String {
     format!("{attempts} attempt{plural} in {}", short(waited))
 }
 
-fn advice(votes: &Votes) -> &'static str {
-    match !votes.out_of_reach() && votes.any_fault(Fault::is_restart_guard) {
-        true => "; wait for them with Redlock::ready, or run `quorlock init` if they are new",
-        false => "",
+fn advice(votes: &Votes) -> String {
+    if votes.out_of_reach() || !votes.any_fault(Fault::is_restart_guard) {
+        return String::new();
     }
+    let was_used = votes.any_fault(|fault| matches!(fault, Fault::Replaced { .. }));
+    format!(
+        "; {} (Redlock::ready waits)",
+        crate::node::way_out_of_guard(was_used)
+    )
 }
 
 fn by(holder: &Option<Holder>) -> String {

@@ -84,6 +84,7 @@ impl RedlockBuilder {
         };
         let (limit, prefix): (_, Arc<str>) = (self.connect_timeout, (*self.prefix).into());
         let ttl = self.defaults.clone().of_manager().settings()?.ttl;
+        let has_restart_guard = self.has_restart_guard();
         // Examine first: connecting replaces a record that was copied from another node.
         let cluster = cluster(&book.own, &prefix);
         let mut servers = examine(&book.own, cluster.as_ref(), &prefix, limit).await;
@@ -153,6 +154,7 @@ impl RedlockBuilder {
             partitions: books.len(),
             home_slots,
             ttl,
+            has_restart_guard,
             prefix,
             lists: Lists {
                 in_use: most_lists.iter().map(|list| list.nodes.clone()).collect(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{NodeStatus, Redlock};
-use crate::node::{Fault, NodeState};
+use crate::node::{Fault, NodeState, way_out_of_guard};
 use crate::options::ConfigError;
 use crate::protocol::quorum::quorum;
 use crate::sys::timer::sleep_until;
@@ -27,14 +27,16 @@ const SETTLING: Duration = Duration::from_millis(2_500);
 pub enum NotReady {
     /// The restart guard lasts longer than the limit.
     #[error(
-        "wait longer, or run `quorlock init` if the nodes are new and no lock can be held: they give no locks for another {}, \
-         because they are new, restarted or emptied (restart guard)",
+        "the nodes give no locks for another {}, because they are new, restarted or emptied (restart guard): {advice}",
         short(*remaining)
     )]
     #[non_exhaustive]
     Guard {
         /// Until a quorum gives locks.
         remaining: Duration,
+        /// What to do, for people.
+        #[doc(hidden)]
+        advice: &'static str,
     },
     /// Too many nodes are down, or are left out again and again.
     #[error(
@@ -148,7 +150,13 @@ impl Redlock {
                 patience = Some(end.saturating_add(PATIENCE));
             }
             match ready_in {
-                Some(remaining) if end > limit && is_guarded => return Err(NotReady::Guard { remaining }),
+                Some(remaining) if end > limit && is_guarded => {
+                    let was_used = faults
+                        .iter()
+                        .any(|(_, fault)| matches!(fault, Fault::Replaced { .. }));
+                    let advice = way_out_of_guard(was_used);
+                    return Err(NotReady::Guard { remaining, advice });
+                }
                 _ if end > limit.min(patience.unwrap_or(PATIENCE)) || context.closed.is_cancelled() => {
                     return Err(NotReady::NoQuorum { faults });
                 }

@@ -8,10 +8,10 @@ use crate::protocol::set::agreed_view::AgreedView;
 use crate::sys::millis;
 
 /// The ways out of the restart guard for a node that may be new. An emptied server looks like a new one, so only the user can tell.
-pub(crate) const IF_NEW: &str = "after a restart, a flush or a fail-over, wait; on new servers, run `quorlock init`; for development \
+const IF_NEW: &str = "after a restart, a flush or a fail-over, wait; on new servers, run `quorlock init`; for development \
                                  and tests, add ?restart_guard=off to each URL";
 /// The ways out for a node that clients have used. Their locks may still be held, so `quorlock init` is none.
-pub(crate) const IF_USED: &str = "wait, because earlier locks may still be held; for development and tests, add ?restart_guard=off \
+const IF_USED: &str = "wait, because earlier locks may still be held; for development and tests, add ?restart_guard=off \
                                   to each URL";
 
 /// Why a node gave no vote. A lock that is held, or a key that is missing, is no fault.
@@ -113,9 +113,11 @@ pub enum Fault {
         "still holds what an earlier attempt or lease of this client has left there: it is being deleted"
     )]
     OwnLeftover,
-    /// The key holds something other than a lock, so this lock name collides with a data key.
+    /// The key holds data that is no string and has no expiry, so this lock name collides with a data key. With an expiry, such a key
+    /// counts as another library's lock.
     #[error(
-        "the key holds other data than a lock (WRONGTYPE): give all clients another lock name or key prefix"
+        "the key holds other data than a lock (WRONGTYPE), without an expiry: find out which program wrote it. If that program \
+         locks with it, keep the name, or the two stop excluding each other; otherwise give all clients another lock name or key prefix"
     )]
     WrongType,
     /// A key beside the lock holds data that this version cannot read. It was left as it is.
@@ -363,6 +365,11 @@ impl Fault {
                 | Fault::Protocol { .. }
         )
     }
+}
+
+/// Returns what to do about the restart guard. `was_used`: any of the nodes is known not to be new, which rules out `quorlock init`.
+pub(crate) fn way_out_of_guard(was_used: bool) -> &'static str {
+    if was_used { IF_USED } else { IF_NEW }
 }
 
 /// Returns the advice for a registration that is too long to wait for.

@@ -22,6 +22,7 @@ pub(crate) use announcement::{
 };
 pub(crate) use client::LocalClient;
 pub use client::{ClientId, ClientInfo, Holder};
+pub(crate) use fault::way_out_of_guard;
 pub use fault::{Fault, ListConflict, Unfit};
 pub(crate) use inspection::MarkPage;
 pub use inspection::{Counter, GroupEntry, KeyPage, KeyState, KeyValue, MarkState};

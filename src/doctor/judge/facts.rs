@@ -20,6 +20,7 @@ pub(crate) struct SetFacts {
     /// The slots that store the number of partitions, with their servers. Empty if there is one partition.
     pub(crate) home_slots: Vec<(Arc<str>, Count)>,
     pub(crate) ttl: Duration,
+    pub(crate) has_restart_guard: bool,
     pub(crate) prefix: Arc<str>,
     pub(crate) lists: Lists,
     pub(crate) endless: Endless,

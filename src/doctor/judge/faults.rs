@@ -15,11 +15,10 @@ pub(crate) fn of(fault: &Fault) -> Finding {
     let seen = fault.to_string();
     match fault {
         Fault::Restarted { .. } | Fault::Replaced { .. } | Fault::Unsettled { .. } | Fault::Loading => {
-            Finding::warning(
-                fault.kind(),
-                seen,
-                "wait; look for the reason if you expected no restart, fail-over or move",
-            )
+            let advice = fault.guard_advice().unwrap_or("wait");
+            let advice =
+                format!("{advice}; look for the reason if you expected no restart, fail-over or move");
+            Finding::warning(fault.kind(), seen, advice)
         }
         _ => Finding::error(code(fault), seen, advice(fault)),
     }

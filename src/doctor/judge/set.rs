@@ -21,6 +21,13 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     let number = number(target.map_or(facts.nodes.len() / facts.partitions, <[_]>::len));
     let mut findings = Vec::from_iter(number.filter(|_| !is_one_group));
     findings.extend(target.map(unfinished_change));
+    if !facts.has_restart_guard {
+        findings.push(Finding::warning(
+            "restart_guard_off",
+            "the restart guard is off: after a restart, a flush or a fail-over, a lock can have two holders",
+            "unless the servers are for development or tests, remove restart_guard=off from the URLs, and unset QUORLOCK_NO_RESTART_GUARD",
+        ));
+    }
     // The next partition has the same machines, mostly.
     findings.extend(
         facts

@@ -48,6 +48,7 @@ fn set() -> SetFacts {
         partitions: 1,
         home_slots: Vec::new(),
         ttl: Duration::from_secs(30),
+        has_restart_guard: true,
         prefix: "p:".into(),
         lists: Lists::default(),
         endless: Endless::default(),
@@ -297,6 +298,29 @@ fn advice_that_could_split_a_set_states_its_condition() {
 }
 
 /// The document for users has a row for each code.
+#[test]
+fn a_guard_that_is_off_is_found() {
+    let facts = SetFacts {
+        has_restart_guard: false,
+        ..set()
+    };
+    assert_eq!(found(&facts), ["all restart_guard_off"]);
+}
+
+#[test]
+fn init_is_advised_only_for_nodes_that_may_be_new() {
+    let remaining = Duration::from_secs(35);
+    let restarted = Fault::Restarted {
+        ago: Duration::ZERO,
+        remaining,
+    };
+    for (fault, may_be_new) in [(restarted, true), (Fault::Replaced { remaining }, false)] {
+        let advice = faults::of(&fault).advice;
+        assert_eq!(advice.contains("quorlock init"), may_be_new, "{advice}");
+        assert!(advice.contains("?restart_guard=off"), "{advice}");
+    }
+}
+
 #[test]
 fn every_code_is_documented() {
     let sources = [

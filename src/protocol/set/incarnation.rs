@@ -198,6 +198,11 @@ impl Record {
         self.since.max(self.resumed)
     }
 
+    /// Returns whether the server is known not to be new: it was restarted with its data, or promoted.
+    pub(crate) fn has_predecessor(&self) -> bool {
+        self.resumed != 0 || self.process.former_master.is_some()
+    }
+
     /// Returns whether the incarnation dates from time zero: the record's writer knew that the node has missed no lock.
     pub(crate) fn is_from_the_beginning(&self) -> bool {
         self.began() <= 1

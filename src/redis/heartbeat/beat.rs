@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::decide::{Beginning, HeartbeatAnswer};
+use super::guard_log::{Guarded, log_guarded};
 use super::register::{Act, Registered, Registration};
 use super::{Heartbeat, MOST_TRIES, Participant, Roster};
 use crate::node::{Fault, NodeSet, Swap};
@@ -15,10 +16,11 @@ use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::record::SetRecord;
-use crate::protocol::set::restart_guard::{Guard, Window};
+use crate::protocol::set::restart_guard::Window;
 use crate::protocol::set::view::View;
 use crate::redis::config::rules::Participation;
 use crate::redis::link::Link;
+use crate::redis::pipeline::admission::Admission;
 use crate::sys::mutex::lock;
 
 impl Heartbeat {
@@ -89,17 +91,19 @@ impl Heartbeat {
         self.keep_set_records(&roster, &links, &view, &mut answers).await;
         let decisions = lock(&self.membership).decide(started, self.clock.now(), &view, &connected, &answers);
         let was_overtaken = decisions.len() < answers.len();
+        let mut left_out = Vec::new();
         for (number, decision) in decisions {
             let pipeline = &roster.nodes[number].pipeline;
             match decision {
                 Some((id, mut admission)) => {
                     admission.conflict = admission.conflict.or(roster.conflict.clone());
-                    self.tell_of_guard(&roster.nodes[number], &admission.guard);
+                    left_out.extend(self.newly_guarded(&roster.nodes[number], &admission));
                     pipeline.admit(id, admission);
                 }
                 None => pipeline.not_admitted(&Fault::OutOfMemory),
             }
         }
+        log_guarded(&left_out);
         if let Some(view) = roster.agreed.as_ref().filter(|_| registers) {
             join_all(
                 answers
@@ -170,16 +174,16 @@ impl Heartbeat {
         }
     }
 
-    /// Logs once that the guard leaves a node out. `left_out` reports it from then on.
-    fn tell_of_guard(&self, node: &Participant, guard: &Guard) {
-        if let Some(link) = node.pipeline.link()
-            && let Some(fault) = link.too_early(guard, self.rules.guard(self.stored()))
-        {
-            let event = format!("{} {}", link.run_id(), link.incarnation().id);
-            if node.endpoint.is_news(event) {
-                tracing::warn!(target: "quorlock::guard", node = &**node.address(), "{fault}");
-            }
-        }
+    /// Returns why the guard leaves a node out, once for each incarnation and process. `left_out` reports it from then on.
+    fn newly_guarded(&self, node: &Participant, admission: &Admission) -> Option<Guarded> {
+        let link = node.pipeline.link()?;
+        let fault = link.too_early(&admission.guard, self.rules.guard(self.stored()))?;
+        let event = format!("{} {}", link.run_id(), link.incarnation().id);
+        node.endpoint.is_news(event).then(|| Guarded {
+            node: node.address().clone(),
+            fault,
+            was_used: admission.replaced_until.is_some() || link.incarnation().has_predecessor(),
+        })
     }
 
     /// Installs the view on a node that has missed it, or has lost it (N5). After a failure, the next heartbeat tries again.

@@ -7,6 +7,7 @@
 
 mod beat;
 mod decide;
+mod guard_log;
 pub(crate) mod register;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

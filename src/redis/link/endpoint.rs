@@ -52,6 +52,8 @@ pub(crate) struct Endpoint {
     pub(crate) client_name: Arc<str>,
     /// Warnings that were logged already. Each is logged once, and not with every connection.
     pub(crate) warned: Mutex<HashSet<String>>,
+    /// Warnings about server settings that were logged for any node of this client.
+    pub(crate) warned_of_settings: Arc<Mutex<HashSet<String>>>,
 }
 
 impl Endpoint {
@@ -137,6 +139,17 @@ impl Endpoint {
     pub(crate) fn warn_once(&self, what: String, warning: &dyn fmt::Display) {
         if self.is_news(what) {
             tracing::warn!(node = &*self.name, "{warning}");
+        }
+    }
+
+    /// Logs a warning about a server's settings, for the first node that has it: the nodes of a set are usually configured alike.
+    pub(crate) fn warn_of_setting(&self, warning: &str) {
+        let is_new = lock(&self.warned_of_settings).insert(warning.to_owned());
+        if is_new {
+            tracing::warn!(
+                node = &*self.name,
+                "{warning} (`quorlock doctor` checks the other nodes)"
+            );
         }
     }
 

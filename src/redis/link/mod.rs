@@ -230,7 +230,7 @@ impl Link {
             changed: CancellationToken::new(),
         };
         for warning in logged {
-            endpoint.warn_once(warning.clone(), &warning);
+            endpoint.warn_of_setting(&warning);
         }
         Ok(link)
     }

@@ -1,5 +1,6 @@
 //! Connects a client to the nodes of its current view, and disconnects those that have left (N13).
 
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -28,12 +29,13 @@ use crate::redis::wire::connect_timeout::Patience;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
 
-/// What the connectors of one client's partitions share (G9). Empty unless the nodes are a cluster's slots.
+/// What the connectors of one client's partitions share (G9). Nodes that are no cluster's slots share only the warnings.
 #[derive(Clone, Default)]
 pub(crate) struct SharedBySlots {
     cluster: Option<Arc<Cluster>>,
     subscribers: Subscribers,
     in_step_from: Option<Instant>,
+    warned_of_settings: Arc<Mutex<HashSet<String>>>,
 }
 
 impl SharedBySlots {
@@ -48,6 +50,7 @@ impl SharedBySlots {
             cluster: Some(Arc::new(cluster)),
             subscribers: Subscribers::default(),
             in_step_from: (slot.partitions() > 1).then(Instant::now),
+            warned_of_settings: Arc::default(),
         }
     }
 }
@@ -141,6 +144,7 @@ impl RedisConnector {
             last_used: Default::default(),
             client_name,
             warned: Mutex::default(),
+            warned_of_settings: self.shared.warned_of_settings.clone(),
         }
     }
 }

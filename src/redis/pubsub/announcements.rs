@@ -36,6 +36,8 @@ const FASTEST: Duration = Duration::from_millis(50);
 const SLOWEST: Duration = Duration::from_secs(10);
 /// After this many failures in a row while the connection for locks works, a warning is logged.
 const LASTING: u32 = 6;
+const CANNOT_SUBSCRIBE: &str =
+    "cannot subscribe to releases, so waiters poll, and a broken lock is noticed with the next renewal";
 /// Interval of pings while there are listeners, and how long an answer may take. The connection may have died silently.
 const PING: Duration = Duration::from_secs(1);
 
@@ -156,19 +158,14 @@ async fn run_subscriptions(
             false => failures_while_up + 1,
         };
         has_warned &= !was_subscribed;
-        let lasting = match &fault {
+        if matches!(fault, Fault::NoPermission { .. }) {
             // A missing right does not come back by itself.
-            Fault::NoPermission { .. } => Some(
-                "give the user +subscribe (on a cluster, +ssubscribe) and the channels &<prefix>*".to_owned(),
-            ),
-            fault => (failures_while_up >= LASTING).then(|| fault.to_string()),
-        };
-        if let Some(why) = lasting.filter(|_| !has_warned) {
+            endpoint.warn_of_setting(&format!(
+                "{CANNOT_SUBSCRIBE}: give the user +subscribe (on a cluster, +ssubscribe) and the channels &<prefix>*"
+            ));
+        } else if failures_while_up >= LASTING && !has_warned {
             has_warned = true;
-            tracing::warn!(
-                node = &*endpoint.name,
-                "cannot subscribe to releases, so waiters poll, and a broken lock is noticed with the next renewal: {why}"
-            );
+            tracing::warn!(node = &*endpoint.name, "{CANNOT_SUBSCRIBE}: {fault}");
         } else if failures == 1 {
             tracing::debug!(node = &*endpoint.name, %fault, "no announcements: waiters poll");
         }

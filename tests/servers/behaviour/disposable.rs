@@ -5,13 +5,15 @@ use quorlock::testbed::{Data, Testbed};
 use quorlock::{NodeStatus, Redlock, ReleaseOutcome};
 
 use common::eventually;
+use common::log::Log;
 
 fn list(testbed: &Testbed) -> String {
-    let urls = testbed
-        .urls()
-        .into_iter()
-        .map(|url| format!("{url}?restart_guard=off"));
-    Vec::from_iter(urls).join(",")
+    let mut urls = testbed.urls();
+    for url in &mut urls {
+        url.push(if url.contains('?') { '&' } else { '?' });
+        url.push_str("restart_guard=off");
+    }
+    urls.join(",")
 }
 
 /// Takes a lock with a single attempt, so that any wait is a failure.
@@ -72,5 +74,36 @@ async fn a_running_client_locks_at_once() {
         let is_up = |node: &NodeStatus| matches!(node.state, NodeState::Up { .. });
         eventually("connected again", || async { redlock.nodes().iter().all(is_up) }).await;
         assert_locks(&redlock, "restart").await;
+    }
+}
+
+#[tokio::test]
+async fn a_group_and_a_cluster_lock_at_once_after_a_flush() {
+    for builder in [
+        Testbed::builder().nodes(1).sentinels(1),
+        Testbed::builder().nodes(1).cluster(1),
+    ] {
+        let testbed = builder.start().await.unwrap();
+        flush(&testbed).await;
+        let redlock = Redlock::connect_url(&list(&testbed)).await.unwrap();
+        assert_locks(&redlock, "start").await;
+        flush(&testbed).await;
+        assert_locks(&redlock, "flush").await;
+    }
+}
+
+#[tokio::test]
+async fn warnings_are_logged_once_for_all_nodes() {
+    let testbed = Testbed::builder().nodes(3).arg("maxmemory-policy", "allkeys-lru");
+    let testbed = testbed.start().await.unwrap();
+    let (log, _guard) = Log::start();
+    let redlock = Redlock::connect_url(&list(&testbed)).await.unwrap();
+    let is_up = |node: &NodeStatus| matches!(node.state, NodeState::Up { .. });
+    eventually("connected", || async { redlock.nodes().iter().all(is_up) }).await;
+    flush(&testbed).await;
+    assert_locks(&redlock, "flush").await;
+    let text = log.text();
+    for warning in ["quorlock::guard_off", "maxmemory-policy is allkeys-lru"] {
+        assert_eq!(text.matches(warning).count(), 1, "{warning}: {text}");
     }
 }
