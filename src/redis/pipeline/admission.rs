@@ -11,6 +11,8 @@ use crate::sys::clock::Moment;
 pub(crate) struct Admission {
     /// Whether the nodes know that this client uses this incarnation.
     pub(crate) registered: bool,
+    /// Whether the node gives locks as soon as a heartbeat has reached all connected nodes, so that a caller may wait for that.
+    pub(crate) awaits_other_nodes: bool,
     /// Until when the last heartbeat is fresh. Other clients rely on this: no vote counts after it.
     pub(crate) fresh_until: Option<Moment>,
     pub(crate) conflict: Option<Arc<ListConflict>>,
@@ -30,6 +32,7 @@ impl Admission {
     pub(crate) fn pending() -> Admission {
         Admission {
             registered: false,
+            awaits_other_nodes: false,
             fresh_until: None,
             conflict: None,
             unreadable: None,

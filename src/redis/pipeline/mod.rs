@@ -356,7 +356,8 @@ impl Pipeline {
             if admission.is_worse_than(&state.admission, self.time.moment(Instant::now())) {
                 self.epoch.fetch_add(1, SeqCst);
             }
-            (state.admission, state.is_returning) = (admission, false);
+            state.is_returning &= admission.awaits_other_nodes;
+            state.admission = admission;
             warnings
         };
         self.set_status(NodeState::Up { warnings });

@@ -343,6 +343,7 @@ impl Membership {
             let dispute = node.dispute.filter(|dispute| dispute.incarnation == id);
             let admission = Admission {
                 registered: node.admitted == Some(id),
+                awaits_other_nodes: !self.rules.is_guarded && !complete && node.admitted != Some(id),
                 // Other clients assume that no vote counts later than this.
                 fresh_until: Some(started + period * FRESH_PERCENT / 100),
                 conflict: conflict.clone(),
