@@ -4,6 +4,7 @@
 //! `inspection.rs` is what was read. `marks.rs` lists and deletes marks. Nothing here votes, or relies on what it has read.
 
 pub(crate) mod breaking;
+mod done;
 mod inspection;
 mod inspector;
 mod listing;

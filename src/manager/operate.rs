@@ -13,6 +13,7 @@ use crate::lease::{DetachedLease, Lease};
 use crate::node::{Fault, Holder, Node, OwnerToken};
 use crate::options::{self, ConfigError, LockOptions};
 use crate::protocol::group::Kind;
+use crate::schedule::occurrence::Occurrence;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::timer::timeout;
 use crate::votes::Votes;
@@ -175,6 +176,19 @@ impl Redlock {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
         let inspector = self.inner.inspector_of(resource.as_ref()).await;
         Ok(inspector.marks(&key).await)
+    }
+
+    /// Returns for each of these calendar periods or named occurrences whether the lock's work is done; `None` if that is unknown.
+    /// Changes nothing, and needs no `+scan`.
+    #[doc(hidden)]
+    pub async fn are_done(
+        &self,
+        resource: &str,
+        occurrences: &[Occurrence],
+    ) -> Result<Vec<Option<bool>>, ConfigError> {
+        let key = options::key(&self.inner.prefix, resource)?;
+        let inspector = self.inner.inspector_of(resource).await;
+        Ok(inspector.are_done(&key, occurrences).await)
     }
 
     /// Deletes one of a lock's [marks](Self::marks) by its [name](crate::MarkState::name), so that its work can be done again.

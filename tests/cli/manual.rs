@@ -30,6 +30,32 @@ async fn commands() -> Vec<String> {
     commands
 }
 
+#[tokio::test]
+async fn the_short_help_is_one_screen_and_the_long_one_has_groups() {
+    for command in commands().await {
+        let mut short = with(&[], &[&command, "-h"]);
+        short.env("COLUMNS", "80");
+        let help = text(&finish(short).await.stdout);
+        assert!(help.contains("Usage:") && help.lines().count() <= 25, "{help}");
+    }
+    let short = printed(&["run", "--timeout", "5", "-h"]).await;
+    assert!(
+        short.contains("-w, --wait") && !short.contains("--password-file"),
+        "{short}"
+    );
+    let long = printed(&["run", "--help"]).await;
+    let places = [
+        "\nWaiting:\n",
+        "-w, --wait",
+        "\nPasswords and TLS:\n",
+        "--password-file <",
+    ];
+    assert!(
+        places.map(|words| long.find(words).unwrap()).is_sorted(),
+        "{long}"
+    );
+}
+
 /// What a bash with these completions offers behind the words.
 async fn offered(completions: &str, words: &str) -> Vec<String> {
     let mut bash = Command::new("bash")

@@ -84,6 +84,26 @@ async fn of_three_hosts_one_runs_the_scheduled_job() {
 }
 
 #[tokio::test]
+async fn a_job_that_must_not_overlap_is_skipped_silently_but_not_in_an_outage() {
+    let (testbed, folder) = (Testbed::start(1).await.unwrap(), tempfile::tempdir().unwrap());
+    let urls = testbed.urls();
+    executable(&folder, "sync.sh", "echo ran");
+    let line = block("crontab", "sync.sh");
+    let (_, command) = line.split_once("/usr/local/bin/").unwrap();
+    let command = command.replace("/opt/", "./");
+    let _holder = holder(&urls, "sync").await;
+    let skipped = finish(sh(&urls, &folder, &command)).await;
+    let said = text(&skipped.stdout) + &text(&skipped.stderr);
+    assert_eq!((skipped.status.code(), &*said), (Some(0), ""));
+
+    let mut in_outage = sh(&["redis://127.0.0.1:1".to_owned()], &folder, &command);
+    in_outage.env("QUORLOCK_CONNECT_TIMEOUT", "100ms");
+    let failed = finish(in_outage).await;
+    assert_eq!(failed.status.code(), Some(69));
+    assert!(text(&failed.stderr).contains("no quorum"));
+}
+
+#[tokio::test]
 async fn the_second_host_leads_when_the_first_is_stopped() {
     let (testbed, folder) = (testbed().await, tempfile::tempdir().unwrap());
     executable(&folder, "scheduler", "echo $HOST >> leaders; exec sleep 1000");
@@ -132,7 +152,10 @@ async fn a_service_ends_by_term_and_gives_the_lock_up() {
         .find_map(|line| line.trim().strip_prefix("command: ["))
         .unwrap();
     assert_eq!(
-        in_pod.trim_end_matches(']').replace(", ", " "),
+        in_pod
+            .trim_end_matches(']')
+            .replace(", ", " ")
+            .replace(" --listen \"0.0.0.0:9655\"", ""),
         start.trim_start_matches("/usr/local/bin/"),
         "the pod runs another command than the service"
     );

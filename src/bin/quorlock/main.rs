@@ -31,7 +31,7 @@ use exit::end::End;
 use output::log;
 use output::report::Report;
 use process::{reaper, signals, suspension, witness};
-use settings::layers::Given;
+use settings::layers::{Given, without_variables};
 use settings::usage;
 
 fn main() -> ExitCode {
@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     }
     let given = match Given::parse(words.clone()) {
         Ok(given) => given,
-        Err(error) => return usage::end(error, &words),
+        Err(error) => return usage::end(error, &words, &without_variables()),
     };
     signals::unblock();
     if matches!(

@@ -239,6 +239,7 @@ impl RedlockBuilder {
             prefix: (*self.prefix).into(),
             timeout,
             connect_within: self.connect_within.min(MAX_TTL),
+            fails_when_refused: self.fails_when_refused,
             grace: self.connect_grace.min(timeout),
             rules: Rules {
                 window: defaults.own_window(),

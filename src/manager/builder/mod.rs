@@ -47,6 +47,7 @@ pub struct RedlockBuilder {
     pub(crate) prefix: String,
     pub(crate) connect_timeout: Duration,
     connect_within: Duration,
+    fails_when_refused: bool,
     connect_grace: Duration,
     participation: Participation,
     pub(crate) defaults: LockOptions,
@@ -131,6 +132,7 @@ impl RedlockBuilder {
             prefix: "quorlock:".to_owned(),
             connect_timeout: Duration::from_secs(5),
             connect_within: Duration::ZERO,
+            fails_when_refused: false,
             connect_grace: Duration::from_millis(250),
             participation: Participation::Full,
             defaults: LockOptions::default(),
@@ -248,6 +250,13 @@ impl RedlockBuilder {
     /// [`connect_timeout`](Self::connect_timeout): they may be rebooting. Each attempt to connect keeps that timeout.
     pub fn connect_within(mut self, limit: Duration) -> Self {
         self.connect_within = limit;
+        self
+    }
+
+    /// Lets [`connect`](Self::connect) fail before its timeout if so many nodes refuse the connection that the others are no quorum.
+    #[doc(hidden)]
+    pub fn fail_when_refused(mut self, fails: bool) -> Self {
+        self.fails_when_refused = fails;
         self
     }
 

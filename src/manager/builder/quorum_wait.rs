@@ -89,8 +89,9 @@ pub(super) async fn wait_for_quorum(
                 None if settled || quorum_up && over => return Ok(()),
                 _ => {}
             }
+            let is_refused = settings.fails_when_refused && !is_quorum(&|node| !has_refused(&states[node]));
             // Waiting does not correct a wrong password or certificate.
-            if over || !may_have_quorum {
+            if over || !may_have_quorum || is_refused {
                 return Err(ConnectError::NoQuorum {
                     waited: started.elapsed(),
                     votes: votes(nodes, &states),
@@ -113,6 +114,11 @@ pub(super) fn missing_quorum(nodes: &Nodes) -> Option<ConnectError> {
         waited: Duration::ZERO,
         votes: votes(nodes, &states),
     })
+}
+
+/// Returns whether nothing listens at the node's address. The fault keeps only the system's text for ECONNREFUSED.
+fn has_refused(state: &NodeState) -> bool {
+    matches!(state, NodeState::Down(Fault::Disconnected { reason }) if reason.ends_with("Connection refused"))
 }
 
 fn is_permanently_down(state: &NodeState) -> bool {

@@ -14,6 +14,8 @@ pub(crate) struct Settings {
     pub(crate) timeout: Duration,
     /// How long the first quorum may take, if longer than `timeout`.
     pub(crate) connect_within: Duration,
+    /// Whether the wait for a quorum ends once too many nodes have refused the connection.
+    pub(crate) fails_when_refused: bool,
     /// How long the other nodes may take once a quorum is there.
     pub(crate) grace: Duration,
     pub(crate) rules: Rules,

@@ -26,6 +26,7 @@ async fn an_acquire_that_is_sent_again_changes_the_number_of_the_connection() {
         prefix: "quorlock:".into(),
         timeout: TEST_TIMEOUT,
         connect_within: Duration::ZERO,
+        fails_when_refused: false,
         grace: TEST_TIMEOUT,
         rules: Rules {
             window: TEST_TIMEOUT,

@@ -181,3 +181,25 @@ async fn the_library_waits_until_the_nodes_are_ready() {
     let error = redlock.ready_within(Duration::ZERO).await.unwrap_err();
     assert!(matches!(error, NotReady::NoQuorum { .. }), "{error}");
 }
+
+#[tokio::test]
+async fn a_waiter_says_whether_it_waits_for_a_holder_or_for_the_guard() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let node = &testbed.nodes()[0];
+    tell(
+        node,
+        &["SET", "quorlock:job", "another library's", "PX", "600000"],
+    )
+    .await;
+    let run = [&["run", "--wait", "10m"], &SHORT[..], &["job", "--", "true"]].concat();
+    let mut waiter = Running::start(with(&testbed.urls(), &run));
+    while !waiter.said().await.contains("waiting: job is held") {}
+    // In one step, so that the lock is never free.
+    let emptied = "for _, key in ipairs(redis.call('KEYS', '*')) do \
+                   if key ~= 'quorlock:job' then redis.call('DEL', key) end end";
+    tell(node, &["EVAL", emptied, "0"]).await;
+    while !waiter.said().await.contains("(restart guard)") {}
+    while !waiter.said().await.contains("waiting: job is held") {}
+    tell(node, &["DEL", "quorlock:job"]).await;
+    assert_eq!(waiter.end().await.0, Some(0));
+}

@@ -3,6 +3,7 @@
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::operating::exporter::get;
 use crate::support::{Running, alive, eventually, finish, json, text, with};
 use crate::testbed;
 
@@ -108,4 +109,31 @@ async fn a_candidate_that_starts_in_an_outage_waits_for_its_end_or_for_a_signal(
         node.resume().unwrap();
     }
     term_and_pid(&mut patient).await;
+}
+
+#[tokio::test]
+async fn leader_and_standby_are_healthy_while_they_reach_a_quorum() {
+    let testbed = testbed().await;
+    let mut candidates = Vec::new();
+    for state in ["leading cron", "standing by: cron is led"] {
+        let lead = ["lead", "-v", "--listen", "127.0.0.1:0", "cron", "--", "cat"];
+        let mut candidate = Running::start(with(&testbed.urls(), &lead));
+        let url = loop {
+            if let Some((_, url)) = candidate.said().await.split_once("answering probes at ") {
+                break url.trim_end_matches("healthz").to_owned();
+            }
+        };
+        says(&mut candidate, state).await;
+        assert_eq!(get(&url, "/healthz").await.0, 200);
+        candidates.push((candidate, url));
+    }
+    for node in &testbed.nodes()[1..] {
+        node.kill().await.unwrap();
+    }
+    for (_, url) in &candidates {
+        eventually("the candidate is unhealthy", async || {
+            get(url, "/healthz").await.0 == 503
+        })
+        .await;
+    }
 }

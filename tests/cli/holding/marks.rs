@@ -1,6 +1,6 @@
 //! A mark ends when it was meant to, survives eviction until then, and can be seen and deleted (L7).
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use common::{set_up, tell};
 use quorlock::testbed::{TestNode, Testbed};
@@ -205,4 +205,56 @@ async fn standing_by_a_distant_node() -> Option<Standing> {
 async fn a_connected_node_has_a_second_to_tell_the_only_mark() {
     let standing = set_up("the node answers within a second", standing_by_a_distant_node).await;
     assert_eq!(standing, Standing::Done);
+}
+
+#[tokio::test]
+async fn show_says_which_current_periods_are_done_without_a_scan() {
+    let testbed = evicting(1).await;
+    let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+    // A zone that is far from midnight, so that all commands see the same periods.
+    let hour = UNIX_EPOCH.elapsed().unwrap().as_secs() / 3_600 % 24;
+    let zone = if (6..18).contains(&hour) {
+        "UTC"
+    } else {
+        "Etc/GMT+12"
+    };
+    let printed = async |arguments: &[&str]| {
+        let mut command = with(&urls, arguments);
+        command.env("TZ", zone);
+        let output = finish(command).await;
+        assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
+        text(&output.stdout)
+    };
+    tell(node, &["ACL", "SETUSER", "default", "-scan"]).await;
+    // An attempt is no success.
+    let failing = ["run", "--once-per=year", "--attempts=2", "job", "--", "false"];
+    assert_eq!(finish(with(&urls, &failing)).await.status.code(), Some(1));
+    let mut expected = [false; 4];
+    for (index, unit) in ["day", "week", "month", "year"].into_iter().enumerate() {
+        let period = printed(&[
+            "run",
+            "--once-per",
+            unit,
+            "job",
+            "--",
+            "printenv",
+            "QUORLOCK_PERIOD",
+        ])
+        .await;
+        expected[index] = true;
+        let shown: serde_json::Value =
+            serde_json::from_str(&printed(&["show", "--json", "job"]).await).unwrap();
+        assert_eq!(
+            [0, 1, 2, 3].map(|index| shown["periods"][index]["is_done"] == true),
+            expected
+        );
+        assert_eq!(shown["periods"][index]["occurrence"], period.trim());
+        assert!(
+            printed(&["show", "job"])
+                .await
+                .contains(&format!(", done for {period}"))
+        );
+    }
+    evict(testbed.nodes()).await;
+    assert_eq!(printed(&["show", "job"]).await.matches(", done for ").count(), 4);
 }

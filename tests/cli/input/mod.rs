@@ -1,6 +1,7 @@
 //! Options, variables and the configuration file, right and wrong.
 
 pub(crate) mod config;
+mod flock;
 pub(crate) mod nodes;
 pub(crate) mod options;
 pub(crate) mod settings;

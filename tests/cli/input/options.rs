@@ -118,6 +118,22 @@ async fn warnings_are_told_once() {
 }
 
 #[tokio::test]
+async fn a_warning_that_several_nodes_share_stands_once() {
+    let testbed = Testbed::builder().nodes(3).arg("maxmemory-policy", "allkeys-lru");
+    let testbed = testbed.start().await.unwrap();
+    let run = [
+        "run",
+        "--connect-grace=1m",
+        "--connect-timeout=1m",
+        "r",
+        "--",
+        "true",
+    ];
+    let said = text(&finish(with(&testbed.urls(), &run)).await.stderr);
+    assert_eq!(said.matches("allkeys-lru").count(), 1, "{said}");
+}
+
+#[tokio::test]
 async fn status_tells_the_nodes_that_are_left_out() {
     let testbed = Testbed::builder().nodes(3).arg("appendonly", "no");
     let testbed = testbed.start().await.unwrap();
@@ -136,7 +152,11 @@ async fn status_tells_the_nodes_that_are_left_out() {
         shown.contains("3 of 3 nodes up, 2 needed: NO QUORUM YET: 0 of them give locks now"),
         "{shown}"
     );
-    assert_eq!(shown.matches("appendonly is off").count(), 3, "{shown}");
+    let warnings = Vec::from_iter(shown.lines().filter(|line| line.contains("appendonly is off")));
+    assert_eq!(warnings.len(), 1, "{shown}");
+    for node in testbed.nodes() {
+        assert!(warnings[0].contains(&node.addr().to_string()), "{shown}");
+    }
 
     let output = finish(with(&urls, &["status", "--json", "--guard-window", "1h"])).await;
     let told: Json = serde_json::from_slice(&output.stdout).unwrap();

@@ -32,7 +32,10 @@ fn options(help: &str) -> Vec<String> {
     let arguments = entries(help, "Arguments:").into_iter().zip(1..);
     let mut all = Vec::from_iter(arguments.map(|(entry, place)| (format!("argument {place}"), entry)));
     facts.extend(all.iter().map(|(name, _)| name.clone()));
-    for entry in entries(help, "Options:") {
+    let headings = help.lines().skip_while(|line| !line.starts_with("Usage:"));
+    let groups = headings.filter(|line| line.ends_with(':') && !line.starts_with(' '));
+    let groups = groups.filter(|heading| !["Arguments:", "Exit codes:"].contains(heading));
+    for entry in groups.flat_map(|heading| entries(help, heading)) {
         let head = entry.split("  ").next().unwrap();
         let (short, long) = head.split_once(", ").unwrap_or(("", head));
         let (name, value) = long.split_once(' ').unwrap_or((long, ""));

@@ -1,6 +1,7 @@
 //! The commands that hold a lock.
 
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -9,6 +10,7 @@ use quorlock::DetachedLease;
 use super::once::Once;
 use super::times::duration;
 use super::variables::HANDLE;
+use super::watching::listen;
 use super::{Existing, LockTimes, Locking, Nodes, OTHER_NODES};
 use crate::exit::{self, Failure};
 
@@ -95,6 +97,10 @@ pub(crate) struct Lead {
     /// The name by which `quorlock leader` knows this candidate [default: quorlock lead PROGRAM]
     #[arg(long, value_name = "NAME", env = "QUORLOCK_NAME")]
     pub(crate) name: Option<String>,
+    /// Answer HTTP probes at /healthz on this address. The status is 200 while a quorum of nodes is in reach, whether this process
+    /// leads or stands by, and otherwise 503
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen)]
+    pub(crate) listen: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) job: Supervised,
 }
@@ -147,9 +153,6 @@ pub(crate) struct Acquire {
 pub(crate) struct Extend {
     #[command(flatten)]
     pub(crate) handle: Handle,
-    /// Use nodes that are new, restarted or emptied, as for acquire
-    #[arg(long)]
-    pub(crate) no_restart_guard: bool,
 }
 
 /// Release a lock of `quorlock acquire`

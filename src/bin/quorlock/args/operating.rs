@@ -70,7 +70,8 @@ pub(crate) struct Locks {
 
 /// Show who holds a lock, and what each node has of it
 ///
-/// Takes no lock, and changes no lock's key.
+/// Also says whether a job of `run --once-per` is done for the current period, in this host's time zone or that of TZ. Takes no
+/// lock, and changes no lock's key.
 #[derive(Debug, Args)]
 #[command(after_help = exit::OF_SHOW)]
 pub(crate) struct Show {

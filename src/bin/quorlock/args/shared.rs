@@ -34,6 +34,10 @@ pub(crate) struct Nodes {
     /// Connect to any node that a change of the set names, with the first node's password and TLS settings
     #[arg(long, env = "QUORLOCK_FOLLOW_CHANGES")]
     pub(crate) follow_changes: bool,
+    /// Use nodes that are new, restarted or emptied at once, although they may have forgotten locks that are still held. For
+    /// development and CI. The parameter restart_guard=off in the nodes' URLs does the same
+    #[arg(long, env = "QUORLOCK_NO_RESTART_GUARD")]
+    pub(crate) no_restart_guard: bool,
     /// How long to wait until a quorum of nodes is connected
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_CONNECT_TIMEOUT", default_value = "5s", value_parser = duration)]
     pub(crate) connect_timeout: Duration,
@@ -93,13 +97,24 @@ pub(crate) struct Inspected {
 pub(crate) struct Locking {
     #[command(flatten)]
     pub(crate) times: LockTimes,
-    /// How long to wait for the lock; if it is given, also for connections and the restart guard. A duration, or "forever". An outage
-    /// ends "forever" after a TTL, or 10s if that is longer
-    #[arg(long, value_name = "DURATION", env = "QUORLOCK_WAIT", default_value = "10s", value_parser = Wait::parse)]
+    /// How long to wait for the lock; if it is given, also for connections and the restart guard. A duration, or "forever"; on the
+    /// command line also a number of seconds. An outage ends "forever" after a TTL, or 10s if that is longer
+    #[arg(
+        short,
+        long,
+        visible_alias = "timeout",
+        value_name = "DURATION",
+        env = "QUORLOCK_WAIT",
+        default_value = "10s"
+    )]
+    #[arg(value_parser = Wait::parse_with_seconds)]
     pub(crate) wait: Wait,
     /// Whether an option, a variable or the file has set `wait`.
     #[arg(skip)]
     pub(crate) is_wait_given: bool,
+    /// As `is_wait_given`, for [`Nodes::connect_timeout`].
+    #[arg(skip)]
+    pub(crate) is_connect_timeout_given: bool,
     #[arg(skip = Instant::now())]
     pub(crate) started: Instant,
     /// How long to wait for nodes that are new, restarted or emptied (the restart guard), before --wait begins: a duration, or
@@ -113,10 +128,11 @@ pub(crate) struct Locking {
     /// Use the name as a semaphore with N permits (1 to 256), and hold one of them. QUORLOCK_PERMIT is its number, from 0
     #[arg(long, value_name = "N", value_parser = permits, allow_negative_numbers = true)]
     pub(crate) permits: Option<usize>,
-    /// Try once, without waiting
-    #[arg(long, conflicts_with = "wait")]
+    /// Try once, without waiting. Nodes that refuse the connection are waited for only with --connect-timeout or --guard-wait
+    #[arg(short, long, visible_aliases = ["nonblock", "nb"], conflicts_with = "wait")]
     pub(crate) no_wait: bool,
-    /// Exit with this code, instead of 75, if the lock is held by another client; also if the period is done (--once-per)
+    /// Exit with this code, instead of 75, if the lock is held by another client; also if the period is done (--once-per). With
+    /// -E 0 and -q, a lock that is held prints nothing
     #[arg(short = 'E', long, value_name = "CODE")]
     pub(crate) conflict_exit_code: Option<u8>,
     /// The name by which other clients and `quorlock locks` know this run. For run, the default is "quorlock run PROGRAM"
@@ -133,9 +149,6 @@ pub(crate) struct Locking {
     /// Acquire the lock without a fencing token, as other Redlock clients do. QUORLOCK_FENCING_TOKEN is then not set
     #[arg(long, env = "QUORLOCK_NO_FENCING", conflicts_with = "counter_retention")]
     pub(crate) no_fencing: bool,
-    /// Use nodes that have just started, although they may have forgotten locks that are still held
-    #[arg(long, conflicts_with = "guard_window")]
-    pub(crate) no_restart_guard: bool,
 }
 
 fn permits(text: &str) -> Result<usize, String> {

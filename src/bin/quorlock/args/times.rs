@@ -21,6 +21,7 @@ pub(crate) struct LockTimes {
     /// How long a node that was started or emptied gives no locks: this time, or the TTL if that is longer, and up to 5s more. It must
     /// cover the longest TTL of any client. A window stored by `quorlock window` replaces the default [default: 30s]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
+    #[arg(conflicts_with = "no_restart_guard")]
     pub(crate) guard_window: Option<Duration>,
     /// Take locks on nodes that evict keys, although an evicted lock can have two holders
     #[arg(long, env = "QUORLOCK_ACCEPT_EVICTION")]
@@ -54,7 +55,17 @@ impl Wait {
         }
     }
 
-    pub(super) fn parse(text: &str) -> Result<Wait, String> {
+    /// As [`Wait::parse`], but a number without a unit is seconds, as for flock(1).
+    pub(super) fn parse_with_seconds(text: &str) -> Result<Wait, String> {
+        let number = typed::bare(text);
+        let is_decimal = number.chars().all(|c| c.is_ascii_digit() || c == '.');
+        match number.parse().map(Duration::try_from_secs_f64) {
+            Ok(Ok(limit)) if is_decimal => Ok(Wait::Within(limit)),
+            _ => Wait::parse(text),
+        }
+    }
+
+    pub(crate) fn parse(text: &str) -> Result<Wait, String> {
         match text {
             text if is_forever(text) => Ok(Wait::Forever),
             text => duration(text).map(Wait::Within),
@@ -126,6 +137,15 @@ mod tests {
             assert!(duration(text).unwrap_err().contains(reason), "{text}");
         }
         assert_eq!(Wait::parse("Forever\r"), Ok(Wait::Forever));
+        for (text, millis) in [("5", 5_000), (".5", 500), ("0", 0), ("2ms", 2)] {
+            assert_eq!(
+                Wait::parse_with_seconds(text),
+                Ok(Wait::Within(Duration::from_millis(millis)))
+            );
+        }
+        for text in ["", ".", "-1", "1e3", "inf", &"9".repeat(30)] {
+            assert!(Wait::parse_with_seconds(text).is_err(), "{text}");
+        }
         assert_eq!(retention("FOREVER"), Ok(Duration::MAX));
     }
 }

@@ -46,7 +46,7 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     locking::check_window(
         redlock.guard_window(),
         &arguments.lock.times,
-        !arguments.lock.no_restart_guard,
+        !arguments.nodes.no_restart_guard,
         report,
     );
     let mut request =
@@ -134,7 +134,7 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
     let builder = builder(&arguments.handle, handle)?
         .name("quorlock extend")
         .ttl(handle.ttl());
-    let redlock = connect(builder.restart_guard(!arguments.no_restart_guard)).await?;
+    let redlock = connect(builder).await?;
     let lease = redlock.attach(handle).await.map_err(|error| match error {
         AttachError::Config(_) | AttachError::NotIssued { .. } => Failure::usage(error),
         AttachError::Lost(gone) => lost(&gone.to_string()),

@@ -44,7 +44,7 @@ pub(crate) async fn hold(arguments: Hold, report: &Report) -> Result<End, Failur
     locking::check_window(
         redlock.guard_window(),
         &lock.times,
-        !lock.no_restart_guard,
+        !arguments.nodes.no_restart_guard,
         report,
     );
     let end = connected(&arguments, &redlock, &mut signals, report).await;

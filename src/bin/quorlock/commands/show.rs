@@ -7,18 +7,21 @@ use crate::connect::nodes::{self, observe_nodes, quorum};
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
 use crate::output::{holder, out};
-use crate::survey::lock_text::{require_known_format, text};
-use crate::survey::marks;
+use crate::survey::lock_text::{require_known_format, text_with_periods};
+use crate::survey::{marks, periods};
 
 pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure> {
     let redlock = observe_nodes(&arguments.inspected, Some(&arguments.resource)).await?;
-    let lock = redlock
-        .inspect(&arguments.resource)
-        .await
-        .map_err(Failure::usage)?;
+    let (lock, current) = tokio::join!(
+        redlock.inspect(&arguments.resource),
+        periods::read(&redlock, &arguments.resource)
+    );
+    let (lock, current) = (lock.map_err(Failure::usage)?, current?);
     let forgetful = nodes::forgetful(&redlock);
     nodes::warn_of_forgetful(&forgetful, report);
-    let (mut document, mut text) = (holder::lock_document(&lock), text(&lock));
+    let mut document = holder::lock_document(&lock);
+    document["periods"] = periods::document(&current);
+    let mut text = text_with_periods(&lock, &periods::done(&current));
     let mut listed = Vec::new();
     if arguments.marks {
         listed = redlock.marks(&arguments.resource).await.map_err(Failure::usage)?;

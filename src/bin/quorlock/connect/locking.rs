@@ -41,11 +41,16 @@ pub(crate) fn builder(
     let builder = nodes::builder(nodes, urls)?
         .for_resources([resource])
         .connect_within(outage)
+        .fail_when_refused(fails_when_refused(lock))
         .name(lock.name.clone().unwrap_or(name))
         .fencing(!lock.no_fencing)
-        .restart_guard(!lock.no_restart_guard)
         .key_prefix(&lock.key_prefix);
     Ok(with_times(builder, &lock.times))
+}
+
+/// Returns whether the user has asked for a single attempt, and has allowed no time for nodes that are restarting.
+fn fails_when_refused(lock: &Locking) -> bool {
+    wait(lock).wait.is_none() && !lock.is_connect_timeout_given && lock.guard_wait.is_none()
 }
 
 pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> RedlockBuilder {

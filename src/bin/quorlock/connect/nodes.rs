@@ -145,9 +145,14 @@ pub(crate) fn builder_of(nodes: &Nodes, configs: Vec<NodeConfig>) -> RedlockBuil
             "certificates are given, but nothing is encrypted: write rediss:// in the nodes' URLs"
         );
     }
+    let mut builder = Redlock::builder();
+    // Without the option, the URLs decide.
+    if nodes.no_restart_guard {
+        builder = builder.restart_guard(false);
+    }
     configs
         .into_iter()
-        .fold(Redlock::builder(), RedlockBuilder::node)
+        .fold(builder, RedlockBuilder::node)
         .follow_changes(nodes.follow_changes)
         .connect_timeout(nodes.connect_timeout)
 }

@@ -47,7 +47,7 @@ pub(crate) const OF_LEAD: &str = "\
 Exit codes:
   the command's own, or 128+n if signal n ended it; otherwise
     2  usage error: options, URLs, durations; nothing was done
-   71  the system refused a process, a pipe or a signal handler
+   71  the system refused a process, a pipe, a signal handler or the address of --listen
    75  it was started by a command that runs under a lock of the same name
    78  at the start, a node may not vote, or other clients use another list of nodes
    79  the lease was lost, and the command could not be ended, or TERM, INT or QUIT came before
@@ -231,6 +231,8 @@ pub(crate) struct Failure {
     pub(crate) message: String,
     /// More for programs: an object, or null.
     pub(crate) details: Value,
+    /// Whether another client holds the lock. With `-E 0`, that is no error.
+    pub(crate) is_contention: bool,
 }
 
 impl Failure {
@@ -239,6 +241,7 @@ impl Failure {
             code,
             message: message.into(),
             details: Value::Null,
+            is_contention: false,
         }
     }
 

@@ -78,24 +78,27 @@ async fn contend(
     report: &Report,
 ) -> Result<Lease, Failure> {
     let started = Instant::now();
-    let first = match request.clone().try_acquire().await {
-        Ok(lease) => return Ok(lease),
-        Err(error) => error,
-    };
-    let Some((wait, obstacle)) = wait.zip(obstacle(&first)) else {
-        return Err(not_acquired(&identified(redlock, first).await));
-    };
-    let request = match wait {
-        Wait::Forever => request.forever(),
-        Wait::Within(limit) => request.within(limit.saturating_sub(started.elapsed())),
-    };
-    tokio::select! {
-        biased;
-        lease = request.acquire() => match lease {
-            Ok(lease) => Ok(lease),
-            Err(error) => Err(not_acquired(&identified(redlock, error).await)),
-        },
-        never = report_obstacle(redlock, resource, obstacle, report) => match never {},
+    loop {
+        let first = match request.clone().try_acquire().await {
+            Ok(lease) => return Ok(lease),
+            Err(error) => error,
+        };
+        let Some((wait, obstacle)) = wait.zip(obstacle(&first)) else {
+            return Err(not_acquired(&identified(redlock, first).await));
+        };
+        let waiting = match wait {
+            Wait::Forever => request.clone().forever(),
+            Wait::Within(limit) => request.clone().within(limit.saturating_sub(started.elapsed())),
+        };
+        tokio::select! {
+            biased;
+            lease = waiting.acquire() => return match lease {
+                Ok(lease) => Ok(lease),
+                Err(error) => Err(not_acquired(&identified(redlock, error).await)),
+            },
+            // The restart guard is over. Only a new attempt shows who holds the lock now.
+            () = report_obstacle(redlock, resource, obstacle, report) => {}
+        }
     }
 }
 
@@ -109,13 +112,8 @@ async fn identified(redlock: &Redlock, mut error: AcquireError) -> AcquireError 
     error
 }
 
-/// Reports the obstacle, and again when its kind changes.
-async fn report_obstacle(
-    redlock: &Redlock,
-    resource: &str,
-    mut first: Obstacle,
-    report: &Report,
-) -> std::convert::Infallible {
+/// Reports the obstacle, and again when its kind changes. Returns when a restart guard that was reported has ended.
+async fn report_obstacle(redlock: &Redlock, resource: &str, mut first: Obstacle, report: &Report) {
     if let Obstacle::Held(_, holder) = &mut first
         && let Some(known) = holder.take()
     {
@@ -130,10 +128,18 @@ async fn report_obstacle(
         resource,
         why: &reported,
     });
+    let mut was_guarded = false;
     loop {
         sleep(POLL_INTERVAL).await;
-        let now = match (too_few(redlock), &held) {
-            (Some(words), _) => Obstacle::NoQuorum(words),
+        let guard = ready::obstacle(redlock);
+        was_guarded |= guard.is_some();
+        if was_guarded && redlock.ready_in() == Some(Duration::ZERO) {
+            return;
+        }
+        let now = match (too_few(redlock).map(Obstacle::NoQuorum).or(guard), &held) {
+            (Some(obstacle), _) => obstacle,
+            // The nodes have lost the keys of the earlier holder.
+            (None, Some(_)) if was_guarded => continue,
             // Another client may hold it by now.
             (None, Some(votes)) => Obstacle::Held(votes.clone(), None),
             // Enough nodes are up. Only the acquire shows whether the lock is held.
@@ -202,6 +208,7 @@ pub(crate) fn not_acquired(error: &AcquireError) -> Failure {
         ..
     } = error
     {
+        failure.is_contention = true;
         failure.details = json!({
             "resource": &**resource, "holder": holder.as_ref().map(holder::document),
             "remaining_ms": votes.longest_remaining().map(millis),

@@ -112,6 +112,7 @@ async fn refusal(redlock: &Redlock, resource: &str, wanted: Wanted) -> Option<Fa
         _ => return None,
     };
     Some(Failure {
+        is_contention: false,
         code: exit::HELD,
         message: format!(
             "{resource} is held{how} by the quorlock that runs this command, so it would wait for itself: leave out the inner \

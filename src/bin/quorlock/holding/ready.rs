@@ -20,6 +20,12 @@ pub(crate) fn remaining(redlock: &Redlock) -> Option<Duration> {
     remaining.filter(|_| redlock.nodes().into_iter().any(is_guarded))
 }
 
+/// Returns the restart guard as the reason for a wait. `None` if the guard does not keep a quorum from giving locks.
+pub(crate) fn obstacle(redlock: &Redlock) -> Option<Obstacle> {
+    let remaining = remaining(redlock)?;
+    Some(Obstacle::Guard(format!("{} (restart guard)", cause(remaining))))
+}
+
 /// Waits until the restart guard lets a quorum give locks. Fails at once if that takes longer than `limit`.
 pub(crate) async fn wait_out(
     redlock: &Redlock,
@@ -42,8 +48,9 @@ pub(crate) async fn wait_out(
     if first > limit {
         return Err(too_long(resource, first));
     }
-    let why = &Obstacle::Guard(format!("{} (restart guard)", cause(first)));
-    report.event(&Event::Waiting { resource, why });
+    if let Some(why) = &obstacle(redlock) {
+        report.event(&Event::Waiting { resource, why });
+    }
     let countdown = async {
         loop {
             let (left, all) = (seconds(remaining(redlock).unwrap_or_default()), seconds(first));

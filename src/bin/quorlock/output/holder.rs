@@ -4,7 +4,9 @@ use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
 use quorlock::node::Fault;
-use quorlock::{Holder, Inspection, KeyState, KeyValue, LockStatus, NodeInspection, Share, Sharer};
+use quorlock::{
+    Holder, Inspection, KeyState, KeyValue, LockStatus, NodeInspection, Occurrence, Share, Sharer,
+};
 use serde_json::{Value, json};
 
 use super::format::{counted, millis, short, time, utc};
@@ -42,6 +44,11 @@ pub(crate) fn document(holder: &Holder) -> Value {
 
 /// Returns one line: who holds the lock, until when, on how many nodes.
 pub(crate) fn line(lock: &Inspection) -> String {
+    line_with_periods(lock, &[])
+}
+
+/// As [`line()`], with the calendar periods for which the lock's job is `done`.
+pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
     let mut line = match (lock.status, &lock.holder) {
         (LockStatus::Held, _) if lock.holding_sharers().next().is_some() => {
             format!("held by {}", sharers(lock))
@@ -67,13 +74,17 @@ pub(crate) fn line(lock: &Inspection) -> String {
         };
         let _ = write!(line, ", {last}token {counter}");
     }
+    let has_marks = lock.done_until().is_some() || !done.is_empty();
     if let Some(fault) = lock.unknown_format() {
         let _ = write!(line, "; {fault}");
-    } else if lock.status == LockStatus::Free && lock.counter().is_none() && lock.done_until().is_none() {
+    } else if lock.status == LockStatus::Free && lock.counter().is_none() && !has_marks {
         line.push_str(" (no node knows this name)");
     }
     if let Some(until) = lock.done_until() {
         let _ = write!(line, ", done until {}", utc(until));
+    }
+    for period in done {
+        let _ = write!(line, ", done for {period}");
     }
     line
 }

@@ -11,6 +11,7 @@
 pub(crate) mod event;
 pub(crate) mod format;
 pub(crate) mod holder;
+pub(crate) mod http;
 pub(crate) mod log;
 pub(crate) mod out;
 pub(crate) mod progress;

@@ -16,7 +16,7 @@ use super::format::{is_unprintable, json_line};
 use super::progress::Progress;
 use super::stream::Blocking;
 use crate::args::Output;
-use crate::exit::Failure;
+use crate::exit::{self, Failure};
 
 /// How many lines may be queued.
 const BACKLOG: usize = 1_000;
@@ -97,6 +97,11 @@ impl Report {
     }
 
     pub(crate) fn failure(&self, failure: &Failure) {
+        // cron mails any output. A program that asks for JSON still gets the event.
+        let is_skip = failure.is_contention && failure.code == exit::OK;
+        if is_skip && self.most == Weight::Error && !self.json {
+            return;
+        }
         self.event(&Event::Failure {
             code: failure.code,
             message: &failure.message,

@@ -12,7 +12,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 
 use super::file::File;
 use super::setting::{PREFIX, Setting, check, is_off, key, options};
-use super::usage;
+use super::{help, usage};
 use crate::args::{Arguments, typed, variables};
 use crate::connect::nodes;
 use crate::exit::Failure;
@@ -57,7 +57,8 @@ impl Given {
             }),
             // The help names the variables.
             Err(error) if usage::is_help(&error) => {
-                Err(described().try_get_matches_from(&words).err().unwrap_or(error))
+                let tool = help::lay_out(described(), &words);
+                Err(tool.try_get_matches_from(&words).err().unwrap_or(error))
             }
             Err(error) => Err(error),
         }
@@ -94,12 +95,13 @@ impl Given {
             .find(is_password)
             .map(|setting| setting.place.clone());
         let settings = chosen(command, given, layers)?;
-        let [is_ttl_given, is_wait_given] = ["ttl", "wait"].map(|id| {
-            let is_it = |option: &Arg| option.get_id() == id;
-            settings.iter().any(|setting| is_it(setting.option))
-                || options.iter().any(|option| is_it(option))
-                    && given.value_source(id) == Some(ValueSource::CommandLine)
-        });
+        let [is_ttl_given, is_wait_given, is_connect_timeout_given] =
+            ["ttl", "wait", "connect_timeout"].map(|id| {
+                let is_it = |option: &Arg| option.get_id() == id;
+                settings.iter().any(|setting| is_it(setting.option))
+                    || options.iter().any(|option| is_it(option))
+                        && given.value_source(id) == Some(ValueSource::CommandLine)
+            });
         let defaults = without_variables().mut_subcommand(command.get_name(), |command| {
             settings.into_iter().fold(command, |command, setting| {
                 command.mut_arg(setting.option.get_id().as_str(), |arg| {
@@ -126,6 +128,7 @@ impl Given {
         }
         if let Some(lock) = arguments.command.locking() {
             lock.is_wait_given = is_wait_given;
+            lock.is_connect_timeout_given = is_connect_timeout_given;
         }
         Ok(arguments)
     }
@@ -193,7 +196,8 @@ pub(crate) fn described() -> Command {
     each_option(Arguments::command(), |arg| arg.hide_env_values(true))
 }
 
-fn without_variables() -> Command {
+/// Returns the command line as it is parsed first, without variables.
+pub(crate) fn without_variables() -> Command {
     let command = each_option(Arguments::command(), |arg| match arg.get_long() {
         Some(_) => arg.env(None::<&'static str>),
         None => arg,
@@ -290,7 +294,8 @@ impl Taken<'_> {
     /// Returns whether a setting of a weaker layer does not count.
     fn replaces(&self, command: &Command, option: &Arg) -> bool {
         let is_same = self.option.get_id() == option.get_id();
-        is_same || self.is_on && (exclude(command, self.option, option) || self.is_elsewhere(option))
+        let is_excluded = exclude(command, self.option, option) && !turns_guard_off(option);
+        is_same || self.is_on && (is_excluded || self.is_elsewhere(option))
     }
 
     /// Returns whether `option` is a password, and `self` names other nodes, which must not get it.
@@ -313,7 +318,10 @@ fn not_replaced<'a>(
         }
         let both =
             |other: &&Setting| !is_off(other) && !is_off(&setting) && exclude(command, other.option, option);
-        if let Some(other) = left.iter().find(both) {
+        if let Some(other) = left.iter().find(both)
+            && !turns_guard_off(option)
+            && !turns_guard_off(other.option)
+        {
             return Err(Failure::usage(format!(
                 "{} and {} exclude each other: remove one of them",
                 other.place, setting.place
@@ -322,6 +330,12 @@ fn not_replaced<'a>(
         left.push(setting);
     }
     Ok(left)
+}
+
+/// Returns whether the option is `--no-restart-guard`. Its variable and key count beside any guard window, as the URL parameter does:
+/// a CI job sets them for scripts that are written for production.
+fn turns_guard_off(option: &Arg) -> bool {
+    option.get_id() == "no_restart_guard"
 }
 
 fn has(command: &Command, option: &Arg) -> bool {

@@ -3,8 +3,10 @@
 
 use std::ffi::OsString;
 
+use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, Command};
 
+use crate::args::Wait;
 use crate::args::variables::CONFIG;
 use crate::connect::nodes;
 use crate::exit::Failure;
@@ -41,7 +43,7 @@ pub(crate) fn check(setting: &Setting<'_>) -> Result<(), Failure> {
     let Setting { option, place, .. } = setting;
     for value in &setting.values {
         let alone = Arg::new("value")
-            .value_parser(option.get_value_parser().clone())
+            .value_parser(parser(option))
             .allow_hyphen_values(true);
         let parsed = Command::new("")
             .no_binary_name(true)
@@ -70,4 +72,13 @@ pub(crate) fn check(setting: &Setting<'_>) -> Result<(), Failure> {
         )));
     }
     Ok(())
+}
+
+/// Returns the parser for an option's variable and key.
+fn parser(option: &Arg) -> ValueParser {
+    // Only flock's command line makes a bare number seconds. In a file of settings, it could as well be meant as milliseconds.
+    if option.get_id() == "wait" {
+        return ValueParser::new(Wait::parse);
+    }
+    option.get_value_parser().clone()
 }

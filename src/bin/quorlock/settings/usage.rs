@@ -3,16 +3,22 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
+use super::separator;
 use crate::args::Output;
 use crate::connect::nodes::have_passwords;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
 
-/// Prints clap's message: as an event if it is an error and `--json` is given, otherwise as text.
-pub(crate) fn end(mut error: clap::Error, words: &[OsString]) -> ExitCode {
+/// Prints clap's message: as an event if it is an error and `--json` is given, otherwise as text. `tool` has refused `words`.
+pub(crate) fn end(mut error: clap::Error, words: &[OsString], tool: &Command) -> ExitCode {
+    let tip = separator::tip(&error, words, tool);
+    if let Some(tip) = &tip {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
     // A node's URL without its option may contain passwords.
     for place in [
         ContextKind::InvalidArg,
@@ -37,7 +43,11 @@ pub(crate) fn end(mut error: clap::Error, words: &[OsString]) -> ExitCode {
         quiet: false,
         json,
     });
-    report.failure(&Failure::usage(self::words(&error)));
+    let message = match tip {
+        Some(tip) => format!("{}; {tip}", self::words(&error)),
+        None => self::words(&error),
+    };
+    report.failure(&Failure::usage(message));
     report.flush();
     End::Code(exit::USAGE).exit()
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use quorlock::{Inspection, Leak};
+use quorlock::{Inspection, Leak, Occurrence};
 
 use crate::exit::{self, Failure};
 use crate::output::holder;
@@ -10,12 +10,22 @@ use crate::output::report::escape_control_characters;
 
 /// Returns a lock and its holder as a line.
 pub(crate) fn line(lock: &Inspection) -> String {
-    escape_control_characters(&format!("{}: {}", lock.resource, holder::line(lock))) + "\n"
+    line_with_periods(lock, &[])
+}
+
+fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
+    let line = holder::line_with_periods(lock, done);
+    escape_control_characters(&format!("{}: {line}", lock.resource)) + "\n"
 }
 
 /// Returns the lock's line, and a line for each owner that shares it and for each node.
 pub(crate) fn text(lock: &Inspection) -> String {
-    let mut text = line(lock);
+    text_with_periods(lock, &[])
+}
+
+/// As [`text`], with the calendar periods for which the lock's job is `done`.
+pub(crate) fn text_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
+    let mut text = line_with_periods(lock, done);
     for sharer in &lock.sharers {
         let _ = writeln!(
             text,

@@ -7,4 +7,5 @@ pub(crate) mod election;
 pub(crate) mod lock_text;
 pub(crate) mod marks;
 pub(crate) mod node_states;
+pub(crate) mod periods;
 pub(crate) mod surveyor;

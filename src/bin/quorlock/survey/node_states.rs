@@ -1,5 +1,6 @@
 //! The nodes' states, and whether a quorum of them gives locks.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -196,13 +197,26 @@ pub(crate) fn document(lines: &[Line], verdict: &Verdict) -> Value {
 
 pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
     let mut text = String::new();
+    let mut warned: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for line in lines {
+        for warning in &line.warnings {
+            warned.entry(warning).or_default().push(&line.node);
+        }
+    }
     for line in lines {
         if verdict.partitions > 1 {
             let _ = write!(text, "partition {}, ", line.partition);
         }
         let _ = writeln!(text, "{}: {}", line.node, line.words());
         for warning in line.warnings.iter().filter(|_| verdict.partitions == 1) {
-            let _ = writeln!(text, "  warning: {warning}");
+            if warned[warning.as_str()].len() == 1 {
+                let _ = writeln!(text, "  warning: {warning}");
+            }
+        }
+    }
+    for (warning, nodes) in &warned {
+        if verdict.partitions == 1 && nodes.len() > 1 {
+            let _ = writeln!(text, "warning: {}: {warning}", nodes.join(", "));
         }
     }
     let warnings = lines.iter().flat_map(|line| &line.warnings);

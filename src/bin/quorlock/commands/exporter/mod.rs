@@ -9,14 +9,13 @@ mod server;
 use std::time::Duration;
 
 use serde_json::json;
-use tokio::net::TcpListener;
 
 use crate::args::Exporter;
 use crate::connect::locking;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
-use crate::output::out;
 use crate::output::report::Report;
+use crate::output::{http, out};
 use crate::process::signals::{self, Signals};
 use crate::survey::surveyor::Surveyor;
 
@@ -26,14 +25,7 @@ const FRESH: Duration = Duration::from_secs(5);
 pub(crate) async fn exporter(arguments: Exporter, report: &Report) -> Result<End, Failure> {
     let mut heard = Signals::listen(&signals::END)?;
     locking::check_window(None, &arguments.times, true, report);
-    let listen = async {
-        let listener = TcpListener::bind(arguments.listen).await?;
-        let address = listener.local_addr()?;
-        Ok((listener, address))
-    };
-    let (listener, address) = listen.await.map_err(|error: std::io::Error| {
-        Failure::system(&format!("listen on {}", arguments.listen), &error)
-    })?;
+    let (listener, address) = http::listen(arguments.listen).await?;
     let surveyor = match heard
         .or(Surveyor::start(&arguments.existing, &arguments.times, FRESH))
         .await
@@ -43,8 +35,12 @@ pub(crate) async fn exporter(arguments: Exporter, report: &Report) -> Result<End
     };
     let url = format!("http://{address}/");
     out::print(report, || json!({ "url": url }), || format!("{url}\n"))?;
+    let pages = server::Pages {
+        is_local: address.ip().to_canonical().is_loopback(),
+        surveyor: surveyor.clone(),
+    };
     tokio::select! {
-        () = server::serve(listener, address.ip().to_canonical().is_loopback(), surveyor.clone()) => {}
+        () = http::serve(listener, pages) => {}
         () = surveyor.check_again_and_again() => {}
         _ = heard.next() => {}
     }

@@ -3,6 +3,7 @@
 mod json;
 mod text;
 
+use std::mem::discriminant;
 use std::time::{Duration, Instant};
 
 use quorlock::change::Step;
@@ -130,7 +131,7 @@ pub(crate) enum Obstacle {
 
 impl Obstacle {
     pub(crate) fn is_like(&self, other: &Obstacle) -> bool {
-        matches!(self, Obstacle::Held(..)) == matches!(other, Obstacle::Held(..))
+        discriminant(self) == discriminant(other)
     }
 }
 

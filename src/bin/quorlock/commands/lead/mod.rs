@@ -1,9 +1,12 @@
 //! `quorlock lead`: runs a command whenever this process leads.
 
+mod health;
+
 use std::time::Duration;
 
 use quorlock::{Election, ElectionState, Leadership, Redlock};
 use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::args::variables::PERIOD;
 use crate::args::{Lead, Supervised, Wait};
@@ -16,11 +19,13 @@ use crate::holding::release::report_release;
 use crate::holding::supervise::{Outcome, Times, start, supervise};
 use crate::holding::{nested, ready};
 use crate::output::event::{Event, Weight};
+use crate::output::http;
 use crate::output::report::Report;
 use crate::process::command;
 use crate::process::reaper::Reaper;
 use crate::process::signals::{STOP, Signals};
 use crate::survey::election;
+use health::Health;
 
 /// How long a leader that was asked to stop lets other candidates go first. It would otherwise win the race for its own lock.
 const STAND_BACK: Duration = Duration::from_secs(2);
@@ -39,6 +44,10 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
         &arguments.times,
     );
     builder.check_resource(name).map_err(Failure::usage)?;
+    let listening = match arguments.listen {
+        Some(address) => Some(http::listen(address).await?),
+        None => None,
+    };
     let mut signals = Signals::for_command()?;
     let redlock = match signals.or(nodes::connect_to_any(builder)).await {
         Ok(redlock) => redlock?,
@@ -53,7 +62,15 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
         times,
         report,
     };
+    let probes = listening.map(|(listener, address)| {
+        candidate.say(
+            Weight::Detail,
+            &format!("answering probes at http://{address}/healthz"),
+        );
+        AbortOnDropHandle::new(tokio::spawn(http::serve(listener, Health(redlock.clone()))))
+    });
     let end = candidate.serve(&mut signals).await;
+    drop(probes);
     clean_up(&redlock, CLEAN_UP).await;
     // A signal may have come after the command's end.
     Ok(signals.interrupt().map_or(end?, End::by))
@@ -132,6 +149,15 @@ impl Candidate<'_> {
         let show = |state: &ElectionState| {
             // A vacancy is about to be filled.
             if *state == ElectionState::Vacant {
+                return Ok(true);
+            }
+            if !matches!(state, ElectionState::Led(_))
+                && let Some(why) = &ready::obstacle(self.redlock)
+            {
+                self.report.event(&Event::Waiting {
+                    resource: self.name,
+                    why,
+                });
                 return Ok(true);
             }
             self.say(

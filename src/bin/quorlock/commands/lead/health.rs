@@ -1,0 +1,27 @@
+//! Answers the probes of a service manager. A candidate is healthy while it reaches a quorum, whether it leads or stands by.
+
+use hyper::body::Incoming;
+use hyper::{Request, StatusCode};
+use quorlock::Redlock;
+
+use crate::output::http::{Answer, Routes, TEXT, response};
+
+#[derive(Clone)]
+pub(super) struct Health(pub(super) Redlock);
+
+impl Routes for Health {
+    async fn get(&self, request: Request<Incoming>) -> Answer {
+        // The answer comes from the heartbeats' results, so a node that hangs cannot make a probe time out.
+        let (status, text) = if request.uri().path() != "/healthz" {
+            (StatusCode::NOT_FOUND, "there is only /healthz\n")
+        } else if self.0.ready_in().is_some() {
+            (StatusCode::OK, "a quorum of nodes is in reach\n")
+        } else {
+            (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "no quorum of nodes: `quorlock status` says why\n",
+            )
+        };
+        response(status, TEXT, text.to_owned())
+    }
+}

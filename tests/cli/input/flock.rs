@@ -1,0 +1,75 @@
+//! Command lines in the manner of flock(1).
+
+use quorlock::testbed::Testbed;
+
+use crate::support::{finish, holder, text, with};
+
+async fn ends(urls: &[String], arguments: &[&str], code: i32) -> String {
+    let output = finish(with(urls, arguments)).await;
+    let said = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{arguments:?}: {said}");
+    said
+}
+
+#[tokio::test]
+async fn the_options_of_flock_limit_the_wait() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let urls = testbed.urls();
+    let _holder = holder(&urls, "job").await;
+    for option in ["-n", "--nonblock", "-w0", "-w0.2", "--timeout=200ms"] {
+        let mut run = with(&urls, &["run", option, "job", "--", "true"]);
+        run.env("QUORLOCK_WAIT", "forever");
+        assert_eq!(finish(run).await.status.code(), Some(75), "{option}");
+    }
+}
+
+#[tokio::test]
+async fn a_missing_separator_gets_the_right_line_as_its_tip() {
+    for (arguments, line) in [
+        (&["run", "-n", "job", "job", "-x"][..], " run -n job -- job -x\n"),
+        (
+            &["lead", "a b", "--ttl", "5s", "sh", "-c", "echo 'x' $HOME", ""],
+            " lead 'a b' --ttl 5s -- sh -c 'echo '\\''x'\\'' $HOME' ''\n",
+        ),
+        (
+            &[
+                "run",
+                "--node=redis://:sEcReT@h",
+                "--node",
+                "redis://:sEcReT/@h:x",
+                "job",
+                "ls",
+            ],
+            " run --node=YOUR_URL --node YOUR_URL job -- ls\n",
+        ),
+        (
+            &["run", "--credentials-command", "echo sEcReT", "job", "ls"],
+            " YOUR_COMMAND job -- ls\n",
+        ),
+        (
+            &["run", "job", "echo", "\u{1b}[2J"],
+            "put -- before the command\n",
+        ),
+        (&["run", "--json", "job", "ls"], " run --json job -- ls\""),
+    ] {
+        let said = ends(&[], arguments, 2).await;
+        assert!(
+            said.contains(line) && !said.contains("sEcReT") && !said.contains('\u{1b}'),
+            "{said}"
+        );
+    }
+    for arguments in [&["run", "--frob", "job", "ls"][..], &["show", "job", "ls"]] {
+        assert!(!ends(&[], arguments, 2).await.contains("put --"));
+    }
+}
+
+/// The message tells how long the tool has waited, which is not the connect timeout of 5 s.
+#[tokio::test]
+async fn a_single_attempt_does_not_wait_for_a_port_that_refuses() {
+    let nowhere = ["redis://127.0.0.1:1".to_owned()];
+    let said = ends(&nowhere, &["run", "-n", "job", "--", "true"], 69).await;
+    assert!(
+        said.contains("Connection refused") && !said.contains(" 5s") && !said.contains(" 5."),
+        "{said}"
+    );
+}
