@@ -75,6 +75,7 @@ fn work(arguments: Arguments, report: &Report) -> Result<End, Failure> {
     if !log_would_disturb {
         log::start(report, &arguments.output, arguments.command.shows_settings())?;
     }
+    connect::guard::warn_if_off(&arguments.command, report);
     // One thread starts quickly, and a signal that stops this process takes effect where it is raised.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -6,6 +6,7 @@ use common::tell;
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{NotReady, Redlock};
 
+use crate::input::settings::config;
 use crate::support::{Running, finish, text, with};
 
 const SHORT: [&str; 4] = ["--ttl", "4s", "--guard-window", "4s"];
@@ -39,6 +40,10 @@ async fn the_guard_is_waited_out_with_one_line_unless_the_user_gave_a_limit() {
     assert_eq!((code, output.lines().count()), (0, 1), "{output}");
     assert!(
         output.starts_with("quorlock: waiting: new, restarted or emptied nodes"),
+        "{output}"
+    );
+    assert!(
+        output.contains("`quorlock init`") && output.contains("?restart_guard=off"),
         "{output}"
     );
 
@@ -83,6 +88,7 @@ async fn a_restart_from_snapshots_right_after_a_job_is_the_same_guard() {
         output.starts_with("quorlock: wait longer") && output.contains("restarted"),
         "{output}"
     );
+    assert!(!output.contains("init"), "{output}");
 }
 
 #[tokio::test]
@@ -202,4 +208,40 @@ async fn a_waiter_says_whether_it_waits_for_a_holder_or_for_the_guard() {
     while !waiter.said().await.contains("waiting: job is held") {}
     tell(node, &["DEL", "quorlock:job"]).await;
     assert_eq!(waiter.end().await.0, Some(0));
+}
+
+#[tokio::test]
+async fn the_guard_is_turned_off_in_four_ways_and_that_is_said_once() {
+    const OFF: &str = "the restart guard is off";
+    let testbed = Testbed::start(1).await.unwrap();
+    let url = &testbed.urls()[0];
+    let file = config(testbed.folder(), "no-restart-guard = true\nguard-window = '1h'");
+    for (url, option, variable) in [
+        (url.clone(), "--no-restart-guard", ""),
+        (url.clone(), "--guard-window=1h", "1"),
+        (url.clone(), &*format!("--config={file}"), ""),
+        (format!("{url}?restart_guard=off"), "--guard-window=1h", ""),
+    ] {
+        tell(&testbed.nodes()[0], &["FLUSHALL"]).await;
+        for (words, count) in [
+            (&["run", "--no-wait", "job", "--", "true"][..], 1),
+            (&["lead", "-q", "job", "--", "true"], 0),
+            (&["status"], 1),
+            (&["show", "job"], 1),
+            (&["doctor", "-q"], 1),
+        ] {
+            let mut command = with(
+                std::slice::from_ref(&url),
+                &[&words[..1], &[option], &words[1..]].concat(),
+            );
+            command.env("QUORLOCK_NO_RESTART_GUARD", variable);
+            let output = finish(command).await;
+            let said = text(&output.stdout) + &text(&output.stderr);
+            assert_eq!(
+                (output.status.code(), said.matches(OFF).count()),
+                (Some(0), count),
+                "{url} {option} {words:?}: {said}"
+            );
+        }
+    }
 }

@@ -97,6 +97,35 @@ impl Command {
         }
     }
 
+    /// Returns the nodes of a command to which the restart guard matters. A benchmark and a run on its own testbed share no lock.
+    pub(crate) fn guarded_nodes(&self) -> Option<&Nodes> {
+        match self {
+            Command::Run(Run { testbed: true, .. })
+            | Command::Bench(_)
+            | Command::Testbed(_)
+            | Command::Completions(_)
+            | Command::Man(_) => None,
+            Command::Run(Run { nodes, .. })
+            | Command::Hold(Hold { nodes, .. })
+            | Command::Acquire(Acquire { nodes, .. }) => Some(nodes),
+            Command::Extend(Extend { handle }) | Command::Release(Release { handle }) => {
+                Some(&handle.existing.nodes)
+            }
+            Command::Leader(Leader { inspected, .. })
+            | Command::Locks(Locks { inspected, .. })
+            | Command::Show(Show { inspected, .. }) => Some(&inspected.existing.nodes),
+            Command::Lead(Lead { existing, .. })
+            | Command::Status(Status { existing, .. })
+            | Command::Doctor(Doctor { existing, .. })
+            | Command::Break(Break { existing, .. })
+            | Command::Members(Members { existing, .. })
+            | Command::Window(Window { existing, .. })
+            | Command::Init(Init { existing, .. })
+            | Command::Exporter(Exporter { existing, .. })
+            | Command::Top(Top { existing, .. }) => Some(&existing.nodes),
+        }
+    }
+
     /// Returns the command's times, if it has any.
     pub(crate) fn times(&mut self) -> Option<&mut LockTimes> {
         match self {

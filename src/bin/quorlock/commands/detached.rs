@@ -46,7 +46,7 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     locking::check_window(
         redlock.guard_window(),
         &arguments.lock.times,
-        !arguments.nodes.no_restart_guard,
+        redlock.has_restart_guard(),
         report,
     );
     let mut request =

@@ -6,14 +6,19 @@ use quorlock::{CheckUp, CheckedNode, Finding, Severity};
 use serde_json::{Value, json};
 
 use crate::args::Doctor;
-use crate::connect::{locking, nodes};
+use crate::connect::{guard, locking, nodes};
 use crate::exit::{self, Failure};
 use crate::output::format::counted;
 use crate::output::out;
 use crate::output::report::{Report, escape_control_characters};
 
 pub(crate) async fn doctor(arguments: Doctor, report: &Report) -> Result<u8, Failure> {
-    locking::check_window(None, &arguments.times, true, report);
+    locking::check_window(
+        None,
+        &arguments.times,
+        !guard::is_off(&arguments.existing.nodes),
+        report,
+    );
     let builder = nodes::builder_for(&arguments.existing)?;
     let found = locking::with_times(builder, &arguments.times)
         .check_up()

@@ -44,7 +44,7 @@ pub(crate) async fn hold(arguments: Hold, report: &Report) -> Result<End, Failur
     locking::check_window(
         redlock.guard_window(),
         &lock.times,
-        !arguments.nodes.no_restart_guard,
+        redlock.has_restart_guard(),
         report,
     );
     let end = connected(&arguments, &redlock, &mut signals, report).await;

@@ -18,7 +18,14 @@ pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure
     let gives_locks =
         |node: &quorlock::NodeStatus| nodes::warnings(node.state.clone()).is_ok() && node.left_out.is_none();
     let (outcome, text) = if redlock.nodes().iter().all(gives_locks) {
-        ("unchanged", "the nodes give locks already")
+        if redlock.has_restart_guard() {
+            ("unchanged", "the nodes give locks already")
+        } else {
+            (
+                "unchanged",
+                "not changed: with the restart guard off, the nodes give locks already",
+            )
+        }
     } else {
         report.progress(Some((0, 1, "watching for running clients")));
         let checked = redlock.check_new().await;

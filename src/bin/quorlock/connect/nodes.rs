@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{Testbed, TestbedBuilder, TestbedError};
-use quorlock::{ConnectError, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
+use quorlock::{ConfigError, ConnectError, NodeConfig, NodeStatus, Redlock, RedlockBuilder, split_urls};
 use tokio::time::timeout;
 
-use super::credentials;
+use super::{credentials, guard};
+#[cfg(feature = "tls")]
 use crate::args::typed::bare;
 use crate::args::variables::{ACKNOWLEDGED_BY, CONFIG, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
 use crate::args::{Existing, Inspected, Nodes};
@@ -27,78 +28,32 @@ pub(crate) const CLEAN_UP: Duration = Duration::from_secs(2);
 
 /// Returns the nodes' URLs.
 pub(crate) fn urls(nodes: &Nodes) -> Result<Vec<String>, Failure> {
-    let urls: Vec<String> = nodes.node.iter().flat_map(|list| split(list)).collect();
+    let urls = split(&nodes.node)?;
     if urls.is_empty() {
         return Err(Failure::usage(format!(
             "no nodes: name them with --node URL,URL,..., in the variable {NODES}, or as \"nodes\" in the configuration file; to try things out, `quorlock run --testbed` and `quorlock testbed` start local ones"
         )));
     }
-    refuse_slips(&urls).map_err(Failure::usage)?;
     Ok(urls)
 }
 
-/// Splits a list of URLs at commas and blanks. A comma without a URL behind it is part of a password.
-///
-/// The list may be in quotes or brackets, and each URL in quotes.
-pub(crate) fn split(list: &str) -> Vec<String> {
-    let list = bare(list);
-    let within_brackets = list.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let list = within_brackets.unwrap_or(list);
-    let mut urls: Vec<String> = Vec::new();
-    for word in list.split_whitespace() {
-        let mut within = false;
-        for piece in word.split(',').filter(|piece| !piece.is_empty()) {
-            match urls.last_mut() {
-                Some(url) if within && !piece.contains("://") => {
-                    url.push(',');
-                    url.push_str(piece);
-                }
-                _ => urls.push(piece.to_owned()),
-            }
-            within = true;
-        }
+/// Returns the URLs of several lists.
+pub(crate) fn split(lists: &[String]) -> Result<Vec<String>, Failure> {
+    let mut urls = Vec::new();
+    for list in lists {
+        urls.extend(split_urls(list).map_err(Failure::usage)?);
     }
-    urls.iter().map(|url| bare(url).to_owned()).collect()
+    // The halves of one URL may stand in two lists.
+    split_urls(&urls.join(" ")).map_err(Failure::usage)?;
+    Ok(urls)
 }
 
 /// Checks the URLs of a list.
-pub(crate) fn check(list: &str) -> Result<(), String> {
-    let urls = split(list);
-    refuse_slips(&urls)?;
-    let check = |url: &String| NodeConfig::from_url(url).map(drop);
-    urls.iter().try_for_each(check).map_err(|error| error.to_string())
-}
-
-/// Fails if a blank has split a URL, or an address contains a comma. The message omits the URL, which may hold a password.
-fn refuse_slips(urls: &[String]) -> Result<(), &'static str> {
-    let is_second_half = |url: &String| url.contains('@') && !url.contains("://");
-    if urls.iter().skip(1).any(is_second_half) {
-        return Err(
-            "a node's URL has an '@' but no scheme: write %20 for a blank in a password, and redis:// in front of every node",
-        );
+pub(crate) fn check(list: &str) -> Result<(), ConfigError> {
+    for url in split_urls(list)? {
+        NodeConfig::from_url(&url)?;
     }
-    let is_split = |pair: &[String]| pair[0].contains("sentinelPassword=") && !pair[1].contains("://");
-    if urls.windows(2).any(is_split) {
-        return Err(
-            "a node's URL has no scheme: write %20 for a blank in sentinelPassword, and redis:// in front of every node",
-        );
-    }
-    let has_comma = |url: &String| {
-        let mut parts = url.rsplit('@').next().unwrap_or_default().split(['?', '&']);
-        parts.any(|part| part.contains(',') && !part.starts_with("sentinelPassword="))
-    };
-    match urls.iter().any(has_comma) {
-        true if urls
-            .iter()
-            .any(|url| url.contains("sentinel://") || url.contains("cluster://")) =>
-        {
-            Err(
-                "a node's address contains a comma: write each further sentinel or seed as a parameter, ?node=HOST:PORT&node=HOST:PORT",
-            )
-        }
-        true => Err("a node's address contains a comma: write redis:// in front of every node"),
-        false => Ok(()),
-    }
+    Ok(())
 }
 
 /// Returns whether a list of URLs contains a password.
@@ -109,10 +64,11 @@ pub(crate) fn have_passwords(list: &str) -> bool {
                 .query_pairs()
                 .any(|(name, _)| matches!(&*name, "password" | "pass" | "sentinelPassword"))
     };
-    split(list)
-        .iter()
-        .flat_map(|url| url::Url::parse(url))
-        .any(has_one)
+    let Ok(urls) = split_urls(list) else {
+        // A malformed list can contain a password, too.
+        return list.contains('@') || list.to_lowercase().contains("pass");
+    };
+    urls.iter().flat_map(|url| url::Url::parse(url)).any(has_one)
 }
 
 /// Returns how many of `nodes` have to grant a lock.
@@ -310,9 +266,13 @@ pub(crate) fn warn_of_forgetful(forgetful: &[(Arc<str>, Fault)], report: &Report
         .iter()
         .map(|(node, fault)| format!("{node}: {fault}"))
         .collect();
+    let advice = guard::advice(forgetful.iter().map(|(_, fault)| fault));
     report.event(&Event::Log {
         weight: Weight::Warning,
-        text: &format!("some nodes may have forgotten locks: {}", nodes.join("; ")),
+        text: &format!(
+            "some nodes may have forgotten locks: {}{advice}",
+            nodes.join("; ")
+        ),
     });
 }
 
@@ -358,32 +318,4 @@ async fn testbed(builder: TestbedBuilder) -> Result<Testbed, Failure> {
         };
         Failure::new(code, format!("testbed: {error}"))
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn urls_are_separated_by_commas_and_blanks_but_not_in_passwords() {
-        for (list, urls) in [
-            ("redis://a", &["redis://a"][..]),
-            ("redis://a,redis://b", &["redis://a", "redis://b"]),
-            (" redis://a ,, redis://b,\n", &["redis://a", "redis://b"]),
-            ("redis://:p,w@a,redis://b", &["redis://:p,w@a", "redis://b"]),
-            ("a b", &["a", "b"]),
-            (" , ", &[]),
-            ("\"redis://a,redis://b\"\r", &["redis://a", "redis://b"]),
-            ("\u{feff}redis://a", &["redis://a"]),
-            ("'redis://a' 'redis://b'", &["redis://a", "redis://b"]),
-            (
-                "[\"redis://:p,w@a\", \"redis://[::1]\"]",
-                &["redis://:p,w@a", "redis://[::1]"],
-            ),
-            ("redis://:p,'w',x@[::1]", &["redis://:p,'w',x@[::1]"]),
-            ("unix:///s?password='w'", &["unix:///s?password='w'"]),
-        ] {
-            assert_eq!(split(list), urls, "{list:?}");
-        }
-    }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorlock::node::{Fault, NodeState};
+use quorlock::node::NodeState;
 use quorlock::{AcquireError, Lease, LockRequest, NodeVote, Redlock};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -185,7 +185,7 @@ fn obstacle(error: &AcquireError) -> Option<Obstacle> {
 }
 
 fn is_guarded(vote: &NodeVote) -> bool {
-    matches!(vote.answer, Some(Err(Fault::Restarted { .. })))
+    matches!(&vote.answer, Some(Err(fault)) if fault.is_restart_guard())
 }
 
 pub(crate) fn not_acquired(error: &AcquireError) -> Failure {
@@ -196,7 +196,7 @@ pub(crate) fn not_acquired(error: &AcquireError) -> Failure {
         AcquireError::OtherNodes { .. } | AcquireError::OtherKind { .. } => (exit::MISCONFIGURED, ""),
         AcquireError::NoQuorum { votes, .. } if votes.iter().any(is_guarded) => (
             exit::NO_QUORUM,
-            "; nodes in the restart guard give locks later: use a longer --wait, or --no-restart-guard if no lock can be held",
+            "; nodes in the restart guard give locks later: use a longer --wait",
         ),
         _ => (exit::NO_QUORUM, ""),
     };

@@ -6,6 +6,7 @@ use quorlock::node::Fault;
 use quorlock::{NotReady, Redlock};
 use tokio::time::{Instant, sleep};
 
+use crate::connect::guard;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, Obstacle, Weight};
 use crate::output::format::utc;
@@ -23,7 +24,7 @@ pub(crate) fn remaining(redlock: &Redlock) -> Option<Duration> {
 /// Returns the restart guard as the reason for a wait. `None` if the guard does not keep a quorum from giving locks.
 pub(crate) fn obstacle(redlock: &Redlock) -> Option<Obstacle> {
     let remaining = remaining(redlock)?;
-    Some(Obstacle::Guard(format!("{} (restart guard)", cause(remaining))))
+    Some(Obstacle::Guard(cause(redlock, remaining)))
 }
 
 /// Waits until the restart guard lets a quorum give locks. Fails at once if that takes longer than `limit`.
@@ -46,7 +47,7 @@ pub(crate) async fn wait_out(
         }
     }
     if first > limit {
-        return Err(too_long(resource, first));
+        return Err(too_long(redlock, resource, first));
     }
     if let Some(why) = &obstacle(redlock) {
         report.event(&Event::Waiting { resource, why });
@@ -67,7 +68,7 @@ pub(crate) async fn wait_out(
     tokio::select! {
         ready = redlock.ready_within(limit) => match ready {
             Ok(()) => Ok(()),
-            Err(NotReady::Guard { remaining, .. }) => Err(too_long(resource, remaining)),
+            Err(NotReady::Guard { remaining, .. }) => Err(too_long(redlock, resource, remaining)),
             Err(error) => Err(Failure::new(exit::NO_QUORUM, error.to_string())),
         },
         never = countdown => never,
@@ -83,21 +84,22 @@ impl Drop for Hidden<'_> {
     }
 }
 
-fn too_long(resource: &str, remaining: Duration) -> Failure {
-    let advice = "wait longer (--guard-wait), or run `quorlock init` if the nodes are new";
+fn too_long(redlock: &Redlock, resource: &str, remaining: Duration) -> Failure {
     let message = format!(
-        "{advice}: {resource:?} was not locked, because {} (restart guard)",
-        cause(remaining)
+        "wait longer (--guard-wait): {resource:?} was not locked, because {}",
+        cause(redlock, remaining)
     );
     Failure::new(exit::NO_QUORUM, message)
 }
 
-fn cause(remaining: Duration) -> String {
+/// Returns how long the guard lasts, and the way out.
+fn cause(redlock: &Redlock, remaining: Duration) -> String {
     let remaining = seconds(remaining);
     format!(
-        "new, restarted or emptied nodes give no locks until {}, for another {}",
+        "new, restarted or emptied nodes give no locks until {}, for another {} (restart guard){}",
         utc(SystemTime::now() + remaining),
-        humantime::format_duration(remaining)
+        humantime::format_duration(remaining),
+        guard::current_advice(redlock)
     )
 }
 

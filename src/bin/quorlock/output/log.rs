@@ -14,6 +14,9 @@ use crate::args::Output;
 use crate::args::variables::LOG;
 use crate::exit::Failure;
 
+/// The target of the warning that the restart guard is off. The tool gives its own, once however many clients a command has.
+const GUARD_OFF: &str = "quorlock::guard_off";
+
 /// Sends the library's log to `report`, without warnings about nodes' settings if `settings_shown`.
 pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> Result<(), Failure> {
     let filters = match std::env::var(LOG) {
@@ -42,6 +45,9 @@ struct ReportLayer(Report);
 
 impl<S: Subscriber> Layer<S> for ReportLayer {
     fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        if event.metadata().target() == GUARD_OFF {
+            return;
+        }
         let mut words = Words::default();
         event.record(&mut words);
         let weight = match *event.metadata().level() {

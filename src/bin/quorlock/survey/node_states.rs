@@ -8,7 +8,7 @@ use quorlock::node::{Fault, Unfit};
 use quorlock::{NodeStatus, Redlock};
 use serde_json::{Value, json};
 
-use crate::connect::nodes;
+use crate::connect::{guard, nodes};
 use crate::exit;
 use crate::output::format::{millis, short};
 
@@ -230,6 +230,10 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
         lines.len(),
         verdict.words()
     );
+    let advice = guard::advice(lines.iter().filter_map(|line| line.fault.as_ref()));
+    if !verdict.is_quorum() && !advice.is_empty() {
+        let _ = writeln!(text, "the restart guard ends by itself{advice}");
+    }
     let is_of_server = |unfit: &Unfit| !unfit.is_passing() && !matches!(unfit, Unfit::OtherPartitions { .. });
     if lines
         .iter()

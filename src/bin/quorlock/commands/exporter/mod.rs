@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::args::Exporter;
-use crate::connect::locking;
+use crate::connect::{guard, locking};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
@@ -24,7 +24,12 @@ const FRESH: Duration = Duration::from_secs(5);
 
 pub(crate) async fn exporter(arguments: Exporter, report: &Report) -> Result<End, Failure> {
     let mut heard = Signals::listen(&signals::END)?;
-    locking::check_window(None, &arguments.times, true, report);
+    locking::check_window(
+        None,
+        &arguments.times,
+        !guard::is_off(&arguments.existing.nodes),
+        report,
+    );
     let (listener, address) = http::listen(arguments.listen).await?;
     let surveyor = match heard
         .or(Surveyor::start(&arguments.existing, &arguments.times, FRESH))

@@ -53,7 +53,12 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
-    locking::check_window(redlock.guard_window(), &arguments.times, true, report);
+    locking::check_window(
+        redlock.guard_window(),
+        &arguments.times,
+        redlock.has_restart_guard(),
+        report,
+    );
     let candidate = Candidate {
         redlock: &redlock,
         election: redlock.election(name),

@@ -153,12 +153,8 @@ struct Edit {
 
 impl Edit {
     fn of(arguments: &Members) -> Result<Edit, Failure> {
-        let urls =
-            |lists: &[String]| -> Vec<String> { lists.iter().flat_map(|list| nodes::split(list)).collect() };
-        let (mut added, mut removed) = (
-            [urls(&arguments.to), urls(&arguments.add)].concat(),
-            urls(&arguments.remove),
-        );
+        let mut added = [nodes::split(&arguments.to)?, nodes::split(&arguments.add)?].concat();
+        let mut removed = nodes::split(&arguments.remove)?;
         for pair in &arguments.replace {
             // A URL may contain "=", too.
             let at = pair.rfind("://").and_then(|scheme| pair[..scheme].rfind('='));

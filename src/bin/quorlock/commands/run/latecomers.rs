@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::args::{Run, Wait};
+use crate::connect::guard;
 
 /// Lets a node in the same network catch up, and adds little to a short job.
 const SHORT_GRACE: Duration = Duration::from_millis(3);
@@ -23,7 +24,7 @@ pub(super) fn grace(arguments: &Run, is_once: bool) -> Option<Duration> {
     // It may be the deciding vote, if another node has a stale key.
     let is_hasty = lock.no_wait || matches!(lock.wait, Wait::Within(limit) if limit < LONG_WAIT);
     // It may be the only node that has the period's mark. Without the guard, a new list does not wait for it either (M8).
-    let needs_all = is_once || is_hasty || arguments.nodes.no_restart_guard;
+    let needs_all = is_once || is_hasty || guard::is_off(&arguments.nodes);
     // A minimum hold outlasts this process, which then cannot hand it to the node.
     let needs_all = needs_all || !arguments.min_hold.is_zero();
     arguments.connect_grace.or((!needs_all).then_some(SHORT_GRACE))

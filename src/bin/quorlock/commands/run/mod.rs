@@ -77,7 +77,7 @@ async fn with_nodes(
     locking::check_window(
         redlock.guard_window(),
         &arguments.lock.times,
-        !arguments.nodes.no_restart_guard,
+        redlock.has_restart_guard(),
         report,
     );
     let late = latecomers::of(&redlock);
