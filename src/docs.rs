@@ -1,91 +1,34 @@
-//! The documents of the folder `docs/`.
+//! The manual: the pages of the folder `docs/`.
+//!
+//! # In the repository
+//!
+//! These pages are only in the repository and in the crate's source package:
+//!
+//! | page | answers |
+//! |---|---|
+//! | `docs/design/README.md` | How does quorlock work, and why is it sound? |
+//! | `docs/benchmarks.md` | How fast and how fair is the lock, beside others? |
+//! | `docs/testing.md` | Which tests show that? |
 
-/// Replaces the image of a chart. rustdoc copies no files, so the charts are at the end of the page.
-macro_rules! elsewhere {
-    () => {
-        "data:image/svg+xml,%3Csvg%20xmlns='http://www.w3.org/2000/svg'%20width='400'%20height='30'%3E%3Crect%20width='400'%20height='30'%20fill='white'/%3E%3Ctext%20x='8'%20y='20'%20font-family='sans-serif'%20font-size='14'%3EThe%20chart%20is%20at%20the%20end%20of%20this%20page.%3C/text%3E%3C/svg%3E"
+/// Points a page's links with these labels to the list above. The first definition of a link counts, so this precedes the page.
+macro_rules! in_repository {
+    ($($label:literal),+) => {
+        concat!($("[", $label, "]: crate::docs#in-the-repository\n",)+ "\n")
     };
 }
 
-/// Embeds a chart in the page. A `pre`, because no other element may contain empty lines.
-macro_rules! chart {
-    ($file:literal) => {
-        concat!(
-            "<pre style=\"white-space: normal; padding: 0; overflow-x: auto\">\n",
-            include_str!(concat!("../docs/benchmarks/", $file, ".svg")),
-            "\n</pre>\n"
-        )
-    };
-}
-
-#[doc = include_str!("../docs/benchmarks.md")]
-pub mod benchmarks {
-    // The first definition of a link counts. The pages' own definitions lead to files, which rustdoc does not copy.
-    #[doc = "[composite.json]: #method"]
-    #[doc = concat!("[composite]: ", elsewhere!())]
-    #[doc = "[charts]: #charts\n\n"]
-    #[doc = include_str!("../docs/benchmarks/composite.md")]
-    #[doc = "\n## Charts\n"]
-    #[doc = chart!("composite")]
-    pub mod composite {}
-    #[doc = "[contended.json]: #method"]
-    #[doc = concat!("[contended-gap]: ", elsewhere!())]
-    #[doc = concat!("[contended-wait]: ", elsewhere!())]
-    #[doc = concat!("[contended-grants]: ", elsewhere!())]
-    #[doc = "[charts]: #charts\n\n"]
-    #[doc = include_str!("../docs/benchmarks/contended.md")]
-    #[doc = "\n## Charts\n"]
-    #[doc = chart!("contended-gap")]
-    #[doc = chart!("contended-wait")]
-    #[doc = chart!("contended-grants")]
-    pub mod contended {}
-    #[doc = "[partitions.json]: #method\n\n"]
-    #[doc = include_str!("../docs/benchmarks/partitions.md")]
-    pub mod partitions {}
-    #[doc = "[uncontended.json]: #method"]
-    #[doc = "[threads.json]: #method"]
-    #[doc = concat!("[growth]: ", elsewhere!())]
-    #[doc = "[charts]: #charts\n\n"]
-    #[doc = include_str!("../docs/benchmarks/uncontended.md")]
-    #[doc = "\n## Charts\n"]
-    #[doc = chart!("growth")]
-    pub mod uncontended {}
-}
+#[doc = in_repository!("benchmarks-partitions", "design-fail-overs", "design-fail-overs-limits")]
 #[doc = include_str!("../docs/deployments.md")]
 pub mod deployments {}
-#[doc = include_str!("../docs/design/README.md")]
-pub mod design {
-    #[doc = include_str!("../docs/design/acquiring.md")]
-    pub mod acquiring {}
-    #[doc = include_str!("../docs/design/changes.md")]
-    pub mod changes {}
-    #[doc = include_str!("../docs/design/composite.md")]
-    pub mod composite {}
-    #[doc = include_str!("../docs/design/connections.md")]
-    pub mod connections {}
-    #[doc = include_str!("../docs/design/data-loss.md")]
-    pub mod data_loss {}
-    #[doc = include_str!("../docs/design/fencing.md")]
-    pub mod fencing {}
-    #[doc = include_str!("../docs/design/glossary.md")]
-    pub mod glossary {}
-    #[doc = include_str!("../docs/design/groups.md")]
-    pub mod groups {}
-    #[doc = include_str!("../docs/design/holders.md")]
-    pub mod holders {}
-    #[doc = include_str!("../docs/design/leases.md")]
-    pub mod leases {}
-    #[doc = include_str!("../docs/design/fail-overs.md")]
-    pub mod fail_overs {}
-    #[doc = include_str!("../docs/design/waiting.md")]
-    pub mod waiting {}
-    #[doc = include_str!("../docs/design/walk.md")]
-    pub mod walk {}
-}
+#[doc = include_str!("../docs/development.md")]
+pub mod development {}
+#[doc = in_repository!("design-changes", "testing")]
 #[doc = include_str!("../docs/failures.md")]
 pub mod failures {}
+#[doc = in_repository!("design-changes", "design-data-loss", "design-holders")]
 #[doc = include_str!("../docs/formats.md")]
 pub mod formats {}
+#[doc = in_repository!("design", "design-fencing", "design-waiting")]
 #[doc = include_str!("../docs/guarantees.md")]
 pub mod guarantees {}
 #[doc = include_str!("../docs/library.md")]
@@ -94,6 +37,8 @@ pub mod library {}
 pub mod logging {}
 #[doc = include_str!("../docs/metrics.md")]
 pub mod metrics {}
+#[doc = include_str!("../docs/moving.md")]
+pub mod moving {}
 #[doc = include_str!("../docs/operating/README.md")]
 pub mod operating {
     #[doc = include_str!("../docs/operating/changing.md")]
@@ -107,8 +52,6 @@ pub mod operating {
 pub mod recipes {}
 #[doc = include_str!("../docs/stores.md")]
 pub mod stores {}
-#[doc = include_str!("../docs/testing.md")]
-pub mod testing {}
 #[doc = include_str!("../docs/tool/README.md")]
 pub mod tool {
     #[doc = include_str!("../docs/tool/bench.md")]
@@ -128,3 +71,50 @@ pub mod tool {
 }
 #[doc = include_str!("../docs/upgrading.md")]
 pub mod upgrading {}
+
+/// The pages that the rustdoc leaves out. Their Rust blocks are tested all the same.
+#[cfg(doctest)]
+mod repository {
+    #[doc = include_str!("../docs/benchmarks.md")]
+    mod benchmarks {
+        #[doc = include_str!("../docs/benchmarks/composite.md")]
+        mod composite {}
+        #[doc = include_str!("../docs/benchmarks/contended.md")]
+        mod contended {}
+        #[doc = include_str!("../docs/benchmarks/partitions.md")]
+        mod partitions {}
+        #[doc = include_str!("../docs/benchmarks/uncontended.md")]
+        mod uncontended {}
+    }
+    #[doc = include_str!("../docs/design/README.md")]
+    mod design {
+        #[doc = include_str!("../docs/design/acquiring.md")]
+        mod acquiring {}
+        #[doc = include_str!("../docs/design/changes.md")]
+        mod changes {}
+        #[doc = include_str!("../docs/design/composite.md")]
+        mod composite {}
+        #[doc = include_str!("../docs/design/connections.md")]
+        mod connections {}
+        #[doc = include_str!("../docs/design/data-loss.md")]
+        mod data_loss {}
+        #[doc = include_str!("../docs/design/fencing.md")]
+        mod fencing {}
+        #[doc = include_str!("../docs/design/glossary.md")]
+        mod glossary {}
+        #[doc = include_str!("../docs/design/groups.md")]
+        mod groups {}
+        #[doc = include_str!("../docs/design/holders.md")]
+        mod holders {}
+        #[doc = include_str!("../docs/design/leases.md")]
+        mod leases {}
+        #[doc = include_str!("../docs/design/fail-overs.md")]
+        mod fail_overs {}
+        #[doc = include_str!("../docs/design/waiting.md")]
+        mod waiting {}
+        #[doc = include_str!("../docs/design/walk.md")]
+        mod walk {}
+    }
+    #[doc = include_str!("../docs/testing.md")]
+    mod testing {}
+}

@@ -2,7 +2,7 @@
 //!
 //! A change *begins* with a joint view, under which each lock needs a quorum of the old nodes and one of the new. Holders copy their
 //! keys with their next renewal. Once all earlier leases have ended, the change *finishes*. Until then it can be undone.
-//! [Operating](crate::docs::operating::changing) has recipes; [the design](crate::docs::design::changes)
+//! [Operating](crate::docs::operating::changing) has recipes; `docs/design/changes.md` in the repository
 //! says why this is sound.
 //!
 //! ```no_run
