@@ -11,9 +11,7 @@ use quorlock::{Redlock, ReleaseOutcome};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let nodes =
-        std::env::var("QUORLOCK_NODES").map_err(|_| "set QUORLOCK_NODES to comma-separated node URLs")?;
-    let redlock = Redlock::connect(nodes.split(',')).await?;
+    let redlock = Redlock::connect_from_env().await?;
 
     let lease = redlock
         .lock("invoice:42")
@@ -41,7 +39,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         other => println!("{other}"),
     }
     // Returns at once: no deletion is left in the background.
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::from_secs(5)).await;
     Ok(())
 }
 

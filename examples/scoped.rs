@@ -11,9 +11,7 @@ use quorlock::{Redlock, RunError};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let nodes =
-        std::env::var("QUORLOCK_NODES").map_err(|_| "set QUORLOCK_NODES to comma-separated node URLs")?;
-    let redlock = Redlock::connect(nodes.split(',')).await?;
+    let redlock = Redlock::connect_from_env().await?;
 
     let outcome = redlock
         .lock("nightly")
@@ -30,6 +28,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
         Err(error) => return Err(error.into()),
     }
     // Deletions in the background would end with the runtime.
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::from_secs(5)).await;
     Ok(())
 }

@@ -5,7 +5,6 @@
 //! cargo run --features cli -- testbed -- cargo run --example traces
 //! ```
 
-use std::env;
 use std::error::Error;
 use std::time::Duration;
 
@@ -32,15 +31,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .with(layer.with_filter(LevelFilter::DEBUG))
         .init();
 
-    let nodes = env::var("QUORLOCK_NODES").map_err(|_| "set QUORLOCK_NODES to comma-separated node URLs")?;
-    let redlock = Redlock::connect(nodes.split(',')).await?;
+    let redlock = Redlock::connect_from_env().await?;
     let job = async {
         let request = redlock.lock("invoice:42").label("invoices");
         request.run(|_| sleep(Duration::from_millis(300))).await
     };
     // The spans of the lock belong to the job's.
     job.instrument(tracing::info_span!("job")).await?;
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::from_secs(5)).await;
     provider.shutdown()?;
     Ok(())
 }

@@ -5,14 +5,13 @@
 //! ```
 
 use std::error::Error;
+use std::time::Duration;
 
 use quorlock::{AcquireError, Redlock, ReleaseOutcome};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let nodes =
-        std::env::var("QUORLOCK_NODES").map_err(|_| "set QUORLOCK_NODES to comma-separated node URLs")?;
-    let redlock = Redlock::connect(nodes.split(',')).await?;
+    let redlock = Redlock::connect_from_env().await?;
 
     let first = redlock.lock("leader").try_acquire().await?;
     println!("first: got it ({})", first.votes());
@@ -31,8 +30,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     let second = redlock.lock("leader").try_acquire().await?;
     println!("second: got it after the first released it");
-    // Dropping a lease releases it in the background. `shutdown` waits for that.
+    // Dropping a lease releases it in the background. `shutdown_within` waits for that.
     drop(second);
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::from_secs(5)).await;
     Ok(())
 }

@@ -39,7 +39,7 @@ pub(crate) async fn work(nodes: &str, store: &str, fencing: bool) -> Result<(), 
             break;
         }
     }
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::from_secs(5)).await;
     Ok(())
 }
 

@@ -1,0 +1,106 @@
+//! An HTTP service with an endpoint under a lock, a daily job, and a graceful shutdown. It listens on loopback, on the given port.
+//!
+//! ```text
+//! cargo run --features cli -- testbed -- cargo run --example service -- 3000
+//! curl -X POST http://127.0.0.1:3000/invoices/42/charge
+//! ```
+
+use std::error::Error;
+use std::io;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::routing::post;
+use quorlock::{FencingToken, Redlock, RedlockBuilder, RunError};
+use tokio::net::TcpListener;
+use tokio::time::sleep;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let port = std::env::args().nth(1).and_then(|port| port.parse::<u16>().ok());
+    let port = port.ok_or("give the port to listen on, or 0 for a free one")?;
+    // Does not wait for the nodes, so the service starts even while Redis is down.
+    let redlock = RedlockBuilder::from_env().connect_lazy()?;
+    let reports = tokio::spawn(report_daily(redlock.clone()));
+
+    let app = Router::new()
+        .route("/invoices/{id}/charge", post(charge))
+        .with_state(redlock.clone());
+    let stop = stop_signal()?;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+    println!("listening on http://{}", listener.local_addr()?);
+    axum::serve(listener, app).with_graceful_shutdown(stop).await?;
+
+    // End all work first: the shutdown releases no lease that is still held.
+    reports.abort();
+    let _ = reports.await;
+    if !redlock.shutdown_within(Duration::from_secs(5)).await {
+        eprintln!("some keys were not deleted, and will expire after their TTL");
+    }
+    Ok(())
+}
+
+/// Charges an invoice in one process at a time. If the caller disconnects, axum drops this future, which releases the lock.
+async fn charge(State(redlock): State<Redlock>, Path(id): Path<u64>) -> (StatusCode, String) {
+    let request = redlock
+        .lock(format!("invoice:{id}"))
+        .within(Duration::from_secs(2));
+    match request.run(|lease| write_charge(id, lease.fencing_token())).await {
+        Ok(()) => (StatusCode::OK, format!("invoice {id} is charged\n")),
+        Err(error) if error.is_held() => (StatusCode::CONFLICT, format!("invoice {id} is being charged\n")),
+        Err(error) => {
+            // The message names the nodes, so it belongs in the log.
+            eprintln!("invoice {id}: {error}");
+            (StatusCode::SERVICE_UNAVAILABLE, "try again later\n".to_owned())
+        }
+    }
+}
+
+/// Stands for a write to a store that refuses smaller tokens than it has seen.
+async fn write_charge(id: u64, token: Option<FencingToken>) {
+    println!("charging invoice {id} with {token:?}");
+    sleep(Duration::from_secs(1)).await;
+}
+
+/// Every process runs this loop. The first to come after midnight UTC writes the report.
+async fn report_daily(redlock: Redlock) {
+    loop {
+        let report = redlock.lock("report").run_once_per(DAY, async |_lease| {
+            println!("writing today's report");
+            Ok::<_, RunError>(())
+        });
+        if let Err(error) = report.await {
+            eprintln!("no report yet: {error}");
+        }
+        sleep(Duration::from_secs(60)).await;
+    }
+}
+
+/// Returns a future that completes on Ctrl-C, or on the TERM that systemd and Kubernetes send.
+#[cfg(unix)]
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+/// Returns a future that completes on Ctrl-C.
+#[cfg(windows)]
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    let mut interrupt = tokio::signal::windows::ctrl_c()?;
+    Ok(async move {
+        interrupt.recv().await;
+    })
+}
