@@ -78,7 +78,7 @@ pub use lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
 pub use manager::builder::RedlockBuilder;
 /// For the tool.
 #[doc(hidden)]
-pub use manager::builder::url_list::split_urls;
+pub use manager::builder::{typed, url_list::split_urls};
 pub use manager::election::Election;
 pub use manager::init::InitError;
 pub use manager::ready::NotReady;

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 use std::thread::LocalKey;
+use std::time::{Duration, UNIX_EPOCH};
 
 pub use super::keyspace::{Effects, Keyspace, Resp, Snapshot, Trouble};
 pub use super::lua::Runner;
@@ -33,7 +34,8 @@ pub fn run(
 /// Reads the state of locks.
 pub fn inspect(keyspace: &mut Keyspace, keys: &[Arc<str>]) -> Result<Vec<KeyState>, Fault> {
     let names = Vec::from_iter(keys.iter().map(|key| key.as_bytes().to_vec()));
-    inspection::states(keys, call(&INSPECTING, keyspace, &names, &[])?)
+    let now = UNIX_EPOCH + Duration::from_micros(u64::try_from(keyspace.now).unwrap_or(0));
+    inspection::states(keys, call(&INSPECTING, keyspace, &names, &[])?, now)
 }
 
 /// Lists all marks of the lock with this key.

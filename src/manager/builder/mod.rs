@@ -6,7 +6,7 @@ mod dialler;
 mod environment;
 mod guard_choice;
 mod quorum_wait;
-pub(crate) mod typed;
+pub mod typed;
 pub(crate) mod url_list;
 
 use std::fmt;

@@ -11,7 +11,7 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 const QUOTES: [char; 2] = ['"', '\''];
 
 /// Returns the text without the blanks, byte-order mark and pair of quotes around it.
-pub(crate) fn bare(text: &str) -> &str {
+pub fn bare(text: &str) -> &str {
     let text = text.trim_start_matches(BYTE_ORDER_MARK).trim();
     let within = |quote| {
         let within = text.strip_prefix(quote)?.strip_suffix(quote)?;
@@ -20,8 +20,21 @@ pub(crate) fn bare(text: &str) -> &str {
     QUOTES.into_iter().find_map(within).unwrap_or(text)
 }
 
+/// Describes what [`bare`] would remove, such as "ends with a blank". `None` if nothing.
+pub fn stray(text: &str) -> Option<&'static str> {
+    Some(match text {
+        _ if text.starts_with(BYTE_ORDER_MARK) => "begins with a byte-order mark",
+        _ if text.ends_with('\r') => "ends with a carriage return",
+        _ if text.ends_with('\n') => "ends with a line break",
+        _ if text.ends_with(char::is_whitespace) => "ends with a blank",
+        _ if text.starts_with(char::is_whitespace) => "begins with a blank",
+        _ if bare(text) != text => "is in quotes",
+        _ => return None,
+    })
+}
+
 /// Reads the value of a flag's variable.
-pub(crate) fn boolean(text: &str) -> Option<bool> {
+pub fn boolean(text: &str) -> Option<bool> {
     match &*bare(text).to_lowercase() {
         "true" | "yes" | "y" | "on" | "1" => Some(true),
         "false" | "no" | "n" | "off" | "0" => Some(false),
@@ -33,7 +46,7 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
 ///
 /// A path that exists is taken as it stands. Otherwise it is made [`bare`], and `~` is the home folder: no shell has expanded it in
 /// a file, or behind `--option=`.
-pub(crate) fn path(folder: &Path, given: &Path) -> PathBuf {
+pub fn path(folder: &Path, given: &Path) -> PathBuf {
     let as_it_stands = folder.join(given);
     let Some(text) = given.to_str().filter(|_| !as_it_stands.exists()) else {
         return as_it_stands;
@@ -46,7 +59,7 @@ pub(crate) fn path(folder: &Path, given: &Path) -> PathBuf {
 }
 
 /// Returns whether a duration has the unit `M`, which is months.
-fn has_capital_m(duration: &str) -> bool {
+pub fn has_capital_m(duration: &str) -> bool {
     let duration = bare(duration);
     let mut units = duration.split(|c: char| !c.is_alphabetic());
     !duration.starts_with(['P', 'p']) && units.any(|unit| unit == "M")
@@ -66,7 +79,7 @@ fn usual_units(duration: &str) -> Option<String> {
 }
 
 /// Reads a duration. The error says what to write.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+pub fn duration(text: &str) -> Result<Duration, String> {
     let respelled = |error| match usual_units(text) {
         Some(usual) => humantime::parse_duration(&usual).map_err(|_| format!("{error}")),
         None if has_capital_m(text) => Err("M is months, and m is minutes".to_owned()),
@@ -75,4 +88,29 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(bare(text))
         .or_else(respelled)
         .map_err(|error| format!("{error}: write 30s, 500ms or 1h 30m, for example"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_env_files_leave_is_named_and_nothing_else() {
+        for (text, named) in [
+            ("app:\r", "carriage return"),
+            ("\"app:\"\r", "carriage return"),
+            ("app:\n", "line break"),
+            ("app: ", "blank"),
+            ("\tapp:", "blank"),
+            ("app:\u{a0}", "blank"),
+            ("'app:'", "quotes"),
+            ("\u{feff}app:", "byte-order mark"),
+        ] {
+            assert_eq!(bare(text), "app:");
+            assert!(stray(text).unwrap().contains(named), "{text:?}");
+        }
+        for text in ["", "app:", "my app:", "it's", "\"", "\"a\",\"b\""] {
+            assert_eq!((bare(text), stray(text)), (text, None));
+        }
+    }
 }

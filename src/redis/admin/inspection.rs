@@ -40,11 +40,12 @@ pub(crate) async fn inspect(
     states(
         keys,
         pipeline.ask_one(resp::eval(INSPECT, &names, &backups)).await?,
+        SystemTime::now(),
     )
 }
 
-/// Decodes the script's answer for these keys.
-pub(crate) fn states(keys: &[Arc<str>], answer: Value) -> Result<Vec<KeyState>, Fault> {
+/// Decodes the script's answer for these keys. `now` tells which marks are plausible.
+pub(crate) fn states(keys: &[Arc<str>], answer: Value, now: SystemTime) -> Result<Vec<KeyState>, Fault> {
     let Value::List(entries) = answer else {
         return Err(nonsense());
     };
@@ -53,7 +54,7 @@ pub(crate) fn states(keys: &[Arc<str>], answer: Value) -> Result<Vec<KeyState>, 
         .enumerate()
         .map(|(number, entries)| {
             keys.get(number)
-                .and_then(|key| state(key, entries))
+                .and_then(|key| state(key, entries, now))
                 .ok_or_else(nonsense)
         })
         .collect()
@@ -90,7 +91,7 @@ pub(crate) async fn scan(pipeline: &Pipeline, pattern: &str, from: u64) -> Resul
     Ok(KeyPage::new(keys, Some(next).filter(|next| *next != 0)))
 }
 
-fn state(key: &str, entries: &[Value]) -> Option<KeyState> {
+fn state(key: &str, entries: &[Value], now: SystemTime) -> Option<KeyState> {
     let [kind, text, remaining, counter, counter_remaining, done, term] = entries else {
         return None;
     };
@@ -118,7 +119,7 @@ fn state(key: &str, entries: &[Value]) -> Option<KeyState> {
         count => Some(Counter::new(count.parse().ok(), lifetime(counter_remaining)?)),
     };
     let done_until = mark(done.as_str()?)
-        .filter(|mark| mark.is_plausible(SystemTime::now()))
+        .filter(|mark| mark.is_plausible(now))
         .and_then(|mark| period::moment(mark.end_ms));
     let state = KeyState::new(value, lifetime(remaining)?, counter);
     let term = term.as_str()?.parse().ok();
@@ -258,11 +259,15 @@ mod tests {
             ),
         ] {
             let entries = [&entries[..], &[text("")]].concat();
-            assert_eq!(state("k", &entries), Some(expected), "{entries:?}");
+            assert_eq!(
+                state("k", &entries, SystemTime::now()),
+                Some(expected),
+                "{entries:?}"
+            );
         }
         let mut short = vec![Value::Integer(0), text("")];
-        assert_eq!(state("k", &short), None);
+        assert_eq!(state("k", &short, SystemTime::now()), None);
         short.extend([text("x"), text(""), text(""), text(""), text("")]);
-        assert_eq!(state("k", &short), None);
+        assert_eq!(state("k", &short, SystemTime::now()), None);
     }
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use quorlock::DetachedLease;
+use quorlock::typed::duration;
 
 use super::once::Once;
-use super::times::duration;
 use super::variables::HANDLE;
 use super::watching::listen;
 use super::{Existing, LockTimes, Locking, Nodes, OTHER_NODES};

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum};
+use quorlock::typed::duration;
 
 use super::Existing;
-use super::times::{duration, ttl};
+use super::times::ttl;
 use crate::exit;
 
 /// Show the set of nodes and its clients, or change it while locks are held

@@ -8,7 +8,6 @@ mod shared;
 mod shell;
 mod times;
 mod trials;
-pub(crate) mod typed;
 pub(crate) mod variables;
 mod watching;
 

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorlock::CalendarUnit;
-
-use super::times::duration;
-use super::typed;
+use quorlock::typed::{self, duration};
 
 /// For which occurrence a command runs, and how often it is tried.
 #[derive(Debug, Args)]

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorlock::typed::duration;
 
-use super::times::duration;
 use super::{Existing, Inspected, LockTimes};
 use crate::exit;
 

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorlock::MAX_PERMITS;
+use quorlock::typed::{self, duration};
 
-use super::times::{LockTimes, Wait, duration};
-use super::typed;
+use super::times::{LockTimes, Wait};
 use super::variables::{ACKNOWLEDGED_BY, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
 
 /// The nodes, and how to connect to them.

@@ -4,9 +4,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use clap::Args;
+use quorlock::typed::{self, duration};
 use quorlock::{MAX_TTL, MIN_TTL};
-
-use super::typed;
 
 /// The settings that matter to other clients, too.
 #[derive(Clone, Debug, Args)]
@@ -75,17 +74,6 @@ impl Wait {
 
 fn is_forever(text: &str) -> bool {
     typed::bare(text).eq_ignore_ascii_case("forever")
-}
-
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let respelled = |error| match typed::usual_units(text) {
-        Some(usual) => humantime::parse_duration(&usual).map_err(|_| format!("{error}")),
-        None if typed::has_capital_m(text) => Err("M is months, and m is minutes".to_owned()),
-        None => Err("ISO 8601 is understood with weeks, days, hours, minutes and seconds".to_owned()),
-    };
-    humantime::parse_duration(typed::bare(text))
-        .or_else(respelled)
-        .map_err(|error| format!("{error}: write 30s, 500ms or 1h 30m, for example"))
 }
 
 pub(super) fn ttl(text: &str) -> Result<Duration, String> {

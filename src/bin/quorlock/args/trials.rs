@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use quorlock::typed::duration;
 
-use super::times::{duration, ttl, within};
+use super::times::{ttl, within};
 use super::{Nodes, OTHER_NODES};
 use crate::exit;
 

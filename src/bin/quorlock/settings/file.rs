@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::ValueHint;
 use clap::{Arg, ArgAction, Command};
+use quorlock::typed;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::setting::{PREFIX, Setting, check, key, options};
-use crate::args::typed;
 use crate::args::variables::CONFIG;
 use crate::connect::nodes;
 use crate::exit::Failure;

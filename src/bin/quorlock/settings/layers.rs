@@ -9,11 +9,12 @@ use std::path::Path;
 use clap::builder::{PathBufValueParser, TypedValueParser, ValueHint};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
+use quorlock::typed;
 
 use super::file::File;
 use super::setting::{PREFIX, Setting, check, is_off, key, options};
 use super::{help, usage};
-use crate::args::{Arguments, typed, variables};
+use crate::args::{Arguments, variables};
 use crate::connect::nodes;
 use crate::exit::Failure;
 use crate::output::event::{Event, Weight};

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
+use quorlock::typed;
 use quorlock::{Calendar, Doubt, Lease, Occurrence, Period, PeriodError, Standing};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
-use crate::args::{Once, Per, typed};
+use crate::args::{Once, Per};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::supervise::{Outcome, Times, still_held};
