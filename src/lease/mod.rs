@@ -129,12 +129,12 @@ impl Lease {
     /// For locks that outlive a process, such as the steps of a script. If no process goes on with it, the lock blocks the
     /// resource for the rest of the TTL. The minimum and the maximum hold [stay in force](DetachedLease#limits).
     ///
-    /// If the guard window has [shortened the TTL](crate::LockRequest::ttl), the lock would end earlier than the caller expects. The lease is
-    /// then released instead, with an error in the log, and the result is `None`. [`try_detach`](Self::try_detach) returns that error.
+    /// If the guard window has [shortened the TTL](crate::LockRequest::ttl), the lock would end earlier than the caller expects. The result is
+    /// then `None`, with an error in the log, and the lock is left to expire. [`try_detach`](Self::try_detach) returns that error.
     pub fn detach(self) -> Option<DetachedLease> {
         let resource = self.state().resource.clone();
         self.try_detach().unwrap_or_else(|error| {
-            tracing::error!(resource = &*resource, "released instead of detached: {error}");
+            tracing::error!(resource = &*resource, "not detached, but left to expire: {error}");
             None
         })
     }
@@ -142,12 +142,15 @@ impl Lease {
     /// Detaches the lease as [`detach`](Self::detach) does.
     ///
     /// # Errors
-    /// [`ConfigError::ShortenedTtl`] if the guard window has shortened the TTL. The lease is released.
+    /// [`ConfigError::ShortenedTtl`] if the guard window has shortened the TTL. The lock is left to expire.
     pub fn try_detach(self) -> Result<Option<DetachedLease>, ConfigError> {
-        if self.is_held() {
-            self.state().settings().check_full_ttl("a detached lease")?;
+        let settings = self.state().settings();
+        // The keys stay even after a refusal: the caller's work may be under way.
+        let detached = self.leave_keys();
+        if detached.is_some() {
+            settings.check_full_ttl("a detached lease")?;
         }
-        Ok(self.leave_keys())
+        Ok(detached)
     }
 
     fn leave_keys(mut self) -> Option<DetachedLease> {

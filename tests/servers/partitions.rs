@@ -499,6 +499,7 @@ async fn a_lock_is_limited_by_the_window_of_its_own_partition() {
     operator.shutdown().await;
     let later = builder().for_resources([&names[0]]).connect().await.unwrap();
     let lease = later.lock(&names[1]).ttl(hour).acquire().await.unwrap();
+    assert_eq!(lease.ttl(), hour);
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     later.shutdown().await;
     drop((operator, later));
@@ -508,22 +509,14 @@ async fn a_lock_is_limited_by_the_window_of_its_own_partition() {
     let redlock = builder().connect().await.unwrap();
     assert_eq!(redlock.guard_window(), None);
     assert!(matches!(
-        redlock.lock(&names[1]).ttl(hour).acquire().await,
+        redlock.lock(&names[1]).ttl(hour).watchdog(false).await,
         Err(AcquireError::Config(_))
     ));
     assert!(matches!(
-        redlock.lock_all(&names).ttl(hour).acquire().await,
+        redlock.lock_all(&names).ttl(hour).watchdog(false).await,
         Err(AcquireError::Config(_))
     ));
-    assert!(
-        redlock
-            .lock(&names[0])
-            .ttl(hour)
-            .acquire()
-            .await
-            .unwrap()
-            .is_held()
-    );
+    assert_eq!(redlock.lock(&names[0]).ttl(hour).await.unwrap().ttl(), hour);
 }
 
 #[tokio::test]

@@ -46,8 +46,10 @@ async fn nothing_may_rely_on_the_longer_ttl() {
         );
     }
 
-    assert!(request.clone().await.unwrap().detach().is_none());
-    assert!(!mock.is_held("a"));
+    // A refused lease is not renewed, and not released either.
+    assert!(request.clone().forever().await.unwrap().detach().is_none());
+    sleep(WINDOW - Duration::from_secs(1)).await;
+    assert!(mock.is_held("a"));
     assert!(request.min_hold(WINDOW).await.is_ok());
 
     // Nor may a scope's lease, after a nested request has asked for the longer TTL.

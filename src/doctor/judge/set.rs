@@ -183,7 +183,7 @@ fn endless(facts: &SetFacts) -> Vec<Finding> {
             counted(locks.len() as u64, "key"),
             names.join(", ")
         );
-        let advice = "`quorlock locks --leaked` shows them: find out whose they are, then delete them";
+        let advice = "`quorlock locks --leaked` shows them: find out whose they are, then delete them. Under an empty key prefix, they may be your data";
         findings.push(Finding::warning("lock_without_expiry", seen, advice));
     }
     if facts.endless.is_partial {

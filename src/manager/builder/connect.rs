@@ -97,13 +97,20 @@ impl RedlockBuilder {
     /// Returns a manager at once, and connects in the background: for a service that must start while Redis is down. Call it within a
     /// tokio runtime.
     ///
-    /// The first calls wait for a quorum as [`connect`](Self::connect) would, up to the [`connect_timeout`](Self::connect_timeout). If
-    /// none comes up, the log has a warning. Acquires then fail with [`AcquireError::NoQuorum`] until the nodes are there.
+    /// The first calls wait until a quorum is up, or its ports have refused the connection. If nodes are silent, that adds up to the
+    /// [`connect_timeout`](Self::connect_timeout) to those calls' own limits. If no quorum comes up, the log has a warning.
+    /// Acquires then fail with [`AcquireError::NoQuorum`] until the nodes are there.
+    ///
+    /// A request that is made before any node has answered cannot know the guard window that the nodes
+    /// [store](Redlock::set_guard_window). If they store one, give the builder the same [`guard_window`](Self::guard_window).
     ///
     /// # Errors
     /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
     pub fn connect_lazy(self) -> Result<Redlock, ConnectError> {
-        let (redlock, quorum) = self.connect_within(Duration::ZERO).start()?;
+        let (redlock, quorum) = self
+            .connect_within(Duration::ZERO)
+            .fail_when_refused(true)
+            .start()?;
         let context = &redlock.inner.context;
         let report = async move {
             if let Err(error) = quorum.await {

@@ -17,7 +17,8 @@ const ACKNOWLEDGED_BY: &str = "QUORLOCK_ACKNOWLEDGED_BY";
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(1);
 
 impl RedlockBuilder {
-    /// Returns a builder with the settings in the tool's environment variables. Later calls of the builder's methods override them.
+    /// Returns a builder with the settings in the tool's environment variables. Later calls of the builder's methods override them, except that
+    /// further nodes are added to those of the variable.
     ///
     /// | variable | sets |
     /// |---|---|

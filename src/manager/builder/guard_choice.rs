@@ -18,7 +18,7 @@ impl RedlockBuilder {
         let mut nodes = self.nodes.iter().flatten().peekable();
         // A mock ignores URLs.
         let has_urls = nodes.peek().is_some() && self.in_memory.is_none();
-        let are_disposable = has_urls && nodes.all(|node| node.restart_guard == Some(false));
+        let are_disposable = has_urls && nodes.all(|node| node.is_disposable());
         self.defaults.restart_guard = self.chosen_guard.unwrap_or(!are_disposable);
         self
     }
@@ -30,7 +30,7 @@ impl RedlockBuilder {
             return Ok(());
         }
         let nodes = Vec::from_iter(self.nodes.iter().chain(&self.spare_nodes).flatten());
-        let disposable = nodes.iter().find(|node| node.restart_guard == Some(false));
+        let disposable = nodes.iter().find(|node| node.is_disposable());
         for node in &nodes {
             let reason = match (self.chosen_guard, node.restart_guard, disposable) {
                 (Some(true), Some(false), _) => {

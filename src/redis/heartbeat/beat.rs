@@ -91,6 +91,7 @@ impl Heartbeat {
         self.keep_set_records(&roster, &links, &view, &mut answers).await;
         let decisions = lock(&self.membership).decide(started, self.clock.now(), &view, &connected, &answers);
         let was_overtaken = decisions.len() < answers.len();
+        *lock(&self.admitted_window) = self.stored();
         let mut left_out = Vec::new();
         for (number, decision) in decisions {
             let pipeline = &roster.nodes[number].pipeline;

@@ -50,6 +50,8 @@ pub(super) struct Heartbeat {
     grace: Duration,
     /// The guard window that the nodes store (M8).
     pub(super) window: watch::Sender<Option<Window>>,
+    /// The window under which the pipelines admit requests. It follows `window` at the end of the heartbeat.
+    pub(super) admitted_window: Mutex<Option<Window>>,
     clock: Clock,
     /// Cancelled once the manager takes no new locks.
     closed: CancellationToken,
@@ -106,6 +108,7 @@ impl Heartbeat {
             rules: settings.rules,
             grace: settings.grace,
             window: watch::Sender::default(),
+            admitted_window: Mutex::default(),
             clock,
             closed,
             in_step_from,

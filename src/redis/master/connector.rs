@@ -184,7 +184,7 @@ impl Connector for RedisConnector {
     }
 
     fn window(&self) -> Option<Window> {
-        *self.heartbeat.window.borrow()
+        *lock(&self.heartbeat.admitted_window)
     }
 
     fn leave(&self) -> BoxFuture<'static, ()> {

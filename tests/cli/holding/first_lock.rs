@@ -245,3 +245,39 @@ async fn the_guard_is_turned_off_in_four_ways_and_that_is_said_once() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_url_without_its_password_says_that_the_guard_is_off_too() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let node = &testbed.nodes()[0];
+    tell(
+        node,
+        &["ACL", "SETUSER", "locker", "on", ">secret", "~*", "&*", "+@all"],
+    )
+    .await;
+    let file = testbed.folder().join("password");
+    std::fs::write(&file, "secret").unwrap();
+    let url = format!("redis://locker@{}?restart_guard=off", node.addr());
+    let mut command = with(&[url], &["run", "job", "--", "true"]);
+    command.env("QUORLOCK_PASSWORD_FILE", file);
+    let output = finish(command).await;
+    let said = text(&output.stderr);
+    assert!(
+        output.status.success() && said.contains("the restart guard is off"),
+        "{said}"
+    );
+}
+
+#[tokio::test]
+async fn a_file_turns_the_guard_off_only_for_its_own_nodes() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let settings = "nodes = ['redis://127.0.0.1:1']\nno-restart-guard = true";
+    let file = config(testbed.folder(), settings);
+    let words = ["run", "--config", &file, "job", "--", "true"];
+    let output = finish(with(&testbed.urls(), &words)).await;
+    let said = text(&output.stderr);
+    assert!(
+        output.status.success() && !said.contains("the restart guard is off"),
+        "{said}"
+    );
+}

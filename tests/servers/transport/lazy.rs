@@ -1,9 +1,10 @@
 //! A client that connects in the background.
 
 use common::log::Log;
-use common::{MOMENT, PATIENCE, eventually, unguarded};
+use common::{PATIENCE, eventually, unguarded};
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{AcquireError, ConnectError, Redlock};
+use tokio::time::timeout;
 
 #[tokio::test]
 async fn it_starts_while_redis_is_down_and_gets_locks_once_redis_is_up() {
@@ -11,9 +12,12 @@ async fn it_starts_while_redis_is_down_and_gets_locks_once_redis_is_up() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
     node.kill().await.unwrap();
-    let builder = unguarded(testbed.urls()).connect_timeout(20 * MOMENT);
+    let builder = unguarded(testbed.urls()).connect_timeout(2 * PATIENCE);
     let redlock = builder.connect_lazy().unwrap();
-    let refusal = redlock.lock("job").try_acquire().await.unwrap_err();
+    let first = timeout(PATIENCE, redlock.lock("job").try_acquire()).await;
+    let refusal = first
+        .expect("a refused port needs no connect timeout")
+        .unwrap_err();
     assert!(matches!(refusal, AcquireError::NoQuorum { .. }), "{refusal}");
     eventually("the log tells of the outage", async || {
         log.text().contains("no locks yet")

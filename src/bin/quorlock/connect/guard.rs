@@ -1,7 +1,7 @@
 //! Whether the restart guard is off, and what to do about nodes that it leaves out.
 
 use quorlock::node::Fault;
-use quorlock::{Redlock, split_urls};
+use quorlock::{NodeConfig, Redlock, split_urls};
 
 use crate::args::{Command, Nodes};
 use crate::output::event::{Event, Weight};
@@ -9,11 +9,13 @@ use crate::output::report::Report;
 
 /// Returns whether the option or the URLs turn the guard off. Wrong URLs are reported when the command connects.
 pub(crate) fn is_off(nodes: &Nodes) -> bool {
-    let urls = nodes
+    let mut urls = nodes
         .node
         .iter()
         .flat_map(|list| split_urls(list).unwrap_or_default());
-    nodes.no_restart_guard || !Redlock::builder().urls(urls).has_restart_guard()
+    // One URL is enough: URLs that disagree are refused.
+    nodes.no_restart_guard
+        || urls.any(|url| NodeConfig::from_url(&url).is_ok_and(|node| node.is_disposable()))
 }
 
 /// Says that the guard is off, once for the whole command.

@@ -270,7 +270,13 @@ fn chosen<'a>(
         !arg.is_global_set() && given.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
     };
     let given = command.get_arguments().filter(is_given);
-    let mut taken: Vec<Taken> = given.map(|option| Taken { option, is_on: true }).collect();
+    let mut taken: Vec<Taken> = given
+        .map(|option| Taken {
+            option,
+            is_on: true,
+            is_typed: true,
+        })
+        .collect();
     let mut chosen = Vec::new();
     for layer in layers {
         let layer = not_replaced(command, &taken, layer)?;
@@ -278,6 +284,7 @@ fn chosen<'a>(
         taken.extend(layer.iter().map(|setting| Taken {
             option: setting.option,
             is_on: !is_off(setting),
+            is_typed: false,
         }));
         chosen.extend(layer);
     }
@@ -289,13 +296,16 @@ struct Taken<'a> {
     option: &'a Arg,
     /// `false` for a flag that is switched off, which excludes nothing.
     is_on: bool,
+    /// Whether it stands on the command line.
+    is_typed: bool,
 }
 
 impl Taken<'_> {
     /// Returns whether a setting of a weaker layer does not count.
     fn replaces(&self, command: &Command, option: &Arg) -> bool {
         let is_same = self.option.get_id() == option.get_id();
-        let is_excluded = exclude(command, self.option, option) && !turns_guard_off(option);
+        let both_count = turns_guard_off(option) || turns_guard_off(self.option) && !self.is_typed;
+        let is_excluded = exclude(command, self.option, option) && !both_count;
         is_same || self.is_on && (is_excluded || self.is_elsewhere(option))
     }
 
@@ -312,8 +322,14 @@ fn not_replaced<'a>(
     layer: Vec<Setting<'a>>,
 ) -> Result<Vec<Setting<'a>>, Failure> {
     let mut left: Vec<Setting<'a>> = Vec::new();
+    let has_other_nodes = taken.iter().any(|taken| taken.option.get_id() == "node")
+        && layer.iter().any(|setting| setting.option.get_id() == "node");
     for setting in layer {
         let option = setting.option;
+        // A layer that names its own nodes has declared only those disposable.
+        if has_other_nodes && turns_guard_off(option) {
+            continue;
+        }
         if !has(command, option) || taken.iter().any(|taken| taken.replaces(command, option)) {
             continue;
         }

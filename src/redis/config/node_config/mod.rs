@@ -235,6 +235,12 @@ impl NodeConfig {
         Ok(self)
     }
 
+    /// Returns whether the node's URL says `restart_guard=off`. For the tool.
+    #[doc(hidden)]
+    pub fn is_disposable(&self) -> bool {
+        self.restart_guard == Some(false)
+    }
+
     /// Returns the same credentials and settings for another node. `None` if `name` is no address.
     pub(super) fn at(&self, name: &str) -> Option<NodeConfig> {
         let with_database = name

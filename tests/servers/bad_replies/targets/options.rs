@@ -126,7 +126,7 @@ async fn check(settings: &Settings) {
         Err(other) => panic!("{other:?} for {settings:?}"),
     };
     assert!(are_valid(settings) && !settings.held, "{settings:?}");
-    let ttl = whole_millis(settings.ttl);
+    let ttl = whole_millis(ttl_in_use(settings));
     let most = settings
         .max_hold
         .unwrap_or(Duration::MAX)
@@ -185,12 +185,21 @@ fn longest_ttl(settings: &Settings) -> Duration {
     settings.window.max(own)
 }
 
+/// Returns the TTL after the guard window has shortened it, as it does for a renewed lease.
+fn ttl_in_use(settings: &Settings) -> Duration {
+    if settings.watchdog {
+        settings.ttl.min(longest_ttl(settings))
+    } else {
+        settings.ttl
+    }
+}
+
 /// Checks the documented bounds.
 fn are_valid(settings: &Settings) -> bool {
     if settings.ttl < MIN_TTL || settings.ttl > MAX_TTL {
         return false;
     }
-    let ttl = whole_millis(settings.ttl);
+    let ttl = whole_millis(ttl_in_use(settings));
     let least_retention = (ttl * 10).max(Duration::from_secs(5));
     let retention = settings.retention.unwrap_or(Duration::MAX);
     settings.drift.over(ttl) < ttl
@@ -199,6 +208,6 @@ fn are_valid(settings: &Settings) -> bool {
             .is_none_or(|budget| !budget.is_zero() && budget < ttl)
         && settings.max_hold.is_none_or(|most| !most.is_zero())
         && settings.window <= MAX_TTL
-        && settings.ttl <= longest_ttl(settings)
+        && ttl_in_use(settings) <= longest_ttl(settings)
         && (retention == Duration::MAX || (retention >= least_retention && retention <= MAX_RETENTION))
 }
