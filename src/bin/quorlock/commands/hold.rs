@@ -59,6 +59,10 @@ async fn connected(
     report: &Report,
 ) -> Result<End, Failure> {
     let resource = arguments.resource.as_str();
+    // The thread that reads the input may start later than the acquire ends.
+    if Blocking(stdin()).has_ended() {
+        return Err(ended_early(Ok(())));
+    }
     let mut closed = pin!(input_closed()?);
     let acquiring = acquire::acquire(
         redlock,

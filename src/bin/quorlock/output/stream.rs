@@ -49,6 +49,15 @@ impl<S: AsFd> Blocking<S> {
     }
 }
 
+impl<S: Read + AsFd> Blocking<S> {
+    /// Returns whether the stream is at its end now. Does not wait, and discards a byte that is there to be read.
+    pub(crate) fn has_ended(&mut self) -> bool {
+        let events = self.poll(PollFlags::IN, Some(&Timespec::default()));
+        let is_ready = events.is_ok_and(|events| events.intersects(PollFlags::IN | PollFlags::HUP));
+        is_ready && matches!(self.0.read(&mut [0]), Ok(0))
+    }
+}
+
 impl<S: Read + AsFd> Read for Blocking<S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.complete(PollFlags::IN, |stream| stream.read(buffer))
