@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{Testbed, TestbedBuilder, TestbedError};
+#[cfg(feature = "tls")]
 use quorlock::typed::bare;
 use quorlock::{ConfigError, ConnectError, NodeConfig, NodeStatus, Redlock, RedlockBuilder, split_urls};
 use tokio::time::timeout;
 
 use super::{credentials, guard};
-#[cfg(feature = "tls")]
 use crate::args::variables::{ACKNOWLEDGED_BY, CONFIG, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
 use crate::args::{Existing, Inspected, Nodes};
 use crate::exit::end::End;
