@@ -101,11 +101,12 @@ impl Inspector {
             let request = Request::new(key.clone(), owner, Action::saying(Word::Stop));
             let mut round = Round::start(&self.nodes, &request, BUDGET, &self.context);
             round.settle(|_| false).await;
+            // The holder may hear the first node, and release the lock before the others have the request.
+            was_held |= round.votes().yes() > 0;
             let is_gone = |node: &usize| matches!(round.reply(*node), Some(Reply::Missing | Reply::Foreign));
             if self.nodes.lists().members().filter(is_gone).count() >= needed {
                 return was_held;
             }
-            was_held |= round.votes().yes() > 0;
             // A lock that stays for its minimum hold is released, but not gone.
             let released = async {
                 heard

@@ -64,10 +64,11 @@ async fn a_grant_of_a_stopped_server_after_the_verdict_is_deleted() {
 /// A late extension would keep a key alive after its clean-up has ended (A9).
 #[tokio::test]
 async fn an_extension_that_a_stopped_server_finds_later_refuses_itself() {
-    let testbed = testbed(1, false).await;
-    let node = &testbed.nodes()[0];
-    let redlock = connect(&testbed).await;
     for fencing in [true, false] {
+        // A client that is still recovering from an earlier stop may send no extension.
+        let testbed = testbed(1, false).await;
+        let node = &testbed.nodes()[0];
+        let redlock = connect(&testbed).await;
         let lock = redlock.lock("late").ttl(Duration::from_secs(60)).watchdog(false);
         let lock = lock.node_budget(Duration::from_secs(1)).fencing(fencing);
         let lease = lock.acquire().await.unwrap();
