@@ -72,12 +72,12 @@ async fn an_extension_that_a_stopped_server_finds_later_refuses_itself() {
         let lock = redlock.lock("late").ttl(Duration::from_secs(60)).watchdog(false);
         let lock = lock.node_budget(Duration::from_secs(1)).fencing(fencing);
         let lease = lock.acquire().await.unwrap();
-        let before = common::lock_calls(node).await;
+        log_every_command(node).await;
         node.stop().unwrap();
         lease.extend().await.unwrap_err();
         tokio::time::sleep(Duration::from_millis(200)).await;
         node.resume().unwrap();
-        eventually("extension read", async || common::lock_calls(node).await > before).await;
+        eventually("extension read", async || logged(node, b"e").await > 0).await;
         let left = node.command(&["PTTL", "quorlock:late"]).await.unwrap();
         assert!(left.as_int().unwrap() < 59_000, "{left:?}");
         // An extension in time takes effect.
@@ -87,16 +87,27 @@ async fn an_extension_that_a_stopped_server_finds_later_refuses_itself() {
     }
 }
 
-/// Returns how many acquires the server's slow log has. Here it records every command.
+async fn log_every_command(node: &TestNode) {
+    for (setting, value) in [("slowlog-log-slower-than", "0"), ("slowlog-max-len", "10000")] {
+        node.command(&["CONFIG", "SET", setting, value]).await.unwrap();
+    }
+}
+
+/// Returns how many acquires the server's slow log has.
 async fn asked_for(node: &TestNode) -> usize {
+    logged(node, b"as").await
+}
+
+/// Returns how many requests with one of these letters the server's slow log has.
+async fn logged(node: &TestNode, operations: &[u8]) -> usize {
     let log = node.command(&["SLOWLOG", "GET", "-1"]).await.unwrap();
-    let acquires = |entry: &&Value| {
+    let is_wanted = |entry: &&Value| {
         let command = entry.as_array().unwrap()[3].as_array().unwrap();
         command[0].as_str() == Some("EVALSHA")
             && command[2].as_str() == Some("2")
-            && matches!(command.get(5), Some(Value::Bulk(Some(item))) if matches!(item[..], [b'a' | b's', ..]))
+            && matches!(command.get(5), Some(Value::Bulk(Some(item))) if operations.contains(&item[0]))
     };
-    log.as_array().unwrap().iter().filter(acquires).count()
+    log.as_array().unwrap().iter().filter(is_wanted).count()
 }
 
 /// An attempt sends its acquire once, whatever happens to its connection (A8).
@@ -107,9 +118,7 @@ async fn a_connection_cut_in_the_middle_of_an_attempt_sends_nothing_again() {
         let node = &testbed.nodes()[0];
         let proxy = node.proxy().unwrap();
         let redlock = connect(&testbed).await;
-        for (setting, value) in [("slowlog-log-slower-than", "0"), ("slowlog-max-len", "10000")] {
-            node.command(&["CONFIG", "SET", setting, value]).await.unwrap();
-        }
+        log_every_command(node).await;
         // The server gets the request, and its answer is lost.
         proxy.blackhole_from_server();
         let lock = redlock.lock("cut").fencing(fencing).ttl(Duration::from_secs(60));
