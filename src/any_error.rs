@@ -3,19 +3,19 @@
 use std::fmt;
 
 use crate::change::ChangeError;
+use crate::client::manager::init::InitError;
+use crate::client::manager::ready::NotReady;
+use crate::client::manager::window::WindowError;
 use crate::error::{AcquireError, AttachError, ConnectError, ExtendError, Lost, PeriodError, RunError};
 use crate::fencing::gate::StaleToken;
-use crate::lease::NotAHandle;
-use crate::manager::init::InitError;
-use crate::manager::ready::NotReady;
-use crate::manager::window::WindowError;
+use crate::lock::lease::NotAHandle;
 use crate::options::ConfigError;
 use crate::protocol::token::NotAToken;
 #[cfg(feature = "tls")]
 use crate::redis::TlsError;
 use crate::schedule::occurrence::OccurrenceError;
 #[cfg(feature = "testbed")]
-use crate::testbed::TestbedError;
+use crate::testing::testbed::TestbedError;
 
 /// A result whose error is, by default, any [`Error`] of this library.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

@@ -4,12 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::node::votes::{Votes, short};
 use crate::node::{Fault, Holder, ListConflict};
 use crate::options::{ConfigError, MAX_READERS};
 use crate::protocol::token::FencingToken;
 use crate::sys::running_calls::End;
 use crate::sys::runtime::Unfit;
-use crate::votes::{Votes, short};
 
 fn tries(attempts: u32, waited: Duration) -> String {
     let plural = if attempts == 1 { "" } else { "s" };

@@ -23,39 +23,43 @@
 #![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-mod acquire;
 mod any_error;
-#[cfg(feature = "blocking")]
-pub mod blocking;
 pub mod change;
-mod clients;
-mod context;
+mod client;
 #[cfg(doc)]
 pub mod docs;
 mod doctor;
 mod error;
 mod fencing;
-mod inspect;
-mod keys;
-mod lease;
-mod manager;
-#[cfg(feature = "mock")]
-pub mod mock;
+mod lock;
 pub mod node;
 mod options;
 mod protocol;
 mod redis;
-mod round;
 mod schedule;
-#[cfg(feature = "simulation")]
-pub mod simulation;
 mod sys;
+mod testing;
+
+#[cfg(feature = "blocking")]
+pub use client::blocking;
+#[cfg(feature = "mock")]
+pub use testing::mock;
+#[cfg(feature = "simulation")]
+pub use testing::simulation;
 #[cfg(feature = "testbed")]
-pub mod testbed;
-mod votes;
-mod waiting;
+pub use testing::testbed;
 
 pub use any_error::{Error, Result};
+pub use client::manager::builder::RedlockBuilder;
+/// For the tool.
+#[doc(hidden)]
+pub use client::manager::builder::{typed, url_list::split_urls};
+pub use client::manager::election::Election;
+pub use client::manager::init::InitError;
+pub use client::manager::ready::NotReady;
+pub use client::manager::scope::Scope;
+pub use client::manager::window::WindowError;
+pub use client::manager::{LockRequest, NodeStatus, One, Redlock, Several};
 /// For the tool.
 #[doc(hidden)]
 pub use doctor::{
@@ -69,22 +73,13 @@ pub use error::{
 pub use fencing::gate::{FenceGate, StaleToken};
 /// The client library, for [`NodeConfig::from_fred`].
 pub use fred;
-pub use inspect::{
+pub use lock::inspect::{
     ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection, NodeMarks, Sharer,
 };
-pub use lease::leadership::Leadership;
-pub use lease::multi::{MultiLease, MultiLeaseHandle};
-pub use lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
-pub use manager::builder::RedlockBuilder;
-/// For the tool.
-#[doc(hidden)]
-pub use manager::builder::{typed, url_list::split_urls};
-pub use manager::election::Election;
-pub use manager::init::InitError;
-pub use manager::ready::NotReady;
-pub use manager::scope::Scope;
-pub use manager::window::WindowError;
-pub use manager::{LockRequest, NodeStatus, One, Redlock, Several};
+pub use lock::lease::leadership::Leadership;
+pub use lock::lease::multi::{MultiLease, MultiLeaseHandle};
+pub use lock::lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
+pub use node::votes::{NodeVote, Votes};
 pub use node::{ClientId, ClientInfo, Counter, GroupEntry, Holder, KeyState, KeyValue, MarkState};
 pub use options::{
     Backoff, ConfigError, Drift, MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_PERMITS,
@@ -97,7 +92,7 @@ pub use protocol::token::{FencingToken, NotAToken, ReadToken};
 pub use protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip};
 /// For the tool.
 #[doc(hidden)]
-pub use redis::probe::finding::{Finding, Severity};
+pub use redis::connection::probe::finding::{Finding, Severity};
 pub use redis::{Credentials, CredentialsProvider, NodeConfig, NodeList, Registrations};
 #[cfg(feature = "tls")]
 pub use redis::{TlsError, TlsOptions};
@@ -106,7 +101,6 @@ pub use schedule::calendar::{Calendar, CalendarUnit};
 pub use schedule::occurrence::{Doubt, Occurrence, OccurrenceError, Standing};
 pub use schedule::period::{DoneMark, Period};
 pub use sys::metrics::count_stale_write;
-pub use votes::{NodeVote, Votes};
 
 /// The name of [`ConfigError`] in 0.1.
 #[deprecated(since = "0.2.1", note = "use ConfigError")]

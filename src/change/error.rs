@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::Fault;
+use crate::node::votes::short;
 use crate::options::ConfigError;
 use crate::protocol::set::agreed_view::AgreedView;
-use crate::votes::short;
 
 /// A step of a change failed. Locks are safe in each case, and the step may be repeated.
 #[derive(Debug, thiserror::Error)]

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use super::examination::{cluster, examine, home_slots};
 use super::judge::{Deployment, Endless, Lists, NodeFacts, SetFacts, deployment, judge};
+use crate::client::manager::builder::RedlockBuilder;
+use crate::client::manager::{NodeStatus, Redlock};
 use crate::error::ConnectError;
-use crate::inspect::Leak;
-use crate::manager::builder::RedlockBuilder;
-use crate::manager::{NodeStatus, Redlock};
+use crate::lock::inspect::Leak;
 use crate::node::{Fault, NodeState};
 use crate::protocol::quorum::quorum;
-use crate::redis::probe::finding::Finding;
+use crate::redis::connection::probe::finding::Finding;
 use crate::redis::{AddressBook, registrations};
 use crate::sys::runtime::Runtime;
 

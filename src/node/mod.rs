@@ -14,6 +14,7 @@ pub(crate) mod owner;
 pub(crate) mod port;
 pub(crate) mod request;
 pub(crate) mod set;
+pub(crate) mod votes;
 
 pub(crate) use agreement::{Agreement, Export, StoredMark, Swap};
 pub(crate) use announcement::{

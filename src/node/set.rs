@@ -18,6 +18,8 @@ use crate::sys::changes::ChangeCount;
 use crate::sys::metrics;
 use crate::sys::mutex::lock;
 
+const LOG_TARGET: &str = "quorlock::node::set";
+
 /// Makes nodes from their addresses.
 pub trait Connector: Send + Sync + 'static {
     /// Returns the nodes at `addresses`, for use under `view`, and disconnects all others. Leaves out the addresses that this client
@@ -99,9 +101,9 @@ impl NodeSet {
             is_later
         });
         self.changes.add();
-        tracing::info!(version = view.version(), nodes = %view, "the set of nodes has changed");
+        tracing::info!(target: LOG_TARGET, version = view.version(), nodes = %view, "the set of nodes has changed");
         if connected.len() < addresses.len() {
-            tracing::warn!("some nodes of the set are unknown to this client: {conflict}");
+            tracing::warn!(target: LOG_TARGET, "some nodes of the set are unknown to this client: {conflict}");
         }
     }
 

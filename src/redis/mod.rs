@@ -8,22 +8,18 @@
 //! | `master/` | one master as a node: keeps it connected |
 //! | `heartbeat/` | registers this client on all nodes, and learns whose votes count |
 //! | `admin/` | requests of operators: inspections, changes of the set |
-//! | `pubsub/` | subscriptions to announcements, over a connection of fred |
-//! | `pipeline/` | the queue of requests in front of a connection |
-//! | `link/` | opens a connection for locks, and identifies the server's data |
-//! | `probe/` | whether a server's role and settings let it vote |
+//! | `connection/` | the connections to one node: probe, request pipeline, subscriptions |
+//! | `discovery/` | finds the master of a Sentinel group or a hash slot |
 //! | `scripts/` | all Lua, and the encoding of its arguments |
 //! | `config/` | how to reach a node, and the settings that all nodes share |
 //! | `wire/` | URLs, addresses, sockets, TLS, RESP, and the servers' errors |
 
 pub(crate) mod admin;
 pub(crate) mod config;
+pub(crate) mod connection;
+pub(crate) mod discovery;
 mod heartbeat;
-pub(crate) mod link;
 mod master;
-mod pipeline;
-pub(crate) mod probe;
-mod pubsub;
 pub(crate) mod scripts;
 pub(crate) mod wire;
 

@@ -26,34 +26,41 @@ const IMPURE: [&str; 14] = [
 type Rows = &'static [&'static [&'static str]];
 
 const LIBRARY: Rows = &[
-    &["blocking", "doctor", "mock", "simulation"],
-    &["manager"],
-    &["acquire", "change"],
-    &["lease", "waiting"],
-    &["keys", "inspect"],
-    &["error", "round", "clients"],
-    &["votes", "context", "redis"],
+    &["doctor", "testing"],
+    &["client"],
+    &["lock"],
+    &["change", "error"],
+    &["redis"],
     &["node", "options", "fencing"],
     &["schedule"],
     &["protocol", "sys"],
 ];
 
-/// Folders and files beside the library's rows. Neither side imports the other.
-const ASIDE: [&str; 2] = ["docs", "testbed"];
+/// Files beside the library's rows. Neither side imports the other.
+const ASIDE: [&str; 1] = ["docs"];
 
 /// These gather the public names and errors of all others, and nothing imports them.
 const ROOTS: [&str; 2] = ["lib", "any_error"];
+
+const LOCK: Rows = &[
+    &["acquire"],
+    &["lease", "waiting"],
+    &["keys", "inspect"],
+    &["round", "holders"],
+    &["context"],
+];
 
 const REDIS: Rows = &[
     &["master"],
     &["heartbeat"],
     &["admin"],
-    &["pubsub"],
-    &["pipeline"],
-    &["link"],
-    &["probe", "scripts", "config"],
+    &["connection"],
+    &["discovery"],
+    &["scripts", "config"],
     &["wire"],
 ];
+
+const CONNECTION: Rows = &[&["pubsub"], &["pipeline"], &["link"], &["probe"]];
 
 const TOOL: Rows = &[
     &["main"],
@@ -66,12 +73,12 @@ const TOOL: Rows = &[
     &["exit"],
 ];
 
-/// The path of a module, for example `["redis", "pipeline", "state"]`.
+/// The path of a module, for example `["lock", "lease", "state"]`.
 type Module = Vec<String>;
 type Graph = BTreeMap<Module, BTreeSet<Module>>;
 
 /// Returns all modules in a folder with their code, except tests. Those of the library are without the tool's.
-fn modules(folder: &str) -> BTreeMap<Module, String> {
+pub(crate) fn modules(folder: &str) -> BTreeMap<Module, String> {
     let mut found = BTreeMap::new();
     collect(&crate::root().join(folder), &[], &mut found);
     found
@@ -265,7 +272,11 @@ fn circle(graph: &Graph) -> Option<Vec<Module>> {
 #[test]
 fn the_protocol_and_the_judgement_of_nodes_are_pure() {
     let all = modules("src");
-    for (folder, files) in [("protocol", 18), ("doctor::judge", 6), ("redis::probe", 4)] {
+    for (folder, files) in [
+        ("protocol", 18),
+        ("doctor::judge", 6),
+        ("redis::connection::probe", 4),
+    ] {
         let pure: Vec<_> = all
             .iter()
             .filter(|(module, _)| module.join("::").starts_with(folder))
@@ -282,7 +293,11 @@ fn the_protocol_and_the_judgement_of_nodes_are_pure() {
 fn imports_point_down_and_never_in_a_circle() {
     let library = graph("src");
     assert_points_down(&library, LIBRARY, 200);
-    assert_points_down(&inside(&library, "redis"), REDIS, 80);
+    assert_points_down(&inside(&library, "lock"), LOCK, 80);
+    assert_points_down(&inside(&library, "client"), &[&["blocking"], &["manager"]], 20);
+    let redis = inside(&library, "redis");
+    assert_points_down(&redis, REDIS, 80);
+    assert_points_down(&inside(&redis, "connection"), CONNECTION, 10);
     assert_eq!(circle(&library), None);
 }
 
@@ -306,6 +321,22 @@ fn the_tool_imports_downwards_and_no_command_imports_another() {
         coarse.entry(cut(module)).or_default().extend(others);
     }
     assert_eq!(circle(&coarse), None);
+}
+
+/// The lock algorithm runs on any nodes, and the testbed starts servers without the client's code.
+#[test]
+fn lock_does_not_import_redis_and_testbed_imports_nothing() {
+    for (module, imports) in graph("src") {
+        if module[0] == "lock" {
+            assert!(imports.iter().all(|to| to[0] != "redis"), "{module:?}");
+        }
+        if module.join("::").starts_with("testing::testbed") {
+            assert!(
+                imports.iter().all(|to| to.starts_with(&module[..2])),
+                "{module:?}"
+            );
+        }
+    }
 }
 
 /// The design's layout lists what is there.
@@ -377,11 +408,11 @@ fn the_checks_can_fail() {
     );
     assert!(imports("lease", "use std::round::Round;\nuse keys::Map;").is_empty());
 
-    let wrong = |module: &str, to: &str| wrong_arrows(LIBRARY, &named(module), &[named(to)].into());
+    let wrong = |module: &str, to: &str| wrong_arrows(LOCK, &named(module), &[named(to)].into());
     assert_eq!(wrong("keys::claim", "lease"), ["keys::claim -> lease"]);
     assert_eq!(wrong("lease", "waiting"), ["lease -> waiting"]);
-    assert_eq!(wrong("node", "unheard_of"), ["node -> unheard_of"]);
-    assert_eq!(wrong("testbed", "node"), ["testbed -> node"]);
+    assert_eq!(wrong("round", "unheard_of"), ["round -> unheard_of"]);
+    assert_eq!(wrong("docs", "round"), ["docs -> round"]);
     assert!(wrong("lease", "keys::claim").is_empty() && wrong("lease", "lease::state").is_empty());
 
     let graph = |arrows: &[(&str, &str)]| {

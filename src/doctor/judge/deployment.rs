@@ -2,7 +2,7 @@
 
 use super::facts::{GroupFacts, NodeFacts, ServerFacts, SetFacts};
 use crate::node::{Fault, Unfit};
-use crate::redis::probe::finding::{Finding, counted};
+use crate::redis::connection::probe::finding::{Finding, counted};
 
 const USE_THE_GROUP: &str = "name the group, so that a master that is cut off gives no locks: \
                              redis-sentinel://SENTINEL:26379?sentinelServiceName=NAME (SENTINEL MASTERS lists the names)";

@@ -7,7 +7,7 @@ use super::rights::Lack;
 use crate::node::Fault;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::poll::Count;
-use crate::redis::probe::info::Info;
+use crate::redis::connection::probe::info::Info;
 
 /// A node may take the TTL divided by this to answer (A3).
 const BUDGET_IN_TTL: u32 = 10;

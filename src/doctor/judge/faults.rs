@@ -1,7 +1,7 @@
 //! Why a node does not vote, as a finding.
 
 use crate::node::{Fault, Unfit};
-use crate::redis::probe::finding::Finding;
+use crate::redis::connection::probe::finding::Finding;
 
 pub(crate) const GIVE_MEMORY: &str = "give it memory, and look for keys without an expiry";
 const UPGRADE: &str = "upgrade this client, or give all clients another key prefix; delete the key only if no later version has written it";

@@ -16,7 +16,7 @@ pub(crate) use deployment::deployment;
 pub(crate) use facts::{Clock, Endless, GroupFacts, Lists, NodeFacts, ServerFacts, SetFacts};
 pub(crate) use rights::{CHANNEL, KEY, Lack, MISSING, Need, RIGHTS, SELECT};
 
-use crate::redis::probe::finding::Finding;
+use crate::redis::connection::probe::finding::Finding;
 
 /// Judges a set of nodes. Returns the findings about each node, in the order of the nodes, then those about the set. Each group is
 /// sorted by severity.

@@ -8,9 +8,9 @@ use super::faults::{self, GIVE_MEMORY, REPAIR_DISK};
 use super::rights::{self, Need, SELECT};
 use crate::node::Fault;
 use crate::protocol::ttl::ttl_for_round_trip;
-use crate::redis::probe::finding::{Finding, Severity, counted};
-use crate::redis::probe::info::Info;
-use crate::redis::probe::settings;
+use crate::redis::connection::probe::finding::{Finding, Severity, counted};
+use crate::redis::connection::probe::info::Info;
+use crate::redis::connection::probe::settings;
 
 /// A limit that is used up to this percentage is nearly reached.
 const NEARLY_FULL: u64 = 90;

@@ -2,8 +2,8 @@
 //!
 //! Servers show their rules for a user only to administrators, and not before Redis 7. So each right is tried.
 
-use crate::redis::probe::finding::Finding;
-use crate::redis::probe::settings;
+use crate::redis::connection::probe::finding::Finding;
+use crate::redis::connection::probe::settings;
 
 /// Stands for a key that was just written, in the forms of [`RIGHTS`].
 pub(crate) const KEY: &str = "<key>";

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::facts::{Clock, NodeFacts, SetFacts};
 use crate::node::Fault;
 use crate::protocol::quorum::quorum;
-use crate::redis::probe::finding::{Finding, counted};
+use crate::redis::connection::probe::finding::{Finding, counted};
 
 /// In microseconds. A node whose clock is further than this from the others' starts counters from its own clock (F5).
 const CLOCKS_AGREE: i64 = 1_000_000;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::facts::{NodeFacts, SetFacts};
 use crate::protocol::set::poll::Count;
-use crate::redis::probe::finding::Finding;
+use crate::redis::connection::probe::finding::Finding;
 
 /// A slot's name, and the poll that has found its server.
 type Placed<'a> = (&'a Arc<str>, &'a Count);

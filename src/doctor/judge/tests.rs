@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::*;
 use crate::node::{Fault, Unfit};
 use crate::protocol::set::incarnation::IncarnationId;
-use crate::redis::probe::finding::Severity;
-use crate::redis::probe::info::Info;
+use crate::redis::connection::probe::finding::Severity;
+use crate::redis::connection::probe::info::Info;
 
 const INFO: &str = "redis_version:7.4.0\nrun_id:a\naof_enabled:1\naof_last_write_status:ok\n\
     aof_last_bgrewrite_status:ok\nrdb_last_bgsave_status:ok\naof_delayed_fsync:0\nmaxmemory:0\nused_memory:1000\n\
@@ -328,8 +328,8 @@ fn every_code_is_documented() {
         include_str!("node.rs"),
         include_str!("rights.rs"),
         include_str!("set.rs"),
-        include_str!("../../redis/probe/settings.rs"),
-        include_str!("../../redis/probe/finding.rs"),
+        include_str!("../../redis/connection/probe/settings.rs"),
+        include_str!("../../redis/connection/probe/finding.rs"),
     ];
     let mut codes: Vec<&str> = Vec::new();
     for source in sources {

@@ -10,7 +10,7 @@ use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::incarnation::{IncarnationId, Record};
 use crate::protocol::set::record::SetRecord;
 use crate::protocol::set::view::View;
-use crate::redis::pipeline::Pipeline;
+use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::scripts::answer::OTHER_INCARNATION;
 use crate::redis::scripts::marks::backup_key;
 use crate::redis::scripts::{CHANGE, LISTS};

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use crate::node::{Counter, Fault, GroupEntry, KeyPage, KeyState, KeyValue, OwnerToken};
 use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, TERM_SUFFIX};
 use crate::protocol::group::Share;
-use crate::redis::pipeline::Pipeline;
+use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::scripts::INSPECT;
 use crate::redis::scripts::marks::backup_key;
 use crate::redis::wire::fault;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::inspection::mark;
 use crate::node::{Fault, MarkPage, MarkState};
 use crate::options::{DONE_SUFFIX, literal};
-use crate::redis::pipeline::Pipeline;
+use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::scripts::marks::backup_key;
 use crate::redis::scripts::{DELETE_MARK, LIST_MARKS};
 use crate::redis::wire::fault;

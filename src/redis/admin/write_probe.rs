@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use crate::node::Fault;
 use crate::options::PROBE_SUFFIX;
-use crate::redis::pipeline::Pipeline;
+use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::wire::resp;
 
 /// The life of a key whose deletion is lost, in milliseconds.

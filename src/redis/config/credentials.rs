@@ -11,6 +11,8 @@ use futures_util::future::{BoxFuture, FutureExt};
 
 use crate::redis::wire::blocking::{on_a_thread, read_file};
 
+const LOG_TARGET: &str = "quorlock::redis::config::credentials";
+
 /// The longest password file, in megabytes.
 const LONGEST_FILE: u64 = 1;
 /// The shortest time between two renewals, however short the validity.
@@ -162,7 +164,7 @@ impl CredentialsProvider {
         let given = given.unwrap_or_else(|_| Err("the provider panicked".into()))?;
         if let Some(oddity) = oddity(&given.password) {
             self.warning.call_once(|| {
-                tracing::warn!("the password {oddity}, and is sent like that: if the nodes refuse it, correct it where it is stored");
+                tracing::warn!(target: LOG_TARGET, "the password {oddity}, and is sent like that: if the nodes refuse it, correct it where it is stored");
             });
         }
         Ok(given)

@@ -19,9 +19,11 @@ use crate::protocol::set::record::SetRecord;
 use crate::protocol::set::restart_guard::Window;
 use crate::protocol::set::view::View;
 use crate::redis::config::rules::Participation;
-use crate::redis::link::Link;
-use crate::redis::pipeline::admission::Admission;
+use crate::redis::connection::link::Link;
+use crate::redis::connection::pipeline::admission::Admission;
 use crate::sys::mutex::lock;
+
+const LOG_TARGET: &str = "quorlock::redis::heartbeat::beat";
 
 impl Heartbeat {
     /// Registers the current list on all connected nodes, and decides whether their votes count. Returns whether a node was left
@@ -128,10 +130,12 @@ impl Heartbeat {
         {
             if shortest != longest {
                 tracing::warn!(
+                    target: LOG_TARGET,
                     "the set's guard window is being changed between {shortest:?} and {longest:?}: if that lasts, store it again (quorlock window)"
                 );
             } else if self.rules.is_window_set && own != longest {
                 tracing::warn!(
+                    target: LOG_TARGET,
                     "this client's guard window is {own:?}, but the set's is {longest:?}: remove the client's setting"
                 );
             }
@@ -200,7 +204,7 @@ impl Heartbeat {
         };
         let installed = timeout(self.answer_timeout(), node.change_script().agreement(Some(swap))).await;
         if let Ok(Err(fault)) = installed {
-            tracing::debug!(node = &**node.address(), %fault, "set of nodes not stored");
+            tracing::debug!(target: LOG_TARGET, node = &**node.address(), %fault, "set of nodes not stored");
         }
     }
 
@@ -248,7 +252,7 @@ impl Heartbeat {
         let registered = match timeout(after, confirmed).await.unwrap_or_else(late) {
             Ok(registered) => registered,
             Err(fault) => {
-                tracing::debug!(node = &**node.address(), %fault, "list of nodes not registered");
+                tracing::debug!(target: LOG_TARGET, node = &**node.address(), %fault, "list of nodes not registered");
                 node.pipeline.not_admitted(&fault);
                 link.reprobe_if_changed(Some(&fault));
                 // The master's votes have stopped counting (G2). Connecting again reports the node as down, with the reason.
@@ -260,6 +264,7 @@ impl Heartbeat {
         };
         if link.incarnation().is_from_after(registered.node.now) {
             tracing::info!(
+                target: LOG_TARGET,
                 node = &**node.address(),
                 "clock was put back to before the node's record was made: the node counts as new"
             );
@@ -281,6 +286,7 @@ impl Heartbeat {
         };
         if !lock(&self.membership).remembers(number, incarnation, &registered, lifetime) {
             tracing::warn!(
+                target: LOG_TARGET,
                 node = &**node.address(),
                 "put back to an older state, or replaced by a copy: may have forgotten locks, so it counts as new"
             );

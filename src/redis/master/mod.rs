@@ -16,12 +16,6 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::admin::{inspection, marks, write_probe};
-use super::heartbeat::{Heartbeat, Participant, register};
-use super::link::endpoint::Endpoint;
-use super::pipeline::Pipeline;
-use super::pubsub::announcements::Announcements;
-use super::pubsub::subscriber::Subscribers;
 use crate::node::{
     Action, Agreement, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener, Listening, MarkPage,
     Node, NodeState, Reply, Request, StoredMark, Swap,
@@ -29,6 +23,12 @@ use crate::node::{
 use crate::options::literal;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
+use crate::redis::admin::{inspection, marks, write_probe};
+use crate::redis::connection::link::endpoint::Endpoint;
+use crate::redis::connection::pipeline::Pipeline;
+use crate::redis::connection::pubsub::announcements::Announcements;
+use crate::redis::connection::pubsub::subscriber::Subscribers;
+use crate::redis::heartbeat::{Heartbeat, Participant, register};
 use replicas::Replicas;
 
 /// A Redis or Valkey master. It is kept connected in the background until it is retired or dropped.
@@ -147,7 +147,7 @@ impl Node for RedisNode {
     fn listen(&self, key: &Arc<str>, listener: Listener) -> Option<Listening> {
         // Announcements would need a real socket.
         #[cfg(feature = "simulation")]
-        if super::wire::socket::DIAL.with_borrow(Option::is_some) {
+        if crate::redis::wire::socket::DIAL.with_borrow(Option::is_some) {
             return None;
         }
         Some(

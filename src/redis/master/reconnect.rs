@@ -11,12 +11,14 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::node::Fault;
 use crate::protocol::backoff::Backoff;
 use crate::redis::config::credentials::{SHORTEST_PERIOD, renewed_after};
+use crate::redis::connection::link::endpoint::Endpoint;
+use crate::redis::connection::link::{Link, Opened};
+use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::heartbeat::Heartbeat;
-use crate::redis::link::endpoint::Endpoint;
-use crate::redis::link::{Link, Opened};
-use crate::redis::pipeline::Pipeline;
 use crate::redis::wire::fault;
 use crate::redis::wire::socket::authentication;
+
+const LOG_TARGET: &str = "quorlock::redis::master::reconnect";
 
 /// Shortest pause between attempts to connect.
 const FASTEST: Duration = Duration::from_millis(5);
@@ -70,7 +72,7 @@ pub(crate) async fn keep_connected(
             endpoint.warn_once(fault.to_string(), &fault);
         }
         if !std::mem::replace(&mut is_out_of_reach, true) {
-            tracing::info!(node = &*endpoint.name, %fault, "node out of reach");
+            tracing::info!(target: LOG_TARGET, node = &*endpoint.name, %fault, "node out of reach");
         }
         opening = match next {
             Some(next) => next,
@@ -95,7 +97,7 @@ async fn tell_when_back<T>(
             () = sleep(SLOWEST) => {}
         }
         *is_out_of_reach = false;
-        tracing::info!(node = &*endpoint.name, "node in reach again");
+        tracing::info!(target: LOG_TARGET, node = &*endpoint.name, "node in reach again");
     }
     serving.await
 }
@@ -142,7 +144,7 @@ async fn serve<'a>(
                 never = reauthenticate(endpoint, pipeline, &link, valid_for) => match never {},
                 next = follow(endpoint, &link) => {
                     if let (Some(from), Some(to)) = (link.peer(), next.link.peer()) {
-                        tracing::info!(node = &*endpoint.name, %from, %to, "node moved: its name leads to another address, which is used now");
+                        tracing::info!(target: LOG_TARGET, node = &*endpoint.name, %from, %to, "node moved: its name leads to another address, which is used now");
                     }
                     // Requests in flight on the old connection fail.
                     pipeline.down(&fault::disconnected("the node's name leads elsewhere".into()));
@@ -195,11 +197,11 @@ async fn replacement<'a>(
             () = pipeline.wait_until_trusted() => {}
             outcome = &mut opening => match outcome.and_then(|opened| adopt(endpoint, opened, Some(link))) {
                 Ok(opened) => {
-                    tracing::info!(node = &*endpoint.name, "no answer on the connection: another one replaces it");
+                    tracing::info!(target: LOG_TARGET, node = &*endpoint.name, "no answer on the connection: another one replaces it");
                     return Ok(opened);
                 }
                 Err(fault) => {
-                    tracing::debug!(node = &*endpoint.name, %fault, "no answer on the connection, and another one cannot be opened");
+                    tracing::debug!(target: LOG_TARGET, node = &*endpoint.name, %fault, "no answer on the connection, and another one cannot be opened");
                     tokio::select! {
                         () = pipeline.wait_until_trusted() => {}
                         () = sleep_until(end) => return Err(None),
@@ -230,7 +232,7 @@ async fn follow(endpoint: &Endpoint, link: &Link) -> Opened {
         };
         if known.as_ref() != Some(&fault) {
             let name = &*endpoint.name;
-            tracing::info!(node = name, %fault, "the name leads to another server, which cannot be used: the connection is kept");
+            tracing::info!(target: LOG_TARGET, node = name, %fault, "the name leads to another server, which cannot be used: the connection is kept");
         }
         known = Some(fault);
     }
@@ -265,7 +267,7 @@ async fn reauthenticate(
                 pause = renewed_after(period);
             }
             Err(fault) => {
-                tracing::warn!(node = &*endpoint.name, %fault, "not authenticated again, so the server may end the connection: it is tried again");
+                tracing::warn!(target: LOG_TARGET, node = &*endpoint.name, %fault, "not authenticated again, so the server may end the connection: it is tried again");
                 // A fifth of the validity is left for retries.
                 pause = (period / 10).max(SHORTEST_PERIOD);
             }

@@ -19,6 +19,8 @@ use super::blocking::on_a_thread;
 use crate::node::Fault;
 use crate::sys::mutex::lock;
 
+const LOG_TARGET: &str = "quorlock::redis::wire::address";
+
 /// How long an attempt to connect may take before the next address is tried beside it (RFC 8305).
 const STAGGER: Duration = Duration::from_millis(250);
 
@@ -134,7 +136,7 @@ impl Addresses {
                 Ok(_) => is_known_to_fail = false,
                 Err(fault) if !is_known_to_fail => {
                     is_known_to_fail = true;
-                    tracing::debug!(name = &**host, %peer, %fault, "name not resolved: the connection is kept");
+                    tracing::debug!(target: LOG_TARGET, name = &**host, %peer, %fault, "name not resolved: the connection is kept");
                 }
                 Err(_) => {}
             }

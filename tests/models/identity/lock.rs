@@ -1,4 +1,4 @@
-//! Steps of the lock: grants, renewals and releases. This follows `src/redis/pipeline/admission.rs` and `lock.lua`.
+//! Steps of the lock: grants, renewals and releases. This follows `src/redis/connection/pipeline/admission.rs` and `lock.lua`.
 //!
 //! The worst case stands for all TTLs up to W: a key that the last confirmation has not counted expires at once, and a holder
 //! heals any free node. A vote counts at once, because a later reply would have the same effect. A lost message is a step that

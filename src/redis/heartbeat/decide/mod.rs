@@ -15,9 +15,11 @@ use crate::protocol::set::record::{SetRecord, Visitor};
 use crate::protocol::set::restart_guard::{Guard, Window, after};
 use crate::protocol::set::view::{Difference, View};
 use crate::redis::config::rules::{Participation, Rules};
-use crate::redis::pipeline::admission::Admission;
+use crate::redis::connection::pipeline::admission::Admission;
 use crate::redis::scripts::client_info;
 use crate::sys::clock::Moment;
+
+const LOG_TARGET: &str = "quorlock::redis::heartbeat::decide";
 
 /// How long the first client of a list waits for nodes that do not answer. Within it, a client that can reach a node is connected (R3).
 const SETTLING: Duration = Duration::from_millis(2_500);
@@ -261,10 +263,10 @@ impl Membership {
         };
         match (&self.conflict, had_any) {
             (Some((conflict, _)), false) if self.rules.participation.registers() => {
-                tracing::warn!(%conflict, "no new locks are taken")
+                tracing::warn!(target: LOG_TARGET, %conflict, "no new locks are taken")
             }
             (None, true) if self.rules.participation.registers() => {
-                tracing::warn!("the other list of nodes is no longer in use: new locks are taken again");
+                tracing::warn!(target: LOG_TARGET, "the other list of nodes is no longer in use: new locks are taken again");
             }
             _ => {}
         }

@@ -1,0 +1,109 @@
+//! Elections for programs without async.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::driver::{Driver, wait};
+use super::lease::Lease;
+use crate::error::{AcquireError, ReleaseOutcome};
+use crate::lock::inspect::ElectionState;
+use crate::options::ConfigError;
+use crate::protocol::token::FencingToken;
+
+/// A blocking [`Election`](crate::Election).
+#[derive(Clone, Debug)]
+#[must_use = "nothing happens before campaign, lead or state"]
+pub struct Election {
+    election: crate::Election,
+    driver: Arc<Driver>,
+}
+
+impl Election {
+    pub(super) fn new(election: crate::Election, driver: Arc<Driver>) -> Election {
+        Election { election, driver }
+    }
+
+    /// See [`crate::Election::ttl`].
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Election::new(self.election.ttl(ttl), self.driver)
+    }
+
+    /// See [`crate::Election::label`].
+    pub fn label(self, label: &'static str) -> Self {
+        Election::new(self.election.label(label), self.driver)
+    }
+
+    /// Blocks until this candidate leads, however long that takes. [`shutdown`](super::Redlock::shutdown) on another thread ends the wait.
+    ///
+    /// # Errors
+    /// As [`crate::Election::campaign`], and [`ConfigError::InAsyncCode`].
+    pub fn campaign(&self) -> Result<Leadership, AcquireError> {
+        let (lease, term) = wait(self.election.campaign_for_lease())??;
+        Ok(Leadership {
+            lease: Lease::new(lease, self.driver.clone()),
+            term,
+        })
+    }
+
+    /// Campaigns, and runs `work` while this candidate leads. If `work` returns within its term, resigns and returns its output. If it
+    /// returns after the term was lost, campaigns again.
+    ///
+    /// Nothing can cancel a thread's work. So let it return as soon as [`is_leader`](Leadership::is_leader) is false.
+    ///
+    /// # Errors
+    /// As [`campaign`](Self::campaign).
+    pub fn lead<T>(&self, mut work: impl FnMut(&Leadership) -> T) -> Result<T, AcquireError> {
+        loop {
+            let leadership = self.campaign()?;
+            let output = work(&leadership);
+            if leadership.is_leader() {
+                return Ok(output);
+            }
+        }
+    }
+
+    /// Reads from the nodes who leads now: see [`crate::Election::state`].
+    ///
+    /// # Errors
+    /// As there, and [`ConfigError::InAsyncCode`].
+    pub fn state(&self) -> Result<ElectionState, ConfigError> {
+        wait(self.election.state())?
+    }
+}
+
+/// A blocking [`Leadership`](crate::Leadership). It dereferences to its [`Lease`], and dropping it resigns.
+#[derive(Debug)]
+#[must_use = "dropping a leadership resigns"]
+pub struct Leadership {
+    lease: Lease,
+    term: FencingToken,
+}
+
+impl Leadership {
+    /// Returns the term, which is larger than that of every earlier leader. Send it with each write.
+    pub fn term(&self) -> FencingToken {
+        self.term
+    }
+
+    /// Returns whether the term goes on. The answer may be out of date when the caller reads it.
+    pub fn is_leader(&self) -> bool {
+        self.is_held()
+    }
+
+    /// Ends the term, as [`Lease::release`] does.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn resign(self) -> Result<ReleaseOutcome, ConfigError> {
+        self.lease.release()
+    }
+}
+
+impl Deref for Leadership {
+    type Target = Lease;
+
+    fn deref(&self) -> &Lease {
+        &self.lease
+    }
+}

@@ -1,0 +1,136 @@
+//! A client for programs without async (feature `blocking`). Connections and renewals run on a thread of its own, so a lease stays held
+//! while the caller's thread works.
+//!
+//! ```no_run
+//! # fn rebuild() {}
+//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let redlock = quorlock::blocking::Redlock::connect(["redis://10.0.0.1", "redis://10.0.0.2", "redis://10.0.0.3"])?;
+//! redlock.ready()?;
+//! redlock.lock("nightly").run(|_lease| rebuild())?;
+//!
+//! let guard = redlock.lock("invoice:42").acquire()?;
+//! println!("token {:?}", guard.fencing_token());
+//! drop(guard); // releases the lock
+//! # Ok(()) }
+//! ```
+//!
+//! Within a task of tokio, a call that would block fails with [`ConfigError::InAsyncCode`]. Calls within `spawn_blocking` work.
+
+mod driver;
+mod election;
+mod lease;
+mod request;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::client::manager::Several;
+use crate::client::manager::builder::RedlockBuilder;
+use crate::client::manager::builder::url_list::split_urls;
+use crate::client::manager::ready::NotReady;
+use crate::error::ConnectError;
+use crate::options::ConfigError;
+use driver::{Driver, wait};
+pub use election::{Election, Leadership};
+pub use lease::{Lease, MultiLease};
+pub use request::LockRequest;
+
+/// A blocking [`Redlock`](crate::Redlock). Create one per process and clone it freely.
+///
+/// Its thread ends with the last clone, request and lease. That drop waits up to a second for leftover keys to be deleted.
+#[derive(Clone, Debug)]
+pub struct Redlock(Arc<Driver>);
+
+impl RedlockBuilder {
+    /// Connects as [`connect`](Self::connect) does, for a program without async.
+    ///
+    /// # Errors
+    /// As `connect`. [`ConnectError::NoThread`] if the system has no room for a thread; [`ConfigError::InAsyncCode`] within a task.
+    pub fn connect_blocking(self) -> Result<Redlock, ConnectError> {
+        Ok(Redlock(Arc::new(Driver::start(self)?)))
+    }
+}
+
+impl Redlock {
+    /// Connects to the nodes at `urls`, with the safe defaults. For other settings, use [`RedlockBuilder::connect_blocking`].
+    ///
+    /// # Errors
+    /// As `connect_blocking`.
+    pub fn connect<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> Result<Redlock, ConnectError> {
+        crate::Redlock::builder().urls(urls).connect_blocking()
+    }
+
+    /// Connects to one URL, or to a list of URLs in one text: see [`crate::Redlock::connect_url`].
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect).
+    pub fn connect_url(urls: &str) -> Result<Redlock, ConnectError> {
+        Redlock::connect(split_urls(urls)?)
+    }
+
+    /// Connects as the tool's variables say: see [`RedlockBuilder::from_env`].
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect).
+    pub fn connect_from_env() -> Result<Redlock, ConnectError> {
+        RedlockBuilder::from_env().connect_blocking()
+    }
+
+    /// Waits until a quorum of nodes gives locks: see [`crate::Redlock::ready`].
+    ///
+    /// # Errors
+    /// As there, and [`NotReady::InAsyncCode`].
+    pub fn ready(&self) -> Result<(), NotReady> {
+        wait(self.0.redlock.ready()).unwrap_or(Err(NotReady::InAsyncCode))
+    }
+
+    /// Returns a request to lock `resource`: see [`crate::Redlock::lock`].
+    #[track_caller]
+    pub fn lock(&self, resource: impl AsRef<str>) -> LockRequest {
+        self.request(self.0.redlock.lock(resource))
+    }
+
+    /// Returns a request for a permit: see [`crate::Redlock::semaphore`].
+    #[track_caller]
+    pub fn semaphore(&self, name: impl AsRef<str>, permits: usize) -> LockRequest {
+        self.request(self.0.redlock.semaphore(name, permits))
+    }
+
+    /// Returns a request to lock all of `resources`, or none: see [`crate::Redlock::lock_all`].
+    #[track_caller]
+    pub fn lock_all(&self, resources: impl IntoIterator<Item: AsRef<str>>) -> LockRequest<Several> {
+        self.request(self.0.redlock.lock_all(resources))
+    }
+
+    /// Returns the election of this name: see [`crate::Redlock::election`].
+    #[track_caller]
+    pub fn election(&self, name: impl AsRef<str>) -> Election {
+        Election::new(self.0.redlock.election(name), self.0.clone())
+    }
+
+    /// Refuses new locks, ends the waits of other threads, and waits until leftover keys are gone: see [`crate::Redlock::shutdown`].
+    ///
+    /// # Errors
+    /// [`ConfigError::InAsyncCode`] within a task. Nothing is shut down then.
+    pub fn shutdown(&self) -> Result<(), ConfigError> {
+        wait(self.0.redlock.shutdown())
+    }
+
+    /// Shuts down, but waits for `limit` at most: see [`crate::Redlock::shutdown_within`].
+    ///
+    /// # Errors
+    /// As [`shutdown`](Self::shutdown).
+    pub fn shutdown_within(&self, limit: Duration) -> Result<bool, ConfigError> {
+        wait(self.0.redlock.shutdown_within(limit))
+    }
+
+    /// Returns the async client behind this one, for the calls that have no blocking form. They work on any executor, while this
+    /// value lives.
+    pub fn as_async(&self) -> &crate::Redlock {
+        &self.0.redlock
+    }
+
+    fn request<R>(&self, request: crate::LockRequest<R>) -> LockRequest<R> {
+        LockRequest::new(request, self.0.clone())
+    }
+}

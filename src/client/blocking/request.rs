@@ -1,0 +1,219 @@
+//! A blocking client's request for locks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::driver::{Driver, wait};
+use super::lease::{Lease, MultiLease};
+use crate::client::manager::{One, Several};
+use crate::error::{AcquireError, Lost, RunError};
+use crate::lock::lease::LeaseHandle;
+use crate::lock::lease::multi::MultiLeaseHandle;
+use crate::options::ConfigError;
+use crate::schedule::occurrence::Occurrence;
+
+/// A blocking [`LockRequest`](crate::LockRequest).
+#[derive(Clone, Debug)]
+#[must_use = "nothing is locked before acquire, try_acquire or run"]
+pub struct LockRequest<R = One> {
+    request: crate::LockRequest<R>,
+    driver: Arc<Driver>,
+}
+
+/// Hands settings on to the async request.
+macro_rules! settings {
+    ($($name:ident($($value:ident: $kind:ty)?)),* $(,)?) => {$(
+        #[doc = concat!("See [`crate::LockRequest::", stringify!($name), "`].")]
+        pub fn $name(mut self $(, $value: $kind)?) -> Self {
+            self.request = self.request.$name($($value)?);
+            self
+        }
+    )*};
+}
+
+impl<R> LockRequest<R> {
+    pub(super) fn new(request: crate::LockRequest<R>, driver: Arc<Driver>) -> Self {
+        LockRequest { request, driver }
+    }
+
+    fn without_waiting(self) -> Self {
+        LockRequest::new(self.request.without_waiting(), self.driver)
+    }
+
+    settings![
+        ttl(ttl: Duration),
+        expected_hold(hold: Duration),
+        ttl_from_history(),
+        node_budget(budget: Duration),
+        within(limit: Duration),
+        forever(),
+        watchdog(on: bool),
+        max_hold(most: Duration),
+        min_hold(least: Duration),
+        label(label: &'static str),
+        fencing(on: bool),
+        counter_retention(retention: Duration),
+    ];
+}
+
+impl LockRequest<One> {
+    settings![shared()];
+
+    /// Acquires the lock. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
+    ///
+    /// # Errors
+    /// As [`crate::LockRequest::acquire`], and [`ConfigError::InAsyncCode`].
+    pub fn acquire(self) -> Result<Lease, AcquireError> {
+        Ok(Lease::new(wait(self.request.acquire())??, self.driver))
+    }
+
+    /// Acquires the lock in a single attempt.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire).
+    pub fn try_acquire(self) -> Result<Lease, AcquireError> {
+        Ok(Lease::new(wait(self.request.try_acquire())??, self.driver))
+    }
+
+    /// Runs `work` under the lock, and releases it afterwards, also if `work` panics.
+    ///
+    /// Nothing can cancel a thread's work. So check [`is_held`](LeaseHandle::is_held) between steps, and let the store check
+    /// the fencing token.
+    ///
+    /// # Errors
+    /// [`RunError::Acquire`] if `work` was not started. [`RunError::Lost`] if the lease had ended when `work` returned, or if the
+    /// release finds the lock [taken over](LeaseHandle::taken_over).
+    pub fn run<T>(self, work: impl FnOnce(&Lease) -> T) -> Result<T, RunError> {
+        let lease = self.acquire()?;
+        let output = work(&lease);
+        let handle = LeaseHandle::clone(&lease);
+        release_after_work(lease, &[handle])?;
+        Ok(output)
+    }
+
+    /// Runs work that may fail as [`run`](Self::run) does, and returns one `Result` instead of two.
+    ///
+    /// # Errors
+    /// The work's own error, or a [`RunError`] converted into it.
+    pub fn try_run<T, E: From<RunError>>(self, work: impl FnOnce(&Lease) -> Result<T, E>) -> Result<T, E> {
+        self.run(work)?
+    }
+
+    /// Runs `work` as [`run`](Self::run) does, unless another holder has the lock. Does not wait: returns `None` then.
+    ///
+    /// # Errors
+    /// As [`run`](Self::run), except [`AcquireError::Held`].
+    pub fn run_unless_held<T>(self, work: impl FnOnce(&Lease) -> T) -> Result<Option<T>, RunError> {
+        RunError::none_if_held(self.without_waiting().run(work))
+    }
+
+    /// Runs work that may fail as [`run_unless_held`](Self::run_unless_held) does, and returns one `Result` instead of two.
+    ///
+    /// # Errors
+    /// The work's own error, or a [`RunError`] converted into it.
+    pub fn try_run_unless_held<T, E: From<RunError>>(
+        self,
+        work: impl FnOnce(&Lease) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        self.run_unless_held(work)?.transpose()
+    }
+
+    /// Runs `work` once in each period of this length, among all processes: see [`crate::LockRequest::run_once_per`]. Returns `None` if
+    /// the work is done already. As under [`run`](Self::run), a loss cannot cancel the work.
+    ///
+    /// # Errors
+    /// As there, and [`ConfigError::InAsyncCode`].
+    pub fn run_once_per<T, E: From<RunError>>(
+        self,
+        length: Duration,
+        work: impl FnOnce(&LeaseHandle) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        let once = self.request.run_once_per(length, async |lease| work(&lease));
+        wait(once).map_err(not_started)?
+    }
+
+    /// Runs `work` once for an [`Occurrence`], as [`run_once_per`](Self::run_once_per) does for a period.
+    ///
+    /// # Errors
+    /// As [`crate::LockRequest::run_once`], and [`ConfigError::InAsyncCode`].
+    pub fn run_once<T, E: From<RunError>>(
+        self,
+        occurrence: Occurrence,
+        work: impl FnOnce(&LeaseHandle) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        let once = self.request.run_once(occurrence, async |lease| work(&lease));
+        wait(once).map_err(not_started)?
+    }
+}
+
+impl LockRequest<Several> {
+    /// Acquires all locks, or none. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
+    ///
+    /// # Errors
+    /// As for one lock; the error names a resource that was not acquired.
+    pub fn acquire(self) -> Result<MultiLease, AcquireError> {
+        Ok(MultiLease::new(wait(self.request.acquire())??, self.driver))
+    }
+
+    /// Acquires all locks in a single attempt, or none.
+    ///
+    /// # Errors
+    /// As `acquire`.
+    pub fn try_acquire(self) -> Result<MultiLease, AcquireError> {
+        Ok(MultiLease::new(wait(self.request.try_acquire())??, self.driver))
+    }
+
+    /// Runs `work` under all locks, and releases them afterwards, also if `work` panics. A loss cannot cancel the work.
+    ///
+    /// # Errors
+    /// As for one lock.
+    pub fn run<T>(self, work: impl FnOnce(&MultiLease) -> T) -> Result<T, RunError> {
+        let lease = self.acquire()?;
+        let output = work(&lease);
+        let handle = MultiLeaseHandle::clone(&lease);
+        release_after_work(lease, handle.leases())?;
+        Ok(output)
+    }
+
+    /// Runs work that may fail as `run` does, and returns one `Result` instead of two.
+    ///
+    /// # Errors
+    /// The work's own error, or a [`RunError`] converted into it.
+    pub fn try_run<T, E: From<RunError>>(
+        self,
+        work: impl FnOnce(&MultiLease) -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.run(work)?
+    }
+
+    /// Runs `work` as `run` does, unless another holder has one of the locks. Does not wait: returns `None` then.
+    ///
+    /// # Errors
+    /// As `run`, except [`AcquireError::Held`].
+    pub fn run_unless_held<T>(self, work: impl FnOnce(&MultiLease) -> T) -> Result<Option<T>, RunError> {
+        RunError::none_if_held(self.without_waiting().run(work))
+    }
+
+    /// Runs work that may fail as `run_unless_held` does, and returns one `Result` instead of two.
+    ///
+    /// # Errors
+    /// The work's own error, or a [`RunError`] converted into it.
+    pub fn try_run_unless_held<T, E: From<RunError>>(
+        self,
+        work: impl FnOnce(&MultiLease) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        self.run_unless_held(work)?.transpose()
+    }
+}
+
+/// Drops the guard of `leases`, which releases them. Fails if one had ended before, or was taken over (E7).
+fn release_after_work<Guard>(guard: Guard, leases: &[LeaseHandle]) -> Result<(), Lost> {
+    let ended = leases.iter().find_map(LeaseHandle::loss_if_ended);
+    drop(guard);
+    let loss = ended.or_else(|| leases.iter().find_map(LeaseHandle::taken_over));
+    loss.map_or(Ok(()), Err)
+}
+
+fn not_started(error: ConfigError) -> RunError {
+    RunError::Acquire(error.into())
+}

@@ -1,0 +1,344 @@
+//! Connects: turns the builder into a manager, or into a proposer.
+
+use std::collections::BTreeSet;
+use std::future::ready;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use tokio_util::sync::CancellationToken;
+
+use super::RedlockBuilder;
+use super::dialler::Dialler;
+use super::quorum_wait::missing_quorum;
+use crate::change::{Acceptors, Proposer, Times};
+use crate::client::manager::Redlock;
+use crate::client::manager::partitions::Partitions;
+use crate::error::{AcquireError, ConnectError, LossReason};
+use crate::lock::context::{Connecting, Context};
+use crate::node::owner::OwnerTokens;
+use crate::node::{ClientId, Connector, Fault, LocalClient, Node, NodeSet, Nodes};
+use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL, check_count};
+use crate::protocol::set::restart_guard::heartbeat_period;
+use crate::redis::{
+    AddressBook, NodeConfig, RedisConnector, Registrations, Rules, Settings, SharedBySlots, partition_of,
+    registrations, this_process,
+};
+use crate::sys::clock::Clock;
+use crate::sys::metrics;
+use crate::sys::runtime::Runtime;
+
+type QuorumWait = BoxFuture<'static, Result<(), ConnectError>>;
+
+impl RedlockBuilder {
+    /// Asks the nodes which clients use them, and with which lists of nodes. Registers nothing itself.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if a setting or URL is invalid. Nodes that cannot be asked are in [`Registrations::faults`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn registrations(self) -> Result<Registrations, ConfigError> {
+        options::check_prefix(&self.prefix)?;
+        let book = AddressBook {
+            own: checked(self.nodes)?,
+            spare: Vec::new(),
+            follows: false,
+        };
+        let books = book.partitions(&self.prefix)?;
+        if let Err(unfit) = Runtime::current_with_io() {
+            let reason: Arc<str> = ConnectError::from(unfit).to_string().into();
+            let mut none = Registrations::default();
+            for config in books.iter().flat_map(|book| &book.own) {
+                let reason = reason.clone();
+                none.faults
+                    .push((config.name().clone(), Fault::Disconnected { reason }));
+            }
+            return Ok(none);
+        }
+        Ok(registrations(&books, &self.prefix, self.connect_timeout).await)
+    }
+
+    /// Connects to all nodes. Returns when a quorum is up and every node has answered, or [250 ms](Self::connect_grace) after the quorum. Nodes that are down
+    /// join when they come up. If no client has used this list before, slow nodes get 2.5 s to report a conflicting list, within the
+    /// timeout. On a cluster, [each partition](Self::for_resources) needs a quorum.
+    ///
+    /// # Errors
+    /// * [`ConnectError::Config`]: a setting or URL is invalid.
+    /// * [`ConnectError::Misconfigured`]: a node may not vote; it is the same server as another, for instance.
+    /// * [`ConnectError::NoQuorum`]: too few nodes came up in time.
+    /// * [`ConnectError::OtherNodes`]: other clients use another list of nodes, or the set was changed to unknown nodes.
+    /// * [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`]: there is no tokio runtime, or it lacks timers or I/O.
+    ///   (tokio then panics, and the panic is caught.)
+    ///
+    /// # Cancel safety
+    /// Dropping the future closes the connections.
+    pub async fn connect(self) -> Result<Redlock, ConnectError> {
+        match self.connect_without_quorum().await? {
+            (redlock, None) => Ok(redlock),
+            (_, Some(error)) => Err(error),
+        }
+    }
+
+    /// Connects as [`connect`](Self::connect) does, but keeps the nodes that are up if there is no quorum, or if a node may not vote.
+    /// Also returns the error that `connect` would give.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future closes the connections.
+    #[doc(hidden)]
+    pub async fn connect_without_quorum(self) -> Result<(Redlock, Option<ConnectError>), ConnectError> {
+        let (redlock, quorum) = self.start()?;
+        Ok((redlock, quorum.await.err()))
+    }
+
+    /// Returns a manager at once, and connects in the background: for a service that must start while Redis is down. Call it within a
+    /// tokio runtime.
+    ///
+    /// The first calls wait until a quorum is up, or its ports have refused the connection. If nodes are silent, that adds up to the
+    /// [`connect_timeout`](Self::connect_timeout) to those calls' own limits. If no quorum comes up, the log has a warning.
+    /// Acquires then fail with [`AcquireError::NoQuorum`] until the nodes are there.
+    ///
+    /// A request that is made before any node has answered cannot know the guard window that the nodes
+    /// [store](Redlock::set_guard_window). If they store one, give the builder the same [`guard_window`](Self::guard_window).
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
+    pub fn connect_lazy(self) -> Result<Redlock, ConnectError> {
+        let (redlock, quorum) = self
+            .connect_within(Duration::ZERO)
+            .fail_when_refused(true)
+            .start()?;
+        let context = &redlock.inner.context;
+        let report = async move {
+            if let Err(error) = quorum.await {
+                tracing::warn!(target: "quorlock::connect", "no locks yet, still connecting: {error}");
+            }
+        };
+        context
+            .runtime
+            .spawn(context.closed.clone().run_until_cancelled_owned(report));
+        Ok(redlock)
+    }
+
+    /// Begins to connect. Returns the manager, and the wait for its quorums. The manager's calls wait until that has ended or is dropped.
+    fn start(mut self) -> Result<(Redlock, QuorumWait), ConnectError> {
+        metrics::describe(&LossReason::KINDS, &AcquireError::OF_NODES);
+        if let Some(in_memory) = self.in_memory.take() {
+            let client = self.client()?;
+            let id = client.id;
+            let nodes = (in_memory.nodes)(client, heartbeat_period(self.defaults.own_window()));
+            let clock = Clock::new(self.slept.clone()).with_wall_clock(in_memory.wall_clock);
+            let redlock = self.with_nodes(nodes.clone(), Arc::new(nodes), id, clock)?;
+            let outage = missing_quorum(&redlock.inner.context.nodes());
+            return Ok((redlock, Box::pin(ready(outage.map_or(Ok(()), Err)))));
+        }
+        let runtime = Runtime::current_with_io()?;
+        let (books, settings) = self.node_settings()?;
+        self.warn_if_unguarded();
+        if self.prefix.is_empty() && books[0].own.iter().any(NodeConfig::is_on_cluster) {
+            tracing::warn!(
+                target: "quorlock::prefix",
+                "on a cluster, an empty key prefix shares no lock with other libraries, because each key has a slot's tag: both can hold \
+                 one name at once. Share locks on independent masters, or set a key prefix if no other library uses these names"
+            );
+        }
+        let (count, client) = (books.len(), settings.client.id);
+        let dialler = Dialler {
+            shared: SharedBySlots::new(&books[0], &settings),
+            books,
+            settings,
+            runtime: runtime.clone(),
+            clock: Clock::new(self.slept),
+            closed: CancellationToken::new(),
+        };
+        let named = BTreeSet::from_iter(self.first_resources.iter().map(|name| partition_of(name, count)));
+        let numbers = Vec::from_iter((0..count).filter(|number| named.is_empty() || named.contains(number)));
+        let (sets, quorums): (Vec<_>, Vec<_>) = numbers.iter().map(|number| dialler.dial(*number)).unzip();
+        let connecting = Connecting::default();
+        let (clock, closed) = (dialler.clock.clone(), dialler.closed.clone());
+        let first = Context::new(runtime, clock, closed, sets[0].clone(), client, owners(client));
+        let contexts = sets.into_iter().map(|set| first.with_set(set, &connecting));
+        let partitions = Partitions::new(count, numbers.into_iter().zip(contexts).collect(), {
+            let first = first.clone();
+            Box::new(move |number| dialler.dial_later(number, &first))
+        });
+        let redlock = Redlock::from_parts(self.prefix, self.defaults.of_manager(), first, partitions);
+        let quorum = async move {
+            let errors = join_all(quorums).await.into_iter().filter_map(Result::err);
+            drop(connecting);
+            // Prefer a configuration error to an outage.
+            let error = errors.min_by_key(|error| matches!(error, ConnectError::NoQuorum { .. }));
+            error.map_or(Ok(()), Err)
+        };
+        Ok((redlock, Box::pin(quorum)))
+    }
+
+    /// Returns a proposer, which [changes](crate::change) the set of these nodes. It connects in the background.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
+    pub fn proposer(self) -> Result<Proposer, ConnectError> {
+        let (builder, runtime) = (self.observe(), Runtime::current_with_io()?);
+        let (mut books, settings) = builder.node_settings()?;
+        // No partition can be changed, so one stands for all.
+        let book = books.swap_remove(0);
+        let shared = SharedBySlots::new(&book, &settings);
+        let (own_list, clock) = (book.own_list(), Clock::new(builder.slept.clone()));
+        let connector = Arc::new(RedisConnector::new(
+            book,
+            settings,
+            shared,
+            &runtime,
+            &clock,
+            CancellationToken::new(),
+        ));
+        let proposer = builder.proposer_of(own_list, connector.clone(), runtime);
+        connector.start_heartbeats(Weak::new());
+        Ok(proposer)
+    }
+
+    fn proposer_of(
+        self,
+        own_list: Vec<Arc<str>>,
+        connector: Arc<dyn Connector>,
+        runtime: Runtime,
+    ) -> Proposer {
+        let defaults = self.defaults.of_manager();
+        let times = Times {
+            window: defaults.longest_ttl + heartbeat_period(defaults.own_window()),
+            is_window_set: defaults.guard_window.is_some(),
+            is_guarded: defaults.restart_guard,
+            timeout: self.connect_timeout,
+        };
+        Proposer::new(Acceptors::new(
+            own_list,
+            (*self.prefix).into(),
+            connector,
+            times,
+            runtime,
+        ))
+    }
+
+    /// Checks all settings. Returns the nodes of each partition, and their settings.
+    pub(crate) fn node_settings(&self) -> Result<(Vec<AddressBook>, Settings), ConfigError> {
+        let timeout = self.connect_timeout;
+        if timeout.is_zero() || timeout > MAX_CONNECT_TIMEOUT {
+            return Err(ConfigError::ConnectTimeout { timeout });
+        }
+        let defaults = self.defaults.clone().of_manager();
+        defaults.settings()?;
+        options::check_prefix(&self.prefix)?;
+        let client = self.client()?;
+        let book = AddressBook {
+            own: checked(self.nodes.clone())?,
+            spare: self.spare_nodes.iter().cloned().collect::<Result<_, _>>()?,
+            follows: self.follows_changes,
+        };
+        self.check_guard_choice()?;
+        let books = book.partitions(&self.prefix)?;
+        books
+            .iter()
+            .try_for_each(|book| options::check_addresses(&book.own_list()))?;
+        let settings = Settings {
+            prefix: (*self.prefix).into(),
+            timeout,
+            connect_within: self.connect_within.min(MAX_TTL),
+            fails_when_refused: self.fails_when_refused,
+            grace: self.connect_grace.min(timeout),
+            rules: Rules {
+                window: defaults.own_window(),
+                is_window_set: defaults.guard_window.is_some(),
+                longest_ttl: defaults.longest_ttl,
+                is_guarded: defaults.restart_guard,
+                accepts_eviction: self.accepts_eviction,
+                participation: self.participation,
+            },
+            client,
+        };
+        Ok((books, settings))
+    }
+
+    fn client(&self) -> Result<LocalClient, ConfigError> {
+        options::check_name(self.name.as_deref())?;
+        Ok(LocalClient {
+            id: ClientId::random(),
+            info: (!self.is_anonymous).then(|| this_process(self.name.clone())),
+        })
+    }
+}
+
+#[cfg_attr(not(feature = "simulation"), doc(hidden))]
+impl RedlockBuilder {
+    /// Uses your own implementations of [`Node`], for instance simulated ones, instead of the nodes added before.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
+    pub fn custom_nodes(self, nodes: Vec<Arc<dyn Node>>) -> Result<Redlock, ConnectError> {
+        self.custom_set(nodes.clone(), Arc::new(nodes))
+    }
+
+    /// As `custom_nodes`. After a change of the set, the nodes come from `connector`.
+    ///
+    /// # Errors
+    /// Those of [`custom_nodes`](Self::custom_nodes).
+    pub fn custom_set(
+        self,
+        nodes: Vec<Arc<dyn Node>>,
+        connector: Arc<dyn Connector>,
+    ) -> Result<Redlock, ConnectError> {
+        let clock = Clock::new(self.slept.clone());
+        self.with_nodes(nodes, connector, ClientId::random(), clock)
+    }
+
+    fn with_nodes(
+        self,
+        nodes: Vec<Arc<dyn Node>>,
+        connector: Arc<dyn Connector>,
+        client: ClientId,
+        clock: Clock,
+    ) -> Result<Redlock, ConnectError> {
+        let runtime = Runtime::current()?;
+        let defaults = self.defaults.of_manager();
+        defaults.settings()?;
+        options::check_prefix(&self.prefix)?;
+        check_count(nodes.len())?;
+        let owners = self.owners.unwrap_or_else(|| owners(client));
+        let set = Arc::new(NodeSet::new(Nodes::initial(nodes), connector));
+        let context = Context::new(runtime, clock, CancellationToken::new(), set, client, owners);
+        Ok(Redlock::from_parts(
+            self.prefix,
+            defaults,
+            context.clone(),
+            Partitions::single(context),
+        ))
+    }
+
+    /// Returns a proposer for your own nodes. `addresses` is its list of nodes.
+    ///
+    /// # Errors
+    /// Those of [`custom_nodes`](Self::custom_nodes).
+    pub fn custom_proposer(
+        self,
+        addresses: Vec<Arc<str>>,
+        connector: Arc<dyn Connector>,
+    ) -> Result<Proposer, ConnectError> {
+        options::check_addresses(&addresses)?;
+        Ok(self.proposer_of(addresses, connector, Runtime::current()?))
+    }
+}
+
+/// Returns the source of a client's owner tokens.
+fn owners(client: ClientId) -> crate::lock::context::Owners {
+    let tokens = OwnerTokens::new(client);
+    Arc::new(move || tokens.next())
+}
+
+/// Returns the nodes, if all are valid and their number is within bounds.
+fn checked(nodes: Vec<Result<NodeConfig, ConfigError>>) -> Result<Vec<NodeConfig>, ConfigError> {
+    let configs = nodes.into_iter().collect::<Result<Vec<_>, _>>()?;
+    check_count(configs.len())?;
+    Ok(configs)
+}

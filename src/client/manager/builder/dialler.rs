@@ -1,0 +1,75 @@
+//! Connects to the nodes of one partition: when a manager connects, or when it first uses the partition.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::quorum_wait::wait_for_quorum;
+use crate::change::AgreedView;
+use crate::error::ConnectError;
+use crate::lock::context::{Connecting, Context};
+use crate::node::{Connector, NodeSet, Nodes};
+use crate::redis::{AddressBook, RedisConnector, Settings, SharedBySlots};
+use crate::sys::clock::Clock;
+use crate::sys::runtime::Runtime;
+
+/// All that a manager needs to connect to any of its partitions.
+pub(super) struct Dialler {
+    pub(super) books: Vec<AddressBook>,
+    pub(super) settings: Settings,
+    pub(super) shared: SharedBySlots,
+    pub(super) runtime: Runtime,
+    pub(super) clock: Clock,
+    pub(super) closed: CancellationToken,
+}
+
+impl Dialler {
+    /// Begins to connect. Returns the partition's nodes, and the wait for their quorum.
+    pub(super) fn dial(
+        &self,
+        partition: usize,
+    ) -> (
+        Arc<NodeSet>,
+        impl Future<Output = Result<(), ConnectError>> + Send + use<>,
+    ) {
+        let (book, settings) = (self.books[partition].clone(), self.settings.clone());
+        let runtime = self.runtime.clone();
+        let view = Arc::new(AgreedView::initial(book.own_list().into_iter()));
+        let (shared, closed) = (self.shared.clone(), self.closed.clone());
+        let connector = Arc::new(RedisConnector::new(
+            book,
+            settings.clone(),
+            shared,
+            &runtime,
+            &self.clock,
+            closed,
+        ));
+        let nodes = Nodes::initial(connector.connect(&view.members(), &view));
+        let set = Arc::new(NodeSet::new(nodes, connector.clone()));
+        connector.start_heartbeats(Arc::downgrade(&set));
+        let watched = set.clone();
+        let quorum = async move {
+            let started = Instant::now();
+            loop {
+                let nodes = watched.current();
+                tokio::select! {
+                    biased;
+                    () = watched.changed_since(&nodes) => {}
+                    waited = wait_for_quorum(&nodes, connector.connected(), &settings, started, &runtime) => return waited,
+                }
+            }
+        };
+        (set, quorum)
+    }
+
+    /// Begins to connect to a further partition of the manager that has `first`. Its calls report what goes wrong.
+    pub(super) fn dial_later(&self, partition: usize, first: &Context) -> Context {
+        let _entered = self.runtime.enter();
+        let (set, quorum) = self.dial(partition);
+        let connecting = Connecting::default();
+        let context = first.with_set(set, &connecting);
+        first.in_background(self.settings.timeout, async move { (quorum.await, connecting) });
+        context
+    }
+}

@@ -1,0 +1,290 @@
+//! Configures a builder from the tool's environment variables, so that a service and the tool use the same locks.
+
+use std::ffi::OsString;
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::url_list::split_urls;
+use super::{RedlockBuilder, typed};
+use crate::options::ConfigError;
+use crate::redis::{CredentialsProvider, NodeConfig};
+
+const LOG_TARGET: &str = "quorlock::manager::builder::environment";
+
+const NODES: &str = "QUORLOCK_NODES";
+const CREDENTIALS_COMMAND: &str = "QUORLOCK_CREDENTIALS_COMMAND";
+const ACKNOWLEDGED_BY: &str = "QUORLOCK_ACKNOWLEDGED_BY";
+/// The tool's default for `QUORLOCK_ACKNOWLEDGED_WITHIN`.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(1);
+
+impl RedlockBuilder {
+    /// Returns a builder with the settings in the tool's environment variables. Later calls of the builder's methods override them, except that
+    /// further nodes are added to those of the variable.
+    ///
+    /// | variable | sets |
+    /// |---|---|
+    /// | `QUORLOCK_NODES` (required) | the [URLs](NodeConfig), separated by commas or blanks |
+    /// | `QUORLOCK_KEY_PREFIX` | [`key_prefix`](Self::key_prefix) |
+    /// | `QUORLOCK_GUARD_WINDOW` | [`guard_window`](Self::guard_window) |
+    /// | `QUORLOCK_NO_RESTART_GUARD` | [`restart_guard(false)`](Self::restart_guard) |
+    /// | `QUORLOCK_ACCEPT_EVICTION` | [`accept_eviction`](Self::accept_eviction) |
+    /// | `QUORLOCK_FOLLOW_CHANGES` | [`follow_changes`](Self::follow_changes) |
+    /// | `QUORLOCK_CONNECT_TIMEOUT` | [`connect_timeout`](Self::connect_timeout) |
+    /// | `QUORLOCK_PASSWORD_FILE` | [`CredentialsProvider::file`] for each node |
+    /// | `QUORLOCK_ACKNOWLEDGED_BY`, `QUORLOCK_ACKNOWLEDGED_WITHIN` (default 1 s) | [`NodeConfig::acknowledged_by`] for each node |
+    /// | `QUORLOCK_TLS_CA`, `QUORLOCK_TLS_CERT`, `QUORLOCK_TLS_KEY`, `QUORLOCK_TLS_SERVER_NAME` | `TlsOptions` for each encrypted node (feature `tls`) |
+    ///
+    /// Values are written as for the tool: a switch is `1`, `true`, `yes` or `on`, or the opposite, and a duration is `30s` or `2m`.
+    /// An empty variable counts as not set. TLS files are read now, which blocks.
+    ///
+    /// Nothing else is read: neither the tool's configuration file, nor the options of a request, such as `QUORLOCK_TTL` and
+    /// `QUORLOCK_WAIT`. **If the file sets a key prefix or a guard window, set its variable, too.** `QUORLOCK_CREDENTIALS_COMMAND` is
+    /// refused, because the library starts no programs.
+    ///
+    /// [`connect`](Self::connect) reports a missing or invalid variable, as [`ConfigError::Variable`].
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), quorlock::ConnectError> {
+    /// let redlock = quorlock::RedlockBuilder::from_env().name("billing").connect().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn from_env() -> RedlockBuilder {
+        Environment(&|name| std::env::var_os(name)).builder()
+    }
+}
+
+/// Returns a variable's value by its name. Tests pass their own function.
+struct Environment<'a>(&'a dyn Fn(&str) -> Option<OsString>);
+
+impl Environment<'_> {
+    fn builder(&self) -> RedlockBuilder {
+        self.read().unwrap_or_else(|error| RedlockBuilder {
+            nodes: vec![Err(error)],
+            ..RedlockBuilder::new()
+        })
+    }
+
+    fn read(&self) -> Result<RedlockBuilder, ConfigError> {
+        let mut builder = RedlockBuilder::new()
+            .accept_eviction(self.is_on("QUORLOCK_ACCEPT_EVICTION")?)
+            .follow_changes(self.is_on("QUORLOCK_FOLLOW_CHANGES")?);
+        for node in self.nodes()? {
+            builder = builder.node(node);
+        }
+        if let Some(prefix) = self.verbatim("QUORLOCK_KEY_PREFIX")? {
+            builder = builder.key_prefix(prefix);
+        }
+        if let Some(window) = self.duration("QUORLOCK_GUARD_WINDOW")? {
+            builder = builder.guard_window(window);
+        }
+        if let Some(timeout) = self.duration("QUORLOCK_CONNECT_TIMEOUT")? {
+            builder = builder.connect_timeout(timeout);
+        }
+        // A switch that is off leaves the choice to the URLs.
+        if self.is_on("QUORLOCK_NO_RESTART_GUARD")? {
+            builder = builder.restart_guard(false);
+        }
+        Ok(builder)
+    }
+
+    fn nodes(&self) -> Result<Vec<NodeConfig>, ConfigError> {
+        let list = self.text(NODES)?.unwrap_or_default();
+        let urls = split_urls(&list).map_err(|error| unusable(NODES, error))?;
+        if urls.is_empty() {
+            return Err(invalid(
+                NODES,
+                "names no nodes: set it to their URLs, such as redis://HOST:6379, separated by commas",
+            ));
+        }
+        if self.text(CREDENTIALS_COMMAND)?.is_some() {
+            return Err(invalid(
+                CREDENTIALS_COMMAND,
+                "is for the tool only: set QUORLOCK_PASSWORD_FILE instead, or give the nodes a CredentialsProvider",
+            ));
+        }
+        let credentials = self.path("QUORLOCK_PASSWORD_FILE").map(CredentialsProvider::file);
+        let acknowledgement = self.acknowledgement()?;
+        let mut nodes = Vec::new();
+        for url in urls {
+            let mut node = NodeConfig::from_url(&url)?;
+            #[cfg(feature = "tls")]
+            if let Some(options) = self.tls()? {
+                node = node
+                    .with_tls(&options)
+                    .map_err(|error| unusable("QUORLOCK_TLS_*", error))?;
+            }
+            if let Some(provider) = &credentials {
+                node = node.with_credentials(provider.clone());
+            }
+            if let Some((replicas, within)) = acknowledgement {
+                node = node.acknowledged_by(replicas.get(), within);
+            }
+            nodes.push(node);
+        }
+        #[cfg(feature = "tls")]
+        if self.tls()?.is_some() && !nodes.iter().any(NodeConfig::uses_tls) {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "certificates are given, but nothing is encrypted: write rediss:// in the nodes' URLs"
+            );
+        }
+        Ok(nodes)
+    }
+
+    fn acknowledgement(&self) -> Result<Option<(NonZeroU32, Duration)>, ConfigError> {
+        let within = self.duration("QUORLOCK_ACKNOWLEDGED_WITHIN")?;
+        let Some(text) = self.text(ACKNOWLEDGED_BY)? else {
+            return Ok(None);
+        };
+        match typed::bare(&text).parse() {
+            Ok(replicas) => Ok(Some((replicas, within.unwrap_or(ACKNOWLEDGED_WITHIN)))),
+            Err(_) => Err(invalid(
+                ACKNOWLEDGED_BY,
+                "is not a number of replicas: write 1 or more",
+            )),
+        }
+    }
+
+    /// Returns `None` if no variable for TLS is set.
+    #[cfg(feature = "tls")]
+    fn tls(&self) -> Result<Option<crate::redis::TlsOptions>, ConfigError> {
+        const CERT: &str = "QUORLOCK_TLS_CERT";
+        const KEY: &str = "QUORLOCK_TLS_KEY";
+
+        let mut options = match (self.path(CERT), self.path(KEY)) {
+            (Some(certificate), Some(key)) => {
+                Some(crate::redis::TlsOptions::new().client_files(certificate, key))
+            }
+            (Some(_), None) => return Err(invalid(CERT, "needs QUORLOCK_TLS_KEY: set both")),
+            (None, Some(_)) => return Err(invalid(KEY, "needs QUORLOCK_TLS_CERT: set both")),
+            (None, None) => None,
+        };
+        if let Some(authorities) = self.path("QUORLOCK_TLS_CA") {
+            options = Some(options.unwrap_or_default().ca_file(authorities));
+        }
+        if let Some(name) = self.text("QUORLOCK_TLS_SERVER_NAME")? {
+            options = Some(options.unwrap_or_default().server_name(typed::bare(&name)));
+        }
+        Ok(options)
+    }
+
+    /// Returns the value as it stands. `None` if it is empty.
+    fn verbatim(&self, name: &'static str) -> Result<Option<String>, ConfigError> {
+        let value = (self.0)(name).filter(|value| !value.is_empty());
+        let text = value.map(OsString::into_string).transpose();
+        text.map_err(|_| invalid(name, "is not UTF-8"))
+    }
+
+    /// As `verbatim`, but what an env file leaves of an empty value, such as a pair of quotes, is `None`, too.
+    fn text(&self, name: &'static str) -> Result<Option<String>, ConfigError> {
+        Ok(self.verbatim(name)?.filter(|text| !typed::bare(text).is_empty()))
+    }
+
+    fn path(&self, name: &'static str) -> Option<PathBuf> {
+        let value = (self.0)(name)?;
+        if value.to_str().is_some_and(|text| typed::bare(text).is_empty()) {
+            return None;
+        }
+        Some(typed::path(Path::new(""), Path::new(&value)))
+    }
+
+    fn is_on(&self, name: &'static str) -> Result<bool, ConfigError> {
+        let Some(text) = self.text(name)? else {
+            return Ok(false);
+        };
+        typed::boolean(&text).ok_or_else(|| invalid(name, "is a switch: write 1 or 0, true or false"))
+    }
+
+    fn duration(&self, name: &'static str) -> Result<Option<Duration>, ConfigError> {
+        let duration = self.text(name)?.map(|text| typed::duration(&text)).transpose();
+        duration.map_err(|error| unusable(name, error))
+    }
+}
+
+fn invalid(name: &'static str, reason: &str) -> ConfigError {
+    ConfigError::Variable {
+        name,
+        reason: reason.into(),
+    }
+}
+
+fn unusable(name: &'static str, error: impl std::fmt::Display) -> ConfigError {
+    invalid(name, &format!("cannot be used: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the builder for these variables. The first entry for a name counts.
+    fn builder(variables: &[(&str, &str)]) -> RedlockBuilder {
+        let value = |name: &str| Some(variables.iter().find(|(known, _)| *known == name)?.1.into());
+        Environment(&value).builder()
+    }
+
+    #[test]
+    fn variables_are_read_as_env_files_leave_them() {
+        let builder = builder(&[
+            (NODES, "\"redis://locker@a, redis://locker@b\"\r"),
+            ("QUORLOCK_KEY_PREFIX", "app: "),
+            ("QUORLOCK_GUARD_WINDOW", "PT2M"),
+            ("QUORLOCK_CONNECT_TIMEOUT", "'7s'"),
+            ("QUORLOCK_NO_RESTART_GUARD", "Yes\r"),
+            ("QUORLOCK_ACCEPT_EVICTION", "1"),
+            ("QUORLOCK_FOLLOW_CHANGES", "on"),
+            ("QUORLOCK_PASSWORD_FILE", "password"),
+            ("QUORLOCK_TLS_CERT", "\"\""),
+            (ACKNOWLEDGED_BY, "2"),
+        ]);
+        // Without the password file, a user name alone would be refused.
+        let (books, settings) = builder.node_settings().unwrap();
+        assert_eq!(books[0].own_list().join(" "), "a:6379 b:6379");
+        assert!(books[0].follows);
+        let acknowledgement = books[0].own[1].acknowledgement.unwrap();
+        assert_eq!(
+            (acknowledgement.replicas, acknowledgement.within.as_secs()),
+            (2, 1)
+        );
+        assert_eq!(&*settings.prefix, "app: ");
+        assert_eq!(
+            (settings.rules.window.as_secs(), settings.timeout.as_secs()),
+            (120, 7)
+        );
+        assert!(!settings.rules.is_guarded && settings.rules.accepts_eviction);
+    }
+
+    #[test]
+    fn variables_that_are_empty_or_off_change_nothing() {
+        for (url, is_guarded) in [("redis://a", true), ("redis://a?restart_guard=off", false)] {
+            let builder = builder(&[
+                (NODES, url),
+                ("QUORLOCK_KEY_PREFIX", ""),
+                ("QUORLOCK_NO_RESTART_GUARD", "0"),
+            ]);
+            let (_, settings) = builder.node_settings().unwrap();
+            assert_eq!(
+                (&*settings.prefix, settings.rules.is_guarded),
+                ("quorlock:", is_guarded)
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn connect_names_invalid_variables() {
+        for (name, value) in [
+            (NODES, ""),
+            (NODES, "redis://:SECRET SECRET@a"),
+            ("QUORLOCK_GUARD_WINDOW", "30"),
+            ("QUORLOCK_NO_RESTART_GUARD", "maybe"),
+            (ACKNOWLEDGED_BY, "0"),
+            (CREDENTIALS_COMMAND, "echo SECRET"),
+            #[cfg(feature = "tls")]
+            ("QUORLOCK_TLS_KEY", "key.pem"),
+        ] {
+            let builder = builder(&[(name, value), (NODES, "redis://127.0.0.1:1")]);
+            let error = builder.connect().await.unwrap_err().to_string();
+            assert!(error.contains(name) && !error.contains("SECRET"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,402 @@
+//! Builds a manager: its nodes and defaults. `connect.rs` connects, and `quorum_wait.rs` waits for a quorum. `environment.rs` reads
+//! the tool's variables, and `guard_choice.rs` decides whether the restart guard is on.
+
+mod connect;
+mod dialler;
+mod environment;
+mod guard_choice;
+mod quorum_wait;
+pub mod typed;
+pub(crate) mod url_list;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Redlock;
+use crate::error::ConnectError;
+use crate::node::{LocalClient, Node};
+use crate::options::{self, Backoff, ConfigError, Drift, LockOptions, Wait};
+use crate::redis::{NodeConfig, Participation};
+use crate::sys::clock::{self, Slept};
+
+/// Builds a [`Redlock`]. The defaults are safe.
+///
+/// ```no_run
+/// # async fn example() -> Result<(), quorlock::ConnectError> {
+/// use quorlock::Redlock;
+/// use std::time::Duration;
+///
+/// let redlock = Redlock::builder()
+///     .urls(["redis://10.0.0.1", "redis://10.0.0.2", "redis://10.0.0.3"])
+///     .ttl(Duration::from_secs(10))
+///     .connect()
+///     .await?;
+/// # Ok(()) }
+/// ```
+#[must_use = "nothing is connected before connect"]
+pub struct RedlockBuilder {
+    nodes: Vec<Result<NodeConfig, ConfigError>>,
+    spare_nodes: Vec<Result<NodeConfig, ConfigError>>,
+    follows_changes: bool,
+    /// The resources whose partitions are connected at once. Empty: all partitions.
+    pub(crate) first_resources: Vec<String>,
+    accepts_eviction: bool,
+    /// The argument of `restart_guard`, if that was called. `defaults` has the outcome of this and the URLs.
+    chosen_guard: Option<bool>,
+    pub(crate) prefix: String,
+    pub(crate) connect_timeout: Duration,
+    connect_within: Duration,
+    fails_when_refused: bool,
+    connect_grace: Duration,
+    participation: Participation,
+    pub(crate) defaults: LockOptions,
+    slept: Slept,
+    name: Option<String>,
+    is_anonymous: bool,
+    owners: Option<crate::lock::context::Owners>,
+    /// Gives a client the nodes of a mock, instead of `nodes`.
+    pub(crate) in_memory: Option<InMemory>,
+}
+
+/// What a mock gives its clients.
+pub(crate) struct InMemory {
+    pub(crate) nodes: Box<NodesForClient>,
+    pub(crate) wall_clock: clock::WallClock,
+}
+
+/// Takes a client and its heartbeat period.
+type NodesForClient = dyn Fn(LocalClient, Duration) -> Vec<Arc<dyn Node>> + Send + Sync;
+
+impl Redlock {
+    /// Connects to the nodes at `urls`, with the safe defaults of [`builder`](Self::builder).
+    ///
+    /// Returns when a quorum of nodes is up. The others join later.
+    ///
+    /// # Errors
+    /// See [`RedlockBuilder::connect`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future closes the connections.
+    pub async fn connect<U>(urls: impl IntoIterator<Item = U>) -> Result<Redlock, ConnectError>
+    where
+        U: AsRef<str>,
+    {
+        Redlock::builder().urls(urls).connect().await
+    }
+
+    /// Connects to the node at `url`, with the safe defaults of [`builder`](Self::builder). `url` may also be a list of URLs,
+    /// separated by commas or blanks, as in `QUORLOCK_NODES`.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), quorlock::ConnectError> {
+    /// let redlock = quorlock::Redlock::connect_url("redis://localhost?restart_guard=off").await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`RedlockBuilder::connect`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future closes the connections.
+    pub async fn connect_url(url: &str) -> Result<Redlock, ConnectError> {
+        Redlock::connect(url_list::split_urls(url)?).await
+    }
+
+    /// Connects to the nodes in `QUORLOCK_NODES`. [`RedlockBuilder::from_env`] lists the other variables that are read.
+    ///
+    /// # Errors
+    /// See [`RedlockBuilder::connect`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future closes the connections.
+    pub async fn connect_from_env() -> Result<Redlock, ConnectError> {
+        RedlockBuilder::from_env().connect().await
+    }
+
+    /// Returns a builder, with safe defaults.
+    pub fn builder() -> RedlockBuilder {
+        RedlockBuilder::new()
+    }
+}
+
+impl RedlockBuilder {
+    pub(crate) fn new() -> Self {
+        RedlockBuilder {
+            nodes: Vec::new(),
+            spare_nodes: Vec::new(),
+            follows_changes: false,
+            first_resources: Vec::new(),
+            accepts_eviction: false,
+            chosen_guard: None,
+            prefix: "quorlock:".to_owned(),
+            connect_timeout: Duration::from_secs(5),
+            connect_within: Duration::ZERO,
+            fails_when_refused: false,
+            connect_grace: Duration::from_millis(250),
+            participation: Participation::Full,
+            defaults: LockOptions::default(),
+            slept: clock::machine(),
+            name: None,
+            is_anonymous: false,
+            owners: None,
+            in_memory: None,
+        }
+    }
+
+    /// Adds a node by its URL. [`NodeConfig`] describes the forms of URLs.
+    pub fn url(self, url: impl AsRef<str>) -> Self {
+        self.urls([url])
+    }
+
+    /// Adds nodes by their URLs.
+    pub fn urls<U: AsRef<str>>(mut self, urls: impl IntoIterator<Item = U>) -> Self {
+        let read = |url: U| NodeConfig::from_url(url.as_ref()).and_then(NodeConfig::check);
+        self.nodes.extend(urls.into_iter().map(read));
+        self.with_guard_decided()
+    }
+
+    /// Checks the name of a resource before connecting. [`acquire`](crate::LockRequest::acquire) makes the same check.
+    ///
+    /// # Errors
+    /// [`ConfigError::EmptyResource`], [`ConfigError::LongResource`], [`ConfigError::ReservedName`].
+    pub fn check_resource(&self, resource: &str) -> Result<(), ConfigError> {
+        options::key(&self.prefix, resource).map(drop)
+    }
+
+    /// Adds a node.
+    pub fn node(mut self, node: NodeConfig) -> Self {
+        self.nodes.push(node.check());
+        self.with_guard_decided()
+    }
+
+    /// Adds a node that is not in the list. The client connects to it if a [change](crate::change) of the set names its address.
+    pub fn spare_node(mut self, node: NodeConfig) -> Self {
+        self.spare_nodes.push(node.check());
+        self
+    }
+
+    /// Sets whether the client connects to any address that a [change](crate::change) of the set names. It then uses the credentials and
+    /// TLS settings of its first node. Off by default, because anyone who may write to a node could then obtain the credentials.
+    ///
+    /// A client that lacks some of the new nodes renews its leases as long as the others are a quorum. Once the change is finished,
+    /// its acquires fail with [`AcquireError::OtherNodes`](crate::AcquireError::OtherNodes).
+    pub fn follow_changes(mut self, on: bool) -> Self {
+        self.follows_changes = on;
+        self
+    }
+
+    /// Sets how long [`connect`](Self::connect) waits for the other nodes once a quorum is there. Default 250 ms. A grace of 100 ms or
+    /// less ends 100 ms after the first node at the latest, and grows on a slow network. With the restart guard, the first client of a
+    /// list of nodes waits longer.
+    ///
+    /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. That node then counts as down for
+    /// the first calls. So `connect` does not report a mistake there, [`run_once`](crate::LockRequest::run_once) does not see its
+    /// marks, and a lock is on it only from its first [renewal](crate::LeaseHandle::extend).
+    pub fn connect_grace(mut self, grace: Duration) -> Self {
+        self.connect_grace = grace;
+        self
+    }
+
+    /// Names the resources that this manager is for. On a cluster with [partitions](crate::docs::deployments#partitions), it then
+    /// connects to their partitions only, instead of all. That spares a short-lived client most of its start.
+    ///
+    /// Other resources work, too: the first call for another partition connects to it, which may add the
+    /// [`connect_timeout`](Self::connect_timeout) to that call's time. Without partitions, this changes nothing.
+    pub fn for_resources(mut self, resources: impl IntoIterator<Item: AsRef<str>>) -> Self {
+        self.first_resources
+            .extend(resources.into_iter().map(|name| name.as_ref().to_owned()));
+        self
+    }
+
+    /// Sets the prefix of all keys on the nodes. Default `quorlock:`; at most [`MAX_PREFIX_BYTES`](crate::MAX_PREFIX_BYTES)
+    /// bytes.
+    ///
+    /// With an empty prefix, locks are shared with other Redlock clients that use the resource's name as the key. As in those clients, a
+    /// lock's value is a plain string, and a release is a compare-and-delete. **On a cluster, no lock is shared**, because each key has
+    /// a slot's tag. An empty prefix gets a warning in the log there.
+    pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.prefix = prefix.into();
+        self
+    }
+
+    /// Sets the name by which operators and other clients know this one, instead of the executable's: at most
+    /// [`MAX_NAME_BYTES`](crate::MAX_NAME_BYTES) bytes.
+    ///
+    /// The name, the host's name and the process id are kept on the nodes while this client is connected, and for as long as
+    /// its locks may live. They are in the errors of clients that find a lock held ([`AcquireError::Held`](crate::AcquireError)).
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = Some(name.into());
+        self
+    }
+
+    /// Does not tell the nodes who this client is: neither name, host nor process id. Owner tokens still contain the time, and a
+    /// random number for each client.
+    pub fn anonymous(mut self) -> Self {
+        self.is_anonymous = true;
+        self
+    }
+
+    /// Sets how long [`connect`](Self::connect) waits for a quorum, and how long one attempt to connect to a node may take.
+    /// Default 5 s. An attempt gives up earlier on a node that has connected quickly before.
+    ///
+    /// `connect` fails earlier if every node has answered, and wrong passwords, rights or TLS settings rule a quorum out.
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connect_timeout = timeout;
+        self
+    }
+
+    /// Lets [`connect`](Self::connect) wait this long for nodes that are down, if that is longer than the
+    /// [`connect_timeout`](Self::connect_timeout): they may be rebooting. Each attempt to connect keeps that timeout.
+    pub fn connect_within(mut self, limit: Duration) -> Self {
+        self.connect_within = limit;
+        self
+    }
+
+    /// Lets [`connect`](Self::connect) fail before its timeout if so many nodes refuse the connection that the others are no quorum.
+    #[doc(hidden)]
+    pub fn fail_when_refused(mut self, fails: bool) -> Self {
+        self.fails_when_refused = fails;
+        self
+    }
+
+    /// Sets the default [`ttl`](crate::LockRequest::ttl), instead of 30 s (or the [`guard_window`](Self::guard_window), if that is
+    /// shorter).
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.defaults.ttl = Some(ttl);
+        self
+    }
+
+    /// Sets the default [`node_budget`](crate::LockRequest::node_budget), instead of a tenth of the TTL.
+    pub fn node_budget(mut self, budget: Duration) -> Self {
+        self.defaults.node_budget = Some(budget);
+        self
+    }
+
+    /// Sets how far clocks may drift apart. Default 1 % of the TTL and 2 ms.
+    pub fn drift(mut self, drift: Drift) -> Self {
+        self.defaults.drift = drift;
+        self
+    }
+
+    /// Sets the default [`within`](crate::LockRequest::within), instead of 10 s.
+    pub fn within(mut self, limit: Duration) -> Self {
+        self.defaults.wait = Wait::Within(limit);
+        self
+    }
+
+    /// Sets the delays between attempts. Default 10 ms to 500 ms.
+    pub fn backoff(mut self, backoff: Backoff) -> Self {
+        self.defaults.backoff = backoff;
+        self
+    }
+
+    /// Sets the default [`watchdog`](crate::LockRequest::watchdog), instead of on.
+    pub fn watchdog(mut self, on: bool) -> Self {
+        self.defaults.watchdog = on;
+        self
+    }
+
+    /// Sets the default [`max_hold`](crate::LockRequest::max_hold), instead of none.
+    pub fn max_hold(mut self, most: Duration) -> Self {
+        self.defaults.max_hold = Some(most);
+        self
+    }
+
+    /// Sets the default [`fencing`](crate::LockRequest::fencing), instead of on.
+    pub fn fencing(mut self, on: bool) -> Self {
+        self.defaults.fencing = on;
+        self
+    }
+
+    /// Sets the default [`counter_retention`](crate::LockRequest::counter_retention), instead of 24 hours or ten TTLs.
+    pub fn counter_retention(mut self, retention: Duration) -> Self {
+        self.defaults.retention = Some(retention);
+        self
+    }
+
+    /// Sets whether nodes that may have forgotten locks are left out: new, restarted, emptied or replaced ones. On by default.
+    ///
+    /// Such a node could grant a lock that is still held. So it gives no locks ([`Fault::Restarted`](crate::node::Fault::Restarted))
+    /// until all forgotten locks have expired: for the [`guard_window`](Self::guard_window) and up to 5 s more, so 35 s by default. A
+    /// new set of nodes gives its first locks that long after the first client has connected.
+    ///
+    /// The guard also follows a restart with data, because the data may be an old image. With `appendonly yes` and `appendfsync always`,
+    /// such a node confirms renewals at once.
+    ///
+    /// With the guard off, every node votes at once, even while other clients use the previous server at its address. That is safe only
+    /// if no lock is held while nodes restart or move. The client logs a warning when it connects (target `quorlock::guard_off`).
+    ///
+    /// For development and tests, prefer `?restart_guard=off` in the URL, so that production runs the same code. Every URL must then
+    /// have the parameter, also those of [spare nodes](Self::spare_node). A URL that contradicts another URL or this setting is a
+    /// [`ConfigError::Url`].
+    pub fn restart_guard(mut self, on: bool) -> Self {
+        self.chosen_guard = Some(on);
+        self.with_guard_decided()
+    }
+
+    /// Sets how long the [restart guard](Self::restart_guard) leaves a node out; a sixth of it (0.5 to 5 s) is added. Default 30 s. The
+    /// manager widens the window to its default [`ttl`](Self::ttl), if that is longer.
+    ///
+    /// The window must cover the longest TTL that *any* client uses on these nodes. A request's TTL beyond the widened window is
+    /// [shortened or refused](crate::LockRequest::ttl), even if the guard is off.
+    ///
+    /// All clients of a prefix should use the same window: store it on the nodes with [`Redlock::set_guard_window`]. The stored window
+    /// limits every TTL, and this setting can then only lengthen the guard.
+    pub fn guard_window(mut self, window: Duration) -> Self {
+        self.defaults.guard_window = Some(window);
+        self
+    }
+
+    /// Sets whether nodes give locks although they evict keys. Off by default: an evicted lock can have two holders. While off, the
+    /// restart guard leaves a node out after each eviction ([`Fault::Evicted`](crate::node::Fault::Evicted)). Tokens rise either way.
+    pub fn accept_eviction(mut self, on: bool) -> Self {
+        self.accepts_eviction = on;
+        self
+    }
+
+    /// Sets a function that returns how long this machine has been suspended since some fixed point. The value must never fall.
+    ///
+    /// Leases end by a clock that goes on while the machine is suspended. On Linux, the library reads that clock itself. On
+    /// other systems (macOS, for instance) it cannot. Tests simulate a suspension with this function.
+    pub fn suspended_time(mut self, slept: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
+        self.slept = Arc::new(slept);
+        self
+    }
+
+    /// Sets the source of owner tokens for [`custom_nodes`](Self::custom_nodes), for simulations that can be repeated. It must
+    /// not return a number twice.
+    ///
+    /// For real nodes, this setting has no effect.
+    #[cfg_attr(not(feature = "simulation"), doc(hidden))]
+    pub fn simulated_owner_tokens(mut self, source: impl Fn() -> u128 + Send + Sync + 'static) -> Self {
+        self.owners = Some(Arc::new(move || crate::node::OwnerToken::from(source())));
+        self
+    }
+
+    /// Connects only to inspect nodes and locks, and to break locks. The manager takes no locks. Its list of nodes is not registered, so
+    /// it cannot conflict with other lists. A node that no client has met gets its record, which starts its restart guard.
+    pub fn observe(mut self) -> Self {
+        self.participation = Participation::Observer;
+        self.defaults.only_observes = true;
+        self
+    }
+
+    /// Ignores the lists of nodes that other clients use: for measurements. Locks that other clients may want are not safe.
+    #[doc(hidden)]
+    pub fn unregistered(mut self) -> Self {
+        self.participation = Participation::Alone;
+        self
+    }
+}
+
+impl fmt::Debug for RedlockBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RedlockBuilder")
+            .field("nodes", &self.nodes)
+            .field("prefix", &self.prefix)
+            .field("connect_timeout", &self.connect_timeout)
+            .field("defaults", &self.defaults)
+            .finish()
+    }
+}

@@ -1,0 +1,215 @@
+//! One leader among several processes (V).
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::Redlock;
+use super::request::LockRequest;
+use crate::error::AcquireError;
+use crate::lock::inspect::{ElectionState, Observer};
+use crate::lock::lease::Lease;
+use crate::lock::lease::leadership::Leadership;
+use crate::lock::lease::scoped::run_under;
+use crate::options::{self, ConfigError};
+use crate::protocol::token::FencingToken;
+use crate::sys::timer::sleep_until;
+
+/// Chooses one leader among all candidates with the same name: the holder of the lock of that name.
+///
+/// ```no_run
+/// # use std::sync::Arc;
+/// # async fn schedule(_: &[String], _: quorlock::FencingToken) {}
+/// # fn example(redlock: quorlock::Redlock, jobs: Arc<[String]>) {
+/// // Runs in one process at a time. Cancelled when the term ends, and started again in this process's next term.
+/// tokio::spawn(redlock.election("scheduler").lead_until(tokio::signal::ctrl_c(), move |leadership| {
+///     let jobs = jobs.clone(); // for this term
+///     async move { schedule(&jobs, leadership.term()).await }
+/// }));
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "nothing happens before campaign, lead or observe"]
+pub struct Election {
+    request: LockRequest,
+}
+
+impl Redlock {
+    /// Returns the election with this name, which must be valid for a [`lock`](Self::lock).
+    ///
+    /// A leader always has a watchdog and a fencing token, and no maximum hold, whatever the manager's defaults are. An election ignores
+    /// any [`Scope`](crate::Scope).
+    #[track_caller]
+    pub fn election(&self, name: impl AsRef<str>) -> Election {
+        let mut request = self.lock(name).forever().watchdog(true).fencing(true);
+        request.options.max_hold = None;
+        Election { request }
+    }
+}
+
+impl Election {
+    /// Sets the longest time without a leader after a crash: see [`LockRequest::ttl`].
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Election {
+            request: self.request.ttl(ttl),
+        }
+    }
+
+    /// Adds a label to metrics and spans: see [`LockRequest::label`].
+    pub fn label(self, label: &'static str) -> Self {
+        Election {
+            request: self.request.label(label),
+        }
+    }
+
+    /// Waits until this candidate leads, however long that takes. In an outage it goes on with a back-off, and logs a warning once.
+    ///
+    /// # Errors
+    /// Only permanent ones: [`AcquireError::Config`], [`AcquireError::OtherKind`], [`AcquireError::ShutDown`], [`AcquireError::RuntimeEnded`].
+    ///
+    /// # Cancel safety
+    /// As [`LockRequest::acquire`].
+    pub fn campaign(&self) -> impl Future<Output = Result<Leadership, AcquireError>> + Send + use<> {
+        let election = self.clone();
+        async move {
+            let (lease, term) = election.campaign_for_lease().await?;
+            Ok(Leadership::new(lease, term))
+        }
+    }
+
+    /// Campaigns, and returns the leader's lease with its term.
+    pub(crate) async fn campaign_for_lease(&self) -> Result<(Lease, FencingToken), AcquireError> {
+        let mut has_warned = false;
+        loop {
+            match self.request.acquire_unscoped().await {
+                Ok(lease) => {
+                    if let Some(term) = lease.begin_term() {
+                        return Ok((lease, term));
+                    }
+                }
+                Err(error) if !error.is_retryable() => return Err(error),
+                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                    let resource = &*self.request.resources.0;
+                    tracing::warn!(target: "quorlock::acquire", resource, cause = %error, "campaign goes on");
+                }
+                Err(_) => {}
+            }
+            // Pause here: the next acquire may inherit another waiter's outage, and fail at once.
+            let pause = self.request.options.backoff.delay(u32::MAX, fastrand::u32(..));
+            sleep_until(&self.request.redlock.context.runtime, Instant::now() + pause).await;
+        }
+    }
+
+    /// Campaigns, and runs `work` while this candidate leads. If the term is lost, cancels `work` (drops its future) shortly
+    /// *before* the deadline, and campaigns again. When `work` completes, resigns and returns its output. Completed work is not
+    /// repeated, even if the resignation finds the lock [taken over](crate::LeaseHandle::taken_over): keep a handle to find that out.
+    ///
+    /// The term goes on if `work` drops its [`Leadership`]. If `work` resigns, it is not cancelled, and should return.
+    /// [`Redlock::shutdown`] ends a campaign, but no term: use [`lead_until`](Self::lead_until) to stop a leader.
+    ///
+    /// # Errors
+    /// As [`campaign`](Self::campaign).
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops `work`, and resigns in the background.
+    pub fn lead<F, W>(&self, work: F) -> impl Future<Output = Result<W::Output, AcquireError>> + use<F, W>
+    where
+        F: FnMut(Leadership) -> W,
+        W: Future,
+    {
+        self.clone().serve(work)
+    }
+
+    async fn serve<W: Future>(
+        self,
+        mut work: impl FnMut(Leadership) -> W,
+    ) -> Result<W::Output, AcquireError> {
+        loop {
+            let leadership = self.campaign().await?;
+            // A loss is logged and counted by the lease.
+            if let Ok(output) = run_under(&[leadership.handle()], || work(leadership.view())).await {
+                if leadership.is_leader() {
+                    let _ = leadership.resign().await;
+                }
+                return Ok(output);
+            }
+        }
+    }
+
+    /// Does the same as [`lead`](Self::lead) until `stop` completes. Then cancels `work`, resigns in the background, and returns
+    /// `None`. [`Redlock::shutdown`] waits for the resignation.
+    ///
+    /// # Errors
+    /// As [`campaign`](Self::campaign).
+    ///
+    /// # Cancel safety
+    /// As [`lead`](Self::lead).
+    pub fn lead_until<S, F, W>(
+        &self,
+        stop: S,
+        work: F,
+    ) -> impl Future<Output = Result<Option<W::Output>, AcquireError>> + use<S, F, W>
+    where
+        S: Future,
+        F: FnMut(Leadership) -> W,
+        W: Future,
+    {
+        let leading = self.lead(work);
+        async move {
+            tokio::select! {
+                biased;
+                _ = stop => Ok(None),
+                output = leading => output.map(Some),
+            }
+        }
+    }
+
+    /// Reads from the nodes who leads now. Takes five seconds at most. The answer may be out of date when it arrives.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if the name or the TTL is invalid.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn state(&self) -> Result<ElectionState, ConfigError> {
+        self.request
+            .redlock
+            .partitions
+            .connected(&self.request.resources.0)
+            .await;
+        Ok(self.observer()?.read().await)
+    }
+
+    /// Returns a receiver of who leads. It needs no campaign. The value is [`Unknown`](ElectionState::Unknown) until the first
+    /// read, which always notifies.
+    ///
+    /// The nodes announce changes, and are also polled every second. A renewal updates the value without a notification. A term of a few
+    /// round trips may pass unseen. The channel closes when the manager is shut down, or dropped with its elections.
+    ///
+    /// Each call starts a task that ends with the last receiver: call it once, and clone the receiver.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if the name or the TTL is invalid.
+    pub fn observe(&self) -> Result<watch::Receiver<ElectionState>, ConfigError> {
+        Ok(self.observer()?.watch())
+    }
+
+    fn observer(&self) -> Result<Observer, ConfigError> {
+        let LockRequest {
+            redlock,
+            resources,
+            options,
+            ..
+        } = &self.request;
+        let key = options::key(&redlock.prefix, &resources.0)?;
+        let partition = redlock.partitions.of(&resources.0);
+        Ok(Observer {
+            key,
+            inspector: redlock.inspector(partition),
+            resource: resources.0.clone(),
+            guard: partition.under_window(options.clone()).settings()?.guard,
+            last: Default::default(),
+        })
+    }
+}

@@ -1,0 +1,190 @@
+//! The manager, [`Redlock`]: the library's entry point for one set of nodes.
+//!
+//! `builder/` makes a manager. `request/` has the settings of an acquire, and starts it. `scope.rs` makes locks re-entrant, and
+//! `election.rs` chooses a leader. `ready.rs` waits out the restart guard. `operate.rs`, `init.rs` and `window.rs` are for operators.
+//! `inner.rs` is the state that all of these share, and `partitions.rs` has its sets of nodes.
+
+pub(crate) mod builder;
+pub(crate) mod election;
+pub(crate) mod init;
+mod inner;
+mod operate;
+mod partitions;
+pub(crate) mod ready;
+mod request;
+pub(crate) mod scope;
+pub(crate) mod window;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::watch;
+
+use crate::lock::context::Context;
+use crate::node::{Fault, NodeState};
+use crate::options::{LockOptions, MAX_TTL};
+use crate::protocol::set::agreed_view::AgreedView;
+use crate::sys::running_calls::End;
+use crate::sys::timer::timeout;
+use inner::Inner;
+use partitions::{Partition, Partitions};
+pub use request::{LockRequest, One, Several};
+
+/// A set of independent Redis or Valkey masters that hold locks.
+///
+/// Create one per process and clone it freely. Clones share one connection per node. A second one carries notifications: for instance
+/// while a task waits for another process, or a lease [listens for a break](Self::break_lock).
+///
+/// The manager runs on the tokio runtime that it was connected on. Locks may be taken from other runtimes, and without one. Once the
+/// manager's runtime ends, leases cannot be extended, and calls return an error.
+#[derive(Clone)]
+pub struct Redlock {
+    inner: Arc<Inner>,
+}
+
+/// The state of one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeStatus {
+    /// The node's name: an address without credentials.
+    pub name: Arc<str>,
+    /// Whether it is connected and may vote.
+    pub state: NodeState,
+    /// Why the node gives no new locks although it is up, with this manager's TTL and guard window. `None` if it gives locks.
+    ///
+    /// The cause is the restart guard ([`Fault::Restarted`](crate::node::Fault::Restarted),
+    /// [`Fault::Evicted`](crate::node::Fault::Evicted)), or a disagreement with other clients
+    /// ([`Fault::Replaced`](crate::node::Fault::Replaced), [`Fault::Unregistered`](crate::node::Fault::Unregistered),
+    /// [`Fault::OtherNodes`](crate::node::Fault::OtherNodes)).
+    pub left_out: Option<Fault>,
+}
+
+impl Redlock {
+    fn from_parts(
+        prefix: String,
+        defaults: LockOptions,
+        context: Context,
+        partitions: Partitions,
+    ) -> Redlock {
+        Redlock {
+            inner: Arc::new(Inner::new(prefix, defaults, context, partitions)),
+        }
+    }
+
+    /// Returns a request to lock `resource`: any UTF-8 text of 1 to [`MAX_RESOURCE_BYTES`](crate::MAX_RESOURCE_BYTES) bytes.
+    ///
+    /// Nothing is sent before the request is awaited, or before [`acquire`](LockRequest::acquire), [`try_acquire`](LockRequest::try_acquire) or
+    /// [`run`](LockRequest::run).
+    #[track_caller]
+    pub fn lock(&self, resource: impl AsRef<str>) -> LockRequest {
+        LockRequest::new(self.inner.clone(), One(resource.as_ref().into()))
+    }
+
+    /// Returns a request for one of the `permits` of a semaphore: 1 to [`MAX_PERMITS`](crate::MAX_PERMITS). A permit is a lease like
+    /// any other, with a [number](crate::LeaseHandle::permit) that no other holder has.
+    ///
+    /// ```no_run
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// redlock.semaphore("exports", 8).run(async |lease| println!("exporting in slot {:?}", lease.permit())).await
+    /// # }
+    /// ```
+    ///
+    /// Give all clients the same limit. Otherwise the largest one holds, and a client that meets another limit logs a warning. While a
+    /// name is held as a semaphore, a lock on it fails with [`OtherKind`](crate::AcquireError::OtherKind), and the reverse.
+    #[track_caller]
+    pub fn semaphore(&self, name: impl AsRef<str>, permits: usize) -> LockRequest {
+        let mut request = self.lock(name);
+        request.options.permits = Some(permits);
+        request
+    }
+
+    /// Returns a request to lock 1 to [`MAX_RESOURCES`](crate::MAX_RESOURCES) resources, all or none. Their order does not matter,
+    /// and duplicates count once. Each is the same lock that [`lock`](Self::lock) takes.
+    ///
+    /// ```no_run
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// redlock.lock_all(["account:1", "account:2"]).run(|lease| async move {
+    ///     println!("writes to account 1 carry the token {:?}", lease.fencing_token("account:1"));
+    /// }).await
+    /// # }
+    /// ```
+    #[track_caller]
+    pub fn lock_all(&self, resources: impl IntoIterator<Item: AsRef<str>>) -> LockRequest<Several> {
+        let names = resources.into_iter().map(|name| name.as_ref().into());
+        LockRequest::new(self.inner.clone(), Several(names.collect()))
+    }
+
+    /// Returns the nodes' states, in the order in which the nodes were configured. After a [change](crate::change), these are
+    /// the [members](AgreedView::members). On a cluster, they are the slots of all [`partitions`](Self::partitions).
+    pub fn nodes(&self) -> Vec<NodeStatus> {
+        self.partitions().concat()
+    }
+
+    /// Returns the [`nodes`](Self::nodes) of each [partition](crate::docs::deployments#partitions) that this manager
+    /// [is connected to](crate::RedlockBuilder::for_resources). A lock needs a quorum of its own partition. Nodes that are not a
+    /// cluster's slots are one partition.
+    pub fn partitions(&self) -> Vec<Vec<NodeStatus>> {
+        self.inner
+            .partitions
+            .started()
+            .map(|partition| self.nodes_of(partition))
+            .collect()
+    }
+
+    fn nodes_of(&self, partition: &Partition) -> Vec<NodeStatus> {
+        let guard = partition.under_window(self.inner.defaults()).guard();
+        let nodes = partition.context.nodes();
+        let status = |number: usize| NodeStatus {
+            name: nodes[number].name().clone(),
+            state: nodes[number].status(),
+            left_out: nodes
+                .excludes(number)
+                .then_some(Fault::NoMember)
+                .or(nodes[number].left_out(guard)),
+        };
+        nodes.lists().members().map(status).collect()
+    }
+
+    /// Returns a receiver of the set of nodes that this manager uses. The manager learns of a [change](crate::change) with its next
+    /// request, and within five seconds if it is idle. On a cluster, the set never changes, and is that of one partition.
+    pub fn watch_nodes(&self) -> watch::Receiver<Arc<AgreedView>> {
+        self.inner.context.set.watch()
+    }
+
+    /// Refuses new locks, ends running acquires with [`AcquireError::ShutDown`](crate::AcquireError::ShutDown), and waits until
+    /// leftover keys are gone from the nodes.
+    ///
+    /// Acquires end even if their futures are kept and not polled. Dropped leases, lost attempts and cancelled calls leave keys, which
+    /// are deleted or expire. The wait is at most the longest TTL in use, plus two node budgets and a second. In an outage,
+    /// that is longer than most service managers allow: use [`shutdown_within`](Self::shutdown_within).
+    ///
+    /// Leases that are held stay held; release them first. Call this before the runtime ends: deletions end with it.
+    ///
+    /// # Cancel safety
+    /// Cancel safe; the deletions go on.
+    pub async fn shutdown(&self) {
+        self.inner.acquires.end(End::ShutDown);
+        self.inner.context.closed.cancel();
+        let partitions = Vec::from_iter(self.inner.partitions.started());
+        join_all(partitions.into_iter().map(Partition::shut_down)).await;
+    }
+
+    /// Shuts down as [`shutdown`](Self::shutdown) does, but waits for `limit` at most. Returns whether all leftover keys are gone.
+    /// Any others expire within their TTL, so `false` needs no action.
+    ///
+    /// # Cancel safety
+    /// Cancel safe; the deletions go on.
+    pub async fn shutdown_within(&self, limit: Duration) -> bool {
+        let limit = limit.min(2 * MAX_TTL);
+        timeout(&self.inner.context.runtime, limit, self.shutdown())
+            .await
+            .is_some()
+    }
+}
+
+impl fmt::Debug for Redlock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
+    }
+}

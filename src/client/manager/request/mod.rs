@@ -1,0 +1,217 @@
+//! A request for locks, and its settings. `one.rs` carries it out for one resource, `several.rs` for a set of them.
+
+pub(crate) mod one;
+pub(crate) mod several;
+
+use std::collections::BTreeSet;
+use std::panic::Location;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::Span;
+
+use super::inner::Inner;
+use super::partitions::Partition;
+use crate::lock::acquire::Acquire;
+use crate::lock::acquire::reentry::ScopeLeases;
+use crate::lock::waiting::Retry;
+use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
+
+/// A request for the lock of [`One`] resource, or for those of [`Several`]. Its settings override the manager's.
+///
+/// Awaiting it is the same as awaiting [`acquire`](LockRequest::acquire).
+#[derive(Clone, Debug)]
+#[must_use = "nothing is locked before the request is awaited, acquired or run"]
+pub struct LockRequest<R = One> {
+    pub(super) redlock: Arc<Inner>,
+    pub(super) resources: R,
+    pub(super) options: LockOptions,
+    /// `None`: the scope that is installed when the request is carried out, if there is one.
+    pub(super) scope: Option<ScopeLeases>,
+}
+
+/// The resource of a request from [`lock`](crate::Redlock::lock).
+#[derive(Clone, Debug)]
+pub struct One(pub(super) Arc<str>);
+
+/// The resources of a request from [`lock_all`](crate::Redlock::lock_all).
+#[derive(Clone, Debug)]
+pub struct Several(pub(super) BTreeSet<Arc<str>>);
+
+impl<R> LockRequest<R> {
+    #[track_caller]
+    pub(super) fn new(redlock: Arc<Inner>, resources: R) -> Self {
+        let options = LockOptions {
+            location: Some(Location::caller()),
+            ..redlock.defaults()
+        };
+        LockRequest {
+            redlock,
+            resources,
+            options,
+            scope: None,
+        }
+    }
+
+    /// Sets how long the lock lives on the nodes if it is not renewed. Default 30 s; 10 ms to 365 days, rounded down to milliseconds.
+    ///
+    /// A crashed holder blocks the resource for this long. A shorter TTL needs more renewals, and bridges shorter pauses of
+    /// this process or the network.
+    ///
+    /// A TTL beyond the [`guard_window`](crate::RedlockBuilder::guard_window) is shortened to that window, with one warning in the log.
+    /// The watchdog keeps the lease for as long as the work takes all the same. Whatever would rely on the longer TTL is refused:
+    /// [`watchdog(false)`](Self::watchdog), a [`min_hold`](Self::min_hold) beyond the window, and [`detach`](crate::Lease::detach).
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.options.ttl = Some(ttl);
+        self.options.may_shorten_ttl = true;
+        self.options.expected_hold = None;
+        self
+    }
+
+    /// Sets the [`ttl`](Self::ttl) to three times `hold`, plus two seconds. `hold` is how long the work usually takes. Use it with
+    /// [`watchdog(false)`](Self::watchdog), where the TTL must cover all of the work.
+    ///
+    /// The TTL is cut to the longest that the manager allows. If the work would take 80 % of that, the acquire fails with
+    /// [`ConfigError::ExpectedHold`].
+    pub fn expected_hold(mut self, hold: Duration) -> Self {
+        self.options.expected_hold = Some(hold);
+        self
+    }
+
+    /// Chooses the TTL from this manager's recent holds with the same [`label`](Self::label), as
+    /// [`expected_hold`](Self::expected_hold) does for their 99th percentile. Without a label, or with fewer than 20 holds, the
+    /// request's own TTL applies. An `expected_hold` stays a lower bound.
+    ///
+    /// The percentile is rounded up to a power of two of milliseconds; a hold loses half of its weight with every 500 later ones.
+    /// The TTL is at least 3 s, and at least 100 times the 99th percentile of an attempt's duration. It is at most the longest that
+    /// the manager allows. Without the watchdog, a rare hold that is much longer than the others loses its lease.
+    pub fn ttl_from_history(mut self) -> Self {
+        self.options.uses_history = true;
+        self
+    }
+
+    /// Sets how long one node may take to answer. Default a tenth of the TTL.
+    ///
+    /// While nodes are [joining](crate::change), an attempt makes two round trips, and may take two budgets. A wait may then
+    /// end up to three budgets after its limit.
+    pub fn node_budget(mut self, budget: Duration) -> Self {
+        self.options.node_budget = Some(budget);
+        self
+    }
+
+    /// Keeps trying for this time, with a last attempt at its end. Default 10 s.
+    ///
+    /// The last attempt may exceed the limit by one node budget, or two if a fencing token needs a second round. Add two budgets if this
+    /// process was paused, and [while nodes join](Self::node_budget).
+    pub fn within(mut self, limit: Duration) -> Self {
+        self.options.wait = Wait::Within(limit);
+        self
+    }
+
+    /// Keeps trying as long as a quorum of nodes answers. An outage of more than a TTL (and more than 10 s) ends it with
+    /// [`AcquireError::NoQuorum`](crate::AcquireError::NoQuorum).
+    ///
+    /// Nodes that the [`restart_guard`](crate::RedlockBuilder::restart_guard) leaves out are no outage.
+    pub fn forever(mut self) -> Self {
+        self.options.wait = Wait::Forever;
+        self
+    }
+
+    /// Sets whether a background task renews the lease every third of its TTL. On by default.
+    pub fn watchdog(mut self, on: bool) -> Self {
+        self.options.watchdog = on;
+        self
+    }
+
+    /// Ends the lease as lost after this time, however often it is renewed: a limit for holders that hang. Off by default.
+    pub fn max_hold(mut self, most: Duration) -> Self {
+        self.options.max_hold = Some(most);
+        self
+    }
+
+    /// Keeps the lock for at least this time, counted from the start of the attempt that acquired it, however early the lease is
+    /// released or dropped. Off by default; at most the TTL.
+    ///
+    /// Use it for a scheduled job that is shorter than the difference between the hosts' clocks. The process may exit: the nodes let the
+    /// lock expire. A [detached](crate::Lease::detach) lease keeps its minimum hold.
+    pub fn min_hold(mut self, least: Duration) -> Self {
+        self.options.min_hold = least;
+        self
+    }
+
+    /// Adds a label to this request's metrics and log spans, such as `invoices` for the locks of all invoices. The label is a constant,
+    /// because one for each resource would make too many.
+    pub fn label(mut self, label: &'static str) -> Self {
+        self.options.label = Some(label);
+        self
+    }
+
+    /// Sets whether the lease gets a [fencing token](crate::LeaseHandle::fencing_token). On by default; `false` counts nothing.
+    ///
+    /// All users of a resource should agree: a lease without a token is not ordered with the others.
+    pub fn fencing(mut self, on: bool) -> Self {
+        self.options.fencing = on;
+        self
+    }
+
+    /// Sets how long each node keeps a resource's counter after its last grant. Default 24 hours, or ten TTLs if that is
+    /// longer; at least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it for ever: one small key for each resource that was
+    /// ever locked.
+    ///
+    /// After a counter has expired, the next token comes from the nodes' clocks. Tokens then rise only if those clocks agree to within
+    /// this time.
+    pub fn counter_retention(mut self, retention: Duration) -> Self {
+        self.options.retention = Some(retention);
+        self
+    }
+
+    /// Limits the request to a single attempt.
+    pub(crate) fn without_waiting(mut self) -> Self {
+        self.options.wait = Wait::Try;
+        self
+    }
+
+    pub(super) fn settings(&self, partition: &Partition) -> Result<LockSettings, ConfigError> {
+        let mut options = self.options.clone();
+        if options.uses_history {
+            options.learned_ttl = self.redlock.context.history().ttl(options.label);
+        }
+        let settings = partition.under_window(options).settings()?;
+        if let Some(requested) = settings.requested_ttl
+            && self.redlock.context.history().mark_shortened(settings.label)
+        {
+            tracing::warn!(
+                target: "quorlock::acquire",
+                label = settings.label,
+                "a TTL of {requested:?} is shortened to the guard window of {:?}; the lease is renewed for as long as it is held",
+                settings.ttl
+            );
+        }
+        Ok(settings)
+    }
+
+    pub(super) fn scope(&self) -> Option<ScopeLeases> {
+        self.scope.clone().or_else(|| self.redlock.installed_scope())
+    }
+
+    /// Returns the acquire of one resource.
+    pub(super) fn prepare(
+        &self,
+        resource: &Arc<str>,
+        partition: &Partition,
+        settings: LockSettings,
+    ) -> Result<Acquire, ConfigError> {
+        let key = options::key(&self.redlock.prefix, resource)?;
+        Ok(Acquire {
+            context: partition.context.clone(),
+            cleanup: partition.cleanup.clone(),
+            queues: partition.queues.clone(),
+            clients: partition.clients.clone(),
+            resource: resource.clone(),
+            key,
+            settings,
+            retry: Retry::new(self.options.wait, self.options.backoff, settings.ttl),
+            caller: Span::current(),
+        })
+    }
+}

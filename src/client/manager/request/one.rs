@@ -1,0 +1,323 @@
+//! Carries out a request for one lock.
+
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+
+use super::{LockRequest, One};
+use crate::error::{AcquireError, RunError};
+use crate::lock::acquire::Acquire;
+use crate::lock::lease::scoped::{run_and_release, run_under};
+use crate::lock::lease::{Lease, LeaseHandle};
+use crate::options::{ConfigError, Wait};
+use crate::protocol::group::Kind;
+use crate::schedule::occurrence::{Occurrence, Standing};
+use crate::schedule::period::Period;
+
+const LOG_TARGET: &str = "quorlock::manager::request::one";
+
+impl LockRequest<One> {
+    /// Asks for the lock as a reader: up to [`MAX_READERS`](crate::MAX_READERS) readers hold it together, or one writer alone. A writer
+    /// is any other request for the lock. Readers wait behind a writer that waits, and take turns with writers, so neither side starves.
+    ///
+    /// ```no_run
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// redlock.lock("catalog").shared().run(async |lease| println!("reading with {:?}", lease.read_token())).await
+    /// # }
+    /// ```
+    ///
+    /// A reader has a [`read_token`](LeaseHandle::read_token), and no fencing token. Take nested locks through a [`Scope`](crate::Scope):
+    /// it lets a reader in again, and refuses a writer with [`ConfigError::Upgrade`]. Without one, both may wait for their own caller.
+    pub fn shared(mut self) -> Self {
+        self.options.is_shared = true;
+        self
+    }
+
+    /// Lets a reader pass waiting writers. For the tool, if an enclosing command is a reader already.
+    #[doc(hidden)]
+    pub fn overtaking(mut self) -> Self {
+        self.options.overtakes = true;
+        self
+    }
+
+    /// Acquires the lock. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
+    ///
+    /// Tasks that wait for one resource through one manager (or its clones) get the lock in order of arrival. Only the first task asks
+    /// the nodes, so `attempts` in an error counts only that acquire's attempts. The nodes notify waiters of releases by other
+    /// processes, so waiters do not poll. Processes take turns.
+    ///
+    /// # Errors
+    /// [`AcquireError::Held`] if the lock is held, [`AcquireError::NoQuorum`] if too few nodes vote: both have every node's
+    /// answer. [`AcquireError::RuntimeEnded`] if the manager's runtime has ended.
+    ///
+    /// # Cancel safety
+    /// Cancel safe at any point: keys that were set on nodes are deleted in the background.
+    ///
+    /// A waiting acquire has a place in the queue of this process, and the tasks behind it wait for it. So poll it, spawn it,
+    /// or drop it. A future that is kept and not polled, as after `select!` on `&mut future`, holds all of them up.
+    pub async fn acquire(self) -> Result<Lease, AcquireError> {
+        let Some(scope) = self.scope() else {
+            return self.acquire_unscoped().await;
+        };
+        let acquire = self.prepared().await?;
+        let acquiring = Box::pin(scope.acquire(vec![acquire]));
+        let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
+        Ok(leases.remove(0))
+    }
+
+    async fn prepared(&self) -> Result<Acquire, ConfigError> {
+        let partition = self.redlock.partitions.connected(&self.resources.0).await;
+        self.prepare(&self.resources.0, partition, self.settings(partition)?)
+    }
+
+    pub(crate) async fn acquire_unscoped(&self) -> Result<Lease, AcquireError> {
+        let acquire = self.prepared().await?;
+        let acquiring = acquire.run(self.options.wait != Wait::Try);
+        self.redlock.acquires.of_one.run(acquiring).await?
+    }
+
+    /// Acquires the lock in a single attempt. The answer normally comes after one round trip, and within a node budget.
+    ///
+    /// Each of these may add a node budget: a second round for the fencing token; a node that fails during that round;
+    /// leftover keys of an earlier attempt, which are deleted first. If this process was paused, the client checks its nodes and repeats
+    /// the attempt, which may add two budgets.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire).
+    ///
+    /// # Cancel safety
+    /// As [`acquire`](Self::acquire).
+    pub async fn try_acquire(self) -> Result<Lease, AcquireError> {
+        self.without_waiting().acquire().await
+    }
+
+    /// Runs `work` under the lock: acquires it, renews it while `work` runs, and releases it afterwards. If the lease is lost,
+    /// `work` is cancelled (its future is dropped) shortly *before* the deadline.
+    ///
+    /// ```no_run
+    /// # async fn rebuild() -> u32 { 0 }
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// let report = redlock.lock("nightly").run(|lease| async move {
+    ///     println!("held for {:?} more unless renewed", lease.remaining());
+    ///     rebuild().await
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The cancellation takes effect when `work` awaits. Work that blocks its thread goes on past the deadline.
+    ///
+    /// # Errors
+    /// [`RunError::Acquire`] if `work` was not started. [`RunError::Lost`] if it was cancelled or ended after the lease, or if the
+    /// release finds the lock [taken over](LeaseHandle::taken_over).
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops `work` and releases the lock in the background.
+    pub async fn run<F, W>(self, work: F) -> Result<W::Output, RunError>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future,
+    {
+        let lease = self.acquire().await?;
+        let leases = [lease.handle()];
+        Ok(run_and_release(&leases, || work(leases[0].clone()), lease.release()).await?)
+    }
+
+    /// Runs `work` once in each period of this length, in whichever process comes first. Acquires the lock, and returns `None` if the
+    /// work is [done](LeaseHandle::is_done) in the period of this call or a later one. Otherwise runs `work` as [`run`](Self::run) does,
+    /// and marks the period as done if `work` returns `Ok`.
+    ///
+    /// Periods are counted from 1970, in UTC: see [`Period`]. Use the same length for a resource everywhere. The work runs again if it
+    /// fails, if the lease is lost, or if the nodes lose their data. [`min_hold`](Self::min_hold) applies only if the work runs. The
+    /// call ignores any [`Scope`](crate::Scope), because two tasks of one scope would both do the work. The work names its error type, as
+    /// under [`try_run`](Self::try_run).
+    ///
+    /// ```no_run
+    /// # async fn rebuild() -> std::io::Result<u32> { Ok(0) }
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), Box<dyn std::error::Error>> {
+    /// const DAY: std::time::Duration = std::time::Duration::from_secs(24 * 3_600);
+    /// let report = redlock.lock("nightly").forever();
+    /// match report.run_once_per(DAY, |_lease| async { Ok::<_, Box<dyn std::error::Error>>(rebuild().await?) }).await? {
+    ///     Some(pages) => println!("{pages} pages"),
+    ///     None => println!("another host has done it today"),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The work's own error, or as [`run`](Self::run). [`RunError::PeriodUnknown`] if the nodes could not tell whether the work is done,
+    /// [`RunError::NotMarked`] if it was done and not marked. [`ConfigError::Period`] if the length is not in whole seconds from 1 s to
+    /// 365 days, [`ConfigError::MinHold`] if a minimum hold is longer than the TTL.
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run). If the future is dropped after the work, the period may be marked or not.
+    pub async fn run_once_per<F, W, T, E>(self, length: Duration, work: F) -> Result<Option<T>, E>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
+    {
+        let period = Period::containing(self.redlock.context.clock.wall_time(), length)
+            .ok_or(AcquireError::Config(ConfigError::Period { length }))
+            .map_err(RunError::Acquire)?;
+        self.run_once(period.into(), work).await
+    }
+
+    /// Runs work once for an [`Occurrence`], in whichever process comes first, as [`run_once_per`](Self::run_once_per) does for a
+    /// period. Returns `None` if the work is done already. A [`Doubt`](crate::Doubt) about the period is logged as a warning.
+    ///
+    /// # Errors
+    /// As [`run_once_per`](Self::run_once_per), and [`RunError::NoAttemptLeft`].
+    ///
+    /// # Cancel safety
+    /// As [`run_once_per`](Self::run_once_per).
+    pub async fn run_once<F, W, T, E>(mut self, occurrence: Occurrence, work: F) -> Result<Option<T>, E>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
+    {
+        // Only the current period can be in doubt: a caller names any other on purpose.
+        let is_current = |now: &SystemTime| occurrence.start() <= Some(*now) && Some(*now) < occurrence.end();
+        let started = Some(self.redlock.context.clock.wall_time()).filter(is_current);
+        let partition = self.redlock.partitions.connected(&self.resources.0).await;
+        let settings = self
+            .settings(partition)
+            .map_err(AcquireError::Config)
+            .map_err(RunError::Acquire)?;
+        if settings.kind != Kind::Exclusive {
+            return Err(RunError::Acquire(ConfigError::OnceTogether.into()).into());
+        }
+        // Fix the TTL before `min_hold` is taken out: the TTL may depend on it.
+        self.options.uses_history = false;
+        self = self.ttl(settings.requested_ttl.unwrap_or(settings.ttl));
+        // The minimum hold is set later, and only if the work runs.
+        let min_hold = std::mem::take(&mut self.options.min_hold);
+        let lease = self.acquire_unscoped().await.map_err(RunError::Acquire)?;
+        let once = async {
+            let standing = lease.begin(&occurrence).await.map_err(RunError::PeriodUnknown)?;
+            let doubts = match started {
+                Some(started) => lease.doubts(&occurrence, started, standing).await,
+                None => Vec::new(),
+            };
+            for doubt in doubts {
+                tracing::warn!(target: LOG_TARGET, resource = lease.resource(), %occurrence, "the period is in doubt: {doubt}");
+            }
+            match standing {
+                Standing::Open { .. } => {}
+                Standing::Done => {
+                    lease.mark_unused();
+                    return Ok(None);
+                }
+                Standing::NoAttemptLeft => return Err(RunError::NoAttemptLeft.into()),
+            }
+            lease
+                .min_hold(min_hold)
+                .map_err(AcquireError::Config)
+                .map_err(RunError::Acquire)?;
+            let output = run_under(&[lease.handle()], || work(lease.handle()))
+                .await
+                .map_err(RunError::Lost)??;
+            let ended = lease.loss_if_ended();
+            Ok::<_, E>(Some((output, ended, lease.finish(&occurrence).await)))
+        };
+        let outcome = once.await;
+        let handle = lease.handle();
+        let _ = lease.release().await;
+        match outcome? {
+            None => Ok(None),
+            // The nodes that set the mark still had the lease's key after the work.
+            Some((output, _, Ok(()))) => Ok(Some(output)),
+            Some((_, ended, Err(not_marked))) => match ended.or_else(|| handle.taken_over()) {
+                Some(lost) => Err(RunError::Lost(lost).into()),
+                None => Err(RunError::NotMarked(not_marked).into()),
+            },
+        }
+    }
+
+    /// Runs work that may fail as [`run`](Self::run) does, and returns one `Result` instead of two: the work's own error, or a
+    /// [`RunError`] converted into it.
+    ///
+    /// Each `?` converts an error, so the compiler cannot infer the work's error type (E0282, E0283). Name it in the last line of the work:
+    ///
+    /// ```no_run
+    /// # async fn save() -> std::io::Result<()> { Ok(()) }
+    /// #[derive(Debug, thiserror::Error)]
+    /// enum MyError {
+    ///     #[error(transparent)]
+    ///     Lock(#[from] quorlock::RunError),
+    ///     #[error(transparent)]
+    ///     Io(#[from] std::io::Error),
+    /// }
+    ///
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), MyError> {
+    /// redlock.lock("nightly").try_run(async |_lease| {
+    ///     save().await?;
+    ///     Ok::<_, MyError>(()) // or anyhow::Ok(()), or Ok::<_, Box<dyn std::error::Error>>(())
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The work's own error, or as [`run`](Self::run).
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn try_run<F, W, T, E>(self, work: F) -> Result<T, E>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
+    {
+        self.run(work).await?
+    }
+
+    /// Runs `work` as [`run`](Self::run) does, unless another holder has the lock. Does not wait: returns `None` then. An outage is an
+    /// error, and never `None`.
+    ///
+    /// ```no_run
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// if redlock.lock("sweep").run_unless_held(async |_| println!("sweeping")).await?.is_none() {
+    ///     println!("another process is at it");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`run`](Self::run), except [`AcquireError::Held`].
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn run_unless_held<F, W>(self, work: F) -> Result<Option<W::Output>, RunError>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future,
+    {
+        RunError::none_if_held(self.without_waiting().run(work).await)
+    }
+
+    /// Runs work that may fail as [`run_unless_held`](Self::run_unless_held) does, and returns one `Result` instead of two.
+    /// [`try_run`](Self::try_run) has an example of such work.
+    ///
+    /// # Errors
+    /// The work's own error, or as [`run_unless_held`](Self::run_unless_held).
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn try_run_unless_held<F, W, T, E>(self, work: F) -> Result<Option<T>, E>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
+    {
+        self.run_unless_held(work).await?.transpose()
+    }
+}
+
+impl IntoFuture for LockRequest<One> {
+    type Output = Result<Lease, AcquireError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.acquire())
+    }
+}

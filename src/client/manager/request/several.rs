@@ -1,0 +1,141 @@
+//! Carries out a request for the locks of several resources.
+
+use futures_util::future::BoxFuture;
+
+use super::{LockRequest, Several};
+use crate::error::{AcquireError, RunError};
+use crate::lock::acquire::several::AcquireAll;
+use crate::lock::lease::multi::{MultiLease, MultiLeaseHandle};
+use crate::lock::lease::scoped::run_and_release;
+use crate::options::{ConfigError, MAX_RESOURCES};
+
+impl LockRequest<Several> {
+    /// Acquires all locks, or none. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
+    ///
+    /// If all locks are free, this takes one round trip. Otherwise the call waits for a held lock, and holds no other meanwhile. If that
+    /// does not get all locks, it acquires them in the order of their names, and keeps them while it waits. So overlapping requests
+    /// neither deadlock nor starve.
+    ///
+    /// # Errors
+    /// As for one lock; the error names a resource that was not acquired. [`ConfigError::ResourceCount`] for no resources, or more than
+    /// [`MAX_RESOURCES`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe at any point: the locks so far are released in the background. A future that is kept and not polled blocks
+    /// them for a TTL, and holds up the queue in which it waits.
+    pub async fn acquire(self) -> Result<MultiLease, AcquireError> {
+        let Several(names) = &self.resources;
+        if !(1..=MAX_RESOURCES).contains(&names.len()) {
+            return Err(ConfigError::ResourceCount {
+                resources: names.len(),
+            }
+            .into());
+        }
+        let partitions = Vec::from_iter(names.iter().map(|name| self.redlock.partitions.of(name)));
+        partitions[0].context.connected().await;
+        let mut settings = self.settings(partitions[0])?;
+        for partition in partitions
+            .iter()
+            .filter(|other| !std::ptr::eq(**other, partitions[0]))
+        {
+            partition.context.connected().await;
+            // Each partition stores a guard window of its own, which limits the TTL.
+            settings = std::cmp::min_by_key(settings, self.settings(partition)?, |settings| settings.ttl);
+        }
+        let prepare = |(name, partition)| self.prepare(name, partition, settings);
+        let parts: Result<_, _> = names.iter().zip(partitions).map(prepare).collect();
+        let acquiring = match self.scope() {
+            Some(scope) => Box::pin(scope.acquire(parts?)),
+            None => AcquireAll::new(parts?).run(),
+        };
+        let leases = self.redlock.acquires.of_several.run(acquiring).await??;
+        Ok(MultiLease::new(leases))
+    }
+
+    /// Acquires all locks in a single attempt, or none.
+    ///
+    /// # Errors
+    /// As `acquire`.
+    ///
+    /// # Cancel safety
+    /// As `acquire`.
+    pub async fn try_acquire(self) -> Result<MultiLease, AcquireError> {
+        self.without_waiting().acquire().await
+    }
+
+    /// Runs `work` under all locks, and releases them afterwards. If one is lost, `work` is cancelled (its future is dropped)
+    /// shortly *before* the deadline.
+    ///
+    /// # Errors
+    /// [`RunError::Acquire`] if `work` was not started. [`RunError::Lost`] if it was cancelled or ended after a lease, or if the
+    /// release finds a lock [taken over](crate::LeaseHandle::taken_over).
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops `work` and releases the locks in the background.
+    pub async fn run<F, W>(self, work: F) -> Result<W::Output, RunError>
+    where
+        F: FnOnce(MultiLeaseHandle) -> W,
+        W: Future,
+    {
+        let lease = self.acquire().await?;
+        let handle = lease.handle();
+        Ok(run_and_release(handle.leases(), || work(handle.clone()), lease.release()).await?)
+    }
+
+    /// Runs work that may fail as `run` does, and returns one `Result` instead of two.
+    ///
+    /// # Errors
+    /// The work's own error, or a [`RunError`] converted into it.
+    ///
+    /// # Cancel safety
+    /// As `run`.
+    pub async fn try_run<F, W, T, E>(self, work: F) -> Result<T, E>
+    where
+        F: FnOnce(MultiLeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
+    {
+        self.run(work).await?
+    }
+
+    /// Runs `work` as `run` does, unless another holder has one of the locks. Does not wait: returns `None` then. An outage is an
+    /// error, and never `None`.
+    ///
+    /// # Errors
+    /// As `run`, except [`AcquireError::Held`].
+    ///
+    /// # Cancel safety
+    /// As `run`.
+    pub async fn run_unless_held<F, W>(self, work: F) -> Result<Option<W::Output>, RunError>
+    where
+        F: FnOnce(MultiLeaseHandle) -> W,
+        W: Future,
+    {
+        RunError::none_if_held(self.without_waiting().run(work).await)
+    }
+
+    /// Runs work that may fail as `run_unless_held` does, and returns one `Result` instead of two.
+    ///
+    /// # Errors
+    /// The work's own error, or as `run_unless_held`.
+    ///
+    /// # Cancel safety
+    /// As `run`.
+    pub async fn try_run_unless_held<F, W, T, E>(self, work: F) -> Result<Option<T>, E>
+    where
+        F: FnOnce(MultiLeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
+    {
+        self.run_unless_held(work).await?.transpose()
+    }
+}
+
+impl IntoFuture for LockRequest<Several> {
+    type Output = Result<MultiLease, AcquireError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.acquire())
+    }
+}

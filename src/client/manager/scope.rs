@@ -1,0 +1,95 @@
+//! Re-entrant locks.
+
+use super::Redlock;
+use super::request::{LockRequest, Several};
+use crate::lock::acquire::reentry::ScopeLeases;
+
+/// One holder of locks, which may acquire a lock again while it holds it. Clones are the same scope.
+///
+/// If the scope holds a resource, a request for it gets a *nested* lease at once. The lock is released when the last of its leases
+/// ends, in any order. So tasks that share a scope do not exclude each other; different scopes do, also in one process.
+///
+/// Nested leases share their fencing token and deadline, and are lost together. While a lost lease exists, requests for its resource
+/// fail with [`ScopeLost`](crate::AcquireError::ScopeLost). The longest TTL of any nested lease, and a watchdog of any, apply until the
+/// release. A request with a longer TTL or a minimum hold takes a round trip; other nested requests leave the deadline as it is. The
+/// label and `max_hold` stay those of the first lease.
+///
+/// If two tasks of a scope ask for a free lock at the same moment, both get it; but one `try_acquire` may find it held.
+///
+/// ```no_run
+/// # use quorlock::{Redlock, RunError, Scope};
+/// async fn add_item(scope: &Scope) -> Result<(), RunError> {
+///     scope.lock("order:7").run(|_lease| async { /* ... */ }).await
+/// }
+/// # async fn example(redlock: Redlock) -> Result<(), RunError> {
+/// let scope = redlock.scope();
+/// let order = scope.lock("order:7").acquire().await?;
+/// add_item(&scope).await?; // does not wait for `order`
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Scope {
+    redlock: Redlock,
+    leases: ScopeLeases,
+}
+
+impl Redlock {
+    /// Returns a new [`Scope`], which holds nothing.
+    pub fn scope(&self) -> Scope {
+        Scope {
+            redlock: self.clone(),
+            leases: ScopeLeases::default(),
+        }
+    }
+
+    /// Returns the innermost scope of this manager that the calling future has [entered](Scope::enter); `None` if there is none.
+    pub fn current_scope(&self) -> Option<Scope> {
+        Some(Scope {
+            leases: self.inner.installed_scope()?,
+            redlock: self.clone(),
+        })
+    }
+}
+
+impl Scope {
+    /// Returns a request to lock `resource` for this scope: see [`Redlock::lock`].
+    #[track_caller]
+    pub fn lock(&self, resource: impl AsRef<str>) -> LockRequest {
+        self.adopt(self.redlock.lock(resource))
+    }
+
+    /// Returns a request for a permit for this scope: see [`Redlock::semaphore`]. Nested requests share the scope's one permit.
+    #[track_caller]
+    pub fn semaphore(&self, name: impl AsRef<str>, permits: usize) -> LockRequest {
+        self.adopt(self.redlock.semaphore(name, permits))
+    }
+
+    /// Returns a request to lock several resources for this scope: see [`Redlock::lock_all`].
+    ///
+    /// The scope keeps its earlier locks while it waits. Two scopes that each wait for a lock of the other deadlock until a time limit
+    /// ends. To avoid that, name all resources in the outermost request.
+    #[track_caller]
+    pub fn lock_all(&self, resources: impl IntoIterator<Item: AsRef<str>>) -> LockRequest<Several> {
+        self.adopt(self.redlock.lock_all(resources))
+    }
+
+    /// Installs this scope for `work`: within it, [`Redlock::lock`] and [`Redlock::lock_all`] of the same manager use this scope.
+    ///
+    /// A spawned task does not inherit the scope. Pass it on: `tokio::spawn(scope.enter(work))`.
+    ///
+    /// # Cancel safety
+    /// As `work`.
+    pub fn enter<W: Future>(&self, work: W) -> impl Future<Output = W::Output> + use<W> {
+        self.redlock
+            .inner
+            .clone()
+            .install_scope(self.leases.clone(), work)
+    }
+
+    fn adopt<R>(&self, request: LockRequest<R>) -> LockRequest<R> {
+        LockRequest {
+            scope: Some(self.leases.clone()),
+            ..request
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Lists the marks of a lock's scheduled work on all nodes, and deletes one (L7).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+
+use super::inspector::Inspector;
+use crate::node::votes::Votes;
+use crate::node::{Fault, MarkState, Node};
+
+/// The marks that one node has of a lock's scheduled work. Returned by [`Redlock::marks`](crate::Redlock::marks).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeMarks {
+    /// The node's name: an address without credentials.
+    pub node: Arc<str>,
+    /// The marks in the order of their names, or why they are unknown.
+    pub marks: Result<Vec<MarkState>, Fault>,
+}
+
+impl Inspector {
+    pub(crate) async fn marks(&self, key: &Arc<str>) -> Vec<NodeMarks> {
+        let listings = self.nodes.iter().map(|node| async move {
+            NodeMarks {
+                node: node.name().clone(),
+                marks: self.marks_on(node, key).await,
+            }
+        });
+        join_all(Vec::from_iter(listings)).await
+    }
+
+    async fn marks_on(&self, node: &Arc<dyn Node>, key: &Arc<str>) -> Result<Vec<MarkState>, Fault> {
+        // A scan may return a key twice.
+        let mut by_name = BTreeMap::new();
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let page = self.in_time(node.marks(key.clone(), from)).await?;
+            by_name.extend(page.marks.into_iter().map(|mark| (mark.name.clone(), mark)));
+            next = page.next;
+        }
+        Ok(by_name.into_values().collect())
+    }
+
+    pub(crate) async fn break_mark(&self, key: Arc<str>, name: Arc<str>) -> Votes {
+        self.delete_on_all(|node| node.delete_mark(key.clone(), name.clone()))
+            .await
+    }
+}

@@ -1,0 +1,115 @@
+//! The lease of a leader, and the proclamation of its term (V2).
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use tokio::time::sleep;
+
+use super::state::LeaseState;
+use super::{Lease, LeaseHandle};
+use crate::error::ReleaseOutcome;
+use crate::node::Action;
+use crate::protocol::token::FencingToken;
+
+const LOG_TARGET: &str = "quorlock::lease::leadership";
+
+/// One term as the leader of an [`Election`](crate::Election). It is renewed in the background.
+///
+/// It dereferences to [`LeaseHandle`], for [`lost`](LeaseHandle::lost), [`expiring`](LeaseHandle::expiring) and the deadline.
+/// Dropping the result of [`campaign`](crate::Election::campaign) resigns in the background.
+#[derive(Debug)]
+#[must_use = "dropping a leadership resigns"]
+pub struct Leadership {
+    handle: LeaseHandle,
+    term: FencingToken,
+    /// `None` in a copy from `view`, which never resigns.
+    _lease: Option<Lease>,
+}
+
+impl Lease {
+    /// Begins a leader's term, and returns it. `None` if the lease has no fencing token.
+    pub(crate) fn begin_term(&self) -> Option<FencingToken> {
+        let (term, state) = (self.fencing_token()?, self.state());
+        state.runtime().spawn(proclaim(state.clone(), term));
+        Some(term)
+    }
+}
+
+impl Leadership {
+    /// Takes a lease whose term has [begun](Lease::begin_term).
+    pub(crate) fn new(lease: Lease, term: FencingToken) -> Leadership {
+        Leadership {
+            handle: lease.handle(),
+            term,
+            _lease: Some(lease),
+        }
+    }
+
+    pub(crate) fn view(&self) -> Leadership {
+        Leadership {
+            handle: self.handle(),
+            term: self.term,
+            _lease: None,
+        }
+    }
+
+    /// Returns the term: the lease's [fencing token](LeaseHandle::fencing_token), larger than that of every earlier leader. Send it
+    /// with each write, because a paused leader does not know that its term is over.
+    pub fn term(&self) -> FencingToken {
+        self.term
+    }
+
+    /// Returns whether the term goes on. The answer may be out of date when the caller reads it.
+    pub fn is_leader(&self) -> bool {
+        self.is_held()
+    }
+
+    /// Returns a handle to the lease, for other tasks.
+    pub fn handle(&self) -> LeaseHandle {
+        self.handle.clone()
+    }
+
+    /// Ends the term, as [`Lease::release`] does. A waiting candidate leads a round trip after this returns.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped after its first poll, the release goes on in the background.
+    pub async fn resign(self) -> ReleaseOutcome {
+        self.handle.release().await
+    }
+}
+
+impl Deref for Leadership {
+    type Target = LeaseHandle;
+
+    fn deref(&self) -> &LeaseHandle {
+        &self.handle
+    }
+}
+
+/// Keeps the term on the nodes until the lease ends. The repetition also reaches nodes that were away.
+async fn proclaim(lease: Arc<LeaseState>, term: FencingToken) {
+    let settings = lease.settings();
+    let action = Action::Proclaim {
+        term,
+        ttl: 2 * settings.ttl,
+    };
+    let mut has_warned = false;
+    loop {
+        let mut round = lease.ask(action, settings.node_budget);
+        // Other faults are reported by the renewals.
+        let warn = async {
+            round.settle(|_| false).await;
+            if let Some(fault) = round.votes().unknown_format().filter(|_| !has_warned) {
+                has_warned = true;
+                tracing::warn!(target: LOG_TARGET, "observers may not see this leader, because its term was not stored: {fault}");
+            }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            () = lease.ended() => return,
+            () = sleep(settings.ttl / 3) => {}
+            () = warn => {}
+        }
+    }
+}

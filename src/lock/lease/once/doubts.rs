@@ -1,0 +1,100 @@
+//! Finds out whether a wrong clock or zone may repeat a run, or cost a period its run (L8).
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use super::period::{budget, marks_of};
+use crate::lock::lease::LeaseHandle;
+use crate::node::SetMark;
+use crate::schedule::notes::Note;
+use crate::schedule::occurrence::{Doubt, Occurrence, Standing};
+use crate::schedule::period::{self, DoneMark};
+
+const LOG_TARGET: &str = "quorlock::lease::once::doubts";
+
+impl LeaseHandle {
+    /// Returns every reason to doubt that a start at `started` counts for the period that it was meant for. Call it after
+    /// [`begin`](Self::begin), with that call's `standing`, and warn of each doubt. A named occurrence has none.
+    ///
+    /// Compares this host's clock with the nodes' clocks, and reads what other hosts have noted of their zones and clocks. Leaves such
+    /// notes for them. Takes up to three round trips to a quorum. Nodes that fail are no error: a doubt may then be missed.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn doubts(
+        &self,
+        occurrence: &Occurrence,
+        started: SystemTime,
+        standing: Standing,
+    ) -> Vec<Doubt> {
+        let clock = self.clock_doubt(occurrence, started);
+        let mut doubts = Vec::from_iter(clock);
+        doubts.extend(self.compare_zones(occurrence).await);
+        let Some(early) = occurrence.early_note() else {
+            return doubts;
+        };
+        match (standing, clock) {
+            (Standing::Open { .. }, Some(Doubt::Clock { is_ahead: true, .. })) => {
+                self.write_note(occurrence, &early).await;
+            }
+            (Standing::Done | Standing::NoAttemptLeft, None) => {
+                let mut stored = self.read_note(&early).await.into_iter().flatten();
+                doubts.extend(stored.find_map(|stored| occurrence.early_doubt(stored)));
+            }
+            _ => {}
+        }
+        if standing == Standing::Done {
+            doubts.extend(occurrence.near_the_end(started));
+        }
+        doubts
+    }
+
+    /// Returns [`Doubt::Clock`] if, by the nodes' clocks, a start at `started` was in another period than `occurrence`. Asks no node.
+    pub fn clock_doubt(&self, occurrence: &Occurrence, started: SystemTime) -> Option<Doubt> {
+        // Not `Nodes::time`: that may be this host's clock, which is being checked.
+        let mut clocks: Vec<u64> = self
+            .state
+            .nodes()
+            .iter()
+            .filter_map(|node| node.clock())
+            .collect();
+        clocks.sort_unstable();
+        let there = period::moment(clocks.get(clocks.len() / 2)? / 1_000)?;
+        occurrence.by_other_clocks(started, self.state.wall_time(), there)
+    }
+
+    /// Compares this host's zone with that of the last host. Replaces that host's note, so that hosts on both sides are told.
+    async fn compare_zones(&self, occurrence: &Occurrence) -> Option<Doubt> {
+        let own = occurrence.zone_note()?;
+        let stored = self.read_note(&own).await;
+        let is_noted = stored
+            .iter()
+            .all(|note| note.is_some_and(|note| note.end_ms == own.value.end_ms));
+        if !is_noted {
+            self.write_note(occurrence, &own).await;
+        }
+        let mut stored = stored.into_iter().flatten();
+        stored.find_map(|stored| occurrence.zone_doubt(stored))
+    }
+
+    /// Returns what a quorum of nodes has in the note's key.
+    async fn read_note(&self, note: &Note) -> Vec<Option<DoneMark>> {
+        let key = Some(Arc::clone(&note.key));
+        let mut round = self.state.ask_mark(key, None, budget(&self.state));
+        round.verdict().await;
+        marks_of(&round)
+    }
+
+    async fn write_note(&self, occurrence: &Occurrence, note: &Note) {
+        let set = SetMark {
+            mark: note.value,
+            ttl: occurrence.life,
+            // No stored note counts as later, so the last writer wins.
+            latest_plausible_ms: 0,
+        };
+        let key = Some(Arc::clone(&note.key));
+        let mut round = self.state.ask_mark(key, Some(set), budget(&self.state));
+        let verdict = round.verdict().await;
+        tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?verdict, "note left for other hosts");
+    }
+}

@@ -1,0 +1,94 @@
+//! Work that is done once for an occurrence: counts its attempts, and marks it as done (L6).
+
+use std::time::Duration;
+
+use super::period::{read_marks, set_mark};
+use crate::error::PeriodError;
+use crate::lock::lease::LeaseHandle;
+use crate::node::SetMark;
+use crate::schedule::occurrence::{Occurrence, Progress, Standing};
+
+const LOG_TARGET: &str = "quorlock::lease::once::occurrence";
+
+impl LeaseHandle {
+    /// Asks the nodes whether the work of `occurrence` is to be done, as [`is_done`](Self::is_done) does for a period. If so, and
+    /// attempts are limited, counts this attempt on a quorum.
+    ///
+    /// # Errors
+    /// [`PeriodError`] if it is not known whether the work is done, or if the attempt was not counted. Do not begin the work then.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, or fails, the attempt may count.
+    pub async fn begin(&self, occurrence: &Occurrence) -> Result<Standing, PeriodError> {
+        if let Some(period) = occurrence.period {
+            if self.is_done(period).await? {
+                return Ok(Standing::Done);
+            } else if occurrence.attempts.is_none() {
+                return Ok(Standing::Open { attempts_left: None });
+            }
+        }
+        let (marks, complete) = read_marks(&self.state, Some(&occurrence.key)).await;
+        let all: Vec<Progress> = marks.iter().map(|mark| occurrence.progress(*mark)).collect();
+        let furthest = all.iter().copied().max().unwrap_or(Progress::Attempts(0));
+        let settled = match (furthest, occurrence.attempts) {
+            (Progress::Done, _) => Standing::Done,
+            (_, None) => return complete.map(|()| Standing::Open { attempts_left: None }),
+            (Progress::Attempts(begun), Some(most)) => {
+                complete?;
+                if begun < most.get() {
+                    if occurrence
+                        .start()
+                        .is_some_and(|start| start + occurrence.life <= self.state.wall_time())
+                    {
+                        return Err(PeriodError::Forgotten);
+                    }
+                    self.record(occurrence, Progress::Attempts(begun + 1), occurrence.life)
+                        .await?;
+                    let attempts_left = Some(most.get() - begun - 1);
+                    return Ok(Standing::Open { attempts_left });
+                }
+                Standing::NoAttemptLeft
+            }
+        };
+        // Nodes that were down, or have lost the mark, get it now.
+        if all.iter().any(|progress| *progress != furthest) {
+            // The copies end when the mark does (L7). A reply has the time that the mark has left in place of its length.
+            let copies = marks
+                .iter()
+                .filter(|mark| occurrence.progress(**mark) == furthest);
+            let left_ms = copies.flatten().map(|mark| mark.length_ms).max().unwrap_or(0);
+            let life = Duration::from_millis(left_ms);
+            let repaired = self.record(occurrence, furthest, life).await;
+            tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "mark set on more nodes");
+        }
+        Ok(settled)
+    }
+
+    /// Marks the work of `occurrence` as done, on all nodes. Call it when the work has succeeded, before the release.
+    ///
+    /// # Errors
+    /// As [`mark_done`](Self::mark_done).
+    ///
+    /// # Cancel safety
+    /// As [`mark_done`](Self::mark_done).
+    pub async fn finish(&self, occurrence: &Occurrence) -> Result<(), PeriodError> {
+        match occurrence.period {
+            Some(period) => self.mark_done(period).await,
+            None => self.record(occurrence, Progress::Done, occurrence.life).await,
+        }
+    }
+
+    async fn record(
+        &self,
+        occurrence: &Occurrence,
+        progress: Progress,
+        life: Duration,
+    ) -> Result<(), PeriodError> {
+        let set = SetMark {
+            mark: occurrence.mark(progress),
+            ttl: life,
+            latest_plausible_ms: occurrence.mark(Progress::Done).end_ms,
+        };
+        set_mark(&self.state, Some(&occurrence.key), set).await
+    }
+}

@@ -1,0 +1,133 @@
+//! Opens a connection for announcements. The slots on one server of a cluster share it (G9).
+
+use std::fmt::Write as _;
+use std::sync::{Arc, OnceLock};
+
+use fred::clients::Client;
+use fred::interfaces::ClientLike;
+use fred::types::config::{Config, PerformanceConfig};
+use fred::types::{RespVersion, Value};
+use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::fred_client::{self, command};
+use crate::node::Fault;
+use crate::redis::config::credentials::renewed_after;
+use crate::redis::connection::link::endpoint::Endpoint;
+use crate::redis::discovery::route::Route;
+use crate::redis::wire::fault;
+use crate::redis::wire::pool::Pool;
+
+/// Most unread announcements: as many as one script call makes. Beyond that, all listeners are told that some are missing. The client
+/// library reserves this many slots in each of its nine channels.
+const MOST_WAITING: usize = 128;
+
+/// A client's connections for announcements on a cluster.
+pub(crate) type Subscribers = Arc<Pool<Subscriber>>;
+
+/// A connection for announcements. It is closed when its last user drops it.
+pub(crate) struct Subscriber {
+    pub(super) client: Client,
+    /// When the connection is replaced because its credentials expire. `None` if they do not.
+    pub(super) expires: Option<Instant>,
+    ending: Ending,
+    _open: DropGuard,
+}
+
+#[derive(Clone, Default)]
+struct Ending {
+    ended: CancellationToken,
+    why: Arc<OnceLock<Fault>>,
+}
+
+impl Ending {
+    fn end(&self, fault: Fault) {
+        let _ = self.why.set(fault); // the first reason stays
+        self.ended.cancel();
+    }
+}
+
+impl Subscriber {
+    /// Returns the connection that another slot has to the route's server, or else a new one.
+    pub(super) async fn find(
+        endpoint: &Endpoint,
+        route: &Route,
+        shared: &Subscribers,
+    ) -> Result<Arc<Subscriber>, Fault> {
+        let Some(server) = route.shared_server() else {
+            return Subscriber::open(endpoint, route).await;
+        };
+        let mut entry = shared.entry(server).await;
+        if let Some(known) = entry.upgrade().filter(|known| !known.ending.ended.is_cancelled()) {
+            return Ok(known);
+        }
+        let subscriber = Subscriber::open(endpoint, route).await?;
+        *entry = Arc::downgrade(&subscriber);
+        Ok(subscriber)
+    }
+
+    async fn open(endpoint: &Endpoint, route: &Route) -> Result<Arc<Subscriber>, Fault> {
+        let config = route.for_fred();
+        let config = Config {
+            // Lets announcements come between answers.
+            version: RespVersion::RESP3,
+            username: config.username.as_deref().map(inline),
+            password: config.password.as_deref().map(inline),
+            ..config
+        };
+        let performance = PerformanceConfig {
+            default_command_timeout: endpoint.timeout,
+            broadcast_channel_capacity: MOST_WAITING,
+            ..Default::default()
+        };
+        let connection = fred_client::settings(endpoint.timeout);
+        let client = Client::new(config, Some(performance), Some(connection), None);
+        let started = async {
+            let task = fred_client::start(&client).await?;
+            // A user may lack the right to give the connection a name.
+            let name = format!("{}/announcements", endpoint.client_name);
+            let name = vec![Value::from_static_str("SETNAME"), Value::from(name)];
+            let _ = client.custom::<Value, Value>(command("CLIENT"), name).await;
+            Ok(task)
+        };
+        let mut task = endpoint.announcement_patience.wait_for(started).await?;
+        let ending = Ending::default();
+        tokio::spawn(ending.ended.clone().run_until_cancelled_owned({
+            let ending = ending.clone();
+            async move { ending.end(task.ended().await) }
+        }));
+        Ok(Arc::new(Subscriber {
+            client,
+            expires: route
+                .valid_for
+                .and_then(|valid_for| Instant::now().checked_add(renewed_after(valid_for))),
+            _open: ending.ended.clone().drop_guard(),
+            ending,
+        }))
+    }
+
+    /// Closes the connection for all its users.
+    pub(super) fn close(&self, fault: Fault) {
+        self.ending.end(fault);
+    }
+
+    /// Waits until the connection ends. Returns why it ended.
+    pub(super) async fn ended(&self) -> Fault {
+        self.ending.ended.cancelled().await;
+        let why = self.ending.why.get().cloned();
+        why.unwrap_or_else(|| fault::disconnected("connection closed".into()))
+    }
+}
+
+/// Quotes a word for an inline command, where needed. The client library sends `HELLO` as one, and quotes nothing.
+fn inline(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        return word.to_owned();
+    }
+    let mut quoted = String::from('"');
+    for byte in word.bytes() {
+        let _ = write!(quoted, "\\x{byte:02x}");
+    }
+    quoted + "\""
+}

@@ -1,0 +1,268 @@
+//! A lock for unit tests: a real [`Redlock`] on three nodes in memory (feature `mock`).
+//!
+//! The nodes run the same scripts as a server, give locks at once, and follow tokio's clock, also when it is paused.
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread", start_paused = true)]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let mock = quorlock::mock::Mock::new();
+//! let redlock = mock.connect().await?;
+//!
+//! let rival = mock.hold("invoice:42");
+//! assert!(redlock.lock("invoice:42").acquire().await.unwrap_err().is_held());
+//! drop(rival);
+//!
+//! let lease = redlock.lock("invoice:42").acquire().await?;
+//! mock.lose("invoice:42");
+//! lease.lost().await;
+//!
+//! mock.stop_all();
+//! assert_eq!(redlock.lock("other").try_acquire().await.unwrap_err().kind(), "no_quorum");
+//! # Ok(()) }
+//! ```
+//!
+//! New nodes have no restart guard. After a [restart](Mock::restart_all) or a [flush](Mock::flush_all) they have one, as servers do.
+//! The periods of [`run_once_per`](crate::LockRequest::run_once_per) go by [the mock's clock](Mock::now), so a test can sleep through
+//! days. The calls that change the set of nodes, or its guard, fail.
+
+#[doc(hidden)]
+mod keyspace;
+#[doc(hidden)]
+mod lua;
+mod node;
+#[doc(hidden)]
+pub mod server;
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use crate::client::manager::Redlock;
+use crate::client::manager::builder::{InMemory, RedlockBuilder};
+use crate::error::ConnectError;
+use crate::node::{KeyValue, LocalClient, Node, OwnerToken};
+use crate::protocol::group::Share;
+use crate::redis::scripts::exchange;
+use crate::sys::mutex::lock;
+use node::{Descriptions, MockNode, Time};
+use server::{Keyspace, Resp};
+
+/// Ten years, in milliseconds. A key without an expiry would be reported as a leak.
+const RIVAL_TTL: &str = "315360000000";
+
+/// Three nodes in memory, and the means to make trouble there. Clones are the same nodes.
+///
+/// Each [`connect`](Self::connect) gives another client, so one test can play several processes.
+#[derive(Clone, Debug)]
+pub struct Mock {
+    nodes: Arc<[Arc<MockNode>]>,
+    clients: Descriptions,
+    time: Time,
+    prefix: Arc<str>,
+}
+
+/// One node of a [`Mock`].
+#[derive(Clone, Debug)]
+pub struct NodeSwitch(Arc<MockNode>);
+
+/// Another client's lock, from [`Mock::hold`]. Dropping it releases the lock, and wakes its waiters.
+#[derive(Debug)]
+#[must_use = "dropping it releases the lock"]
+pub struct Rival {
+    mock: Mock,
+    key: String,
+    owner: String,
+}
+
+impl Mock {
+    /// Returns three empty nodes. To follow a paused clock, call it within the test's runtime.
+    pub fn new() -> Mock {
+        let (time, clients) = (Time::start(), Descriptions::default());
+        let node = |number| Arc::new(MockNode::new(number, time, clients.clone()));
+        Mock {
+            nodes: (0..3).map(node).collect(),
+            prefix: RedlockBuilder::new().prefix.into(),
+            clients,
+            time,
+        }
+    }
+
+    /// Sets the [key prefix](RedlockBuilder::key_prefix) of this value's clients, and of the names that it is given.
+    #[must_use]
+    pub fn key_prefix(mut self, prefix: &str) -> Mock {
+        self.prefix = prefix.into();
+        self
+    }
+
+    /// Connects a client with the default settings.
+    ///
+    /// # Errors
+    /// [`ConnectError::NoQuorum`] if two nodes are stopped; [`ConnectError::NoRuntime`] outside of tokio.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn connect(&self) -> Result<Redlock, ConnectError> {
+        self.builder().connect().await
+    }
+
+    /// Returns a builder for a client of these nodes. It ignores further nodes that it is given.
+    pub fn builder(&self) -> RedlockBuilder {
+        let (mock, time) = (self.clone(), self.time);
+        let mut builder = Redlock::builder().key_prefix(&*self.prefix);
+        builder.in_memory = Some(InMemory {
+            nodes: Box::new(move |client, heartbeat_period| mock.nodes_for(client, heartbeat_period)),
+            wall_clock: Arc::new(move || time.now()),
+        });
+        builder
+    }
+
+    fn nodes_for(&self, client: LocalClient, heartbeat_period: Duration) -> Vec<Arc<dyn Node>> {
+        lock(&self.clients).extend(client.info.map(|info| (client.id, info)));
+        let nodes = self.nodes.iter().map(|node| node.for_client(heartbeat_period));
+        nodes.map(|node| Arc::new(node) as Arc<dyn Node>).collect()
+    }
+
+    /// Returns the date and time of the nodes and their clients. It begins at the system's time, and follows tokio's clock. Give it to
+    /// code that asks a calendar for today's period.
+    pub fn now(&self) -> SystemTime {
+        self.time.now()
+    }
+
+    /// Lets another client hold a lock, for as long as the returned value lives. Leases on that name are [lost](Self::lose), and an
+    /// earlier rival's hold ends. To fill a semaphore, take its permits with a second client.
+    pub fn hold(&self, resource: &str) -> Rival {
+        let (key, owner) = (self.key(resource), OwnerToken::random().value());
+        self.replace(&key, Some(&owner));
+        Rival {
+            mock: self.clone(),
+            key,
+            owner,
+        }
+    }
+
+    /// Takes a name away from all its holders, as an operator's break does.
+    ///
+    /// A lease with a watchdog is lost within about a second of tokio's clock. Any other notices with its next extension, its release,
+    /// or its deadline.
+    pub fn lose(&self, resource: &str) {
+        self.replace(&self.key(resource), None);
+    }
+
+    /// Returns whether any client holds this name now. Use it to check that work runs under its lock, and releases it.
+    pub fn is_held(&self, resource: &str) -> bool {
+        let key = self.key(resource);
+        let has_key =
+            |node: &&Arc<MockNode>| node.with_keyspace(|keyspace| !owners(keyspace, &key).is_empty());
+        self.nodes.iter().filter(has_key).count() > self.nodes.len() / 2
+    }
+
+    /// Returns the three nodes. Locks work while one of them is stopped.
+    pub fn nodes(&self) -> [NodeSwitch; 3] {
+        std::array::from_fn(|number| NodeSwitch(self.nodes[number].clone()))
+    }
+
+    /// Begins an outage: acquires fail with [`NoQuorum`](crate::AcquireError::NoQuorum), and leases end at their deadlines.
+    pub fn stop_all(&self) {
+        self.nodes().iter().for_each(NodeSwitch::stop);
+    }
+
+    /// Ends an outage.
+    pub fn start_all(&self) {
+        self.nodes().iter().for_each(NodeSwitch::start);
+    }
+
+    /// [Restarts](NodeSwitch::restart) all nodes with their data. Leases go on, and new locks wait for the restart guard.
+    pub fn restart_all(&self) {
+        self.nodes().iter().for_each(NodeSwitch::restart);
+    }
+
+    /// [Empties](NodeSwitch::flush) all nodes. Leases are lost, work that was done once is forgotten, and new locks wait for the restart
+    /// guard.
+    pub fn flush_all(&self) {
+        self.nodes().iter().for_each(NodeSwitch::flush);
+    }
+
+    fn key(&self, resource: &str) -> String {
+        format!("{}{resource}", self.prefix)
+    }
+
+    /// Gives a key another value, or none. Then announces that its owners have lost it.
+    fn replace(&self, key: &str, value: Option<&str>) {
+        let mut losers = Vec::new();
+        for node in &*self.nodes {
+            node.with_keyspace(|keyspace| {
+                losers.push(owners(keyspace, key));
+                keyspace.execute(
+                    &value.map_or(vec!["DEL", key], |value| vec!["SET", key, value, "PX", RIVAL_TTL]),
+                );
+            });
+        }
+        for (node, losers) in self.nodes.iter().zip(losers) {
+            for owner in losers {
+                let announcement = format!("f{}", owner.value());
+                node.with_keyspace(|keyspace| {
+                    keyspace.execute(&["PUBLISH", &exchange::channel(key), &announcement])
+                });
+            }
+        }
+    }
+}
+
+/// Returns who holds a key on one node.
+fn owners(keyspace: &mut Keyspace, key: &str) -> Vec<OwnerToken> {
+    let states = server::inspect(keyspace, &[key.into()]).unwrap_or_default();
+    match states.first().map(|state| &state.value) {
+        Some(KeyValue::Owner(owner)) => vec![*owner],
+        Some(KeyValue::Group(entries)) => {
+            let holding = entries.iter().filter(|entry| entry.share != Share::WaitingWriter);
+            holding.map(|entry| entry.owner).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+impl Default for Mock {
+    fn default() -> Mock {
+        Mock::new()
+    }
+}
+
+impl NodeSwitch {
+    /// Lets the node be out of reach. It keeps its data, which goes on expiring.
+    pub fn stop(&self) {
+        self.0.set_down(true);
+    }
+
+    /// Lets the node answer again.
+    pub fn start(&self) {
+        self.0.set_down(false);
+    }
+
+    /// Restarts the node with all its data, as a server with `appendfsync always`. It confirms renewals at once, and gives no new locks
+    /// during the [restart guard](RedlockBuilder::restart_guard). A stopped node answers again.
+    pub fn restart(&self) {
+        self.0.restart();
+    }
+
+    /// Deletes all data of the node, as `FLUSHALL` or a restart without persistence does. The
+    /// [restart guard](RedlockBuilder::restart_guard) follows. Holders notice with their next renewal.
+    pub fn flush(&self) {
+        self.0.flush();
+    }
+
+    /// Runs a command of Redis, for this library's own tests.
+    #[doc(hidden)]
+    pub fn command(&self, words: &[&[u8]]) -> Resp {
+        self.0.with_keyspace(|keyspace| keyspace.execute(words))
+    }
+}
+
+impl Drop for Rival {
+    fn drop(&mut self) {
+        let is_own = |node: &Arc<MockNode>| {
+            node.with_keyspace(|keyspace| keyspace.string(&self.key) == Some(&self.owner))
+        };
+        if self.mock.nodes.iter().any(is_own) {
+            self.mock.replace(&self.key, None);
+        }
+    }
+}
