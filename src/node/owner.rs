@@ -9,6 +9,7 @@ use uuid::{Uuid, Variant};
 
 use super::client::ClientId;
 use crate::schedule::period;
+use crate::sys::host;
 
 /// The value of a lock key: a UUID of version 7, one per attempt. It proves ownership.
 ///
@@ -24,7 +25,7 @@ const RANDOM_BITS: u32 = 22;
 impl OwnerToken {
     /// Returns a token of an unknown client, for tests.
     pub fn random() -> Self {
-        OwnerToken(Uuid::new_v4())
+        OwnerToken(host::random_uuid())
     }
 
     /// Returns the value as it stands on the nodes: 36 characters.
@@ -122,9 +123,9 @@ impl OwnerTokens {
     }
 
     pub(crate) fn next(&self) -> OwnerToken {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = host::wall_time().duration_since(UNIX_EPOCH).unwrap_or_default();
         // Ask the system each time: if a machine's snapshot is resumed twice, all other parts may be equal.
-        let random = Uuid::new_v4().as_u128() as u64;
+        let random = host::random_uuid().as_u128() as u64;
         self.token(now.as_millis() as u64, random)
     }
 

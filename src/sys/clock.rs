@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::changes::ChangeCount;
+use super::host;
 
 /// The interval of checks for a suspension. Timers are corrected up to this late; [`Clock::now`] is right at once.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -85,7 +86,7 @@ impl Clock {
 
     /// Returns the date and time. Periods go by it, and no deadline does.
     pub(crate) fn wall_time(&self) -> SystemTime {
-        self.wall_clock.as_ref().map_or_else(SystemTime::now, |now| now())
+        self.wall_clock.as_ref().map_or_else(host::wall_time, |now| now())
     }
 
     pub(crate) fn now(&self) -> Moment {

@@ -4,6 +4,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod clock;
+pub(crate) mod host;
 pub(crate) mod metrics;
 pub(crate) mod mutex;
 pub(crate) mod running_calls;

@@ -2,7 +2,7 @@
 //!
 //! A future that is kept and not polled may have set keys. Only dropping it deletes them.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -15,7 +15,7 @@ use crate::sys::mutex::lock;
 pub(crate) struct RunningCalls<T>(Mutex<Calls<T>>);
 
 struct Calls<T> {
-    running: HashMap<u64, Arc<Call<T>>>,
+    running: BTreeMap<u64, Arc<Call<T>>>,
     next: u64,
     ended: Option<End>,
 }
@@ -44,7 +44,7 @@ struct Entry<'a, T> {
 impl<T> RunningCalls<T> {
     pub(crate) fn new() -> Self {
         RunningCalls(Mutex::new(Calls {
-            running: HashMap::new(),
+            running: BTreeMap::new(),
             next: 0,
             ended: None,
         }))

@@ -99,6 +99,11 @@ fn has_timers() -> bool {
 }
 
 fn has_io() -> bool {
+    // Simulated connections are streams in memory, which need no I/O driver.
+    #[cfg(feature = "simulation")]
+    if super::host::is_simulated() {
+        return true;
+    }
     let Ok(socket) = net::UdpSocket::bind((net::Ipv4Addr::LOCALHOST, 0)) else {
         // Unknown; connecting to nodes will show it.
         return true;

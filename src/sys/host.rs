@@ -1,0 +1,58 @@
+//! Inputs from the operating system that differ from run to run: random IDs, the wall clock and the process ID.
+//!
+//! The library reads these inputs only here, so that a simulation can replace them and replay a run from its seed.
+
+use std::time::SystemTime;
+
+use uuid::Uuid;
+
+#[cfg(feature = "simulation")]
+thread_local! {
+    /// The simulated wall clock. `Some` only on a thread that runs a simulation.
+    static SIMULATED_CLOCK: std::cell::RefCell<Option<Box<dyn Fn() -> SystemTime>>> =
+        const { std::cell::RefCell::new(None) };
+}
+
+/// Makes this thread reproducible: the wall clock is `wall_clock`, the process ID is 1, and IDs and owner tokens come from
+/// `fastrand`'s thread-local generator, which the caller seeds.
+///
+/// Owner tokens become predictable, so never call this on a thread that connects to real servers.
+#[cfg(feature = "simulation")]
+pub fn simulate_host_on_this_thread(wall_clock: impl Fn() -> SystemTime + 'static) {
+    SIMULATED_CLOCK.set(Some(Box::new(wall_clock)));
+}
+
+/// Returns whether this thread runs a simulation. Returns `false` while the thread exits and its thread-locals are gone.
+#[cfg(feature = "simulation")]
+pub(super) fn is_simulated() -> bool {
+    SIMULATED_CLOCK
+        .try_with(|clock| clock.borrow().is_some())
+        .unwrap_or(false)
+}
+
+/// Returns a version 4 UUID from the operating system's random number generator.
+pub(crate) fn random_uuid() -> Uuid {
+    #[cfg(feature = "simulation")]
+    if is_simulated() {
+        return uuid::Builder::from_random_bytes(fastrand::u128(..).to_le_bytes()).into_uuid();
+    }
+    Uuid::new_v4()
+}
+
+/// Returns the date and time.
+pub(crate) fn wall_time() -> SystemTime {
+    #[cfg(feature = "simulation")]
+    if let Ok(Some(time)) = SIMULATED_CLOCK.try_with(|clock| clock.borrow().as_ref().map(|now| now())) {
+        return time;
+    }
+    SystemTime::now()
+}
+
+/// Returns the ID of this process.
+pub(crate) fn process_id() -> u32 {
+    #[cfg(feature = "simulation")]
+    if is_simulated() {
+        return 1;
+    }
+    std::process::id()
+}
