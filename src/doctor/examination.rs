@@ -44,7 +44,7 @@ pub(crate) fn cluster(configs: &[NodeConfig], prefix: &str) -> Option<Cluster> {
 
 /// Returns where a cluster's home slots are, as far as its masters agree.
 pub(crate) async fn home_slots(cluster: &Cluster) -> Vec<(Arc<str>, Count)> {
-    let polls = cluster.partition_count.witnesses().map(|(slot, witnesses)| {
+    let polls = cluster.partition_count.metadata_slots().map(|(slot, witnesses)| {
         witnesses
             .poll(false)
             .map(move |poll| Some((slot.name(), poll.count()?)))

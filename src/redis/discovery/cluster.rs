@@ -1,4 +1,7 @@
-//! What all slots of one client on a cluster share (G9).
+//! The state that all hash slots of one client share on a Redis Cluster.
+//!
+//! Each slot acts as a node of its own, but a client opens only one connection for lock requests and one for polls to
+//! each server (G9). The check of the partition count is shared, too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,18 +15,23 @@ use crate::node::Fault;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::fault;
 use crate::redis::wire::pool::{Pool, Server};
+use crate::redis::wire::shared_connection::Trunk;
 use crate::redis::wire::socket::Setup;
-use crate::redis::wire::trunk::Trunk;
 
+/// One client's connections to a cluster, and its check of the partition count.
 pub(crate) struct Cluster {
     pub(crate) witness_links: Arc<WitnessLinks>,
     pub(crate) partition_count: PartitionCount,
-    trunks: Pool<Trunk>,
+    /// The shared connection for lock requests to each server.
+    connections: Pool<Trunk>,
     runtime: Handle,
 }
 
 impl Cluster {
-    /// A client that `takes_locks` stores its number of partitions, within its connect `timeout`. Call this within the manager's runtime.
+    /// Creates the shared state, without connecting. Call this within the manager's runtime.
+    ///
+    /// A client that `takes_locks` stores its partition count if the cluster has none yet. `timeout` is the client's
+    /// connect timeout.
     pub(crate) fn new(
         node: &NodeConfig,
         prefix: &str,
@@ -35,72 +43,78 @@ impl Cluster {
         Cluster {
             partition_count: PartitionCount::new(node, prefix, &witness_links, takes_locks, timeout),
             witness_links,
-            trunks: Pool::default(),
+            connections: Pool::default(),
             runtime: Handle::current(),
         }
     }
 
     /// Stores the number of partitions, if the cluster has none.
     pub(crate) async fn store_partition_count(self: Arc<Self>) -> Result<(), Fault> {
-        on(&self.runtime.clone(), async move {
+        run_on(&self.runtime.clone(), async move {
             self.partition_count.store().await
         })
         .await
     }
 
-    /// Fails if the home slots keep clients from taking locks.
+    /// Fails if clients cannot take locks because of the metadata slots: too few of them are reachable, or they store
+    /// another partition count.
     pub(crate) async fn check_home_slots(self: Arc<Self>) -> Result<(), Fault> {
-        on(&self.runtime.clone(), async move {
+        run_on(&self.runtime.clone(), async move {
             self.partition_count.report().await
         })
         .await
     }
 
-    /// Opens a lane in the connection to a server, and logs in. Dials if there is no connection, or if it is silent (T4).
+    /// Opens a channel in the shared connection to `server`, and authenticates.
+    ///
+    /// Opens a new connection first if there is none, or if a reply is overdue on the existing one, which may be dead
+    /// (T4).
     pub(crate) async fn open_lane(
         &self,
         server: Server,
         route: &Route,
         client_name: &str,
     ) -> Result<Setup, Fault> {
-        let mut entry = self.trunks.entry(server).await;
-        let trunk = match entry.upgrade().filter(|trunk| trunk.is_open()) {
-            Some(trunk) if !trunk.is_silent() => trunk,
+        let mut entry = self.connections.entry(server).await;
+        let shared = match entry.upgrade().filter(|shared| shared.is_open()) {
+            Some(shared) if !shared.is_reply_overdue() => shared,
             old => {
-                let replies = old.as_ref().map(|old| old.replies());
+                let replies_before = old.as_ref().map(|old| old.replies_received());
                 let mut connection = route.dial(client_name).await?;
                 if old.is_some() {
-                    // After another round trip, a server that was merely slow has answered over the old connection.
+                    // Spend one more round trip on the new connection. If the server was only slow, the old connection
+                    // has received a reply by then, and is kept.
                     connection.introduce(&route.config, client_name).await?;
                 }
-                match old.filter(|old| old.is_open() && Some(old.replies()) != replies) {
+                match old.filter(|old| old.is_open() && Some(old.replies_received()) != replies_before) {
                     Some(old) => old,
-                    // The old connection stays open: each of its lanes decides for itself when to leave it.
+                    // Later channels use the new connection. The old one stays open until its last channel is dropped.
                     None => {
-                        let trunk = Trunk::new(connection);
-                        *entry = Arc::downgrade(&trunk);
-                        return trunk.lane().map_err(fault::as_disconnected);
+                        let shared = Trunk::new(connection);
+                        *entry = Arc::downgrade(&shared);
+                        return shared.channel().map_err(fault::as_disconnected);
                     }
                 }
             }
         };
         drop(entry);
-        // Each lane renews the login in time for its own credentials, so the connection must have the latest ones.
-        let mut lane = trunk.lane().map_err(fault::as_disconnected)?;
-        lane.introduce(&route.config, client_name).await?;
-        Ok(lane)
+        // Authenticate again: each channel re-authenticates shortly before the credentials in its own `route` expire,
+        // so the connection must not be using older ones.
+        let mut channel = shared.channel().map_err(fault::as_disconnected)?;
+        channel.introduce(&route.config, client_name).await?;
+        Ok(channel)
     }
 }
 
-/// Does `work` on the manager's runtime. The caller may be on another, or on none (T6).
-async fn on(
+/// Runs `work` on the manager's runtime, because the caller may be on another runtime, or on none (T6).
+async fn run_on(
     runtime: &Handle,
     work: impl Future<Output = Result<(), Fault>> + Send + 'static,
 ) -> Result<(), Fault> {
-    let ended = |_| {
-        Err(fault::disconnected(
+    match runtime.spawn(work).await {
+        Ok(outcome) => outcome,
+        Err(_) => Err(fault::disconnected(
             "the runtime that it was connected on has ended".into(),
-        ))
-    };
-    runtime.spawn(work).await.unwrap_or_else(ended)
+        )),
+    }
 }

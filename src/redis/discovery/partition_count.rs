@@ -1,4 +1,9 @@
-//! Reads and stores the number of partitions on a cluster's home slots (G8).
+//! Checks that all clients of a cluster use the same number of partitions.
+//!
+//! A partition is an independent node set, and a lock's name is hashed to one partition. Two clients with different
+//! counts could both acquire the same lock, in different partitions. So the count is stored in three fixed hash slots,
+//! the *metadata slots*. A client takes locks only while a majority of these slots stores_if_missing its own count. The first
+//! client stores_if_missing the count, and no client overwrites it (G8).
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -7,7 +12,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::peer_connections::{Ticket, WitnessLinks};
+use super::peer_connections::{LogicalTime, WitnessLinks};
 use super::poll::Witnesses;
 use crate::node::{Fault, Unfit};
 use crate::options::PARTITIONS_SUFFIX;
@@ -18,52 +23,67 @@ use crate::redis::wire::fault;
 use crate::redis::wire::resp::Value;
 use crate::sys::mutex::lock;
 
-/// The first word of the stored value.
+/// The format version, with which the stored value begins.
 const FORMAT: &str = "1 ";
-/// How long further slots may take once enough have answered to go on without them. They may know better.
-const LAST_WITHIN: Duration = Duration::from_millis(100);
-/// How long the slots may take for a report. An operator waits two seconds for a node.
-const REPORT_WITHIN: Duration = Duration::from_millis(1_500);
+/// Grace period for the remaining metadata slots once enough have answered. A late reply may still change the verdict.
+const GRACE_PERIOD: Duration = Duration::from_millis(100);
+/// Timeout for reading the metadata slots for a status report. It is shorter than the two seconds for which such a
+/// report waits for a node.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// One client's number of partitions, and its checks of it.
+/// One client's partition count, and the check against the count that the cluster stores.
 pub(crate) struct PartitionCount {
+    /// The count in this client's URL.
     own: usize,
-    /// How long the last slot may take before the number is stored without it. Clients that start together must begin with the same.
-    store_after: Duration,
-    links: Arc<WitnessLinks>,
-    /// Each home slot's witnesses, and its key.
-    home: [(Witnesses, String); Slot::HOME.len()],
-    /// Whether the client needs its number stored.
-    is_needed: AtomicBool,
+    /// How long to wait for the last metadata slot before storing the count without it. Clients that start together
+    /// must write to the same slot first, so that only one of them wins.
+    store_grace_period: Duration,
+    connections: Arc<WitnessLinks>,
+    /// For each metadata slot: its discovery peers, and the key that stores the count.
+    slots: [(Witnesses, String); Slot::HOME.len()],
+    /// Whether this client stores the count if it is missing, and fails until a majority stores it. False for an
+    /// observer, which takes no locks.
+    must_store: AtomicBool,
+    /// Whether any earlier check found this client's count on a majority of the slots.
     was_confirmed: AtomicBool,
-    /// For each purpose.
-    last: [Last; 3],
+    /// The latest check for each `Purpose`.
+    last: [CachedCheck; 3],
 }
 
-/// The last check's outcome, and when its oldest answer was asked for. Locked during a check.
-type Last = tokio::sync::Mutex<Option<(Ticket, Result<(), Fault>)>>;
+/// When the latest check sent its oldest query, and its outcome. The mutex is held during a check.
+type CachedCheck = tokio::sync::Mutex<Option<(LogicalTime, Result<(), Fault>)>>;
 
 /// What a check is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// For locks: the number must be stored.
+    /// Before a node's votes count: a majority of the slots must store this client's count.
     Voting,
-    /// For an observer's reads: it is enough that no slot objects at once.
+    /// Before an observer reads: passes unless a slot promptly reports another count or an unknown format.
     Reading,
-    /// For an operator: whether a client could take locks.
+    /// For a status report: whether a client with this count could take locks.
     Reporting,
 }
 
-/// One check. Its polls begin with `since`, and it counts for all callers from before `asked`.
-struct Check {
-    purpose: Purpose,
-    since: Ticket,
-    asked: Mutex<Option<Ticket>>,
+impl Purpose {
+    /// Returns whether a check with this verdict can end without waiting for further slots.
+    fn is_settled_by(self, verdict: Verdict) -> bool {
+        verdict == Verdict::Confirmed || (verdict == Verdict::Open && self != Purpose::Voting)
+    }
 }
 
-/// The home slots that have answered, in their order, and why the others have not.
+/// One check in progress.
+struct Check {
+    purpose: Purpose,
+    /// When the check was requested. Its polls use only answers that were requested later.
+    since: LogicalTime,
+    /// When the oldest query of those polls was sent. Callers that arrived before that query share the result.
+    oldest_query: Mutex<Option<LogicalTime>>,
+}
+
+/// What the metadata slots have replied so far. Each slot is identified by its index.
 #[derive(Default)]
-struct Reading {
+struct SlotReplies {
+    /// The count that each slot stores, if any. Sorted by slot.
     stored: Vec<(usize, Option<usize>)>,
     faults: Vec<(usize, Fault)>,
 }
@@ -72,83 +92,86 @@ impl PartitionCount {
     pub(crate) fn new(
         node: &NodeConfig,
         prefix: &str,
-        links: &Arc<WitnessLinks>,
-        is_needed: bool,
+        connections: &Arc<WitnessLinks>,
+        must_store: bool,
         timeout: Duration,
     ) -> Self {
-        let home = |slot: Slot| {
-            let key = format!("{prefix}{}{PARTITIONS_SUFFIX}", slot.tag());
-            (Witnesses::of_slot(node, slot, links), key)
-        };
         PartitionCount {
             own: node.partitions(),
-            store_after: LAST_WITHIN.max(timeout / 4),
-            links: links.clone(),
-            home: Slot::HOME.map(home),
-            is_needed: is_needed.into(),
+            store_grace_period: GRACE_PERIOD.max(timeout / 4),
+            connections: connections.clone(),
+            slots: Slot::HOME.map(|slot| {
+                let key = format!("{prefix}{}{PARTITIONS_SUFFIX}", slot.tag());
+                (Witnesses::of_slot(node, slot, connections), key)
+            }),
+            must_store: must_store.into(),
             was_confirmed: false.into(),
             last: Default::default(),
         }
     }
 
-    /// Stores the number for an operator who prepares the cluster, and takes no lock.
+    /// Stores the count if the cluster has none. For commands that prepare a cluster without taking a lock.
     pub(crate) async fn store(&self) -> Result<(), Fault> {
-        self.is_needed.store(true, Relaxed);
+        self.must_store.store(true, Relaxed);
         self.confirm().await
     }
 
-    /// Returns each home slot's witnesses.
-    pub(crate) fn witnesses(&self) -> impl Iterator<Item = (Slot, &Witnesses)> {
+    /// Returns each metadata slot with its discovery peers.
+    pub(crate) fn metadata_slots(&self) -> impl Iterator<Item = (Slot, &Witnesses)> {
         Slot::HOME
             .into_iter()
-            .zip(self.home.iter().map(|(witnesses, _)| witnesses))
+            .zip(self.slots.iter().map(|(peers, _)| peers))
     }
 
-    /// Fails unless a check that begins after this call confirms the number. An observer fails only for another number.
+    /// Fails unless a check that begins after this call finds this client's count on a majority of the slots. An
+    /// observer fails only if it finds another count, or an unknown format.
     pub(crate) async fn confirm(&self) -> Result<(), Fault> {
-        match self.is_needed.load(Relaxed) {
-            true => self.shared_check(Purpose::Voting).await,
-            false => self.shared_check(Purpose::Reading).await,
+        if self.must_store.load(Relaxed) {
+            self.shared_check(Purpose::Voting).await
+        } else {
+            self.shared_check(Purpose::Reading).await
         }
     }
 
-    /// Fails if a client with this number would take no locks. Stores nothing.
+    /// Fails if a client with this count could not take locks. Stores nothing.
     pub(crate) async fn report(&self) -> Result<(), Fault> {
         self.shared_check(Purpose::Reporting).await
     }
 
-    /// Callers that come together share one check.
+    /// Runs a check, or reuses the result of a concurrent check that sent all its queries after this call began.
     async fn shared_check(&self, purpose: Purpose) -> Result<(), Fault> {
-        let since = self.links.ticket();
+        let since = self.connections.tick();
         let mut last = self.last[purpose as usize].lock().await;
-        if let Some((_, outcome)) = last.as_ref().filter(|(asked, _)| since < *asked) {
+        if let Some((_, outcome)) = last.as_ref().filter(|(oldest_query, _)| since < *oldest_query) {
             return outcome.clone();
         }
         let check = Check {
             purpose,
             since,
-            asked: Mutex::default(),
+            oldest_query: Mutex::default(),
         };
         let outcome = self.check(&check).await;
-        let asked = lock(&check.asked).unwrap_or(since);
-        last.insert((asked, outcome)).1.clone()
+        let oldest_query = lock(&check.oldest_query).unwrap_or(since);
+        *last = Some((oldest_query, outcome.clone()));
+        outcome
     }
 
     async fn check(&self, check: &Check) -> Result<(), Fault> {
-        let is_needed = check.purpose == Purpose::Voting;
-        // A slot that has lost the number gets it back.
-        let mends = is_needed && self.was_confirmed.load(Relaxed);
-        let mut reading = self.read_all(check, mends).await;
-        if is_needed && self.judge(&reading) == Verdict::Open {
-            // One after the other: of two clients that start together, the loser then stores nothing.
-            for (slot, _) in std::mem::take(&mut reading.stored) {
-                reading.add(slot, self.read(slot, check, true).await);
-                if matches!(self.judge(&reading), Verdict::Other(_)) {
+        let must_store = check.purpose == Purpose::Voting;
+        // Once the count has been confirmed, write it back to any slot that has lost its data.
+        let restores_missing = must_store && self.was_confirmed.load(Relaxed);
+        let mut replies = self.read_all(check, restores_missing).await;
+        if must_store && self.judge(&replies) == Verdict::Open {
+            // Write the slots one at a time, in order. If two clients with different counts start together, the client
+            // that loses the first slot stops there, and stores nothing.
+            for (slot, _) in std::mem::take(&mut replies.stored) {
+                replies.add(slot, self.read(slot, check, true).await);
+                if matches!(self.judge(&replies), Verdict::Other(_)) {
                     break;
                 }
             }
         }
-        match self.judge(&reading) {
+        match self.judge(&replies) {
             Verdict::Confirmed => self.was_confirmed.store(true, Relaxed),
             Verdict::Other(stored) => {
                 return Err(Fault::Unfit(Unfit::OtherPartitions {
@@ -156,61 +179,69 @@ impl PartitionCount {
                     stored,
                 }));
             }
-            Verdict::Unknown if check.purpose == Purpose::Reporting => return Err(reading.into_fault()),
-            Verdict::Open | Verdict::Unknown if is_needed => return Err(reading.into_fault()),
-            Verdict::Open | Verdict::Unknown => return reading.unreadable().map_or(Ok(()), Err),
+            Verdict::Unknown if check.purpose == Purpose::Reporting => return Err(replies.into_fault()),
+            Verdict::Open | Verdict::Unknown if must_store => return Err(replies.into_fault()),
+            Verdict::Open | Verdict::Unknown => return replies.format_fault().map_or(Ok(()), Err),
         }
         Ok(())
     }
 
-    fn judge(&self, reading: &Reading) -> Verdict {
-        let stored = Vec::from_iter(reading.stored.iter().map(|(_, stored)| *stored));
-        judge(self.own, &stored, self.home.len())
+    fn judge(&self, replies: &SlotReplies) -> Verdict {
+        let stored: Vec<_> = replies.stored.iter().map(|(_, stored)| *stored).collect();
+        judge(self.own, &stored, self.slots.len())
     }
 
-    async fn read_all(&self, check: &Check, stores: bool) -> Reading {
-        let read = |slot| async move { (slot, self.read(slot, check, stores).await) };
-        let mut asking: FuturesUnordered<_> = (0..self.home.len()).map(read).collect();
-        let mut reading = Reading::default();
-        let mut end = (check.purpose == Purpose::Reporting).then(|| Instant::now() + REPORT_WITHIN);
-        let is_enough = |verdict| {
-            verdict == Verdict::Confirmed || verdict == Verdict::Open && check.purpose != Purpose::Voting
-        };
-        while !is_enough(self.judge(&reading)) {
-            if reading.stored.len() > usize::from(check.purpose == Purpose::Voting) {
-                let within = match self.judge(&reading) {
-                    Verdict::Open => self.store_after,
-                    _ => LAST_WITHIN,
+    /// Reads all metadata slots in parallel, until the replies suffice for the purpose of the check, or a deadline
+    /// passes.
+    async fn read_all(&self, check: &Check, stores_if_missing: bool) -> SlotReplies {
+        let mut in_flight: FuturesUnordered<_> = (0..self.slots.len())
+            .map(|slot| async move { (slot, self.read(slot, check, stores_if_missing).await) })
+            .collect();
+        let mut replies = SlotReplies::default();
+        let mut deadline = (check.purpose == Purpose::Reporting).then(|| Instant::now() + REPORT_TIMEOUT);
+        let replies_before_grace_period = if check.purpose == Purpose::Voting { 2 } else { 1 };
+        while !check.purpose.is_settled_by(self.judge(&replies)) {
+            if replies.stored.len() >= replies_before_grace_period {
+                let grace_period = match self.judge(&replies) {
+                    Verdict::Open => self.store_grace_period,
+                    _ => GRACE_PERIOD,
                 };
-                end.get_or_insert(Instant::now() + within);
+                deadline.get_or_insert(Instant::now() + grace_period);
             }
-            let next = match end {
-                Some(end) => timeout_at(end, asking.next()).await,
-                None => Ok(asking.next().await),
+            let next = match deadline {
+                Some(deadline) => timeout_at(deadline, in_flight.next()).await,
+                None => Ok(in_flight.next().await),
             };
             let Ok(Some((slot, outcome))) = next else { break };
-            reading.add(slot, outcome);
+            replies.add(slot, outcome);
         }
-        reading
+        replies
     }
 
-    /// Returns the number that a home slot stores. If there is none and `stores` is set, stores this client's first.
-    async fn read(&self, slot: usize, check: &Check, stores: bool) -> Result<Option<usize>, Fault> {
-        let (witnesses, key) = &self.home[slot];
-        let poll = witnesses.poll_since(check.since, false).await;
+    /// Returns the count that a metadata slot stores. With `stores_if_missing`, first stores this client's count if the
+    /// slot has none.
+    async fn read(
+        &self,
+        slot: usize,
+        check: &Check,
+        stores_if_missing: bool,
+    ) -> Result<Option<usize>, Fault> {
+        let (peers, key) = &self.slots[slot];
+        let poll = peers.poll_since(check.since, false).await;
         {
-            let mut oldest = lock(&check.asked);
-            *oldest = oldest.iter().chain(&poll.asked).min().copied();
+            let mut oldest = lock(&check.oldest_query);
+            *oldest = oldest.iter().chain(&poll.oldest_query).min().copied();
         }
         let master = poll.master()?;
-        let set = ["SET", key, &format!("{FORMAT}{}", self.own), "NX"].map(String::from);
-        let commands = stores
-            .then(|| set.into())
-            .into_iter()
-            .chain([vec!["GET".into(), key.clone()]]);
+        let mut commands = Vec::new();
+        if stores_if_missing {
+            let value = format!("{FORMAT}{}", self.own);
+            commands.push(vec!["SET".into(), key.clone(), value, "NX".into()]);
+        }
+        commands.push(vec!["GET".into(), key.clone()]);
         let stored = match self
-            .links
-            .command((master.host, master.port), commands.collect())
+            .connections
+            .command((master.host, master.port), commands)
             .await
         {
             Ok(Value::Nil) => return Ok(None),
@@ -219,7 +250,7 @@ impl PartitionCount {
                 .and_then(|text| text.strip_prefix(FORMAT)?.parse().ok()),
             Err(Fault::WrongType) => None,
             Err(Fault::Unfit(Unfit::ClusterMember)) => {
-                return Err(fault::disconnected("it is moving".into()));
+                return Err(fault::disconnected("the slot is moving to another server".into()));
             }
             Err(fault) => return Err(fault),
         };
@@ -227,7 +258,7 @@ impl PartitionCount {
     }
 }
 
-impl Reading {
+impl SlotReplies {
     fn add(&mut self, slot: usize, outcome: Result<Option<usize>, Fault>) {
         match outcome {
             Ok(stored) => self.stored.push((slot, stored)),
@@ -236,38 +267,47 @@ impl Reading {
         self.stored.sort_unstable();
     }
 
-    fn unreadable(&self) -> Option<Fault> {
+    /// Returns the fault of a slot whose stored value has an unknown format, if there is one.
+    fn format_fault(&self) -> Option<Fault> {
         let mut faults = self.faults.iter().map(|(_, fault)| fault);
         faults
             .find(|fault| matches!(fault, Fault::UnknownFormat { .. }))
             .cloned()
     }
 
-    /// Returns why the number is not confirmed. Mistakes that waiting cannot mend keep their kind of fault.
+    /// Returns why the count is not confirmed. An unknown format, an authentication or permission error, or
+    /// `CLUSTERDOWN` is returned as it is. Otherwise the fault lists the problem of each slot.
     fn into_fault(self) -> Fault {
         let mut faults = self.faults.iter().map(|(_, fault)| fault);
-        let is_mistake = |fault: &&Fault| {
+        let specific = faults.find(|fault| {
             matches!(
                 fault,
                 Fault::Auth { .. } | Fault::NoPermission { .. } | Fault::ClusterDown
             )
-        };
-        if let Some(mistake) = self.unreadable().or(faults.find(is_mistake).cloned()) {
-            return mistake;
+        });
+        if let Some(fault) = self.format_fault().or(specific.cloned()) {
+            return fault;
         }
-        let why = |slot: usize| {
-            let fault = self.faults.iter().find(|(failed, _)| *failed == slot);
-            let why = match (self.stored.iter().find(|(answered, _)| *answered == slot), fault) {
-                (Some((_, None)), _) if self.stored.len() > 1 => "refuses to store it".to_owned(),
-                (Some(_), _) => return None,
-                (None, Some((_, fault))) => fault.to_string(),
-                (None, None) => "no answer".to_owned(),
-            };
-            Some(format!("{}: {why}", Slot::HOME[slot].name()))
+        let problems: Vec<String> = (0..Slot::HOME.len())
+            .filter_map(|slot| self.problem(slot))
+            .collect();
+        Fault::HomeSlots {
+            reason: problems.join("; ").into(),
+        }
+    }
+
+    /// Describes why `slot` did not help to confirm the count. `None` if the slot is not at fault.
+    fn problem(&self, slot: usize) -> Option<String> {
+        let stored = self.stored.iter().find(|(answered, _)| *answered == slot);
+        let fault = self.faults.iter().find(|(failed, _)| *failed == slot);
+        let problem = match (stored, fault) {
+            (Some((_, None)), _) if self.stored.len() > 1 => {
+                "refuses to store the number of partitions".to_owned()
+            }
+            (Some(_), _) => return None,
+            (None, Some((_, fault))) => fault.to_string(),
+            (None, None) => "no answer".to_owned(),
         };
-        let reason = Vec::from_iter((0..Slot::HOME.len()).filter_map(why))
-            .join("; ")
-            .into();
-        Fault::HomeSlots { reason }
+        Some(format!("{}: {problem}", Slot::HOME[slot].name()))
     }
 }

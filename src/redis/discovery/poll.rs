@@ -1,4 +1,7 @@
-//! Asks the witnesses of a node which server it is now: the sentinels of a group, or the masters of a cluster (G1).
+//! Polls a node's discovery peers (a group's sentinels, or a cluster's masters) for the address of its master.
+//!
+//! A poll queries all known peers in parallel, follows their answers to further peers, and confirms the master that a
+//! majority names (G1).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -7,7 +10,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::peer_connections::{Ticket, WitnessLinks};
+use super::peer_connections::{LogicalTime, WitnessLinks};
 use super::question::{Answer, Question};
 use crate::node::{Fault, Unfit};
 use crate::protocol::quorum::quorum;
@@ -18,17 +21,19 @@ use crate::redis::wire::address::{HostAndPort, shown};
 use crate::redis::wire::fault;
 use crate::sys::mutex::lock;
 
-/// How long the first poll waits for listed witnesses once it has a majority. Those of another group then show the mistake.
-const LISTED_WITHIN: Duration = Duration::from_millis(250);
-/// Most witnesses that one poll asks, whatever the answers name. A cluster has no more masters.
-const MOST_ASKED: usize = 1_024;
+/// Grace period for the remaining seeds once the first poll has a majority. If the URL mixes sentinels of two groups,
+/// their late answers reveal that mistake.
+const SEED_GRACE_PERIOD: Duration = Duration::from_millis(250);
+/// The most addresses that one poll queries, however many the answers list. No real cluster has more masters.
+const MAX_PEERS: usize = 1_024;
 
-/// The witnesses of one node.
+/// The discovery peers of one node: the sentinels of a group, or the masters of a cluster.
 pub(crate) struct Witnesses {
     question: Question,
-    listed: BTreeSet<HostAndPort>,
-    links: Arc<WitnessLinks>,
-    /// What the last confirming poll has found.
+    /// The addresses in the node's URL.
+    seeds: BTreeSet<HostAndPort>,
+    connections: Arc<WitnessLinks>,
+    /// The result of the last poll that confirmed a master, and the IDs of the peers that it found.
     last: Mutex<Option<(Count, BTreeSet<Arc<str>>)>>,
 }
 
@@ -36,25 +41,27 @@ pub(crate) struct Witnesses {
 #[derive(Debug)]
 pub(crate) struct Poll {
     question: Question,
-    /// The group counts as at least this large.
-    least: usize,
+    /// A lower bound for the number of peers, so that peers which have forgotten the others cannot form a majority.
+    min_peers: usize,
     reports: Vec<Report>,
-    /// Whether a cluster's node has answered that no master serves the slot.
+    /// Whether a cluster server has answered that no master serves the slot.
     is_uncovered: bool,
-    /// When the oldest answer was asked for.
-    pub(crate) asked: Option<Ticket>,
+    /// When the oldest of the answers was requested. `None` if no peer answered.
+    pub(super) oldest_query: Option<LogicalTime>,
+    /// The addresses that gave no usable answer, each with the reason.
     pub(crate) failures: Vec<(HostAndPort, Fault)>,
 }
 
 impl Witnesses {
-    /// Returns `None` if the node is a single server. A slot uses the connections of its `cluster`.
+    /// Returns the peers of `node`, or `None` for a standalone server. A hash slot uses the connections that its
+    /// `cluster` shares.
     pub(crate) fn of(
         node: &NodeConfig,
         client_name: &str,
         cluster: Option<&Arc<WitnessLinks>>,
     ) -> Option<Witnesses> {
-        if let Some((slot, links)) = node.slot().zip(cluster) {
-            return Some(Witnesses::of_slot(node, slot, links));
+        if let Some((slot, connections)) = node.slot().zip(cluster) {
+            return Some(Witnesses::of_slot(node, slot, connections));
         }
         let question = Question::Service(node.service()?.into());
         Some(Witnesses::new(
@@ -64,117 +71,130 @@ impl Witnesses {
         ))
     }
 
-    pub(crate) fn of_slot(cluster: &NodeConfig, slot: Slot, links: &Arc<WitnessLinks>) -> Witnesses {
-        Witnesses::new(cluster, Question::Slot(slot.number), links.clone())
+    /// Returns the peers that can name the master of a hash slot: all masters of the cluster.
+    pub(crate) fn of_slot(cluster: &NodeConfig, slot: Slot, connections: &Arc<WitnessLinks>) -> Witnesses {
+        Witnesses::new(cluster, Question::Slot(slot.number), connections.clone())
     }
 
-    fn new(node: &NodeConfig, question: Question, links: Arc<WitnessLinks>) -> Witnesses {
+    fn new(node: &NodeConfig, question: Question, connections: Arc<WitnessLinks>) -> Witnesses {
         Witnesses {
             question,
-            listed: node.seeds().collect(),
-            links,
+            seeds: node.seeds().collect(),
+            connections,
             last: Mutex::default(),
         }
     }
 
-    /// Polls the witnesses. Returns the master as soon as a majority names it.
+    /// Runs a poll, and returns the master as soon as a majority names it.
     pub(crate) async fn master(&self) -> Result<Master, Fault> {
         self.poll(false).await.master()
     }
 
-    /// Returns the master of the last confirming poll. Too old to count a vote by.
+    /// Returns the master that was last confirmed, without a new poll. The result may be stale, so it must not decide
+    /// whether a vote counts.
     pub(crate) fn last_master(&self) -> Option<Master> {
         lock(&self.last).as_ref().map(|(count, _)| count.master.clone())
     }
 
-    /// Asks all witnesses, and those that they name. Ends with a majority, unless `waits_for_all` is set.
+    /// Queries all known peers, and the peers that their answers list. Returns as soon as a majority names one master,
+    /// unless `waits_for_all` is set.
     pub(crate) async fn poll(&self, waits_for_all: bool) -> Poll {
-        self.poll_since(self.links.ticket(), waits_for_all).await
+        self.poll_since(self.connections.tick(), waits_for_all).await
     }
 
-    /// As `poll`, for a poll that began with this ticket.
-    pub(crate) async fn poll_since(&self, since: Ticket, waits_for_all: bool) -> Poll {
+    /// As `poll`, but reuses any answer that a concurrent poll requested after `since`.
+    pub(crate) async fn poll_since(&self, since: LogicalTime, waits_for_all: bool) -> Poll {
         let last = lock(&self.last).clone();
-        let (last_size, mut former) = last.map(|(count, ids)| (count.reported, ids)).unwrap_or_default();
-        let mut ours = former.clone();
-        // A cluster's seeds may be replicas.
-        let listed = match self.question {
-            Question::Service(_) => self.listed.len(),
+        let (last_size, mut previous_ids) =
+            last.map(|(count, ids)| (count.reported, ids)).unwrap_or_default();
+        // The peers that are known to belong to this group or cluster.
+        let mut trusted_ids = previous_ids.clone();
+        // Each seed of a group is a sentinel. A cluster's seeds may be replicas, which do not count as peers.
+        let seed_peers = match self.question {
+            Question::Service(_) => self.seeds.len(),
             Question::Slot(_) => 0,
         };
         let mut poll = Poll {
             question: self.question.clone(),
-            least: listed.max(last_size),
+            min_peers: seed_peers.max(last_size),
             reports: Vec::new(),
             is_uncovered: false,
-            asked: None,
+            oldest_query: None,
             failures: Vec::new(),
         };
-        let (mut asking, mut asked) = (FuturesUnordered::new(), BTreeSet::new());
-        let (mut named, mut ids) = (self.listed.clone(), BTreeSet::new());
-        let mut next = Vec::from_iter(named.iter().cloned().chain(self.links.addresses()));
-        let mut answers: Vec<(HostAndPort, Arc<Answer>)> = Vec::new();
-        let (mut unheard, mut grace) = (self.listed.clone(), None);
+        let mut in_flight = FuturesUnordered::new();
+        let mut queried = BTreeSet::new();
+        // The addresses and the IDs that the next poll starts from, if this poll confirms a master.
+        let mut addresses = self.seeds.clone();
+        let mut ids = BTreeSet::new();
+        let mut to_query: Vec<HostAndPort> = self.seeds.iter().cloned().collect();
+        to_query.extend(self.connections.addresses());
+        let mut uncounted: Vec<(HostAndPort, Arc<Answer>)> = Vec::new();
+        let mut pending_seeds = self.seeds.clone();
+        let mut grace_deadline = None;
         loop {
-            // An address that was learned may lead into another group by now. So its answer counts only once ours names its id.
-            while let Some(at) = answers
-                .iter()
-                .position(|(at, answer)| self.listed.contains(at) || ours.contains(&answer.id))
-            {
-                let (address, answer) = answers.swap_remove(at);
-                // A master that has given up its slots says so itself. Otherwise a cluster could not shrink from two shards to one.
-                if !answer.is_witness() && former.remove(&answer.id) {
-                    poll.least = poll.least.saturating_sub(1);
+            // Ignore a discovered peer until a trusted peer lists its ID: its address may belong to another group by now.
+            while let Some(index) = uncounted.iter().position(|(address, answer)| {
+                self.seeds.contains(address) || trusted_ids.contains(&answer.id)
+            }) {
+                let (address, answer) = uncounted.swap_remove(index);
+                // A former master that reports having no slots leaves the count. Otherwise, after a cluster has shrunk
+                // from two shards to one, the remaining master could never be a majority.
+                if !answer.is_peer() && previous_ids.remove(&answer.id) {
+                    poll.min_peers = poll.min_peers.saturating_sub(1);
                 }
-                // Such a server says nothing of the slot: the cluster may be whole without it.
-                if answer.witnesses.is_empty() {
-                    if self.listed.contains(&address) {
+                // A server that lists no masters has not joined the cluster. That does not show that the slot is uncovered.
+                if answer.peers.is_empty() {
+                    if self.seeds.contains(&address) {
                         let seed = shown(&address).into();
                         poll.failures
                             .push((address, Fault::Unfit(Unfit::SeedWithoutCluster { seed })));
                     }
                     continue;
                 }
-                ids.extend(answer.witnesses.keys().cloned());
-                ours.extend(answer.witnesses.keys().cloned());
-                let addresses = answer.witnesses.values().flatten().cloned();
-                named.extend(addresses.clone());
-                next.extend(addresses);
-                named.extend(answer.is_witness().then_some(address));
+                ids.extend(answer.peers.keys().cloned());
+                trusted_ids.extend(answer.peers.keys().cloned());
+                let discovered = answer.peers.values().flatten().cloned();
+                addresses.extend(discovered.clone());
+                to_query.extend(discovered);
+                if answer.is_peer() {
+                    addresses.insert(address);
+                }
                 poll.is_uncovered |= answer.master(&self.question).is_none();
                 poll.reports.extend(answer.report(&self.question));
             }
-            for address in next.drain(..) {
-                if asked.len() < MOST_ASKED && asked.insert(address.clone()) {
-                    let answer = self.links.ask(address.clone(), self.question.clone(), since);
-                    asking.push(async { (address, answer.await) });
+            for address in to_query.drain(..) {
+                if queried.len() < MAX_PEERS && queried.insert(address.clone()) {
+                    let answer = self
+                        .connections
+                        .ask(address.clone(), self.question.clone(), since);
+                    in_flight.push(async { (address, answer.await) });
                 }
             }
-            // Counting takes long on a large cluster.
-            let may_end = !waits_for_all && poll.reports.len() >= quorum(ids.len());
-            let heard = match may_end && poll.confirmed().is_some() {
-                true if last_size > 0 || unheard.is_empty() => None,
-                true => timeout_at(
-                    *grace.get_or_insert(Instant::now() + LISTED_WITHIN),
-                    asking.next(),
-                )
-                .await
-                .unwrap_or(None),
-                false => asking.next().await,
+            // Counting is slow on a large cluster, so skip it until there are enough answers for a majority.
+            let may_have_majority = !waits_for_all && poll.reports.len() >= quorum(ids.len());
+            let next = if !may_have_majority || poll.confirmed().is_none() {
+                in_flight.next().await
+            } else if last_size > 0 || pending_seeds.is_empty() {
+                None
+            } else {
+                // Only the first poll waits for the remaining seeds.
+                let deadline = *grace_deadline.get_or_insert(Instant::now() + SEED_GRACE_PERIOD);
+                timeout_at(deadline, in_flight.next()).await.unwrap_or(None)
             };
-            let Some((address, outcome)) = heard else { break };
-            unheard.remove(&address);
+            let Some((address, outcome)) = next else { break };
+            pending_seeds.remove(&address);
             match outcome {
-                Ok((asked, answer)) => {
-                    poll.asked = Some(poll.asked.map_or(asked, |oldest| oldest.min(asked)));
-                    answers.push((address, answer));
+                Ok((sent_at, answer)) => {
+                    poll.oldest_query = Some(poll.oldest_query.map_or(sent_at, |oldest| oldest.min(sent_at)));
+                    uncounted.push((address, answer));
                 }
                 Err(fault) => poll.failures.push((address, self.question.explain(fault))),
             }
         }
-        // Only a majority can tell that a witness has left.
+        // Forget peers only after a majority has answered: a minority may have an incomplete list.
         if let Some(count) = poll.confirmed() {
-            self.links.retain(&named);
+            self.connections.retain(&addresses);
             *lock(&self.last) = Some((count, ids));
         }
         poll
@@ -182,43 +202,41 @@ impl Witnesses {
 }
 
 impl Poll {
+    /// Counts the answers for the master that most peers name. `None` if no peer named a master.
     pub(crate) fn count(&self) -> Option<Count> {
-        Count::of(&self.reports, self.least)
+        Count::of(&self.reports, self.min_peers)
     }
 
     fn confirmed(&self) -> Option<Count> {
         self.count().filter(Count::is_confirmed)
     }
 
-    fn has_strangers(&self) -> bool {
-        let knows = |one: &Report, other: &Report| other.others.iter().any(|id| one.others.contains(id));
+    /// Returns whether two answers list no peer in common, which suggests that the URL mixes two groups.
+    fn has_disjoint_peer_lists(&self) -> bool {
         self.reports
             .iter()
-            .any(|one| self.reports.iter().any(|other| !knows(one, other)))
+            .any(|one| self.reports.iter().any(|other| !have_common_peer(one, other)))
     }
 
-    /// Returns the confirmed master, or why there is none. Mistakes that waiting cannot mend keep their kind of fault.
+    /// Returns the confirmed master, or why there is none.
+    ///
+    /// If no peer named a master and a peer reported a configuration error, such as a wrong password, returns that
+    /// error. Most other failures become `Disconnected`, with the count and the failure of each peer as its reason.
     pub(crate) fn master(&self) -> Result<Master, Fault> {
         if let Some(count) = self.confirmed() {
             return Ok(count.master);
         }
-        let (whose, witnesses) = match self.question {
+        let (whose, peers) = match self.question {
             Question::Service(_) => ("its", "sentinels"),
             Question::Slot(_) if self.is_uncovered && self.reports.is_empty() => {
                 return Err(Fault::Unfit(Unfit::UncoveredSlot));
             }
             Question::Slot(_) => ("its cluster's", "masters"),
         };
-        let is_silence = |fault: &Fault| {
-            matches!(
-                fault,
-                Fault::Disconnected { .. } | Fault::Server { .. } | Fault::Loading
-            )
-        };
-        let mistake = self.failures.iter().find(|(_, fault)| !is_silence(fault));
-        let seen = match (self.count(), mistake) {
+        let misconfiguration = self.failures.iter().find(|(_, fault)| !is_outage(fault));
+        let mut reason = match (self.count(), misconfiguration) {
             (Some(count), _) if count.largest_quorum > count.size => format!(
-                "a sentinel's quorum setting is {}, but its group is known to have only {}: bring the missing sentinels back in reach. \
+                "a sentinel's quorum setting is {}, but its group is known to have only {}: make the missing sentinels reachable again. \
                  Lower the setting only if the group has no other sentinels, not even behind a network partition",
                 count.largest_quorum, count.size
             ),
@@ -230,26 +248,39 @@ impl Poll {
                 count.needed()
             ),
             (Some(count), _) => format!(
-                "{} of {whose} {} {witnesses} name the master {}, and {} must",
+                "{} of {whose} {} {peers} name the master {}, and {} must",
                 count.agreeing,
                 count.size,
                 count.master,
                 count.needed()
             ),
             (None, Some((_, fault))) => return Err(fault.clone()),
-            (None, None) => format!("none of {whose} {witnesses} answers"),
+            (None, None) => format!("none of {whose} {peers} answers"),
         };
-        let seen = match self.has_strangers() {
-            true => format!("{seen}; some of them do not know each other: does the URL mix two groups?"),
-            false => seen,
-        };
-        let failures = self
+        if self.has_disjoint_peer_lists() {
+            reason.push_str("; some of them do not know each other: does the URL mix two groups?");
+        }
+        let failures: BTreeSet<String> = self
             .failures
             .iter()
-            .map(|(address, fault)| format!("{}: {fault}", shown(address)));
-        let failures = BTreeSet::from_iter(failures).into_iter();
-        Err(fault::disconnected(
-            failures.fold(seen, |all, one| format!("{all}; {one}")).into(),
-        ))
+            .map(|(address, fault)| format!("{}: {fault}", shown(address)))
+            .collect();
+        for failure in failures {
+            reason.push_str("; ");
+            reason.push_str(&failure);
+        }
+        Err(fault::disconnected(reason.into()))
     }
+}
+
+fn have_common_peer(one: &Report, other: &Report) -> bool {
+    other.others.iter().any(|id| one.others.contains(id))
+}
+
+/// Returns whether `fault` may pass by itself, unlike a configuration error.
+fn is_outage(fault: &Fault) -> bool {
+    matches!(
+        fault,
+        Fault::Disconnected { .. } | Fault::Server { .. } | Fault::Loading
+    )
 }

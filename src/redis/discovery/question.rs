@@ -1,4 +1,7 @@
-//! What a poll asks a sentinel or a cluster's node, and how its answer is read.
+//! The commands that a poll sends to a sentinel or a cluster server, and the parsing of their replies.
+//!
+//! Both kinds of reply become an [`Answer`]: the server's ID, the master that it names, and the discovery peers
+//! (sentinels or cluster masters) that it lists.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,29 +16,35 @@ const SENTINEL_RIGHTS: &str =
     "+sentinel|master +sentinel|myid +sentinel|sentinels +sentinel|get-master-addr-by-name on the sentinels";
 const CLUSTER_RIGHTS: &str = "+cluster|slots +cluster|myid";
 
+/// What a poll asks each peer.
 #[derive(Clone, Debug)]
 pub(crate) enum Question {
-    /// Which server is the master of this name?
+    /// Asks a sentinel for the master that it monitors under this name.
     Service(Arc<str>),
-    /// Which master serves this slot?
+    /// Asks a cluster server for the master of this hash slot.
     Slot(u16),
 }
 
+/// One server's parsed replies to a [`Question`].
 pub(crate) struct Answer {
+    /// The ID of the server that answered.
     pub(crate) id: Arc<str>,
-    /// The masters, with their slots. A sentinel names one, whose slots mean nothing.
+    /// The masters, each with a range of hash slots. A sentinel names a single master, with a dummy range.
     masters: Vec<(RangeInclusive<i64>, Master)>,
-    /// All witnesses that it knows, by id, with their addresses. A cluster's replica is not among them.
-    pub(crate) witnesses: BTreeMap<Arc<str>, Option<HostAndPort>>,
+    /// The sentinels or cluster masters that the server lists, by ID, with their addresses if known. Includes the
+    /// server itself, unless it is a cluster's replica or has no slots.
+    pub(crate) peers: BTreeMap<Arc<str>, Option<HostAndPort>>,
+    /// A sentinel's `quorum` setting. 0 for a cluster.
     quorum: usize,
 }
 
 impl Answer {
-    pub(crate) fn is_witness(&self) -> bool {
-        self.witnesses.contains_key(&self.id)
+    /// Returns whether the answering server counts in a poll: a sentinel, or a cluster master with slots.
+    pub(crate) fn is_peer(&self) -> bool {
+        self.peers.contains_key(&self.id)
     }
 
-    /// Returns `None` if no master serves the slot.
+    /// Returns the master that this answer names. `None` if no master serves the slot.
     pub(crate) fn master(&self, question: &Question) -> Option<&Master> {
         let mut masters = self.masters.iter();
         let found = masters.find(|(slots, _)| match question {
@@ -45,22 +54,27 @@ impl Answer {
         found.map(|(_, master)| master)
     }
 
-    /// Returns what counts in the poll. `None` if the answer only leads to witnesses, or names no master.
+    /// Returns this answer as a vote in the poll. `None` if it names no master, or comes from a server that does not
+    /// count, such as a cluster's replica.
     pub(crate) fn report(&self, question: &Question) -> Option<Report> {
+        if !self.is_peer() {
+            return None;
+        }
         Some(Report {
-            id: self.is_witness().then(|| self.id.clone())?,
+            id: self.id.clone(),
             master: self.master(question)?.clone(),
             quorum: self.quorum,
-            others: self.witnesses.keys().cloned().collect(),
+            others: self.peers.keys().cloned().collect(),
         })
     }
 }
 
 impl Question {
-    /// Returns the commands that ask it. They are the same for all slots.
+    /// Returns the commands to send. They are the same for every hash slot, so the slots can share an answer.
     pub(crate) fn commands(&self) -> Vec<Vec<String>> {
         let commands: &[&[&str]] = match self {
-            // During its own fail-over, a sentinel has the new master's address only in the last reply.
+            // While a sentinel leads a fail-over, only its reply to the last of these commands has the new master's
+            // address.
             Question::Service(name) => &[
                 &["SENTINEL", "MASTER", name],
                 &["SENTINEL", "MYID"],
@@ -69,11 +83,13 @@ impl Question {
             ],
             Question::Slot(_) => &[&["CLUSTER", "MYID"], &["CLUSTER", "SLOTS"]],
         };
-        let owned = |words: &&[&str]| words.iter().map(|&word| word.to_owned()).collect();
-        commands.iter().map(owned).collect()
+        commands
+            .iter()
+            .map(|words| words.iter().map(|&word| word.to_owned()).collect())
+            .collect()
     }
 
-    /// Reads the replies of the server at `address`.
+    /// Parses the replies that the server at `address` gave to `commands`.
     pub(crate) fn read(
         &self,
         replies: Vec<Result<Value, Fault>>,
@@ -81,19 +97,20 @@ impl Question {
     ) -> Result<Answer, Fault> {
         let replies: Vec<Value> = replies.into_iter().collect::<Result<_, _>>()?;
         let answer = match self {
-            Question::Service(_) => of_sentinel(&replies),
-            Question::Slot(_) => of_cluster(&replies, &address.0),
+            Question::Service(_) => parse_sentinel_replies(&replies),
+            Question::Slot(_) => parse_cluster_replies(&replies, &address.0),
         };
         answer.ok_or_else(|| Fault::Protocol {
             detail: "an answer that names no master".into(),
         })
     }
 
-    /// Returns what a refusal means. A sentinel's must not be taken for the master's, which has other credentials.
+    /// Turns a peer's error into the fault that names the misconfiguration. For example, a sentinel has its own
+    /// credentials, so its authentication error must not look like the master's.
     pub(crate) fn explain(&self, fault: Fault) -> Fault {
         match (self, fault) {
             (Question::Service(_), Fault::Auth { .. }) => Fault::Auth {
-                code: "at a sentinel: it gets sentinelUsername and sentinelPassword of the URL",
+                code: "at a sentinel: check sentinelUsername and sentinelPassword in the URL",
             },
             (Question::Service(_), Fault::NoPermission { .. }) => Fault::NoPermission {
                 needs: SENTINEL_RIGHTS,
@@ -122,29 +139,23 @@ impl Question {
     }
 }
 
-fn of_sentinel(replies: &[Value]) -> Option<Answer> {
+/// Parses the replies to `SENTINEL MASTER`, `MYID`, `SENTINELS` and `GET-MASTER-ADDR-BY-NAME`. `None` if one is
+/// malformed.
+fn parse_sentinel_replies(replies: &[Value]) -> Option<Answer> {
     let [state, id, Value::List(others), Value::List(address)] = replies else {
         return None;
     };
     let [host, port] = &address[..] else { return None };
     let id: Arc<str> = id.as_str()?.into();
-    let other = |other: &Value| {
-        // A sentinel whose address another has taken shows the port 0. It still belongs to the group.
-        let port = other.field("port")?.parse().ok().filter(|port| *port > 0);
-        Some((
-            other.field("runid")?.into(),
-            other.field("ip").map(Arc::from).zip(port),
-        ))
-    };
     let master = Master {
         host: host.as_str()?.into(),
         port: port.as_str()?.parse().ok()?,
         epoch: state.field("config-epoch")?.parse().ok()?,
     };
     Some(Answer {
-        witnesses: others
+        peers: others
             .iter()
-            .map(other)
+            .map(parse_other_sentinel)
             .chain([Some((id.clone(), None))])
             .collect::<Option<_>>()?,
         id,
@@ -153,12 +164,24 @@ fn of_sentinel(replies: &[Value]) -> Option<Answer> {
     })
 }
 
-/// Reads `CLUSTER MYID` and `CLUSTER SLOTS`, as the server at `asked` gave them.
-fn of_cluster(replies: &[Value], asked: &Arc<str>) -> Option<Answer> {
+/// Parses an entry of `SENTINEL SENTINELS` into that sentinel's ID and address.
+fn parse_other_sentinel(entry: &Value) -> Option<(Arc<str>, Option<HostAndPort>)> {
+    // A sentinel is listed with port 0 after another sentinel has taken over its address. It still counts as a peer.
+    let port = entry.field("port")?.parse().ok().filter(|port| *port > 0);
+    Some((
+        entry.field("runid")?.into(),
+        entry.field("ip").map(Arc::from).zip(port),
+    ))
+}
+
+/// Parses the replies of the server at `queried_host` to `CLUSTER MYID` and `CLUSTER SLOTS`. `None` if one is
+/// malformed.
+fn parse_cluster_replies(replies: &[Value], queried_host: &Arc<str>) -> Option<Answer> {
     let [id, Value::List(ranges)] = replies else {
         return None;
     };
-    let (mut witnesses, mut masters) = (BTreeMap::new(), Vec::new());
+    let mut peers = BTreeMap::new();
+    let mut masters = Vec::new();
     for range in ranges {
         let Value::List(range) = range else { return None };
         let [first, last, Value::List(server), ..] = &range[..] else {
@@ -167,25 +190,26 @@ fn of_cluster(replies: &[Value], asked: &Arc<str>) -> Option<Answer> {
         let [host, port, id, ..] = &server[..] else {
             return None;
         };
-        // Without a host, the server is reached where the question went.
+        // In `CLUSTER SLOTS`, a missing or empty host means the host that was queried.
         let host = host
             .as_str()
             .filter(|host| !host.is_empty())
-            .map_or_else(|| asked.clone(), Arc::from);
+            .map_or_else(|| queried_host.clone(), Arc::from);
         let port = port.as_i64()?.try_into().ok()?;
-        // A master's epoch rises with each slot that it imports, so it says nothing of one slot.
+        // Ignore the cluster's epochs: a master's epoch rises with every slot that it imports, also when this slot has
+        // not moved.
         let master = Master {
             host: host.clone(),
             port,
             epoch: 0,
         };
         masters.push((first.as_i64()?..=last.as_i64()?, master));
-        witnesses.insert(id.as_str()?.into(), Some((host, port)));
+        peers.insert(id.as_str()?.into(), Some((host, port)));
     }
     Some(Answer {
         id: id.as_str()?.into(),
         masters,
-        witnesses,
+        peers,
         quorum: 0,
     })
 }

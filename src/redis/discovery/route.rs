@@ -1,4 +1,7 @@
-//! Where a new connection to a node goes, and with which credentials. Every kind of connection is dialled from here.
+//! Chooses the address and the credentials for a new connection to a node.
+//!
+//! Every kind of connection starts from a [`Route`]. For a Sentinel group or a hash slot, a poll finds the master
+//! first. The host name is then resolved to one address, and the credentials are fetched.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,46 +16,49 @@ use crate::redis::wire::address::{Addresses, pinned};
 use crate::redis::wire::pool::Server;
 use crate::redis::wire::socket::Setup;
 
-/// One address of a node, with the credentials and certificates of this moment.
+/// Everything needed to connect to a node: one address, and the current credentials and certificates.
 pub(crate) struct Route {
-    /// The address that the node's name was resolved to. `None` if it has no name, and is no group.
+    /// The socket address to connect to. `None` if the URL has a standalone server's IP address or Unix socket, which
+    /// is then taken from `config`.
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) config: Config,
     /// How long the credentials are valid. `None` if they do not expire.
     pub(crate) valid_for: Option<Duration>,
-    /// The configuration of a Sentinel group that leads here.
+    /// The master that a poll confirmed. `None` for a standalone server.
     pub(crate) master: Option<Master>,
+    /// Whether the node is a hash slot of a cluster.
     pub(crate) is_slot: bool,
 }
 
 impl Route {
-    /// Resolves the node's name, and chooses one of its addresses. For a group or a slot, polls its witnesses first (G2).
+    /// Resolves the node's host name, and chooses one of its addresses. For a Sentinel group or a hash slot, first
+    /// polls `peers` for the current master (G2).
     pub(crate) async fn find(
         node: &NodeConfig,
         addresses: &Addresses,
-        witnesses: Option<&Witnesses>,
+        peers: Option<&Witnesses>,
     ) -> Result<Route, Fault> {
-        match witnesses {
-            Some(witnesses) => Route::to_master(node, witnesses.master().await?).await,
+        match peers {
+            Some(peers) => Route::to_master(node, peers.master().await?).await,
             None => Route::to(node, addresses.resolve().await?, None).await,
         }
     }
 
     /// Returns the route to the master that a poll has confirmed.
     pub(crate) async fn to_master(node: &NodeConfig, master: Master) -> Result<Route, Fault> {
-        let literal = master
+        let ip_address = master
             .host
             .parse()
             .ok()
             .map(|ip| SocketAddr::new(ip, master.port));
-        let mut route = Route::to(node, literal, Some(master)).await?;
+        let mut route = Route::to(node, ip_address, Some(master)).await?;
         if route.peer.is_none() {
             route.peer = Addresses::new(&route.config).resolve().await?;
         }
         Ok(route)
     }
 
-    /// Returns the route to an address that is chosen already.
+    /// Returns the route to an address that the caller has chosen. Fetches the current credentials.
     pub(crate) async fn to(
         node: &NodeConfig,
         peer: Option<SocketAddr>,
@@ -69,18 +75,23 @@ impl Route {
         })
     }
 
-    /// Returns the server of a slot, for which connections are shared. `None` for other nodes.
+    /// Returns the key under which hash slots on the same server share their connections. `None` unless the node is a
+    /// slot.
     pub(crate) fn shared_server(&self) -> Option<Server> {
-        let master = self.master.as_ref().filter(|_| self.is_slot)?;
+        if !self.is_slot {
+            return None;
+        }
+        let master = self.master.as_ref()?;
         Some(((master.host.clone(), master.port), self.peer))
     }
 
-    /// Opens a connection of our own, and logs in.
+    /// Opens an unshared connection, and authenticates.
     pub(crate) async fn dial(&self, client_name: &str) -> Result<Setup, Fault> {
         Setup::open(&self.config, self.peer, client_name).await
     }
 
-    /// Returns the configuration for a connection of fred, which then resolves no name and tries only once.
+    /// Returns the configuration for a connection that the client library, fred, opens. fred then uses the chosen
+    /// address instead of resolving the host name, and does not retry.
     pub(crate) fn for_fred(&self) -> Config {
         Config {
             fail_fast: true,

@@ -1,7 +1,9 @@
-//! The addresses of a node's name: which of them to connect to, and when the name moves elsewhere (M3).
+//! Resolves a node's host name, chooses one of its addresses, and detects when the name moves to another server.
 //!
-//! The client library would try a name's addresses in turn, and wait for each. So this file chooses one address for it. An IP address
-//! and a Unix socket are used as they are.
+//! The client library, fred, would try a name's addresses one after the other, and wait for each. This file races them
+//! instead (RFC 8305, "Happy Eyeballs"), and passes on only the winner. While connected, a client resolves the name
+//! periodically, because all clients must leave a server that the name has left (M3). IP addresses and Unix sockets are
+//! used as they are.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -21,45 +23,49 @@ use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::redis::wire::address";
 
-/// How long an attempt to connect may take before the next address is tried beside it (RFC 8305).
-const STAGGER: Duration = Duration::from_millis(250);
+/// How long a connection attempt may take before the next address is tried in parallel (RFC 8305).
+const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-type Resolver = dyn Fn(Arc<str>, u16) -> BoxFuture<'static, Found> + Send + Sync;
-/// At least one address, or why there is none.
-type Found = Result<Vec<SocketAddr>, Arc<str>>;
+type Resolver = dyn Fn(Arc<str>, u16) -> BoxFuture<'static, LookUpResult> + Send + Sync;
+/// At least one address, or the reason why the look-up failed.
+type LookUpResult = Result<Vec<SocketAddr>, Arc<str>>;
 
 /// A host's name or IP address, without brackets, and a port.
 pub(crate) type HostAndPort = (Arc<str>, u16);
 
-/// Returns an address as URLs and messages have it.
+/// Formats an address as `host:port`, with brackets around an IPv6 address.
 pub(crate) fn shown((host, port): &HostAndPort) -> String {
-    match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
 }
 
+/// The DNS state of one host name: the look-up in flight, and the address in use.
 pub(crate) struct Addresses {
-    /// Host and port. `None` for an IP address or a Unix socket, which cannot move.
+    /// The host name and the port. `None` for an IP address or a Unix socket, which need no look-up.
     name: Option<HostAndPort>,
     resolver: Box<Resolver>,
-    /// The latest look-up. While it is in flight, no other one begins: callers share it.
-    look_up: Mutex<Option<Shared<BoxFuture<'static, Found>>>>,
-    /// The address that was chosen last, until locks are taken there. The next choice tries the others first: a server that
-    /// accepts connections may still not answer.
+    /// The latest look-up. Callers share it while it is in flight, so a hanging DNS server does not pile up threads.
+    look_up: Mutex<Option<Shared<BoxFuture<'static, LookUpResult>>>>,
+    /// The address that was chosen last, until `set_current` reports a working connection. The next choice tries the
+    /// other addresses first, because a server may accept connections and still never reply.
     unproven: Mutex<Option<SocketAddr>>,
+    /// The address of the connection for lock requests.
     current: watch::Sender<Option<SocketAddr>>,
 }
 
 impl Addresses {
-    /// Takes the name from the configuration.
+    /// Takes the host name from `config`. Resolves nothing yet.
     pub(crate) fn new(config: &Config) -> Addresses {
         Addresses::resolved_by(Box::new(look_up), config)
     }
 
     fn resolved_by(resolver: Box<Resolver>, config: &Config) -> Addresses {
         let name = match &config.server {
-            // Without the feature, the library's TLS would verify the address in place of the name.
+            // Without the feature `tls`, `pinned` cannot preserve the host name, and fred would verify the certificate
+            // against the IP address. So leave the look-up to fred.
             _ if config.uses_tls() && cfg!(not(feature = "tls")) => None,
             ServerConfig::Centralized { server } if server.host.parse::<IpAddr>().is_err() => {
                 Some(((*server.host).into(), server.port))
@@ -75,7 +81,7 @@ impl Addresses {
         }
     }
 
-    /// Resolves the name. Returns no addresses if there is no name.
+    /// Resolves the host name. Returns an empty list for an IP address or a Unix socket.
     pub(crate) async fn find(&self) -> Result<Vec<SocketAddr>, Fault> {
         let Some((host, port)) = &self.name else {
             return Ok(Vec::new());
@@ -94,14 +100,17 @@ impl Addresses {
         })
     }
 
-    /// Returns the first address that accepts a connection. `None` if none is given. A single address is not tried.
+    /// Returns the first of the `found` addresses that accepts a TCP connection. A single address is returned without a
+    /// test, and an empty list gives `None`.
     pub(crate) async fn choose(&self, found: Vec<SocketAddr>) -> Result<Option<SocketAddr>, Fault> {
         if found.len() < 2 {
             return Ok(found.first().copied());
         }
-        let order = in_order(&found, *lock(&self.unproven));
-        let connect = |address| TcpStream::connect(address).map(|stream| stream.map(drop));
-        let chosen = race(&order, connect).await;
+        let order = attempt_order(&found, *lock(&self.unproven));
+        let chosen = race(&order, |address| {
+            TcpStream::connect(address).map(|stream| stream.map(drop))
+        })
+        .await;
         let chosen = chosen.map_err(|reason| Fault::Disconnected {
             reason: reason.into(),
         })?;
@@ -109,12 +118,13 @@ impl Addresses {
         Ok(Some(chosen))
     }
 
-    /// Resolves the name, and chooses one of its addresses. `None` if there is no name.
+    /// Resolves the host name, and chooses one of its addresses. `None` for an IP address or a Unix socket.
     pub(crate) async fn resolve(&self) -> Result<Option<SocketAddr>, Fault> {
         self.choose(self.find().await?).await
     }
 
-    /// Resolves the name. Returns whether it still leads to `peer`: `true` also without a name, or if it cannot be resolved.
+    /// Returns whether the host name still resolves to `peer`. Also `true` if there is no host name, or if the look-up
+    /// fails.
     pub(crate) async fn still_leads_to(&self, peer: Option<SocketAddr>) -> bool {
         match (peer, self.find().await) {
             (Some(peer), Ok(found)) => found.is_empty() || found.contains(&peer),
@@ -122,20 +132,20 @@ impl Addresses {
         }
     }
 
-    /// Resolves the name at random intervals of 0.5 to 1 `period`. Returns its addresses once `peer` is not among them. Never
-    /// completes without a name.
+    /// Waits until the host name stops resolving to `peer`, and returns its new addresses. Looks the name up at random
+    /// intervals of 0.5 to 1 `period`. Never completes if there is no host name.
     pub(crate) async fn moved(&self, peer: Option<SocketAddr>, period: Duration) -> Vec<SocketAddr> {
         let (Some(peer), Some((host, _))) = (peer, &self.name) else {
             return std::future::pending().await;
         };
-        let mut is_known_to_fail = false;
+        let mut has_logged_failure = false;
         loop {
             sleep(period.mul_f64(1.0 - fastrand::f64() / 2.0)).await;
             match self.find().await {
                 Ok(found) if !found.contains(&peer) => return found,
-                Ok(_) => is_known_to_fail = false,
-                Err(fault) if !is_known_to_fail => {
-                    is_known_to_fail = true;
+                Ok(_) => has_logged_failure = false,
+                Err(fault) if !has_logged_failure => {
+                    has_logged_failure = true;
                     tracing::debug!(target: LOG_TARGET, name = &**host, %peer, %fault, "name not resolved: the connection is kept");
                 }
                 Err(_) => {}
@@ -143,7 +153,7 @@ impl Addresses {
         }
     }
 
-    /// Sets the address that locks are taken at from now on. `None` if there is none.
+    /// Records the address of the connection for lock requests. `None` while there is no connection.
     pub(crate) fn set_current(&self, peer: Option<SocketAddr>) {
         if peer.is_some() {
             *lock(&self.unproven) = None;
@@ -151,27 +161,28 @@ impl Addresses {
         self.current.send_replace(peer);
     }
 
-    /// Returns the address that locks are taken at. `None` without a connection or a name.
+    /// Returns the address of the connection for lock requests. `None` without a connection, or without a host name.
     pub(crate) fn current(&self) -> Option<SocketAddr> {
         *self.current.borrow()
     }
 
-    /// Completes when locks are taken at another address than `peer`.
+    /// Completes once the connection for lock requests goes to an address other than `peer`.
     pub(crate) async fn wait_until_elsewhere(&self, peer: Option<SocketAddr>) {
         let mut current = self.current.subscribe();
-        let is_elsewhere = |current: &Option<SocketAddr>| current.is_some() && *current != peer;
-        // The sender is in `self`.
-        let _ = current.wait_for(is_elsewhere).await;
+        // Waiting cannot fail: `self` owns the sender.
+        let _ = current
+            .wait_for(|current| current.is_some() && *current != peer)
+            .await;
     }
 }
 
-/// Returns the configuration with the address in place of the name. TLS goes on to verify the name.
+/// Returns `config` with the host name replaced by `address`. TLS still verifies the certificate against the host name.
 pub(crate) fn pinned(config: &Config, address: Option<SocketAddr>) -> Config {
     let mut config = config.clone();
     if let (Some(address), ServerConfig::Centralized { server }) = (address, &mut config.server) {
         #[cfg(feature = "tls")]
         server.tls_server_name.get_or_insert(server.host.clone());
-        // Unlike the IP address alone, this text keeps the scope of a link-local address.
+        // Format the whole socket address: unlike `address.ip()`, it keeps the scope ID of a link-local IPv6 address.
         let text = address.to_string();
         let host = text.rsplit_once(':').map_or(&*text, |(host, _)| host);
         server.host = host.trim_matches(['[', ']']).into();
@@ -180,48 +191,51 @@ pub(crate) fn pinned(config: &Config, address: Option<SocketAddr>) -> Config {
     config
 }
 
-fn look_up(host: Arc<str>, port: u16) -> BoxFuture<'static, Found> {
+fn look_up(host: Arc<str>, port: u16) -> BoxFuture<'static, LookUpResult> {
     let resolved = on_a_thread(move || (&*host, port).to_socket_addrs().map(Vec::from_iter));
     Box::pin(async {
         match resolved.await? {
-            Ok(found) if found.is_empty() => Err("it has no address".into()),
+            Ok(found) if found.is_empty() => Err("the name has no IP address".into()),
             Ok(found) => Ok(found),
             Err(error) => Err(error.to_string().into()),
         }
     })
 }
 
-/// Keeps the system's order (RFC 6724), but alternates between families, and puts `last` behind all others.
-fn in_order(found: &[SocketAddr], last: Option<SocketAddr>) -> Vec<SocketAddr> {
-    let is_first = |address: &SocketAddr| address.is_ipv6() == found[0].is_ipv6();
-    let (first, second): (Vec<SocketAddr>, Vec<SocketAddr>) =
-        found.iter().partition(|address| is_first(address));
+/// Sorts the addresses for connection attempts. Keeps the resolver's order (RFC 6724), but alternates between IPv6 and
+/// IPv4, and moves `last` to the end.
+fn attempt_order(found: &[SocketAddr], last: Option<SocketAddr>) -> Vec<SocketAddr> {
+    let (first, second): (Vec<SocketAddr>, Vec<SocketAddr>) = found
+        .iter()
+        .partition(|address| address.is_ipv6() == found[0].is_ipv6());
     let turns = (0..found.len()).flat_map(|turn| [first.get(turn), second.get(turn)]);
     let mut order: Vec<SocketAddr> = turns.flatten().copied().collect();
     order.sort_by_key(|address| Some(*address) == last);
     order
 }
 
-/// Returns the first address that accepts, or why none does. Tries the next one when an attempt fails or takes too long.
+/// Returns the first address that accepts a connection, or the errors of all addresses. Starts the next attempt when an
+/// attempt fails, or after `CONNECTION_ATTEMPT_DELAY`.
 async fn race<F>(addresses: &[SocketAddr], connect: impl Fn(SocketAddr) -> F) -> Result<SocketAddr, String>
 where
     F: Future<Output = io::Result<()>>,
 {
     let attempt = |address: &SocketAddr| {
-        let (address, connected) = (*address, connect(*address));
+        let address = *address;
+        let connected = connect(address);
         async move { (address, connected.await) }
     };
     let mut waiting = addresses.iter();
     let mut attempts: FuturesUnordered<_> = waiting.next().map(attempt).into_iter().collect();
-    let mut refusals = Vec::new();
+    let mut errors = Vec::new();
     loop {
         tokio::select! {
             ended = attempts.next() => match ended {
                 Some((address, Ok(()))) => return Ok(address),
-                Some((address, Err(error))) => refusals.push(format!("{address}: {error}")),
-                None => return Err(refusals.join("; ")),
+                Some((address, Err(error))) => errors.push(format!("{address}: {error}")),
+                None => return Err(errors.join("; ")),
             },
-            () = sleep(STAGGER), if waiting.len() > 0 => {}
+            () = sleep(CONNECTION_ATTEMPT_DELAY), if waiting.len() > 0 => {}
         }
         attempts.extend(waiting.next().map(attempt));
     }
@@ -252,12 +266,13 @@ mod tests {
         }
     }
 
-    /// Returns the addresses of `name`, whose look-ups give these answers and then hang; and the number of look-ups.
-    fn answered(answers: Vec<Found>) -> (Addresses, Arc<AtomicUsize>) {
+    /// Returns a resolver for the host "name" whose look-ups return `answers` and then hang, and a counter of its
+    /// look-ups.
+    fn answered(answers: Vec<LookUpResult>) -> (Addresses, Arc<AtomicUsize>) {
         let answers = Mutex::new(VecDeque::from(answers));
         let asked = Arc::new(AtomicUsize::new(0));
         let count = asked.clone();
-        let resolver = move |_: Arc<str>, _| -> BoxFuture<'static, Found> {
+        let resolver = move |_: Arc<str>, _| -> BoxFuture<'static, LookUpResult> {
             count.fetch_add(1, Relaxed);
             match lock(&answers).pop_front() {
                 Some(answer) => std::future::ready(answer).boxed(),
@@ -268,12 +283,14 @@ mod tests {
         (addresses, asked)
     }
 
-    /// Races to 10.0.0.1, .2 and .3. Returns the outcome, and after how long each attempt began.
+    /// Races mock connections to three addresses; an outcome of `None` hangs. Returns the result, and when each attempt
+    /// began.
     async fn raced(
         outcomes: [Option<io::Result<()>>; 3],
     ) -> (Result<SocketAddr, String>, Vec<(u8, Duration)>) {
         let start = Instant::now();
-        let (outcomes, attempts) = (Mutex::new(VecDeque::from(outcomes)), Mutex::default());
+        let outcomes = Mutex::new(VecDeque::from(outcomes));
+        let attempts = Mutex::default();
         let addresses = [at("10.0.0.1:7"), at("10.0.0.2:7"), at("10.0.0.3:7")];
         let connect = |address: SocketAddr| {
             let IpAddr::V4(ip) = address.ip() else {
@@ -295,21 +312,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_does_not_answer_holds_the_next_one_up_for_the_stagger_only() {
+    async fn hanging_attempt_delays_next() {
         let (outcome, attempts) = raced([None, None, Some(Ok(()))]).await;
         assert_eq!(outcome, Ok(at("10.0.0.3:7")));
-        assert_eq!(attempts, [(1, Duration::ZERO), (2, STAGGER), (3, 2 * STAGGER)]);
+        assert_eq!(
+            attempts,
+            [
+                (1, Duration::ZERO),
+                (2, CONNECTION_ATTEMPT_DELAY),
+                (3, 2 * CONNECTION_ATTEMPT_DELAY)
+            ]
+        );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_refuses_is_followed_by_the_next_one_at_once() {
+    async fn refused_attempt_starts_next() {
         let (outcome, attempts) = raced([refused(), Some(Ok(())), None]).await;
         assert_eq!(outcome, Ok(at("10.0.0.2:7")));
         assert_eq!(attempts, [(1, Duration::ZERO), (2, Duration::ZERO)]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_reasons_of_all_addresses_are_named_if_none_accepts() {
+    async fn error_lists_all_addresses() {
         let (outcome, _) = raced([refused(), refused(), refused()]).await;
         assert_eq!(
             outcome.unwrap_err(),
@@ -318,19 +342,20 @@ mod tests {
     }
 
     #[test]
-    fn families_take_turns_and_the_unproven_address_comes_last() {
+    fn families_alternate_and_unproven_is_last() {
         let found = ["[::1]:7", "[::2]:7", "[::3]:7", "10.0.0.1:7"].map(at);
         assert_eq!(
-            in_order(&found, None),
+            attempt_order(&found, None),
             ["[::1]:7", "10.0.0.1:7", "[::2]:7", "[::3]:7"].map(at)
         );
-        let last = in_order(&found, Some(found[0]));
+        let last = attempt_order(&found, Some(found[0]));
         assert_eq!(last, ["10.0.0.1:7", "[::2]:7", "[::3]:7", "[::1]:7"].map(at));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_name_has_moved_once_it_no_longer_leads_to_the_peer_and_is_resolved_once_a_period() {
-        let (a, b) = (at("10.0.0.1:7"), at("10.0.0.2:7"));
+    async fn periodic_look_up_detects_move() {
+        let a = at("10.0.0.1:7");
+        let b = at("10.0.0.2:7");
         let (addresses, asked) = answered(vec![
             Ok(vec![a]),
             Err("no answer".into()),
@@ -345,7 +370,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_look_up_that_hangs_is_joined() {
+    async fn hanging_look_up_is_shared() {
         let (addresses, asked) = answered(Vec::new());
         for _ in 0..3 {
             timeout(PERIOD, addresses.find()).await.unwrap_err();
@@ -354,14 +379,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn addresses_and_sockets_are_never_resolved_and_do_not_move() {
+    async fn ips_and_sockets_are_not_resolved() {
         let path = "/run/redis.sock".into();
         let socket = Config {
             server: ServerConfig::Unix { path },
             ..Config::default()
         };
         for config in [config("10.0.0.1"), config("::1"), socket] {
-            let unused = |_, _| -> BoxFuture<'static, Found> { panic!("resolved") };
+            let unused = |_, _| -> BoxFuture<'static, LookUpResult> { panic!("resolved") };
             let addresses = Addresses::resolved_by(Box::new(unused), &config);
             assert_eq!(addresses.find().await, Ok(Vec::new()));
             assert_eq!(addresses.choose(Vec::new()).await, Ok(None));
@@ -371,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_takes_the_place_of_the_name_but_not_of_the_name_in_the_certificate() {
+    fn pinning_keeps_tls_server_name() {
         let mut config = config("name");
         for (address, host) in [("10.0.0.1:8", "10.0.0.1"), ("[fe80::1%2]:8", "fe80::1%2")] {
             let ServerConfig::Centralized { server } = pinned(&config, Some(at(address))).server else {

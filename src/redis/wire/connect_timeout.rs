@@ -1,4 +1,7 @@
-//! How long a node may take to open a connection.
+//! An adaptive timeout for opening a connection.
+//!
+//! A connection can die while it is being opened. Waiting for the whole connect timeout would then delay the retry by
+//! seconds. So an attempt that takes much longer than the last successful one is abandoned early (T4).
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -9,56 +12,59 @@ use super::fault;
 use crate::node::Fault;
 use crate::sys::mutex::lock;
 
-/// The shortest limit, even for a fast server. It exceeds `GRACE` in `master/reconnect.rs`, so that the two do not end together.
-const SHORTEST: Duration = Duration::from_millis(600);
-/// The next limit is this factor times the last opening's duration, or times the last limit after a timeout.
-const SLOWER: u32 = 4;
+/// The lower bound of the timeout, however fast the server is. It exceeds `GRACE` in `master/reconnect.rs`, so that the
+/// two timers do not expire together.
+const MIN_TIMEOUT: Duration = Duration::from_millis(600);
+/// The next timeout is this multiple of the last successful attempt's duration, or of the timeout that has just
+/// expired.
+const GROWTH_FACTOR: u32 = 4;
 
-/// A time limit for opening a connection, which can die meanwhile. An opening that takes much longer than the last one is abandoned
-/// for a new one (T4).
+/// A timeout for opening a connection, which follows the duration of earlier attempts.
 pub(crate) struct Patience {
+    /// The timeout for the next attempt.
     limit: Mutex<Duration>,
-    longest: Duration,
+    /// The configured connect timeout, which is the upper bound of `limit`.
+    connect_timeout: Duration,
 }
 
 impl Patience {
-    /// The limit is `longest` until the first connection has opened.
-    pub(crate) fn new(longest: Duration) -> Patience {
+    /// The timeout starts at `connect_timeout`, and adapts once a connection has opened.
+    pub(crate) fn new(connect_timeout: Duration) -> Patience {
         Patience {
-            limit: Mutex::new(longest),
-            longest,
+            limit: Mutex::new(connect_timeout),
+            connect_timeout,
         }
     }
 
-    /// Waits for a connection to open, up to the limit. A timeout makes the next limit four times as long.
+    /// Runs `opening` under the current timeout, and adapts the timeout for the next attempt.
     pub(crate) async fn wait_for<T>(
         &self,
         opening: impl Future<Output = Result<T, Fault>>,
     ) -> Result<T, Fault> {
         let limit = *lock(&self.limit);
-        let since = Instant::now();
-        let late = |_| match limit == self.longest {
-            true => Err(too_late(limit)),
-            false => Err(fault::disconnected(
+        let started = Instant::now();
+        let opened = match timeout(limit, opening).await {
+            Ok(opened) => opened,
+            Err(_) if limit == self.connect_timeout => Err(too_late(limit)),
+            Err(_) => Err(fault::disconnected(
                 "the new connection took much longer to answer its first commands than earlier ones".into(),
             )),
         };
-        let opened = timeout(limit, opening).await.unwrap_or_else(late);
-        // A fault says nothing about how long an opened connection takes.
+        // An early failure leaves the timeout unchanged: it does not show how long a successful attempt takes.
         match &opened {
-            Ok(_) => self.set((since.elapsed() * SLOWER).max(SHORTEST)),
-            Err(_) if since.elapsed() >= limit => self.set(limit * SLOWER),
+            Ok(_) => self.set((started.elapsed() * GROWTH_FACTOR).max(MIN_TIMEOUT)),
+            Err(_) if started.elapsed() >= limit => self.set(limit * GROWTH_FACTOR),
             Err(_) => {}
         }
         opened
     }
 
     fn set(&self, limit: Duration) {
-        *lock(&self.limit) = limit.min(self.longest);
+        *lock(&self.limit) = limit.min(self.connect_timeout);
     }
 }
 
-/// The fault of a connection that did not open in time.
+/// Returns the fault for a connection that did not open within `limit`.
 pub(crate) fn too_late(limit: Duration) -> Fault {
     let limit = humantime::format_duration(limit);
     fault::disconnected(format!("no answer to the first commands within {limit}").into())
@@ -72,80 +78,81 @@ mod tests {
 
     use super::*;
 
-    const LONGEST: Duration = Duration::from_secs(5);
+    const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-    async fn opens_after(patience: &Patience, time: Duration) -> bool {
+    async fn opens_after(adaptive: &Patience, time: Duration) -> bool {
         let opening = async {
             sleep(time).await;
             Ok(())
         };
-        patience.wait_for(opening).await.is_ok()
+        adaptive.wait_for(opening).await.is_ok()
     }
 
-    /// Returns for how long a connection that never opens is waited for.
-    async fn given_up_after(patience: &Patience) -> Duration {
-        let since = Instant::now();
-        patience
+    /// Returns how long the timeout waits for a connection that never opens.
+    async fn time_to_give_up(adaptive: &Patience) -> Duration {
+        let started = Instant::now();
+        adaptive
             .wait_for(pending::<Result<(), Fault>>())
             .await
             .unwrap_err();
-        since.elapsed()
+        started.elapsed()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_was_fast_is_waited_for_for_longer_each_time() {
-        let patience = Patience::new(LONGEST);
-        assert_eq!(given_up_after(&patience).await, LONGEST);
-        assert!(opens_after(&patience, Duration::from_millis(1)).await);
+    async fn timeout_grows_after_each_expiry() {
+        let adaptive = Patience::new(CONNECT_TIMEOUT);
+        assert_eq!(time_to_give_up(&adaptive).await, CONNECT_TIMEOUT);
+        assert!(opens_after(&adaptive, Duration::from_millis(1)).await);
         let mut waited = Vec::new();
         for _ in 0..4 {
-            waited.push(given_up_after(&patience).await.as_millis());
+            waited.push(time_to_give_up(&adaptive).await.as_millis());
         }
         assert_eq!(waited, [600, 2_400, 5_000, 5_000]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_server_is_waited_for_as_long_as_it_may_need() {
-        let patience = Patience::new(LONGEST);
-        assert!(opens_after(&patience, Duration::from_secs(1)).await);
-        assert!(opens_after(&patience, Duration::from_secs(3)).await);
-        assert_eq!(given_up_after(&patience).await, LONGEST);
+    async fn slow_server_gets_long_timeout() {
+        let adaptive = Patience::new(CONNECT_TIMEOUT);
+        assert!(opens_after(&adaptive, Duration::from_secs(1)).await);
+        assert!(opens_after(&adaptive, Duration::from_secs(3)).await);
+        assert_eq!(time_to_give_up(&adaptive).await, CONNECT_TIMEOUT);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn faults_change_nothing() {
-        let patience = Patience::new(LONGEST);
-        assert!(opens_after(&patience, Duration::ZERO).await);
+    async fn early_failure_keeps_timeout() {
+        let adaptive = Patience::new(CONNECT_TIMEOUT);
+        assert!(opens_after(&adaptive, Duration::ZERO).await);
         let refused = async { Err::<(), _>(Fault::Loading) };
-        assert_eq!(patience.wait_for(refused).await, Err(Fault::Loading));
-        assert_eq!(given_up_after(&patience).await, SHORTEST);
+        assert_eq!(adaptive.wait_for(refused).await, Err(Fault::Loading));
+        assert_eq!(time_to_give_up(&adaptive).await, MIN_TIMEOUT);
     }
 
-    /// No option sets the adaptive limit, so naming it would mislead. It also varies, and only equal faults are logged once.
+    /// The message must not state the adaptive timeout. No option sets that value, and it varies, which would defeat
+    /// the suppression of repeated log messages.
     #[tokio::test(start_paused = true)]
-    async fn only_the_connect_timeout_is_named() {
-        let patience = Patience::new(LONGEST);
-        assert!(opens_after(&patience, Duration::from_millis(223)).await);
+    async fn message_omits_adaptive_timeout() {
+        let adaptive = Patience::new(CONNECT_TIMEOUT);
+        assert!(opens_after(&adaptive, Duration::from_millis(223)).await);
         let mut faults = Vec::new();
         for _ in 0..3 {
             let never = pending::<Result<(), Fault>>();
-            faults.push(patience.wait_for(never).await.unwrap_err().to_string());
+            faults.push(adaptive.wait_for(never).await.unwrap_err().to_string());
         }
-        let usual = "not connected: the new connection took much longer to answer its first commands than earlier ones";
+        let adaptive_message = "not connected: the new connection took much longer to answer its first commands than earlier ones";
         assert_eq!(
             faults,
             [
-                usual,
-                usual,
+                adaptive_message,
+                adaptive_message,
                 "not connected: no answer to the first commands within 5s"
             ]
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_connect_timeout_is_never_exceeded() {
-        let patience = Patience::new(Duration::from_millis(100));
-        assert!(opens_after(&patience, Duration::ZERO).await);
-        assert_eq!(given_up_after(&patience).await, Duration::from_millis(100));
+    async fn capped_by_connect_timeout() {
+        let adaptive = Patience::new(Duration::from_millis(100));
+        assert!(opens_after(&adaptive, Duration::ZERO).await);
+        assert_eq!(time_to_give_up(&adaptive).await, Duration::from_millis(100));
     }
 }

@@ -1,17 +1,20 @@
-//! Turns errors of servers and sockets into named faults (R5).
+//! Classifies error replies, I/O errors and TLS errors as [`Fault`]s (R5).
+//!
+//! An error reply is classified by its code, which is its first word. Servers word the same error differently,
+//! especially inside scripts; `fault_samples.tsv` has the known wordings.
 
 use std::io;
 use std::sync::Arc;
 
 use crate::node::{Fault, Unfit};
 
-/// Most characters of an unknown error reply that a message shows.
-const LONGEST_MESSAGE: usize = 200;
+/// An unclassified error reply is truncated to this many characters.
+const MAX_MESSAGE_CHARS: usize = 200;
 
-/// The rights that a restricted user needs, as the README prints them.
-const NEEDS: &str = "resetchannels ~<prefix>* &<prefix>* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr +incrby +pexpire +pttl +publish +subscribe +unsubscribe +ping +client|id +client|setname";
+/// The ACL rules that a restricted user needs for locks, as `docs/operating/README.md` prints them.
+const REQUIRED_ACL_RULES: &str = "resetchannels ~<prefix>* &<prefix>* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr +incrby +pexpire +pttl +publish +subscribe +unsubscribe +ping +client|id +client|setname";
 
-/// Makes a `NoPermission` fault name `+scan` instead of the rights for locks.
+/// Adapts the fault of a failed `SCAN`: a permission error asks for `+scan`, instead of the ACL rules for locks.
 pub(crate) fn of_scan(fault: Fault) -> Fault {
     match fault {
         Fault::NoPermission { .. } => Fault::NoPermission { needs: "+scan" },
@@ -27,10 +30,10 @@ pub(crate) fn from_io(error: &io::Error) -> Fault {
             reason: reason.into(),
         };
     }
-    // The system's text ends in "(os error 104)".
-    let words = error.to_string();
-    let words = words.split(" (os error").next().unwrap_or_default();
-    Fault::ConnectionLost { reason: short(words) }
+    // Strip the suffix of the operating system's message, such as "(os error 104)".
+    let text = error.to_string();
+    let text = text.split(" (os error").next().unwrap_or_default();
+    Fault::ConnectionLost { reason: short(text) }
 }
 
 /// Returns the TLS error that an I/O error wraps. `None` if it wraps none.
@@ -39,7 +42,7 @@ pub(crate) fn tls_cause(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Returns what is wrong with a certificate, and what to do about it. `None` for other errors, which may pass by themselves.
+/// Returns what is wrong with a certificate, and what to do about it. `None` for other errors, which may be transient.
 #[cfg(feature = "tls")]
 fn explain_tls(error: &io::Error) -> Option<String> {
     use rustls::{AlertDescription, CertificateError};
@@ -58,7 +61,8 @@ fn explain_tls(error: &io::Error) -> Option<String> {
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 "the server's certificate is for another name than the URL's: write that name in the URL".into()
             }
-            // rustls has no variants for these two. `openssl req -x509` and `openssl x509 -req` make such certificates.
+            // rustls has no variants for the next two errors, so match their `Debug` text. Both are common: `openssl
+            // req -x509` and `openssl x509 -req` produce such certificates.
             CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
                 "the server shows the certificate of an authority (CA:TRUE): give exactly that certificate to TlsOptions::ca_pem (--tls-ca), or give the server one of its own".into()
             }
@@ -77,14 +81,16 @@ fn explain_tls(error: &io::Error) -> Option<String> {
     })
 }
 
-/// Turns `ConnectionLost` into `Disconnected`: nothing was in flight that could set a key.
+/// Turns `ConnectionLost` into `Disconnected`. For callers that had no lock request in flight, so that the failure
+/// cannot have left a key on the server.
 pub(crate) fn as_disconnected(fault: Fault) -> Fault {
     match fault {
         Fault::ConnectionLost { reason } => Fault::Disconnected { reason },
-        named => named,
+        other => other,
     }
 }
 
+/// Returns the fault for a `key` whose value this release cannot parse.
 pub(crate) fn unknown_format(key: &str) -> Fault {
     Fault::UnknownFormat { key: short(key) }
 }
@@ -93,38 +99,40 @@ pub(crate) fn disconnected(reason: Arc<str>) -> Fault {
     Fault::Disconnected { reason }
 }
 
-/// Returns the fault for a failed script of the probe. A server that does not know the command may not vote.
+/// Adapts the fault of the first script on a new connection: a server without scripting is unfit to be a node.
 pub(crate) fn of_first_script(fault: Fault) -> Fault {
     match fault {
         Fault::Server { message } if message.starts_with("ERR unknown command") => {
             Fault::Unfit(Unfit::NoScripts { reply: message })
         }
-        named => as_disconnected(named),
+        other => as_disconnected(other),
     }
 }
 
-/// How NOPERM reads inside a script: first on Redis 6.2 (without the ERR) and 7.0, then on all other servers.
+/// How a permission error inside a script begins: on Redis 6.2 (without "ERR") and 7.0, and on all other servers.
 const FORBIDDEN_IN_SCRIPT: [&str; 2] = ["The user executing the script can't ", "ACL failure in script: "];
 
-/// Returns the fault that an error reply stands for.
+/// Classifies an error reply. An unknown error becomes `Fault::Server`.
 pub(crate) fn from_message(message: &str) -> Fault {
     named(message).unwrap_or_else(|| Fault::Server {
         message: short(message),
     })
 }
 
-/// Returns the fault that a server's error code stands for. `None` for an unknown code.
+/// Classifies an error reply by its code. `None` for an unknown code.
 ///
-/// The code is the first word. Anywhere else, that word could come from a lock's name.
+/// Only the first word counts as the code. Later in the message, the same word could be part of a lock's name.
 pub(crate) fn named(message: &str) -> Option<Fault> {
     let error = strip_script_prefix(message);
     let text = error.strip_prefix("ERR ").unwrap_or(error);
-    if FORBIDDEN_IN_SCRIPT.iter().any(|words| text.starts_with(words)) {
-        return Some(Fault::NoPermission { needs: NEEDS });
+    if FORBIDDEN_IN_SCRIPT.iter().any(|prefix| text.starts_with(prefix)) {
+        return Some(Fault::NoPermission {
+            needs: REQUIRED_ACL_RULES,
+        });
     }
     let code = error.split(' ').next().unwrap_or_default();
     Some(match code {
-        // The code of this library's scripts.
+        // quorlock's own scripts raise this code, followed by the key that they cannot parse.
         "FORMAT" => unknown_format(error.get(code.len() + 1..)?),
         "WRONGTYPE" => Fault::WrongType,
         "OOM" => Fault::OutOfMemory,
@@ -136,7 +144,9 @@ pub(crate) fn named(message: &str) -> Option<Fault> {
         "BUSY" => Fault::Busy,
         "NOAUTH" => Fault::Auth { code: "NOAUTH" },
         "WRONGPASS" => Fault::Auth { code: "WRONGPASS" },
-        "NOPERM" => Fault::NoPermission { needs: NEEDS },
+        "NOPERM" => Fault::NoPermission {
+            needs: REQUIRED_ACL_RULES,
+        },
         "CLUSTERDOWN" => Fault::ClusterDown,
         "NOSCRIPT" => Fault::NoScript,
         "MOVED" | "ASK" | "TRYAGAIN" | "CROSSSLOT" => Fault::Unfit(Unfit::ClusterMember),
@@ -150,26 +160,27 @@ fn strip_script_prefix(message: &str) -> &str {
     let raised = message
         .strip_prefix("ERR Error running script (call to f_")
         .and_then(|rest| rest.split_once("): ")?.1.strip_prefix("@user_script:"))
-        .and_then(behind_line);
+        .and_then(strip_line_number);
     let error = raised.unwrap_or(message);
-    let caught = error.strip_prefix("@user_script: ").and_then(behind_line);
+    let caught = error.strip_prefix("@user_script: ").and_then(strip_line_number);
     caught.unwrap_or(error).trim_start_matches('-')
 }
 
-/// Returns the text behind a line number and a colon. `None` without them.
-fn behind_line(text: &str) -> Option<&str> {
+/// Strips a leading line number and its colon. `None` if `text` does not begin with them.
+fn strip_line_number(text: &str) -> Option<&str> {
     let (line, rest) = text.split_once(": ")?;
     line.bytes().all(|byte| byte.is_ascii_digit()).then_some(rest)
 }
 
-/// Returns what may be shown of a message. Servers quote the arguments of an unknown command, which include owner tokens.
+/// Shortens a server's message for errors and logs. Also removes the arguments that a server quotes for an unknown
+/// command, because they include owner tokens.
 pub(crate) fn short(message: &str) -> Arc<str> {
     let message = message
         .split(", with args beginning with")
         .next()
         .unwrap_or_default()
         .trim_end();
-    match message.char_indices().nth(LONGEST_MESSAGE) {
+    match message.char_indices().nth(MAX_MESSAGE_CHARS) {
         Some((end, _)) => format!("{}...", &message[..end]).into(),
         None => message.into(),
     }
@@ -179,10 +190,11 @@ pub(crate) fn short(message: &str) -> Arc<str> {
 mod tests {
     use super::*;
 
-    /// Version 1 is detected by rustls's `Debug` text, which may change. No other test uses such a certificate.
+    /// An X.509 version 1 certificate is detected by the `Debug` text of a rustls error, which may change with an
+    /// upgrade. No other test would notice.
     #[cfg(feature = "tls")]
     #[test]
-    fn a_certificate_of_version_1_is_named() {
+    fn explains_x509_version_1() {
         use rustls::pki_types::{CertificateDer, pem::PemObject};
 
         let pem = "-----BEGIN CERTIFICATE-----
@@ -200,9 +212,10 @@ CA==
         assert!(text.contains("X.509 version 1"), "{text}");
     }
 
-    /// Collected from real servers. tests/servers/transport/faults.rs provokes them on the installed server.
+    /// The samples come from real servers. tests/servers/transport/faults.rs provokes the same errors on the installed
+    /// server.
     #[test]
-    fn the_errors_of_all_servers_have_their_names() {
+    fn classifies_all_samples() {
         let mut seen = 0;
         for sample in include_str!("fault_samples.tsv")
             .lines()
@@ -219,9 +232,9 @@ CA==
         assert!(seen > 80);
     }
 
-    /// The samples have no redirections: their servers are in no cluster.
+    /// `fault_samples.tsv` has no redirections, because it was collected from standalone servers.
     #[test]
-    fn redirections_are_those_of_a_cluster() {
+    fn redirection_means_cluster_member() {
         for message in [
             "MOVED 3999 127.0.0.1:6381",
             "ASK 3999 127.0.0.1:6381",
@@ -232,14 +245,14 @@ CA==
     }
 
     #[test]
-    fn the_manual_prints_the_rights_that_are_needed() {
-        let rights = NEEDS.replace("<prefix>", "quorlock:");
+    fn manual_lists_required_acl_rules() {
+        let rights = REQUIRED_ACL_RULES.replace("<prefix>", "quorlock:");
         let page = include_str!("../../../docs/operating/README.md");
         assert!(page.lines().any(|line| line.trim() == rights), "{rights}");
     }
 
     #[test]
-    fn unknown_errors_keep_their_text_but_no_arguments_nor_their_length() {
+    fn unknown_errors_are_shortened() {
         let message =
             "ERR unknown command 'EVALSHA', with args beginning with: 'sha' '1' 'key' 'a57938a90-token'";
         let Fault::Server { message } = from_message(message) else {
@@ -254,11 +267,11 @@ CA==
         let Fault::Server { message } = from_message(&"ä".repeat(10_000)) else {
             panic!()
         };
-        assert_eq!(message.chars().count(), LONGEST_MESSAGE + 3);
+        assert_eq!(message.chars().count(), MAX_MESSAGE_CHARS + 3);
     }
 
     #[test]
-    fn a_code_anywhere_else_is_not_one() {
+    fn only_first_word_is_code() {
         for message in [
             "ERR your ROOM is BUSYNESS",
             "ERR unknown command 'SET', with args beginning with: 'OOM' ",

@@ -1,8 +1,19 @@
-//! From a node's URL to bytes on a socket. Nothing here knows of locks.
+//! The transport layer: from a node's URL to bytes on a socket. This folder has no lock logic.
 //!
-//! `node_url.rs` parses the URL, and `address.rs` resolves its name. `socket.rs` connects, using `tls.rs` and `resp.rs`.
-//! `pinning.rs` trusts single certificates. `connect_timeout.rs` limits the wait. `fault.rs` names the errors.
-//! `blocking.rs` runs name look-ups and file reads. `trunk.rs` and `pool.rs` let a cluster's slots share connections.
+//! | file | job |
+//! |---|---|
+//! | `node_url/` | parses a node's URL, and explains mistakes without showing passwords |
+//! | `address.rs` | resolves a host name, chooses one address, and detects when the name moves |
+//! | `socket.rs` | opens a connection, authenticates, writes commands and reads replies |
+//! | `unix.rs` | Unix socket addresses, on the systems that have them |
+//! | `tls.rs` | TLS options, and the handshake |
+//! | `pinning.rs` | accepts pinned server certificates |
+//! | `connect_timeout.rs` | an adaptive timeout for opening a connection |
+//! | `shared_connection.rs` | multiplexes the hash slots on one cluster server over one connection |
+//! | `pool.rs` | finds the shared connection to a server |
+//! | `resp.rs` | encodes commands and decodes replies |
+//! | `fault.rs` | classifies error replies and I/O errors; its tests use `fault_samples.tsv` |
+//! | `blocking.rs` | runs DNS look-ups and file reads on their own threads |
 
 pub(crate) mod address;
 pub(crate) mod blocking;
@@ -13,8 +24,8 @@ pub(crate) mod node_url;
 mod pinning;
 pub(crate) mod pool;
 pub(crate) mod resp;
+pub(crate) mod shared_connection;
 pub(crate) mod socket;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
-pub(crate) mod trunk;
 pub(crate) mod unix;

@@ -1,4 +1,7 @@
-//! Trusts a server by its own certificate, for services whose certificates name no host and have no public issuer.
+//! Certificate pinning: trusts a server whose certificate equals a configured one.
+//!
+//! Some hosted services use certificates that name no host and have no public issuer, so the standard verification
+//! rejects them.
 
 use std::sync::Arc;
 
@@ -7,10 +10,11 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
-/// Verifies as usual, and also accepts exactly these certificates. The handshake still proves that the server has the key.
+/// A verifier that accepts the `pinned` certificates in addition to those that `standard` accepts. The handshake still
+/// proves that the server has the private key.
 #[derive(Debug)]
 pub(super) struct Pinning {
-    pub(super) usual: Arc<WebPkiServerVerifier>,
+    pub(super) standard: Arc<WebPkiServerVerifier>,
     pub(super) pinned: Vec<CertificateDer<'static>>,
 }
 
@@ -26,10 +30,11 @@ impl ServerCertVerifier for Pinning {
         use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
 
         match self
-            .usual
+            .standard
             .verify_server_cert(certificate, intermediates, name, ocsp, now)
         {
-            // The dates are checked before the issuer and the name.
+            // A pinned certificate must still be within its validity period. The standard verifier checks the dates
+            // before the issuer and the name, so no other error hides an expiry.
             outdated @ Err(Error::InvalidCertificate(
                 Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
             )) => outdated,
@@ -44,7 +49,7 @@ impl ServerCertVerifier for Pinning {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.usual.verify_tls12_signature(message, certificate, signed)
+        self.standard.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -53,10 +58,10 @@ impl ServerCertVerifier for Pinning {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.usual.verify_tls13_signature(message, certificate, signed)
+        self.standard.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.usual.supported_verify_schemes()
+        self.standard.supported_verify_schemes()
     }
 }

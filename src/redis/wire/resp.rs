@@ -1,4 +1,7 @@
-//! The servers' protocol, RESP2, as far as lock connections need it. Strict, and with limits for length, number and depth.
+//! Encodes commands and decodes replies in RESP2, the Redis wire protocol.
+//!
+//! A command is an array of bulk strings, called *words* here. The decoder is strict, and limits the size, the number
+//! of entries and the nesting of a reply, so that a faulty server cannot exhaust the client's memory or stack.
 
 use std::sync::Arc;
 
@@ -7,16 +10,17 @@ use tokio_util::bytes::BytesMut;
 use super::fault;
 use crate::node::Fault;
 
-/// Longest line: a status, an error, a number.
-const LONGEST_LINE: usize = 64 * 1_024;
-/// Longest string, in bytes.
-const LONGEST_TEXT: usize = 1_024 * 1_024;
-/// Longest reply that is waited for, in bytes.
-const LONGEST_REPLY: usize = 2 * LONGEST_TEXT;
-/// Most entries of a reply, those of nested lists included. `CLUSTER SLOTS` has about 13 for each range of slots.
-const MOST_ENTRIES: usize = 65_536;
-/// Most levels of lists within lists. `CLUSTER SLOTS` has four.
-const DEEPEST: usize = 5;
+/// The size limit for one line of a reply: a status, an error or a number.
+const MAX_LINE_BYTES: usize = 64 * 1_024;
+/// The size limit for a bulk string.
+const MAX_STRING_BYTES: usize = 1_024 * 1_024;
+/// A reply that is still incomplete after this many bytes is rejected.
+const MAX_REPLY_BYTES: usize = 2 * MAX_STRING_BYTES;
+/// The limit for the entries of a reply, including those of nested lists. `CLUSTER SLOTS` has about 13 for each range
+/// of slots.
+const MAX_ENTRIES: usize = 65_536;
+/// The limit for the nesting of lists. `CLUSTER SLOTS` has four levels.
+const MAX_DEPTH: usize = 5;
 
 /// A reply, or an entry of one.
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
@@ -43,7 +47,7 @@ impl Value {
         }
     }
 
-    /// Returns an error as the fault that it stands for.
+    /// Turns an error reply into a `Fault`, and returns any other reply unchanged.
     pub(crate) fn into_result(self) -> Result<Value, Fault> {
         match self {
             Value::Error(message) => Err(fault::from_message(&message)),
@@ -51,7 +55,7 @@ impl Value {
         }
     }
 
-    /// Returns the text behind `name` in a list of names and values.
+    /// Returns the value of the field `name`, in a list of alternating names and values.
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
         let Value::List(fields) = self else { return None };
         fields
@@ -68,7 +72,7 @@ impl Value {
         }
     }
 
-    /// Names the kind of value in messages.
+    /// Describes the type of this value, for error messages.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Value::Nil => "nil",
@@ -80,14 +84,17 @@ impl Value {
     }
 }
 
+/// Encodes a command from its name and its arguments.
 pub(crate) fn command<W: AsRef<[u8]>>(words: &[W]) -> BytesMut {
     let mut command = BytesMut::new();
     head(words.len(), &mut command);
-    words.iter().for_each(|text| word(text.as_ref(), &mut command));
+    for text in words {
+        word(text.as_ref(), &mut command);
+    }
     command
 }
 
-/// Encodes a call of a script by its text.
+/// Encodes an `EVAL` command, which sends the script's whole text.
 pub(crate) fn eval(script: &str, keys: &[String], args: &[String]) -> BytesMut {
     let count = keys.len().to_string();
     let mut words = vec!["EVAL", script, &count];
@@ -102,10 +109,11 @@ pub(crate) fn head(words: usize, to: &mut BytesMut) {
     to.extend_from_slice(b"\r\n");
 }
 
+/// Appends one word of a command, as a bulk string.
 #[inline]
 pub(crate) fn word(bytes: &[u8], to: &mut BytesMut) {
     match u8::try_from(bytes.len()) {
-        // Most words are short, and each append has a fixed cost.
+        // Each append has a fixed cost, so write the header of a short word in a single append.
         Ok(length @ ..10) => to.extend_from_slice(&[b'$', b'0' + length, b'\r', b'\n']),
         Ok(length @ ..100) => {
             to.extend_from_slice(&[b'$', b'0' + length / 10, b'0' + length % 10, b'\r', b'\n'])
@@ -120,32 +128,35 @@ pub(crate) fn word(bytes: &[u8], to: &mut BytesMut) {
     to.extend_from_slice(b"\r\n");
 }
 
+/// Appends a decimal number as one word.
 pub(crate) fn number_word(number: u64, to: &mut BytesMut) {
     word(itoa::Buffer::new().format(number).as_bytes(), to);
 }
 
-/// Appends the word that `write` appends, without a buffer of its own.
+/// Appends one word whose bytes `write` appends directly to the buffer. This avoids a temporary allocation.
 pub(crate) fn word_with(write: impl FnOnce(&mut BytesMut), to: &mut BytesMut) {
-    // Most words have a length of two digits. The others are moved.
-    const HEAD: &[u8] = b"$00\r\n";
+    // The length is not known yet. Reserve two digits for it, which fits most words. If the length has another number
+    // of digits, shift the word afterwards.
+    const PLACEHOLDER: &[u8] = b"$00\r\n";
     let start = to.len();
-    to.extend_from_slice(HEAD);
+    to.extend_from_slice(PLACEHOLDER);
     write(to);
-    let (end, mut digits) = (to.len(), itoa::Buffer::new());
-    let length = digits.format(end - start - HEAD.len()).as_bytes();
-    let first = start + 1 + length.len() + 2;
-    if first != start + HEAD.len() {
-        let moved_end = first + (end - start - HEAD.len());
+    let end = to.len();
+    let mut digits = itoa::Buffer::new();
+    let length = digits.format(end - start - PLACEHOLDER.len()).as_bytes();
+    let word_start = start + 1 + length.len() + 2;
+    if word_start != start + PLACEHOLDER.len() {
+        let moved_end = word_start + (end - start - PLACEHOLDER.len());
         to.resize(end.max(moved_end), 0);
-        to.copy_within(start + HEAD.len()..end, first);
+        to.copy_within(start + PLACEHOLDER.len()..end, word_start);
         to.truncate(moved_end);
-        to[first - 2..first].copy_from_slice(b"\r\n");
+        to[word_start - 2..word_start].copy_from_slice(b"\r\n");
     }
-    to[start + 1..first - 2].copy_from_slice(length);
+    to[start + 1..word_start - 2].copy_from_slice(length);
     to.extend_from_slice(b"\r\n");
 }
 
-/// Appends a number in as many digits as it has.
+/// Appends the decimal digits of `number`, without RESP framing.
 pub(crate) fn digits(number: u64, to: &mut BytesMut) {
     to.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
@@ -155,56 +166,56 @@ pub(crate) fn digits(number: u64, to: &mut BytesMut) {
 pub(crate) fn decode(bytes: &[u8]) -> Result<Option<(Value, usize)>, Fault> {
     let mut decoder = Decoder {
         bytes,
-        at: 0,
+        position: 0,
         entries: 0,
     };
     match decoder.value(0) {
-        Ok(value) => Ok(Some((value, decoder.at))),
-        Err(Stop::Incomplete) if bytes.len() < LONGEST_REPLY => Ok(None),
-        Err(Stop::Incomplete) => Err(Fault::Protocol {
+        Ok(value) => Ok(Some((value, decoder.position))),
+        Err(DecodeError::Incomplete) if bytes.len() < MAX_REPLY_BYTES => Ok(None),
+        Err(DecodeError::Incomplete) => Err(Fault::Protocol {
             detail: "a reply that is too long".into(),
         }),
-        Err(Stop::Invalid(detail)) => Err(Fault::Protocol {
+        Err(DecodeError::Invalid(detail)) => Err(Fault::Protocol {
             detail: Arc::from(detail),
         }),
     }
 }
 
-enum Stop {
+enum DecodeError {
     Incomplete,
     Invalid(&'static str),
 }
 
 struct Decoder<'a> {
     bytes: &'a [u8],
-    at: usize,
+    position: usize,
     entries: usize,
 }
 
 impl<'a> Decoder<'a> {
-    fn value(&mut self, depth: usize) -> Result<Value, Stop> {
+    fn value(&mut self, depth: usize) -> Result<Value, DecodeError> {
         self.entries += 1;
-        if self.entries > MOST_ENTRIES {
-            return Err(Stop::Invalid("a reply of too many entries"));
+        if self.entries > MAX_ENTRIES {
+            return Err(DecodeError::Invalid("a reply of too many entries"));
         }
-        let kind = *self.bytes.get(self.at).ok_or(Stop::Incomplete)?;
+        let kind = *self.bytes.get(self.position).ok_or(DecodeError::Incomplete)?;
         match kind {
             b'+' | b'-' | b':' | b'$' | b'*' => {}
-            // A TLS record: an alert, or the beginning of a handshake.
-            0x15 | 0x16 => return Err(Stop::Invalid("it speaks TLS; write rediss:// in its URL")),
-            _ => return Err(Stop::Invalid("it does not speak the Redis protocol")),
+            // The first byte of a TLS alert or handshake record.
+            0x15 | 0x16 => return Err(DecodeError::Invalid("it speaks TLS; write rediss:// in its URL")),
+            _ => return Err(DecodeError::Invalid("it does not speak the Redis protocol")),
         }
         let line = self.line()?;
         match kind {
             b'+' => Ok(Value::Text(line.to_vec())),
             b'-' => Ok(Value::Error(String::from_utf8_lossy(line).into_owned())),
             b':' => Ok(Value::Integer(number(line)?)),
-            b'$' => match length(line, LONGEST_TEXT)? {
+            b'$' => match length(line, MAX_STRING_BYTES)? {
                 Some(length) => self.text(length),
                 None => Ok(Value::Nil),
             },
-            _ if depth == DEEPEST => Err(Stop::Invalid("lists that are nested too deep")),
-            _ => match length(line, MOST_ENTRIES)? {
+            _ if depth == MAX_DEPTH => Err(DecodeError::Invalid("lists that are nested too deep")),
+            _ => match length(line, MAX_ENTRIES)? {
                 Some(length) => (0..length)
                     .map(|_| self.value(depth + 1))
                     .collect::<Result<_, _>>()
@@ -214,55 +225,57 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Takes a line. Returns what is between its first byte and its end.
-    fn line(&mut self) -> Result<&'a [u8], Stop> {
-        let rest = &self.bytes[self.at..];
-        let reach = &rest[..rest.len().min(LONGEST_LINE)];
-        match reach.iter().position(|byte| *byte == b'\n') {
+    /// Consumes a line, and returns it without its type byte and its CRLF.
+    fn line(&mut self) -> Result<&'a [u8], DecodeError> {
+        let rest = &self.bytes[self.position..];
+        let searched = &rest[..rest.len().min(MAX_LINE_BYTES)];
+        match searched.iter().position(|byte| *byte == b'\n') {
             Some(end) if end >= 2 && rest[end - 1] == b'\r' => {
-                self.at += end + 1;
+                self.position += end + 1;
                 Ok(&rest[1..end - 1])
             }
-            Some(_) => Err(Stop::Invalid("a line that does not end in CRLF")),
-            None if reach.len() == LONGEST_LINE => Err(Stop::Invalid("a line that is too long")),
-            None => Err(Stop::Incomplete),
+            Some(_) => Err(DecodeError::Invalid("a line that does not end in CRLF")),
+            None if searched.len() == MAX_LINE_BYTES => Err(DecodeError::Invalid("a line that is too long")),
+            None => Err(DecodeError::Incomplete),
         }
     }
 
-    fn text(&mut self, length: usize) -> Result<Value, Stop> {
-        let rest = &self.bytes[self.at..];
-        let text = rest.get(..length + 2).ok_or(Stop::Incomplete)?;
+    /// Consumes the body of a bulk string, and its CRLF.
+    fn text(&mut self, length: usize) -> Result<Value, DecodeError> {
+        let rest = &self.bytes[self.position..];
+        let text = rest.get(..length + 2).ok_or(DecodeError::Incomplete)?;
         if &text[length..] != b"\r\n" {
-            return Err(Stop::Invalid("a string of another length than announced"));
+            return Err(DecodeError::Invalid("a string of another length than announced"));
         }
-        self.at += length + 2;
+        self.position += length + 2;
         Ok(Value::Text(text[..length].to_vec()))
     }
 }
 
-fn number(line: &[u8]) -> Result<i64, Stop> {
+fn number(line: &[u8]) -> Result<i64, DecodeError> {
     let (sign, digits) = match line {
         [b'-', digits @ ..] => (-1, digits),
         [b'+', digits @ ..] | digits => (1, digits),
     };
-    let append = |number: i64, digit: &u8| {
-        let digit = i64::from(char::from(*digit).to_digit(10)?);
-        number.checked_mul(10)?.checked_add(sign * digit)
-    };
+    if digits.is_empty() {
+        return Err(DecodeError::Invalid("not a number"));
+    }
     digits
         .iter()
-        .try_fold(0, append)
-        .filter(|_| !digits.is_empty())
-        .ok_or(Stop::Invalid("not a number"))
+        .try_fold(0, |number: i64, digit| {
+            let digit = i64::from(char::from(*digit).to_digit(10)?);
+            number.checked_mul(10)?.checked_add(sign * digit)
+        })
+        .ok_or(DecodeError::Invalid("not a number"))
 }
 
-/// Reads a length. `None` for a missing value.
-fn length(line: &[u8], most: usize) -> Result<Option<usize>, Stop> {
+/// Parses the length of a string or a list. `None` for -1, which encodes nil.
+fn length(line: &[u8], max: usize) -> Result<Option<usize>, DecodeError> {
     match number(line)? {
         -1 => Ok(None),
         length => match usize::try_from(length) {
-            Ok(length) if length <= most => Ok(Some(length)),
-            _ => Err(Stop::Invalid("a length out of bounds")),
+            Ok(length) if length <= max => Ok(Some(length)),
+            _ => Err(DecodeError::Invalid("a length out of bounds")),
         },
     }
 }
@@ -272,10 +285,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_is_the_same_however_it_is_written() {
+    fn word_with_matches_word() {
         for length in [0, 1, 9, 10, 99, 100, 999, 1_000] {
-            let bytes = Vec::from_iter((0..length).map(|number| number as u8));
-            let (mut copied, mut in_place) = (BytesMut::from("before"), BytesMut::from("before"));
+            let bytes: Vec<u8> = (0..length).map(|number| number as u8).collect();
+            let mut copied = BytesMut::from("before");
+            let mut in_place = BytesMut::from("before");
             word(&bytes, &mut copied);
             word_with(|to| to.extend_from_slice(&bytes), &mut in_place);
             assert_eq!(
@@ -291,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_read_as_the_standard_library_reads_them() {
+    fn number_matches_std_parse() {
         let large = [
             i64::MAX.unsigned_abs(),
             i64::MIN.unsigned_abs(),
@@ -308,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_decoded_and_nothing_behind_them() {
+    fn decodes_exactly_one_reply() {
         for (bytes, value) in [
             ("+OK\r\n", text("OK")),
             ("-ERR no\r\n", Value::Error("ERR no".into())),
@@ -338,9 +352,9 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_reply_are_refused_and_never_waited_for() {
+    fn rejects_malformed_replies() {
         let deep = "*1\r\n".repeat(100_000);
-        let long = format!("+{}", "x".repeat(LONGEST_LINE));
+        let long = format!("+{}", "x".repeat(MAX_LINE_BYTES));
         let text = format!("$1000000\r\n{}\r\n", "x".repeat(1_000_000));
         let many = format!("*4\r\n{}", text.repeat(3));
         for bytes in [

@@ -1,4 +1,8 @@
-//! Reads and writes the bytes of one connection for locks: commands out, replies in, in order.
+//! Opens a connection to a server, writes commands, and reads the replies in order.
+//!
+//! A `Connection` sends one batch of commands at a time, which suits authentication, probing and polls. For pipelined
+//! lock requests it is split into a [`Reader`] and a [`Writer`]. Underneath is either a socket, or a channel in a
+//! connection that several hash slots share.
 
 use std::future::poll_fn;
 use std::io;
@@ -22,7 +26,7 @@ use super::fault;
 use super::resp::{self, Value};
 use crate::node::Fault;
 
-/// How soon the kernel probes a silent peer, and how often from then on.
+/// TCP keepalive: the idle time before the first probe, and the interval between probes.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// A socket: TCP, Unix, TLS, or a simulation's stream.
@@ -32,52 +36,54 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
 type BoxSocket = Box<dyn Socket>;
 
-/// Returns a stream to this host.
+/// Opens a simulated stream to the given host.
 #[cfg(feature = "simulation")]
 pub(crate) type Dial = Box<dyn Fn(&str) -> BoxSocket>;
 
 #[cfg(feature = "simulation")]
 thread_local! {
-    /// Replaces this thread's TCP sockets.
+    /// If set, connections that this thread opens use simulated streams instead of TCP.
     pub(crate) static DIAL: std::cell::RefCell<Option<Dial>> = const { std::cell::RefCell::new(None) };
 }
 
-/// A share of a connection that others use, too (`trunk.rs`).
-pub(crate) trait Lane: Send {
-    /// Takes so many whole commands.
+/// The sending side of a channel in a shared connection (`shared_connection.rs`).
+pub(crate) trait Channel: Send {
+    /// Sends `bytes`, which must hold exactly `commands` complete commands.
     fn send(&self, bytes: &[u8], commands: usize) -> Result<(), Fault>;
 
-    /// Closes the whole connection.
+    /// Closes the shared connection, and fails all its channels with `fault`.
     fn close_for_all(&self, fault: &Fault);
 }
 
+/// The receiving half of a connection.
 pub(crate) struct Reader(Source);
 
 enum Source {
-    Socket(FramedRead<ReadHalf<BoxSocket>, Replies>),
-    Lane(UnboundedReceiver<Result<Value, Fault>>),
+    Socket(FramedRead<ReadHalf<BoxSocket>, ReplyDecoder>),
+    Channel(UnboundedReceiver<Result<Value, Fault>>),
 }
 
+/// The sending half of a connection. It buffers commands until `poll_flush`.
 pub(crate) struct Writer {
     sink: Sink,
     unsent: BytesMut,
-    /// How many commands were appended since the last flush that ended.
-    commands: usize,
+    /// The number of commands appended since the last completed flush.
+    unsent_commands: usize,
 }
 
 enum Sink {
     Socket(WriteHalf<BoxSocket>),
-    Lane(Box<dyn Lane>),
+    Channel(Box<dyn Channel>),
 }
 
-struct Replies;
+struct ReplyDecoder;
 
-impl Decoder for Replies {
+impl Decoder for ReplyDecoder {
     type Item = Value;
-    type Error = Broken;
+    type Error = ReadError;
 
-    fn decode(&mut self, bytes: &mut BytesMut) -> Result<Option<Value>, Broken> {
-        let decoded = resp::decode(bytes).map_err(Broken)?;
+    fn decode(&mut self, bytes: &mut BytesMut) -> Result<Option<Value>, ReadError> {
+        let decoded = resp::decode(bytes).map_err(ReadError)?;
         Ok(decoded.map(|(value, length)| {
             bytes.advance(length);
             value
@@ -85,69 +91,75 @@ impl Decoder for Replies {
     }
 }
 
-struct Broken(Fault);
+/// Wraps a `Fault`, because a `Decoder`'s error must implement `From<io::Error>`.
+struct ReadError(Fault);
 
-impl From<io::Error> for Broken {
-    fn from(error: io::Error) -> Broken {
-        Broken(fault::from_io(&error))
+impl From<io::Error> for ReadError {
+    fn from(error: io::Error) -> ReadError {
+        ReadError(fault::from_io(&error))
     }
 }
 
 impl Reader {
-    /// Takes the next reply. An error ends the connection.
+    /// Polls for the next reply. After an `Err`, the connection is unusable.
     pub(crate) fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<Value, Fault>> {
         let reply = match &mut self.0 {
             Source::Socket(frames) => {
-                ready!(Pin::new(frames).poll_next(cx)).map(|reply| reply.map_err(|Broken(fault)| fault))
+                ready!(Pin::new(frames).poll_next(cx)).map(|reply| reply.map_err(|ReadError(fault)| fault))
             }
-            Source::Lane(replies) => ready!(replies.poll_recv(cx)),
+            Source::Channel(replies) => ready!(replies.poll_recv(cx)),
         };
         Poll::Ready(reply.unwrap_or_else(|| Err(closed())))
     }
 }
 
 impl Writer {
-    /// Returns the buffer to append one command to. It goes out with the next flush.
+    /// Returns the write buffer, to which the caller must append exactly one command. The next flush sends it.
     pub(crate) fn next_command(&mut self) -> &mut BytesMut {
-        self.commands += 1;
+        self.unsent_commands += 1;
         &mut self.unsent
     }
 
     /// Returns whether there is nothing to flush.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.commands == 0
+        self.unsent_commands == 0
     }
 
-    /// Ends the connection for all who share it, because their replies may be mismatched, too.
+    /// If this is a channel, closes its shared connection. After a reply that does not match its request, the other
+    /// channels may be receiving the wrong replies, too.
     pub(crate) fn close_for_all(&self, fault: &Fault) {
-        if let Sink::Lane(lane) = &self.sink {
-            lane.close_for_all(fault);
+        if let Sink::Channel(channel) = &self.sink {
+            channel.close_for_all(fault);
         }
     }
 
-    /// Sends as much as the socket takes. If that is not all, wakes `cx` when the socket takes more.
+    /// Writes the buffered commands. If the socket is full, returns `Pending`, and wakes `cx` when it is writable
+    /// again.
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Fault>> {
-        let broken = |error: io::Error| fault::from_io(&error);
         match &mut self.sink {
             Sink::Socket(half) => {
                 while self.unsent.has_remaining() {
-                    match ready!(Pin::new(&mut *half).poll_write(cx, &self.unsent)).map_err(broken)? {
+                    match ready!(Pin::new(&mut *half).poll_write(cx, &self.unsent)).map_err(io_fault)? {
                         0 => return Poll::Ready(Err(closed())),
                         written => self.unsent.advance(written),
                     }
                 }
-                // TLS may hold data that the socket below it has not taken.
-                ready!(Pin::new(half).poll_flush(cx)).map_err(broken)?;
+                // The TLS layer may still buffer data that the TCP socket has not accepted.
+                ready!(Pin::new(half).poll_flush(cx)).map_err(io_fault)?;
             }
-            Sink::Lane(lane) if self.commands > 0 => {
-                lane.send(&self.unsent, self.commands)?;
+            Sink::Channel(channel) if self.unsent_commands > 0 => {
+                channel.send(&self.unsent, self.unsent_commands)?;
                 self.unsent.clear();
             }
-            Sink::Lane(_) => {}
+            Sink::Channel(_) => {}
         }
-        self.commands = 0;
+        self.unsent_commands = 0;
         Poll::Ready(Ok(()))
     }
+}
+
+fn io_fault(error: io::Error) -> Fault {
+    fault::from_io(&error)
 }
 
 fn closed() -> Fault {
@@ -156,7 +168,7 @@ fn closed() -> Fault {
     }
 }
 
-/// A connection that is being set up and probed: one exchange at a time.
+/// A connection without pipelining: it sends a batch of commands, and then waits for all their replies.
 pub(crate) struct Setup {
     reader: Reader,
     writer: Writer,
@@ -169,30 +181,34 @@ impl Setup {
         peer: Option<SocketAddr>,
         client_name: &str,
     ) -> Result<Setup, Fault> {
-        let mut setup = Setup::connect(config, peer).await?;
+        let mut connection = Setup::connect(config, peer).await?;
         let is_tcp = matches!(config.server, ServerConfig::Centralized { .. });
-        match setup.introduce(config, client_name).await {
-            // A port for TLS closes the connection, but so does a proxy without a server. So this is only a hint.
+        match connection.introduce(config, client_name).await {
+            // A TLS port closes a plain-text connection, but so does a proxy without a backend. The message names both
+            // causes.
             Err(Fault::Disconnected { reason }) if !config.uses_tls() && is_tcp => Err(fault::disconnected(
-                format!("{reason} during the first commands; if the port is for TLS, write rediss://; if it is a proxy's, ask quorlock doctor").into(),
+                format!("{reason} during the first commands; if the port is for TLS, write rediss://; if it belongs to a proxy, run quorlock doctor").into(),
             )),
-            introduced => introduced.map(|()| setup),
+            outcome => outcome.map(|()| connection),
         }
     }
 
-    /// Connects, and sends nothing.
+    /// Connects, including the TLS handshake, but sends no command.
     pub(crate) async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<Setup, Fault> {
         let socket = connect(config, peer).await.map_err(fault::as_disconnected)?;
         let (read, write) = tokio::io::split(socket);
         Ok(Setup::new(
-            Source::Socket(FramedRead::new(read, Replies)),
+            Source::Socket(FramedRead::new(read, ReplyDecoder)),
             Sink::Socket(write),
         ))
     }
 
-    /// Uses a lane as a connection.
-    pub(crate) fn over(lane: Box<dyn Lane>, replies: UnboundedReceiver<Result<Value, Fault>>) -> Setup {
-        Setup::new(Source::Lane(replies), Sink::Lane(lane))
+    /// Wraps a channel of a shared connection.
+    pub(crate) fn from_channel(
+        channel: Box<dyn Channel>,
+        replies: UnboundedReceiver<Result<Value, Fault>>,
+    ) -> Setup {
+        Setup::new(Source::Channel(replies), Sink::Channel(channel))
     }
 
     fn new(source: Source, sink: Sink) -> Setup {
@@ -201,38 +217,42 @@ impl Setup {
             writer: Writer {
                 sink,
                 unsent: BytesMut::new(),
-                commands: 0,
+                unsent_commands: 0,
             },
         }
     }
 
-    /// Logs in, selects the database, and names the connection.
+    /// Sends `AUTH` and `SELECT` if needed, and `CLIENT SETNAME`.
     pub(crate) async fn introduce(&mut self, config: &Config, client_name: &str) -> Result<(), Fault> {
-        let mut commands = Vec::from_iter(authentication(config));
+        let mut commands: Vec<_> = authentication(config).into_iter().collect();
         if let Some(number) = config.database.filter(|number| *number > 0) {
             commands.push(resp::command(&["SELECT", &number.to_string()]));
         }
-        let needed = commands.len();
+        let required = commands.len();
         commands.push(resp::command(&["CLIENT", "SETNAME", client_name]));
         let mut replies = self.ask_all(commands).await?;
-        let named = replies.split_off(needed);
-        replies.into_iter().try_for_each(|reply| reply.map(drop))?;
-        match named.into_iter().next() {
-            // A server that refuses all connections sends its reason in place of the first reply.
+        let setname_reply = replies.split_off(required);
+        for reply in replies {
+            reply?;
+        }
+        match setname_reply.into_iter().next() {
+            // A server that rejects the connection, for example at its client limit, sends the reason in place of the
+            // first reply.
             Some(Err(Fault::Server { message })) if !message.starts_with("ERR unknown") => {
                 Err(Fault::Server { message })
             }
-            // A user may lack the right to give the connection a name.
+            // The name is optional: the ACL user may lack the permission for `CLIENT SETNAME`.
             _ => Ok(()),
         }
     }
 
-    /// Sends one command. Returns its reply; an error as the fault that it stands for.
+    /// Sends one command, and returns its reply. An error reply becomes a `Fault`.
     pub(crate) async fn ask(&mut self, command: BytesMut) -> Result<Value, Fault> {
         self.ask_all(vec![command]).await?.remove(0)
     }
 
-    /// Sends commands together. Returns a reply for each; an error as the fault that it stands for.
+    /// Sends a batch of commands, and returns a reply for each. An error reply becomes an inner `Err`; the outer `Err`
+    /// means that the connection failed.
     pub(crate) async fn ask_all(
         &mut self,
         commands: Vec<BytesMut>,
@@ -241,7 +261,7 @@ impl Setup {
         Ok(replies.into_iter().map(Value::into_result).collect())
     }
 
-    /// Sends commands together. Returns a reply for each, which may be an error.
+    /// As `ask_all`, but returns error replies unclassified, as `Value::Error`.
     pub(crate) async fn exchange(&mut self, commands: Vec<BytesMut>) -> Result<Vec<Value>, Fault> {
         let mut replies = Vec::with_capacity(commands.len());
         for command in &commands {
@@ -276,11 +296,12 @@ pub(crate) fn authentication(config: &Config) -> Option<BytesMut> {
 }
 
 async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<BoxSocket, Fault> {
-    let failed = |error: io::Error| fault::from_io(&error);
     let server = match &config.server {
         ServerConfig::Centralized { server } => server,
         #[cfg(unix)]
-        ServerConfig::Unix { path } => return Ok(Box::new(UnixStream::connect(path).await.map_err(failed)?)),
+        ServerConfig::Unix { path } => {
+            return Ok(Box::new(UnixStream::connect(path).await.map_err(io_fault)?));
+        }
         _ => return Err(fault::disconnected("more than one server configured".into())),
     };
     #[cfg(feature = "simulation")]
@@ -291,21 +312,26 @@ async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<BoxSocket,
         Some(peer) => TcpStream::connect(peer).await,
         None => TcpStream::connect((&*server.host, server.port)).await,
     };
-    let stream = stream.map_err(failed)?;
-    tune(&stream).map_err(failed)?;
-    encrypted(config, server, stream).await
+    let stream = stream.map_err(io_fault)?;
+    set_socket_options(&stream).map_err(io_fault)?;
+    start_tls_if_configured(config, server, stream).await
 }
 
-fn tune(stream: &TcpStream) -> io::Result<()> {
+fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
-    // A closed connection is reset: the kernel must not deliver buffered data when a partition ends.
+    // Reset the connection on close. Otherwise the kernel could still deliver buffered requests much later, when a
+    // network partition ends.
     socket.set_linger(Some(Duration::ZERO))?;
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))
 }
 
 #[cfg(feature = "tls")]
-async fn encrypted(config: &Config, server: &Server, stream: TcpStream) -> Result<BoxSocket, Fault> {
+async fn start_tls_if_configured(
+    config: &Config,
+    server: &Server,
+    stream: TcpStream,
+) -> Result<BoxSocket, Fault> {
     Ok(match &config.tls {
         Some(tls) => {
             let name = server.tls_server_name.as_ref().unwrap_or(&server.host);
@@ -316,10 +342,11 @@ async fn encrypted(config: &Config, server: &Server, stream: TcpStream) -> Resul
 }
 
 #[cfg(not(feature = "tls"))]
-async fn encrypted(config: &Config, _: &Server, stream: TcpStream) -> Result<BoxSocket, Fault> {
-    // Another crate may have enabled the client library's TLS. A password must not be sent in plain text.
-    match config.uses_tls() {
-        true => Err(fault::disconnected(super::node_url::NEEDS_TLS.into())),
-        false => Ok(Box::new(stream)),
+async fn start_tls_if_configured(config: &Config, _: &Server, stream: TcpStream) -> Result<BoxSocket, Fault> {
+    // Another crate may have enabled fred's TLS, so `config` can ask for TLS although this build cannot provide it.
+    // Fail rather than send a password in plain text.
+    if config.uses_tls() {
+        return Err(fault::disconnected(super::node_url::NEEDS_TLS.into()));
     }
+    Ok(Box::new(stream))
 }

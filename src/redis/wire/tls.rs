@@ -1,11 +1,14 @@
-//! Certificates for `rediss://` (feature `tls`).
+//! TLS for `rediss://` URLs (feature `tls`).
+//!
+//! [`TlsOptions`] builds a rustls configuration from PEM text or files. `handshake` encrypts a TCP connection, and
+//! detects a port that does not use TLS.
 
 use std::borrow::Cow;
+use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
 use fred::types::config::TlsConnector;
 use rustls::client::WebPkiServerVerifier;
@@ -22,8 +25,8 @@ use super::fault;
 use super::pinning::Pinning;
 use crate::node::Fault;
 
-/// In megabytes. A bundle of all public authorities has less than one.
-const LONGEST_FILE: u64 = 16;
+/// The size limit for a PEM file. A bundle of all public certificate authorities is smaller than 1 MB.
+const MAX_PEM_FILE_MEGABYTES: u64 = 16;
 
 /// Certificate authorities to trust, and a client certificate. By default, the system's authorities and no client certificate.
 ///
@@ -45,7 +48,7 @@ impl Pem {
     fn read(&self) -> Result<Cow<'_, [u8]>, TlsError> {
         match self {
             Pem::Text(text) => Ok(text.into()),
-            Pem::File(path) => read_file(path, LONGEST_FILE)
+            Pem::File(path) => read_file(path, MAX_PEM_FILE_MEGABYTES)
                 .map(Cow::from)
                 .map_err(|error| TlsError::File {
                     path: path.clone(),
@@ -69,7 +72,7 @@ impl TlsOptions {
     }
 
     /// As [`ca_pem`](Self::ca_pem), from a file. The file is read again for each connection, so it may
-    /// be replaced at any time. If it cannot be read, the node is out of reach.
+    /// be replaced at any time. If it cannot be read, the node is unreachable.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.authorities = Some(Pem::File(path.into()));
         self
@@ -93,6 +96,7 @@ impl TlsOptions {
         self
     }
 
+    /// Returns the configured server name, if any. Fails if it is neither a host name nor an IP address.
     pub(crate) fn checked_server_name(&self) -> Result<Option<String>, TlsError> {
         match &self.server_name {
             Some(name) if ServerName::try_from(&**name).is_err() => {
@@ -112,19 +116,20 @@ impl TlsOptions {
         all.any(|pem| matches!(pem, Pem::File(_)))
     }
 
+    /// Builds a connector from these options. Reads the PEM files, so it may block.
     pub(crate) fn connector(&self) -> Result<TlsConnector, TlsError> {
         let Some(pem) = &self.authorities else {
             return self.trusting(system_roots()?, Vec::new());
         };
-        let (mut roots, own) = (
-            RootCertStore::empty(),
-            certificates(&pem.read()?, "certificate authority")?,
-        );
-        own.iter()
-            .try_for_each(|certificate| roots.add(certificate.clone()))?;
-        self.trusting(roots, own)
+        let trusted = certificates(&pem.read()?, "certificate authority")?;
+        let mut roots = RootCertStore::empty();
+        for certificate in &trusted {
+            roots.add(certificate.clone())?;
+        }
+        self.trusting(roots, trusted)
     }
 
+    /// Builds a connector that trusts the authorities in `roots`, and the `pinned` server certificates.
     pub(crate) fn trusting(
         &self,
         roots: RootCertStore,
@@ -134,15 +139,15 @@ impl TlsOptions {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config =
             ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
-        let config = match pinned.is_empty() {
-            true => config.with_root_certificates(roots),
-            false => {
-                let usual = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build();
-                let usual = usual.map_err(|error| TlsError::Rustls(error.to_string()))?;
-                config
-                    .dangerous()
-                    .with_custom_certificate_verifier(Arc::new(Pinning { usual, pinned }))
-            }
+        let config = if pinned.is_empty() {
+            config.with_root_certificates(roots)
+        } else {
+            let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider)
+                .build()
+                .map_err(|error| TlsError::Rustls(error.to_string()))?;
+            config
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(Pinning { standard, pinned }))
         };
         let config = match &self.identity {
             Some((certificate, key)) => {
@@ -160,8 +165,9 @@ impl TlsOptions {
 }
 
 fn system_roots() -> Result<RootCertStore, TlsError> {
-    let (mut store, native) = (RootCertStore::empty(), rustls_native_certs::load_native_certs());
-    // Single broken files in a system's store are common. The other certificates are still trusted.
+    let mut store = RootCertStore::empty();
+    let native = rustls_native_certs::load_native_certs();
+    // A system's store often has a few broken files. Skip those, and fail only if no certificate could be loaded.
     store.add_parsable_certificates(native.certs);
     match (store.is_empty(), native.errors.first()) {
         (true, Some(error)) => Err(TlsError::System {
@@ -197,47 +203,49 @@ fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'st
     Ok(found)
 }
 
-/// How long a handshake may take before the client checks whether the port is for TLS at all.
-const SLOW_HANDSHAKE: Duration = Duration::from_millis(500);
+/// How long a handshake may take before the client checks whether the port uses plain text.
+const PLAIN_TEXT_CHECK_DELAY: Duration = Duration::from_millis(500);
 
-/// Encrypts a connection to the server of this name, which its certificate must show.
+/// Performs the TLS handshake. The server's certificate must be valid for `name`, or pinned.
 pub(crate) async fn handshake(
     connector: &TlsConnector,
     name: &str,
     stream: TcpStream,
 ) -> Result<TlsStream<TcpStream>, Fault> {
-    let refused = |reason: String| Fault::Tls {
-        reason: reason.into(),
-    };
-    // Another crate in the tree may have added other connectors to the client library.
+    // Another crate may have enabled further TLS back ends in fred, which adds variants to this enum.
     #[allow(irrefutable_let_patterns)]
     let TlsConnector::Rustls(connector) = connector else {
-        return Err(refused("only rustls is supported".into()));
+        return Err(tls_fault("only rustls is supported".into()));
     };
     let name = ServerName::try_from(name.to_owned())
-        .map_err(|_| refused(format!("{name:?} is not a valid server name")))?;
-    let failed = |error: io::Error| fault::from_io(&error);
-    let no_tls_port = || {
-        refused(
-            "the server does not speak TLS on this port: write redis:// in its URL (or redis-sentinel://, redis-cluster://), or the port for TLS"
-                .into(),
-        )
-    };
-    let is_no_tls =
-        |error: &io::Error| matches!(fault::tls_cause(error), Some(rustls::Error::InvalidMessage(_)));
-    let server = stream.peer_addr().map_err(failed)?;
+        .map_err(|_| tls_fault(format!("{name:?} is not a valid server name")))?;
+    let server = stream.peer_addr().map_err(|error| fault::from_io(&error))?;
     tokio::select! {
         encrypted = connector.connect(name, stream) => match encrypted {
-            Err(error) if is_no_tls(&error) => Err(no_tls_port()),
-            encrypted => encrypted.map_err(failed),
+            Err(error) if matches!(fault::tls_cause(&error), Some(rustls::Error::InvalidMessage(_))) => Err(not_a_tls_port()),
+            encrypted => encrypted.map_err(|error| fault::from_io(&error)),
         },
-        () = answers_in_plain_text(server) => Err(no_tls_port()),
+        () = answers_in_plain_text(server) => Err(not_a_tls_port()),
     }
 }
 
-/// Completes only if the server answers in plain text. Such a server takes a handshake for an unfinished command, and stays silent.
+fn tls_fault(reason: String) -> Fault {
+    Fault::Tls {
+        reason: reason.into(),
+    }
+}
+
+fn not_a_tls_port() -> Fault {
+    tls_fault(
+        "the server does not speak TLS on this port: write redis:// in its URL (or redis-sentinel://, redis-cluster://), or the port for TLS"
+            .into(),
+    )
+}
+
+/// Completes only if the server answers a plain-text `PING` on a second connection. A plain-text server treats a TLS
+/// handshake as an incomplete command and never replies, so the handshake alone would just time out.
 async fn answers_in_plain_text(server: SocketAddr) {
-    sleep(SLOW_HANDSHAKE).await;
+    sleep(PLAIN_TEXT_CHECK_DELAY).await;
     let first_byte = async {
         let mut stream = TcpStream::connect(server).await?;
         stream.write_all(b"PING\r\n").await?;
@@ -252,10 +260,10 @@ async fn answers_in_plain_text(server: SocketAddr) {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
-    /// Not readable as PEM.
+    /// The data is not valid PEM.
     #[error("{what}: {reason}")]
     Pem {
-        /// Which one.
+        /// Which input: the certificate authority, the client certificate or the client key.
         what: &'static str,
         /// The cause.
         reason: String,
@@ -263,7 +271,7 @@ pub enum TlsError {
     /// A file cannot be read.
     #[error("{}: {reason}", path.display())]
     File {
-        /// Which one.
+        /// The file's path.
         path: PathBuf,
         /// The cause.
         reason: String,
@@ -277,10 +285,10 @@ pub enum TlsError {
     /// [`TlsOptions::server_name`] is neither a host name nor an IP address.
     #[error("{name:?} is not a valid server name: give a host name or an IP address, without a port")]
     ServerName {
-        /// As given.
+        /// The rejected name.
         name: String,
     },
-    /// Certificate and key do not go together, or are of a kind that is not supported.
+    /// The certificate and the key do not match, or are of an unsupported type.
     #[error("TLS: {0}")]
     Rustls(String),
 }

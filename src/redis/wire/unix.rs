@@ -1,8 +1,8 @@
-//! Unix sockets, on the systems that have them.
+//! Unix socket addresses. On a system without Unix sockets, such an address is a configuration error.
 
 use fred::types::config::ServerConfig;
 
-/// Returns the server at the socket with this path.
+/// Returns fred's address for the Unix socket at `path`.
 #[cfg(unix)]
 pub(crate) fn server_at(path: &str) -> Result<ServerConfig, &'static str> {
     Ok(ServerConfig::Unix { path: path.into() })

@@ -344,7 +344,10 @@ impl NodeConfig {
     }
 
     /// Returns the configuration for a sentinel of the group, or a server of the cluster.
-    pub(crate) async fn for_witness(&self, address @ (host, port): &HostAndPort) -> Result<Config, Fault> {
+    pub(crate) async fn for_discovery_peer(
+        &self,
+        address @ (host, port): &HostAndPort,
+    ) -> Result<Config, Fault> {
         if self.is_on_cluster() {
             return Ok(self.current(Some(address)).await?.0);
         }

@@ -1,0 +1,190 @@
+//! Multiplexes all hash slots on one cluster server over a single connection (G9).
+//!
+//! Each slot gets a *channel*, which it uses like a connection of its own. A channel writes its commands directly to
+//! the shared socket. The server replies in the order of the commands, so a queue records which channel each reply
+//! belongs to, and a reader task forwards the replies.
+
+use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::resp::Value;
+use super::socket::{Channel, Reader, Setup, Writer};
+use crate::node::Fault;
+use crate::sys::mutex::lock;
+
+/// A connection that has waited this long for a reply may be dead. No channel suspects its connection sooner than this
+/// (T4).
+const REPLY_OVERDUE_AFTER: Duration = Duration::from_millis(50);
+
+/// A connection that several channels share. It closes when its last channel is dropped.
+pub(crate) struct Trunk(Mutex<State>);
+
+struct State {
+    /// While open: the writer, and a guard that stops the reader task when dropped. Once closed: the reason.
+    open: Result<(Writer, DropGuard), Fault>,
+    /// Where to forward the replies of each channel, by channel ID.
+    channels: HashMap<u64, mpsc::UnboundedSender<Result<Value, Fault>>>,
+    next_channel_id: u64,
+    /// The batches of commands that await replies, oldest first: the channel ID, and the number of missing replies.
+    pending: VecDeque<(u64, usize)>,
+    /// When the wait for the next reply began. Meaningless while `pending` is empty.
+    waiting_since: Instant,
+    replies_received: u64,
+    /// Wakes the reader task, which also flushes the bytes that the socket could not take at once.
+    reader_task: Waker,
+}
+
+impl Trunk {
+    /// Takes over `connection`, and spawns its reader task. Call this within a runtime.
+    pub(crate) fn new(connection: Setup) -> Arc<Trunk> {
+        let (reader, writer) = connection.into_parts();
+        let stop = CancellationToken::new();
+        let shared = Arc::new(Trunk(Mutex::new(State {
+            open: Ok((writer, stop.clone().drop_guard())),
+            channels: HashMap::new(),
+            next_channel_id: 0,
+            pending: VecDeque::new(),
+            waiting_since: Instant::now(),
+            replies_received: 0,
+            reader_task: Waker::noop().clone(),
+        })));
+        tokio::spawn(stop.run_until_cancelled_owned(forward_replies(Arc::downgrade(&shared), reader)));
+        shared
+    }
+
+    /// Opens a new channel. Fails if the connection is closed.
+    pub(crate) fn channel(self: &Arc<Self>) -> Result<Setup, Fault> {
+        let mut state = self.state();
+        let (sender, replies) = mpsc::unbounded_channel();
+        state.open.as_ref().map_err(Fault::clone)?;
+        let id = state.next_channel_id;
+        state.next_channel_id += 1;
+        state.channels.insert(id, sender);
+        Ok(Setup::from_channel(
+            Box::new(ChannelHandle {
+                shared: self.clone(),
+                id,
+            }),
+            replies,
+        ))
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.state().open.is_ok()
+    }
+
+    /// Returns whether a reply is overdue.
+    pub(crate) fn is_reply_overdue(&self) -> bool {
+        let state = self.state();
+        !state.pending.is_empty() && state.waiting_since.elapsed() >= REPLY_OVERDUE_AFTER
+    }
+
+    /// Returns the number of replies that this connection has received.
+    pub(crate) fn replies_received(&self) -> u64 {
+        self.state().replies_received
+    }
+
+    /// Closes the connection, and fails every channel with `fault`.
+    fn close(&self, fault: &Fault) {
+        self.state().close(fault);
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.0)
+    }
+}
+
+/// The reader task: forwards each reply to its channel, until the connection closes.
+async fn forward_replies(shared: Weak<Trunk>, mut reader: Reader) {
+    poll_fn(|cx| {
+        let Some(shared) = shared.upgrade() else {
+            return Poll::Ready(());
+        };
+        while let Poll::Ready(reply) = reader.poll_reply(cx) {
+            if let Err(fault) = reply.and_then(|reply| shared.state().dispatch(reply)) {
+                shared.close(&fault);
+                return Poll::Ready(());
+            }
+        }
+        let mut state = shared.state();
+        state.reader_task.clone_from(cx.waker());
+        state.flush();
+        Poll::Pending
+    })
+    .await;
+}
+
+impl State {
+    /// Forwards `reply` to the channel with the oldest unanswered command.
+    fn dispatch(&mut self, reply: Value) -> Result<(), Fault> {
+        let (channel, remaining) = self.pending.front_mut().ok_or_else(|| Fault::Protocol {
+            detail: "a reply without a request".into(),
+        })?;
+        // Discard the reply if its channel has been dropped.
+        if let Some(sender) = self.channels.get(channel) {
+            let _ = sender.send(Ok(reply));
+        }
+        *remaining -= 1;
+        if *remaining == 0 {
+            self.pending.pop_front();
+        }
+        self.waiting_since = Instant::now();
+        self.replies_received += 1;
+        Ok(())
+    }
+
+    fn flush(&mut self) {
+        if let Ok((writer, _)) = &mut self.open
+            && !writer.is_flushed()
+            && let Poll::Ready(Err(fault)) = writer.poll_flush(&mut Context::from_waker(&self.reader_task))
+        {
+            self.close(&fault);
+        }
+    }
+
+    fn close(&mut self, fault: &Fault) {
+        if self.open.is_ok() {
+            self.open = Err(fault.clone());
+        }
+        for (_, channel) in self.channels.drain() {
+            let _ = channel.send(Err(fault.clone()));
+        }
+    }
+}
+
+/// The sending side of one channel. It keeps the shared connection open.
+struct ChannelHandle {
+    shared: Arc<Trunk>,
+    id: u64,
+}
+
+impl Channel for ChannelHandle {
+    fn send(&self, bytes: &[u8], commands: usize) -> Result<(), Fault> {
+        let mut state = self.shared.state();
+        let (writer, _) = state.open.as_mut().map_err(|fault| fault.clone())?;
+        writer.next_command().extend_from_slice(bytes);
+        if state.pending.is_empty() {
+            state.waiting_since = Instant::now();
+        }
+        state.pending.push_back((self.id, commands));
+        state.flush();
+        Ok(())
+    }
+
+    fn close_for_all(&self, fault: &Fault) {
+        self.shared.close(fault);
+    }
+}
+
+impl Drop for ChannelHandle {
+    fn drop(&mut self) {
+        self.shared.state().channels.remove(&self.id);
+    }
+}
