@@ -230,6 +230,7 @@ where
     let mut errors = Vec::new();
     loop {
         tokio::select! {
+            biased;
             ended = attempts.next() => match ended {
                 Some((address, Ok(()))) => return Ok(address),
                 Some((address, Err(error))) => errors.push(format!("{address}: {error}")),

@@ -4,7 +4,7 @@
 //! the shared socket. The server replies in the order of the commands, so a queue records which channel each reply
 //! belongs to, and a reader task forwards the replies.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Waker};
@@ -30,7 +30,7 @@ struct State {
     /// While open: the writer, and a guard that stops the reader task when dropped. Once closed: the reason.
     open: Result<(Writer, DropGuard), Fault>,
     /// Where to forward the replies of each channel, by channel ID.
-    channels: HashMap<u64, mpsc::UnboundedSender<Result<Value, Fault>>>,
+    channels: BTreeMap<u64, mpsc::UnboundedSender<Result<Value, Fault>>>,
     next_channel_id: u64,
     /// The batches of commands that await replies, oldest first: the channel ID, and the number of missing replies.
     pending: VecDeque<(u64, usize)>,
@@ -48,7 +48,7 @@ impl Trunk {
         let stop = CancellationToken::new();
         let shared = Arc::new(Trunk(Mutex::new(State {
             open: Ok((writer, stop.clone().drop_guard())),
-            channels: HashMap::new(),
+            channels: BTreeMap::new(),
             next_channel_id: 0,
             pending: VecDeque::new(),
             waiting_since: Instant::now(),
@@ -153,7 +153,7 @@ impl State {
         if self.open.is_ok() {
             self.open = Err(fault.clone());
         }
-        for (_, channel) in self.channels.drain() {
+        for (_, channel) in std::mem::take(&mut self.channels) {
             let _ = channel.send(Err(fault.clone()));
         }
     }

@@ -221,6 +221,7 @@ pub(crate) async fn handshake(
         .map_err(|_| tls_fault(format!("{name:?} is not a valid server name")))?;
     let server = stream.peer_addr().map_err(|error| fault::from_io(&error))?;
     tokio::select! {
+        biased;
         encrypted = connector.connect(name, stream) => match encrypted {
             Err(error) if matches!(fault::tls_cause(&error), Some(rustls::Error::InvalidMessage(_))) => Err(not_a_tls_port()),
             encrypted => encrypted.map_err(|error| fault::from_io(&error)),
