@@ -5,8 +5,6 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use uuid::Uuid;
-
 /// The number of a client: of one [`Redlock`](crate::Redlock) and its clones. It is random, and part of each of its owner tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(u64);
@@ -24,7 +22,7 @@ impl ClientId {
     }
 
     pub(crate) fn random() -> ClientId {
-        ClientId::new(Uuid::new_v4().as_u128() as u64)
+        ClientId::new(crate::sys::host::random_uuid().as_u128() as u64)
     }
 
     pub(crate) fn number(self) -> u64 {

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
@@ -97,7 +97,9 @@ impl Nodes {
 
     /// Returns the median of the nodes' clocks, in microseconds since 1970 (F4).
     pub(crate) fn time(&self) -> FencingToken {
-        let own = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let own = crate::sys::host::wall_time()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let clocks = self.iter().filter_map(|node| node.clock()).collect();
         fencing::seed(clocks, self.len(), micros(own))
     }

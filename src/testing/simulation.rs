@@ -19,6 +19,8 @@ pub use crate::protocol::set::incarnation::IncarnationId;
 pub use crate::protocol::set::restart_guard::Window;
 #[doc(hidden)]
 pub use crate::redis::scripts::exchange as lock_script;
+#[doc(hidden)]
+pub use crate::sys::host::simulate_host_on_this_thread;
 
 /// The name of [`IncarnationId`] in 0.2.0.
 #[deprecated(since = "0.2.1", note = "use IncarnationId")]

@@ -204,6 +204,7 @@ impl<T: Send + 'static> Linger<T> {
         loop {
             let until = Instant::now() + REMEMBERED;
             tokio::select! {
+                biased;
                 () = queues.closed.cancelled() => return,
                 () = sleep_until(&queues.runtime, until) => {}
             }

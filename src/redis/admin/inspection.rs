@@ -40,7 +40,7 @@ pub(crate) async fn inspect(
     states(
         keys,
         pipeline.ask_one(resp::eval(INSPECT, &names, &backups)).await?,
-        SystemTime::now(),
+        crate::sys::host::wall_time(),
     )
 }
 

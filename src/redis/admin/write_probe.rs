@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
-use uuid::Uuid;
 
 use crate::node::Fault;
 use crate::options::PROBE_SUFFIX;
@@ -19,7 +18,10 @@ pub(crate) struct ProbeKey(String);
 
 impl ProbeKey {
     pub(crate) fn new(prefix: &str) -> ProbeKey {
-        ProbeKey(format!("{prefix}{}{PROBE_SUFFIX}", Uuid::new_v4().simple()))
+        ProbeKey(format!(
+            "{prefix}{}{PROBE_SUFFIX}",
+            crate::sys::host::random_uuid().simple()
+        ))
     }
 
     pub(crate) fn name(&self) -> &str {

@@ -27,7 +27,7 @@ pub(crate) fn this_process(name: Option<String>) -> ClientInfo {
     ClientInfo {
         name: name.unwrap_or_else(executable),
         host: host(),
-        pid: std::process::id(),
+        pid: crate::sys::host::process_id(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         locks: 0,
     }

@@ -37,7 +37,7 @@ pub(crate) async fn identify(
     let (durability, shortcoming) = settings::durability(info, &fsync_settings(setup).await);
     let new = || {
         Record::new(
-            IncarnationId::from(uuid::Uuid::new_v4().as_u128()),
+            IncarnationId::from(crate::sys::host::random_uuid().as_u128()),
             0,
             process.clone(),
             durability,
