@@ -1,4 +1,7 @@
-//! Descriptions of other clients, read from the nodes when a lock is found held (H3).
+//! A cache of other clients' descriptions (name, host, process ID), used to report who holds a lock (H3).
+//!
+//! An owner token contains its client's ID, and each client stores its description under that ID on the nodes. A
+//! description is looked up when a lock is found held or is inspected.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -12,54 +15,55 @@ use crate::node::{ClientId, ClientInfo, Holder, OwnerToken};
 use crate::sys::mutex::lock;
 use crate::sys::timer::timeout;
 
-/// How long a look-up may take.
-const BUDGET: Duration = Duration::from_secs(1);
-/// How long the result of a look-up is used.
-const PAUSE: Duration = Duration::from_secs(5);
-/// Most clients that are remembered.
-const MOST: usize = 1_000;
+/// How long the nodes may take to return a client's description.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the result of a lookup is reused before the nodes are queried again.
+const CACHE_TTL: Duration = Duration::from_secs(5);
+/// The cache is cleared when it would grow beyond this many clients.
+const MAX_CACHED_CLIENTS: usize = 1_000;
 
+/// Finds the client behind an owner token. Clones share one cache.
 #[derive(Clone)]
 pub(crate) struct Clients {
     context: Context,
-    known: Arc<Mutex<HashMap<ClientId, Known>>>,
+    cache: Arc<Mutex<HashMap<ClientId, CacheEntry>>>,
 }
 
 #[derive(Clone)]
-struct Known {
+struct CacheEntry {
     /// `None` if no node had a description.
     info: Option<Arc<ClientInfo>>,
-    asked: Instant,
-    /// The nodes have not answered yet.
+    updated: Instant,
+    /// A lookup is in flight.
     is_pending: bool,
 }
 
-/// Remembers a client's description. If `info` is `None`, the known one stays.
-fn remember(
-    known: &mut HashMap<ClientId, Known>,
+/// Caches the result of a lookup. If `info` is `None`, a description that is already cached is kept.
+fn store(
+    cache: &mut HashMap<ClientId, CacheEntry>,
     client: ClientId,
     info: Option<Arc<ClientInfo>>,
     is_pending: bool,
 ) {
-    let info = info.or_else(|| known.get(&client)?.info.clone());
-    if known.len() >= MOST && !known.contains_key(&client) {
-        known.clear();
+    let info = info.or_else(|| cache.get(&client)?.info.clone());
+    if cache.len() >= MAX_CACHED_CLIENTS && !cache.contains_key(&client) {
+        cache.clear();
     }
-    known.insert(client, Known::new(info, is_pending));
+    cache.insert(client, CacheEntry::new(info, is_pending));
 }
 
-impl Known {
-    fn new(info: Option<Arc<ClientInfo>>, is_pending: bool) -> Known {
-        Known {
+impl CacheEntry {
+    fn new(info: Option<Arc<ClientInfo>>, is_pending: bool) -> CacheEntry {
+        CacheEntry {
             info,
-            asked: Instant::now(),
+            updated: Instant::now(),
             is_pending,
         }
     }
 
-    /// Returns whether another look-up is useless now.
-    fn is_settled(&self) -> bool {
-        !self.is_pending && self.asked.elapsed() < PAUSE
+    /// Returns whether a lookup has finished recently, so that its result can be reused.
+    fn is_fresh(&self) -> bool {
+        !self.is_pending && self.updated.elapsed() < CACHE_TTL
     }
 }
 
@@ -67,11 +71,12 @@ impl Clients {
     pub(crate) fn new(context: &Context) -> Clients {
         Clients {
             context: context.clone(),
-            known: Arc::default(),
+            cache: Arc::default(),
         }
     }
 
-    /// Returns the holder that the token names. `None` if it names none.
+    /// Returns the token's holder from the cache, without querying the nodes. `None` if the token contains no client
+    /// ID.
     pub(crate) fn holder(&self, token: OwnerToken) -> Option<Holder> {
         let client = token.client()?;
         Some(Holder {
@@ -84,51 +89,56 @@ impl Clients {
     }
 
     fn info(&self, client: ClientId) -> Option<Arc<ClientInfo>> {
-        lock(&self.known).get(&client)?.info.clone()
+        lock(&self.cache).get(&client)?.info.clone()
     }
 
-    /// Starts to look up the client that the token names, in the background, unless it is known.
+    /// Starts a background lookup of the token's client, unless its description is cached or was requested recently.
     pub(crate) fn look_up(&self, token: OwnerToken) {
         let Some(client) = token.client().filter(|client| *client != self.context.client) else {
             return;
         };
         {
-            let mut known = lock(&self.known);
-            let is_asked = |known: &Known| known.info.is_some() || known.asked.elapsed() < PAUSE;
-            if known.get(&client).is_some_and(is_asked) {
+            let mut cache = lock(&self.cache);
+            if let Some(entry) = cache.get(&client)
+                && (entry.info.is_some() || entry.updated.elapsed() < CACHE_TTL)
+            {
                 return;
             }
-            remember(&mut known, client, None, true);
+            store(&mut cache, client, None, true);
         }
         let clients = self.clone();
-        self.context.in_background(BUDGET, async move {
-            clients.ask(client).await;
+        self.context.in_background(LOOKUP_TIMEOUT, async move {
+            clients.fetch(client).await;
         });
     }
 
-    /// Looks up the holder that the token names. `None` if it names none. Takes a second at most.
+    /// Returns the token's holder, and queries the nodes for its description if necessary. `None` if the token contains
+    /// no client ID. Takes a second at most.
     pub(crate) async fn find(&self, token: OwnerToken) -> Option<Holder> {
         Some(self.identify(self.holder(token)?).await)
     }
 
-    /// Adds the description, if a node has it. Takes a second at most.
+    /// Adds the client's description to `holder`, if a node has one. Takes a second at most.
     pub(crate) async fn identify(&self, holder: Holder) -> Holder {
         if holder.is_this_client {
             return holder;
         }
-        let known = lock(&self.known).get(&holder.client).cloned();
-        if !known.is_some_and(|known| known.is_settled()) {
-            let asked = self.ask(holder.client);
-            if timeout(&self.context.runtime, BUDGET, asked).await.is_none() {
-                remember(&mut lock(&self.known), holder.client, None, false);
+        let entry = lock(&self.cache).get(&holder.client).cloned();
+        if !entry.is_some_and(|entry| entry.is_fresh()) {
+            let lookup = self.fetch(holder.client);
+            if timeout(&self.context.runtime, LOOKUP_TIMEOUT, lookup)
+                .await
+                .is_none()
+            {
+                store(&mut lock(&self.cache), holder.client, None, false);
             }
         }
         let info = self.info(holder.client);
         Holder { info, ..holder }
     }
 
-    /// Asks all nodes, and keeps the first description.
-    async fn ask(&self, client: ClientId) {
+    /// Queries all nodes, and caches the first description that arrives.
+    async fn fetch(&self, client: ClientId) {
         let mut answers: FuturesUnordered<_> = self
             .context
             .nodes()
@@ -137,11 +147,11 @@ impl Clients {
             .collect();
         let mut info = None;
         while let Some(answer) = answers.next().await {
-            if let Ok(Some(told)) = answer {
-                info = Some(Arc::new(told));
+            if let Ok(Some(found)) = answer {
+                info = Some(Arc::new(found));
                 break;
             }
         }
-        remember(&mut lock(&self.known), client, info, false);
+        store(&mut lock(&self.cache), client, info, false);
     }
 }

@@ -1,4 +1,7 @@
-//! How long one manager's holds and attempts have taken lately, and what it has warned of.
+//! Per-manager statistics: how long recent locks were held and how long acquire attempts took.
+//!
+//! They are used to choose a TTL automatically. The history also records which warnings were logged, so that each is
+//! logged only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,17 +10,19 @@ use std::time::Duration;
 use crate::protocol::ttl::{Recent, ttl_for_hold, ttl_for_round_trip, whole_seconds};
 use crate::sys::metrics::Label;
 
-/// Most semaphores whose warnings are remembered.
-const MOST_WARNINGS: usize = 1_000;
+/// `limit_warnings` is cleared at this size, because the number of semaphore names is unbounded.
+const MAX_LIMIT_WARNINGS: usize = 1_000;
 
 #[derive(Default)]
 pub(crate) struct History {
+    /// Recent hold times, by the label of the request.
     holds: BTreeMap<&'static str, Recent>,
-    /// Includes attempts that timed out, so that a TTL that is too short for the nodes corrects itself.
+    /// Recent durations of acquire attempts. Attempts that timed out are included, so that a learned TTL grows if it is
+    /// too short for the nodes' latency.
     attempts: Recent,
-    warned: BTreeSet<Label>,
-    shortened: BTreeSet<Label>,
-    other_limits: BTreeSet<(Arc<str>, u16)>,
+    tight_ttl_warnings: BTreeSet<Label>,
+    shortened_ttl_warnings: BTreeSet<Label>,
+    limit_warnings: BTreeSet<(Arc<str>, u16)>,
 }
 
 impl History {
@@ -29,27 +34,31 @@ impl History {
         self.attempts.record(took);
     }
 
-    /// Returns the TTL that suits this label's holds and the nodes. `None` if too few holds are known.
+    /// Returns a TTL that covers this label's recent hold times and the nodes' latency. `None` if there are too few
+    /// samples.
     pub(crate) fn ttl(&self, label: Label) -> Option<Duration> {
         let for_holds = whole_seconds(ttl_for_hold(self.holds.get(label?)?.p99()?));
         Some(for_holds.max(ttl_for_round_trip(self.attempts.p99()?)))
     }
 
-    /// Records a warning that another client gives a semaphore this limit. Returns whether it is the first one.
+    /// Records the warning that another client uses a different `limit` for the semaphore `key`. Returns `true` the
+    /// first time, when the caller should log it.
     pub(crate) fn mark_other_limit(&mut self, key: &Arc<str>, limit: u16) -> bool {
-        if self.other_limits.len() == MOST_WARNINGS {
-            self.other_limits.clear();
+        if self.limit_warnings.len() == MAX_LIMIT_WARNINGS {
+            self.limit_warnings.clear();
         }
-        self.other_limits.insert((key.clone(), limit))
+        self.limit_warnings.insert((key.clone(), limit))
     }
 
-    /// Records a warning that the guard window has shortened this label's TTL. Returns whether it is the first one.
+    /// Records the warning that this label's TTL was shortened to the guard window. Returns `true` the first time, when
+    /// the caller should log it.
     pub(crate) fn mark_shortened(&mut self, label: Label) -> bool {
-        self.shortened.insert(label)
+        self.shortened_ttl_warnings.insert(label)
     }
 
-    /// Records a warning about this label's TTL. Returns whether it is the first one.
+    /// Records the warning that a lock with this label was held for most of its TTL without renewal. Returns `true` the
+    /// first time, when the caller should log it.
     pub(crate) fn mark_warned(&mut self, label: Label) -> bool {
-        self.warned.insert(label)
+        self.tight_ttl_warnings.insert(label)
     }
 }

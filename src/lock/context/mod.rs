@@ -1,4 +1,8 @@
-//! The state that all parts of one manager share: its runtime, its clock and the nodes of one partition.
+//! The state that all lock operations of one manager (a `Redlock` and its clones) share: the runtime, the clock, the
+//! shutdown signal and the node set.
+//!
+//! A manager on a partitioned cluster has one [`Context`] for each partition. `history.rs` has the statistics from
+//! which TTLs are learned.
 
 mod history;
 
@@ -17,27 +21,30 @@ use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use history::History;
 
-/// Shares the manager's state. Each round, claim and lease clones a context, so a clone must be cheap.
+/// A handle to the manager's shared state. Every request to the nodes and every lease clones it, so a clone must be
+/// cheap.
 #[derive(Clone)]
 pub(crate) struct Context(Arc<Shared>);
 
 pub(crate) struct Shared {
     pub(crate) runtime: Runtime,
     pub(crate) clock: Clock,
-    /// Cancelled once the manager takes no new locks.
+    /// Cancelled when the manager shuts down and stops acquiring locks.
     pub(crate) closed: CancellationToken,
     pub(crate) set: Arc<NodeSet>,
-    /// Set when the first wait for the partition's quorum has ended.
+    /// Set once the initial wait for a quorum of this partition's nodes has succeeded or timed out.
     is_connected: Arc<SetOnce<()>>,
     history: Arc<Mutex<History>>,
     owners: Owners,
-    /// The number of this manager in its owner tokens.
+    /// This manager's client ID, which is part of each owner token that it creates.
     pub(crate) client: ClientId,
 }
 
+/// Generates a unique owner token on each call.
 pub(crate) type Owners = Arc<dyn Fn() -> OwnerToken + Send + Sync>;
 
-/// The first wait for a quorum. Dropping it lets the waiting calls go on.
+/// A guard that is held during the initial wait for a quorum of a partition's nodes. Dropping it wakes the callers of
+/// [`Context::connected`].
 #[derive(Default)]
 pub(crate) struct Connecting(Arc<SetOnce<()>>);
 
@@ -84,7 +91,8 @@ impl Context {
         }))
     }
 
-    /// Returns the context of a partition of the same manager. Its calls wait until `connecting` is dropped.
+    /// Returns a context of the same manager for another partition's node set. Its [`connected`](Self::connected) waits
+    /// until `connecting` is dropped.
     pub(crate) fn with_set(&self, set: Arc<NodeSet>, connecting: &Connecting) -> Context {
         Context(Arc::new(Shared {
             runtime: self.runtime.clone(),
@@ -98,9 +106,10 @@ impl Context {
         }))
     }
 
-    /// Waits until a quorum of the nodes is up, for the connect timeout at most. Only a partition's first users have to wait.
+    /// Waits until a quorum of the nodes is connected, or the connect timeout has passed. Partitions connect on first
+    /// use, so only the first callers wait.
     pub(crate) async fn connected(&self) {
-        // One atomic load, once the nodes are connected: each acquire passes here.
+        // Fast path: every acquire calls this function, and after connecting it costs one atomic load.
         if !self.is_connected.initialized() {
             self.is_connected.wait().await;
         }
@@ -110,19 +119,19 @@ impl Context {
         lock(&self.history)
     }
 
-    /// Returns the nodes of the latest view.
+    /// Returns a snapshot of the current node list.
     pub(crate) fn nodes(&self) -> Nodes {
         self.set.current()
     }
 
-    /// Returns a new owner token, for one attempt (A1).
+    /// Returns a new owner token. Each acquire attempt uses its own (A1).
     pub(crate) fn owner(&self) -> OwnerToken {
         (self.owners)()
     }
 
-    /// Runs `work` on the manager's runtime: for `limit` at most, and until the manager is closed.
+    /// Spawns `work` on the manager's runtime. The task is cancelled after `limit`, or when the manager shuts down.
     pub(crate) fn in_background(&self, limit: Duration, work: impl Future<Output: Send> + Send + 'static) {
-        // The timer is created in the task: the caller may be polled where there are no timers.
+        // Create the timer inside the task, because the caller may be running outside a tokio runtime.
         let limited = async move { timeout(limit, work).await.ok() };
         let closed = self.closed.clone();
         self.runtime.spawn(closed.run_until_cancelled_owned(limited));

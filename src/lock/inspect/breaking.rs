@@ -1,7 +1,8 @@
-//! Asks a holder to stop its work before its lock is broken (H5).
+//! Asks a holder to stop its work before an operator breaks its lock (H5).
 //!
-//! The request and its answer are releases that leave the key and its expiry as they are. So a node announces them only while
-//! the key is that owner's. Earlier versions read them as an abandoned attempt.
+//! The stop request and the holder's acknowledgement are control messages, which the nodes publish on the lock's
+//! pub/sub channel. Each is sent as a release that leaves the key and its expiry unchanged, so a node publishes the
+//! message only while the key holds that owner's token. Older clients read a control message as an abandoned attempt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::inspection::LockStatus;
-use super::inspector::{BUDGET, Inspector};
+use super::inspector::{Inspector, REQUEST_TIMEOUT};
 use crate::MAX_TTL;
 use crate::lock::round::Round;
 use crate::node::{
@@ -19,110 +20,130 @@ use crate::node::{
 use crate::protocol::quorum::quorum;
 use crate::sys::timer::timeout;
 
-/// How often the request is repeated: the holder may begin to listen at any time.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+/// How often the stop request is sent again. The holder may not have subscribed yet when an earlier one is published.
+const RESEND_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a holder may take to stop if the nodes do not tell how long its lock has left.
-const TO_STOP: Duration = Duration::from_secs(30);
+/// How long a holder gets to stop if the lock's remaining TTL could not be read.
+const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What has been announced of one owner's lock.
+/// The pub/sub messages received so far about one owner's lock.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Heard {
+pub(crate) struct OwnerEvents {
+    /// An operator has asked the holder to stop.
     pub(crate) stop: bool,
-    stopping: bool,
-    released: bool,
-    /// How many subscriptions have come into effect.
+    /// The holder has acknowledged the stop request.
+    is_stopping: bool,
+    is_released: bool,
+    /// How many times a node has confirmed the subscription.
     subscriptions: usize,
 }
 
-struct Sink {
+/// Collects the messages about one owner's lock, and ignores those about other owners.
+struct OwnerSink {
     owner: OwnerToken,
-    heard: watch::Sender<Heard>,
+    events: watch::Sender<OwnerEvents>,
 }
 
-impl ReleaseSink for Sink {
+impl ReleaseSink for OwnerSink {
     fn set_subscribed(&self, _: usize, is_subscribed: bool) {
-        self.heard
-            .send_modify(|heard| heard.subscriptions += usize::from(is_subscribed));
+        self.events
+            .send_modify(|events| events.subscriptions += usize::from(is_subscribed));
     }
 
     fn released(&self, _: usize, owner: OwnerToken, notice: ReleaseNotice) {
-        if owner == self.owner {
-            self.heard.send_modify(|heard| match notice {
-                _ if notice == Word::Stop.notice() => heard.stop = true,
-                _ if notice == Word::Stopping.notice() => heard.stopping = true,
-                _ => heard.released = true,
-            });
+        if owner != self.owner {
+            return;
         }
+        self.events.send_modify(|events| {
+            if notice == Word::Stop.notice() {
+                events.stop = true;
+            } else if notice == Word::Stopping.notice() {
+                events.is_stopping = true;
+            } else {
+                events.is_released = true;
+            }
+        });
     }
 }
 
-/// Listens to all nodes, until the subscriptions are dropped. Call it within the manager's runtime.
+/// Subscribes on all nodes to the messages about `owner`'s lock. Dropping the returned subscriptions unsubscribes.
+///
+/// Must be called within the manager's runtime.
 pub(crate) fn listen(
     nodes: &Nodes,
     key: &Arc<str>,
     owner: OwnerToken,
-) -> (watch::Receiver<Heard>, Vec<Listening>) {
-    let (heard, receiver) = watch::channel(Heard::default());
-    let sink = Arc::new(Sink { owner, heard });
+) -> (watch::Receiver<OwnerEvents>, Vec<Listening>) {
+    let (events, receiver) = watch::channel(OwnerEvents::default());
+    let sink = Arc::new(OwnerSink { owner, events });
     let mut listening = listen_to_all(nodes, key, sink.clone());
-    // Keeps the channel open, also if no node can announce anything.
+    // The sink owns the sender. Keep it alive, so that the channel stays open even if no node supports pub/sub.
     listening.push(Box::new(sink));
     (receiver, listening)
 }
 
 impl Inspector {
-    /// Asks the holder to stop, and waits for its release if it answers within `patience`. Returns whether it has released the lock.
+    /// Asks the holder to stop, and waits for its release if the holder acknowledges within `ack_timeout`. Returns
+    /// whether the holder has released the lock.
     pub(crate) async fn ask_to_stop(
         &self,
         resource: Arc<str>,
         key: Arc<str>,
         owner: OwnerToken,
-        patience: Duration,
+        ack_timeout: Duration,
     ) -> bool {
         let lock = self.inspect(resource, key.clone()).await;
         let is_sharer = lock.holding_sharers().any(|sharer| sharer.owner == owner);
         if lock.status != LockStatus::Unknown && lock.owner() != Some(owner) && !is_sharer {
             return false;
         }
-        let (runtime, patience) = (&self.context.runtime, patience.min(MAX_TTL));
+        let runtime = &self.context.runtime;
+        let ack_timeout = ack_timeout.min(MAX_TTL);
         let needed = quorum(self.nodes.members().len());
-        let (mut heard, _listening) = listen(&self.nodes, &key, owner);
-        // Subscribe first: the holder answers only once. A client that may not subscribe still asks.
+        let (mut events, _listening) = listen(&self.nodes, &key, owner);
+        // Subscribe first, because the holder acknowledges only once. If subscribing times out (the Redis user may lack
+        // the permission), send the stop request anyway.
         let subscribed = async {
-            heard
-                .wait_for(|heard| heard.subscriptions >= needed)
+            events
+                .wait_for(|events| events.subscriptions >= needed)
                 .await
                 .is_ok()
         };
-        timeout(runtime, patience, subscribed).await;
-        let (asked, mut was_held) = (Instant::now(), false);
+        timeout(runtime, ack_timeout, subscribed).await;
+        let started = Instant::now();
+        let mut was_held = false;
         loop {
             let request = Request::new(key.clone(), owner, Action::saying(Word::Stop));
-            let mut round = Round::start(&self.nodes, &request, BUDGET, &self.context);
+            let mut round = Round::start(&self.nodes, &request, REQUEST_TIMEOUT, &self.context);
             round.settle(|_| false).await;
-            // The holder may hear the first node, and release the lock before the others have the request.
+            // The holder may get the message from the fastest node, and release the lock before the request reaches the
+            // other nodes. So one node that had the key proves that the lock was held.
             was_held |= round.votes().yes() > 0;
-            let is_gone = |node: &usize| matches!(round.reply(*node), Some(Reply::Missing | Reply::Foreign));
-            if self.nodes.lists().members().filter(is_gone).count() >= needed {
+            let members = self.nodes.lists().members();
+            let without_key = members
+                .filter(|node| matches!(round.reply(*node), Some(Reply::Missing | Reply::Foreign)))
+                .count();
+            if without_key >= needed {
                 return was_held;
             }
-            // A lock that stays for its minimum hold is released, but not gone.
+            // A lock with a minimum hold keeps its keys after the release, so also watch for the release message.
             let released = async {
-                heard
-                    .wait_for(|heard| heard.stopping && heard.released)
+                events
+                    .wait_for(|events| events.is_stopping && events.is_released)
                     .await
                     .is_ok()
             };
-            if timeout(runtime, ASK_AGAIN, released).await == Some(true) {
+            if timeout(runtime, RESEND_INTERVAL, released).await == Some(true) {
                 return true;
             }
-            // A stopping holder gets the rest of its lease: in an outage, it has to stop within that time, too.
-            let to_stop = heard
-                .borrow()
-                .stopping
-                .then(|| lock.remaining().unwrap_or(TO_STOP));
-            if asked.elapsed() >= patience.saturating_add(to_stop.unwrap_or_default()) {
+            // A holder that has acknowledged also gets the lock's remaining TTL to stop. That is the time it would
+            // have if the nodes became unreachable.
+            let stop_timeout = if events.borrow().is_stopping {
+                lock.remaining().unwrap_or(DEFAULT_STOP_TIMEOUT)
+            } else {
+                Duration::ZERO
+            };
+            if started.elapsed() >= ack_timeout.saturating_add(stop_timeout) {
                 return false;
             }
         }

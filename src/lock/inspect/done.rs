@@ -1,4 +1,6 @@
-//! Reads whether occurrences of scheduled work are done, without a lease and without a scan.
+//! Reads whether occurrences of scheduled work are done, without acquiring the lock or scanning keys.
+//!
+//! Finished work leaves a completion mark, a key beside the lock's key. The marks are read directly from all nodes.
 
 use std::sync::Arc;
 
@@ -10,9 +12,11 @@ use crate::schedule::occurrence::{Occurrence, Progress};
 use crate::schedule::period;
 
 impl Inspector {
-    /// Returns for each occurrence whether it is done. `None` if no node says so, and too few could be read to deny it.
+    /// Returns for each occurrence whether it is done. An entry is `None` if no node has the completion mark, but fewer
+    /// than a quorum of nodes could be read.
     pub(crate) async fn are_done(&self, key: &str, occurrences: &[Occurrence]) -> Vec<Option<bool>> {
-        // An occurrence's mark is stored like the period's mark of a lock with this longer key, so an inspection reads it (L6).
+        // The mark of an occurrence has the same key as the period mark of a lock named `{key}{infix}`. So inspecting
+        // that lock reads the occurrence's mark (L6).
         let keys: Arc<[Arc<str>]> = occurrences
             .iter()
             .map(|occurrence| format!("{key}{}", occurrence.key.infix).into())
@@ -22,11 +26,12 @@ impl Inspector {
         let mut verdicts = Vec::new();
         for (index, occurrence) in occurrences.iter().enumerate() {
             let done = period::moment(occurrence.mark(Progress::Done).end_ms);
-            let states = Vec::from_iter(answers.iter().flatten().map(|states| &states[index]));
-            // One node's mark is enough to skip a run.
+            let states: Vec<_> = answers.iter().flatten().map(|states| &states[index]).collect();
+            // A mark on a single node is enough to make clients skip the work, so it counts as done here too.
             let is_done = done.is_some() && states.iter().any(|state| state.done_until == done);
             let readable = states.iter().filter(|state| state.unknown_format.is_empty());
-            verdicts.push((is_done || readable.count() >= quorum(members)).then_some(is_done));
+            let is_known = is_done || readable.count() >= quorum(members);
+            verdicts.push(is_known.then_some(is_done));
         }
         verdicts
     }

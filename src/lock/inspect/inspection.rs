@@ -1,16 +1,16 @@
-//! One lock as all nodes have it, and whether that makes it held.
+//! The result of inspecting a lock: its key on each node, and the status that follows from a quorum of them.
 
 use std::cmp::Reverse;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use crate::node::{Counter, Fault, GroupEntry, Holder, KeyState, KeyValue, OwnerToken};
+use crate::node::{Fault, Holder, KeyState, KeyValue, OwnerToken};
 use crate::protocol::group::Share;
 use crate::protocol::quorum::quorum;
 use crate::protocol::tie_break;
 
-/// One lock, as it stands on all nodes.
+/// The state of one lock on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Inspection {
@@ -18,28 +18,29 @@ pub struct Inspection {
     pub resource: Arc<str>,
     /// Whether the lock is held, by a quorum of nodes.
     pub status: LockStatus,
-    /// The client of [`owner`](Self::owner). `None` if there is no owner token, or it names no client.
+    /// The client that created the [`owner`](Self::owner) token. `None` if there is no owner token, or the token
+    /// contains no client ID.
     pub holder: Option<Holder>,
-    /// The readers, holders of permits and waiting writers that a quorum of nodes has, in the order of their shares. Empty for a
-    /// lock with a single [`owner`](Self::owner).
+    /// The readers, permit holders and waiting writers whose entries are on a quorum of nodes, sorted by [`Share`].
+    /// Empty for a lock with a single [`owner`](Self::owner).
     pub sharers: Vec<Sharer>,
     /// Each node, in the order in which the nodes were configured.
     pub nodes: Vec<NodeInspection>,
 }
 
-/// One of several owners of a name.
+/// A reader, a holder of a semaphore permit, or a writer that waits for the readers of a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Sharer {
-    /// Its owner token, by which it can be [broken](crate::Redlock::break_lock).
+    /// The sharer's owner token. Pass it to [`break_lock`](crate::Redlock::break_lock) to remove the sharer.
     pub owner: OwnerToken,
-    /// What it holds.
+    /// Whether the sharer is a reader, a permit holder or a waiting writer.
     pub share: Share,
-    /// Its client. `None` if the owner token names none.
+    /// The sharer's client. `None` if the owner token contains no client ID.
     pub holder: Option<Holder>,
-    /// The longest time until its entry expires on a node.
+    /// The remaining TTL of the sharer's entry, on the node where it expires last.
     pub remaining: Duration,
-    /// How many nodes have its entry.
+    /// How many nodes have the sharer's entry.
     pub nodes: usize,
 }
 
@@ -61,10 +62,10 @@ pub enum LockStatus {
     Free,
     /// A quorum of nodes has the same value under the key, or the same reader or permit.
     Held,
-    /// There are keys, but no quorum can have the same one. An attempt is under way, or has left keys on some nodes: they expire, or
-    /// are deleted.
+    /// Some nodes have the key, but no value can be on a quorum of nodes. Either an acquire is in progress, or a failed
+    /// acquire has left keys behind, which will expire or be deleted.
     Partial,
-    /// Too few nodes answered to tell.
+    /// Too few nodes answered to determine the status.
     Unknown,
 }
 
@@ -88,7 +89,8 @@ impl Inspection {
             sharers: Vec::new(),
             nodes,
         };
-        // The status needs the entries on fewer nodes, too.
+        // Compute the status before dropping the sharers that lack a quorum: the nodes that did not answer may have
+        // their entries too.
         inspection.sharers = inspection.all_sharers();
         inspection.status = inspection.quorum_status();
         let quorum = quorum(inspection.nodes.len());
@@ -96,7 +98,7 @@ impl Inspection {
         inspection
     }
 
-    /// Returns the entries of all nodes' groups, each once.
+    /// Returns every sharer that has an entry on at least one node.
     fn all_sharers(&self) -> Vec<Sharer> {
         let mut entries = Vec::new();
         for value in self.values() {
@@ -112,15 +114,16 @@ impl Inspection {
                 Reverse(entry.remaining),
             )
         });
-        let copies = entries.chunk_by(|one, other| one.owner == other.owner);
-        let sharer = |copies: &[GroupEntry]| Sharer {
-            owner: copies[0].owner,
-            share: copies[0].share,
-            holder: None,
-            remaining: copies[0].remaining,
-            nodes: copies.len(),
-        };
-        copies.map(sharer).collect()
+        entries
+            .chunk_by(|one, other| one.owner == other.owner)
+            .map(|copies| Sharer {
+                owner: copies[0].owner,
+                share: copies[0].share,
+                holder: None,
+                remaining: copies[0].remaining,
+                nodes: copies.len(),
+            })
+            .collect()
     }
 
     /// Returns the readers, or the holders of permits.
@@ -134,40 +137,44 @@ impl Inspection {
         let quorum = quorum(self.nodes.len());
         let keys: Vec<&KeyValue> = self.values().collect();
         let answered = self.states().count();
-        let (free, unanswered) = (answered - keys.len(), self.nodes.len() - answered);
-        let is_partial = !keys.is_empty();
-        let whole = keys
+        let free = answered - keys.len();
+        let unanswered = self.nodes.len() - answered;
+        let has_keys = !keys.is_empty();
+        let exclusive = keys
             .into_iter()
             .filter(|value| !matches!(value, KeyValue::Group(_)));
-        let alone = tie_break::first(whole.collect()).map_or(0, |(nodes, _)| nodes);
+        let held_exclusively = tie_break::first(exclusive.collect()).map_or(0, |(nodes, _)| nodes);
+        // The largest number of nodes on which any one owner holds the lock.
         let held = self
             .holding_sharers()
             .map(|sharer| sharer.nodes)
-            .fold(alone, usize::max);
-        match () {
-            () if held >= quorum => LockStatus::Held,
-            // A minority of keys keeps no client from the lock.
-            () if free >= quorum && is_partial => LockStatus::Partial,
-            () if free >= quorum => LockStatus::Free,
-            () if held + unanswered >= quorum || free + unanswered >= quorum => LockStatus::Unknown,
-            () => LockStatus::Partial,
+            .fold(held_exclusively, usize::max);
+        if held >= quorum {
+            LockStatus::Held
+        } else if free >= quorum {
+            // Keys on a minority of nodes cannot block an acquire, whatever the unanswered nodes have.
+            if has_keys {
+                LockStatus::Partial
+            } else {
+                LockStatus::Free
+            }
+        } else if held + unanswered >= quorum || free + unanswered >= quorum {
+            LockStatus::Unknown
+        } else {
+            LockStatus::Partial
         }
     }
 
     /// Returns the owner token that a quorum of nodes has. If the lock is not held, returns the token on the most nodes (any of them
     /// in a tie). `None` if there is no such token, or [`sharers`](Self::sharers) hold the lock.
     pub fn owner(&self) -> Option<OwnerToken> {
-        let owner = |value: &KeyValue| match value {
-            KeyValue::Owner(owner) => Some(*owner),
-            _ => None,
-        };
         if self.holding_sharers().next().is_some() {
             return None;
         }
         if self.status == LockStatus::Held {
-            return tie_break::first(self.values().collect()).and_then(|(_, value)| owner(value));
+            return tie_break::first(self.values().collect()).and_then(|(_, value)| owner_in(value));
         }
-        tie_break::first(self.values().filter_map(owner).collect()).map(|(_, owner)| owner)
+        tie_break::first(self.values().filter_map(owner_in).collect()).map(|(_, owner)| owner)
     }
 
     /// Returns how many nodes have a key.
@@ -177,33 +184,35 @@ impl Inspection {
 
     /// Returns the longest time until a key expires. `None` if there are no keys, or one never expires.
     pub fn remaining(&self) -> Option<Duration> {
-        let endless = self.states().any(KeyState::is_endless);
-        let longest = self.states().filter_map(|state| state.remaining).max();
-        longest.filter(|_| !endless)
+        if self.states().any(KeyState::is_endless) {
+            return None;
+        }
+        self.states().filter_map(|state| state.remaining).max()
     }
 
-    /// Returns the number that the counters of fencing tokens have reached on a quorum of nodes. While the lock is held, that is
-    /// its newest holder's token, unless another attempt is being counted, or the lease has moved to new nodes.
-    /// `None` if no quorum of nodes has a counter.
+    /// Returns the highest value that the fencing counters have reached on a quorum of nodes. While the lock is held,
+    /// this is the newest holder's fencing token, unless another acquire is in progress, or the lease has moved to new
+    /// nodes. `None` if no quorum of nodes has a counter.
     pub fn counter(&self) -> Option<u64> {
         let mut counters: Vec<u64> = self.states().filter_map(|state| state.counter?.value).collect();
         counters.sort_unstable_by(|a, b| b.cmp(a));
         counters.get(quorum(self.nodes.len()) - 1).copied()
     }
 
-    /// Returns the end of the last [`Period`](crate::Period) in which the resource's work was done. `None` if no node has one marked.
+    /// Returns the end of the last [`Period`](crate::Period) in which the resource's work was done. `None` if no node
+    /// has a completion mark.
     pub fn done_until(&self) -> Option<SystemTime> {
         self.states().filter_map(|state| state.done_until).max()
     }
 
-    /// Returns [`Fault::UnknownFormat`] if a node has a counter, a mark or a term that this version cannot read. Then
-    /// [`counter`](Self::counter) and [`done_until`](Self::done_until) may be incomplete.
+    /// Returns [`Fault::UnknownFormat`] if a node has a fencing counter, a completion mark or a leader's term that this
+    /// version cannot read. Then [`counter`](Self::counter) and [`done_until`](Self::done_until) may be incomplete.
     pub fn unknown_format(&self) -> Option<Fault> {
         let key = self.states().find_map(|state| state.unknown_format.first())?;
         Some(Fault::UnknownFormat { key: key.clone() })
     }
 
-    /// Returns what does not belong on the nodes, if anything.
+    /// Returns the problems with this lock's keys that may need an operator's attention.
     ///
     /// `retention` is whether counters are meant to expire, as they do by default.
     pub fn leaks(&self, retention: bool) -> Vec<Leak> {
@@ -220,8 +229,8 @@ impl Inspection {
         if self.status == LockStatus::Partial {
             leaks.push(Leak::Partial);
         }
-        let endless = |counter: Counter| counter.remaining.is_none();
-        if retention && self.states().filter_map(|state| state.counter).any(endless) {
+        let mut counters = self.states().filter_map(|state| state.counter);
+        if retention && counters.any(|counter| counter.remaining.is_none()) {
             leaks.push(Leak::EndlessCounter);
         }
         leaks
@@ -238,15 +247,22 @@ impl Inspection {
     }
 }
 
-/// Something that does not belong on the nodes.
+fn owner_in(value: &KeyValue) -> Option<OwnerToken> {
+    match value {
+        KeyValue::Owner(owner) => Some(*owner),
+        _ => None,
+    }
+}
+
+/// A key that may need an operator's attention. Returned by [`Inspection::leaks`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Leak {
     /// A key without an expiry: the lock stays held.
     Endless,
-    /// Data that is no string under the lock's name: the lock cannot be taken on that node.
+    /// The lock's key has a Redis type other than string, so the lock cannot be acquired on that node.
     WrongType,
-    /// Keys on too few nodes: an attempt that is under way, or whose client has died.
+    /// Keys on fewer than a quorum of nodes: an acquire is in progress, or its client has crashed.
     Partial,
     /// A counter of fencing tokens without an expiry.
     EndlessCounter,
@@ -266,6 +282,7 @@ impl fmt::Display for Leak {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::Counter;
 
     const LIFE: Duration = Duration::from_secs(2);
 
@@ -284,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_is_that_of_a_quorum() {
+    fn status_follows_quorum() {
         let (a, b) = (KeyValue::Owner(1.into()), KeyValue::Owner(2.into()));
         let (free, other) = (KeyValue::Free, KeyValue::Other("x".into()));
         for (keys, expected) in [
@@ -313,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn leaks_are_what_nobody_cleans_up() {
+    fn leaks_are_reported() {
         let endless = Counter::new(Some(1), None);
         let with = |value, remaining, counter| {
             let node = NodeInspection {

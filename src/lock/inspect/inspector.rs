@@ -1,4 +1,7 @@
-//! Reads one lock from all nodes, and deletes its keys.
+//! Operator requests for one lock: read its keys, delete them, or check that the nodes accept writes.
+//!
+//! Each request goes to all nodes concurrently, with a fixed timeout. A node that fails is reported in the result, and
+//! does not fail the call.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +20,10 @@ use crate::protocol::fencing::TEN_YEARS;
 use crate::protocol::quorum::quorum;
 use crate::sys::timer::timeout;
 
-/// How long a node may take to answer.
-pub(super) const BUDGET: Duration = Duration::from_secs(2);
+/// How long a node may take to answer a request of an inspection. An inspection has no TTL to derive a timeout from.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Reads locks from the members of one view.
+/// Reads and breaks locks on one snapshot of the node list.
 #[derive(Clone)]
 pub(crate) struct Inspector {
     pub(crate) nodes: Nodes,
@@ -32,13 +35,13 @@ pub(crate) struct Inspector {
 impl Inspector {
     pub(crate) async fn inspect(&self, resource: Arc<str>, key: Arc<str>) -> Inspection {
         let keys: Arc<[Arc<str>]> = Arc::from([key]);
-        let read = |node| self.read(node, keys.clone());
-        let answers = join_all((0..self.nodes.members().len()).map(read)).await;
+        let members = 0..self.nodes.members().len();
+        let answers = join_all(members.map(|node| self.read(node, keys.clone()))).await;
         self.with_holder(Inspection::new(resource, self.on_each_node(&answers, 0)))
             .await
     }
 
-    /// Deletes the key where it holds this owner's token, and announces that as a release.
+    /// Deletes the key on each node where it holds this owner's token, and publishes a release to wake the waiters.
     pub(crate) async fn break_lock(&self, key: Arc<str>, owner: OwnerToken) -> Votes {
         let notice = ReleaseNotice {
             kind: ReleaseKind::Free,
@@ -53,14 +56,16 @@ impl Inspector {
                 keep_until: None,
             },
         );
-        let mut round = Round::start(&self.nodes, &request, BUDGET, &self.context);
+        let mut round = Round::start(&self.nodes, &request, REQUEST_TIMEOUT, &self.context);
         round.settle(|_| false).await;
-        // Keys on either list block the lock (N3).
+        // While the node set is changing, keys on either the old or the new node list block the lock (N3). Report the
+        // new list's votes if that list has no quorum, and otherwise the old list's.
         let lists = self.nodes.lists();
         let answered = lists.target().filter(|node| round.reply(*node).is_some()).count();
-        let list = match answered >= quorum(lists.target().len()) {
-            true => lists.members(),
-            false => lists.target(),
+        let list = if answered >= quorum(lists.target().len()) {
+            lists.members()
+        } else {
+            lists.target()
         };
         Votes::new(
             round
@@ -73,87 +78,105 @@ impl Inspector {
         )
     }
 
-    /// Deletes the lock's counter where it is too far ahead to be credible (F5).
+    /// Deletes the lock's fencing counter on each node where it is ten years or more ahead of the nodes' clocks.
+    /// Counters follow those clocks, so such a value is corrupt (F5).
     pub(crate) async fn break_counter(&self, key: Arc<str>) -> Votes {
-        let least = self.nodes.time().get().saturating_add(TEN_YEARS);
-        self.delete_on_all(|node| node.delete_counter(key.clone(), least))
+        let threshold = self.nodes.time().get().saturating_add(TEN_YEARS);
+        self.delete_on_all(|node| node.delete_counter(key.clone(), threshold))
             .await
     }
 
-    /// Runs a deletion on all nodes. A node that had something to delete answers as to a release.
+    /// Runs a deletion on all nodes. A node votes `Released` if it deleted something, and `Missing` otherwise.
     pub(super) async fn delete_on_all(
         &self,
         delete: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<bool, Fault>>,
     ) -> Votes {
-        let reply = |is_deleted| match is_deleted {
-            true => Reply::Released { notified: false },
-            false => Reply::Missing,
-        };
-        let deletions = self.nodes.iter().map(|node| self.in_time(delete(node)));
-        let answers = join_all(Vec::from_iter(deletions)).await;
+        let deletions: Vec<_> = self
+            .nodes
+            .iter()
+            .map(|node| self.with_timeout(delete(node)))
+            .collect();
+        let answers = join_all(deletions).await;
         let votes = self.nodes.iter().zip(answers).map(|(node, answer)| NodeVote {
             node: node.name().clone(),
-            answer: Some(answer.map(reply)),
+            answer: Some(answer.map(deletion_reply)),
         });
         Votes::new(votes.collect())
     }
 
-    /// Writes to each node. Returns how long that took, or why the node refuses writes, in the order of the nodes.
+    /// Sends a test write to each node. Returns the latency or the fault of each write, in the order of the nodes.
     pub(crate) async fn check_writes(&self) -> Vec<Result<Duration, Fault>> {
-        let write = |node: &Arc<dyn Node>| self.in_time(node.check_write());
-        join_all(self.nodes.members().iter().map(write)).await
+        let members = self.nodes.members().iter();
+        join_all(members.map(|node| self.with_timeout(node.check_write()))).await
     }
 
-    /// Returns each node's state of one key. `key` is an index into the keys that were asked for.
+    /// Picks the state of one key out of each node's answer. `key` is an index into the keys that were requested.
     pub(super) fn on_each_node(
         &self,
         answers: &[Result<Vec<KeyState>, Fault>],
         key: usize,
     ) -> Vec<NodeInspection> {
-        let one = |(node, answer): (&Arc<dyn Node>, &Result<Vec<KeyState>, Fault>)| NodeInspection {
-            node: node.name().clone(),
-            key: answer
-                .as_ref()
-                .map(|states| states[key].clone())
-                .map_err(Fault::clone),
-        };
-        self.nodes.iter().zip(answers).map(one).collect()
+        self.nodes
+            .iter()
+            .zip(answers)
+            .map(|(node, answer)| NodeInspection {
+                node: node.name().clone(),
+                key: match answer {
+                    Ok(states) => Ok(states[key].clone()),
+                    Err(fault) => Err(fault.clone()),
+                },
+            })
+            .collect()
     }
 
+    /// Looks up the clients that hold the lock, and adds their descriptions to the inspection.
     pub(super) async fn with_holder(&self, mut inspection: Inspection) -> Inspection {
         if let Some(owner) = inspection.owner() {
             inspection.holder = self.clients.find(owner).await;
         }
-        let found = inspection.sharers.iter_mut();
-        join_all(found.map(|sharer| async { sharer.holder = self.clients.find(sharer.owner).await })).await;
+        let sharers = inspection.sharers.iter_mut();
+        join_all(sharers.map(|sharer| async { sharer.holder = self.clients.find(sharer.owner).await })).await;
         inspection
     }
 
     /// Reads a state for each key from one node.
     pub(super) async fn read(&self, node: usize, keys: Arc<[Arc<str>]>) -> Result<Vec<KeyState>, Fault> {
-        let states = self.in_time(self.nodes[node].inspect(keys.clone())).await?;
-        match states.len() == keys.len() {
-            true => Ok(states),
-            false => Err(Fault::Protocol {
-                detail: "not as many answers as keys were inspected".into(),
-            }),
+        let states = self.with_timeout(self.nodes[node].inspect(keys.clone())).await?;
+        if states.len() != keys.len() {
+            return Err(Fault::Protocol {
+                detail: "the number of results differs from the number of inspected keys".into(),
+            });
         }
+        Ok(states)
     }
 
-    /// Fails if the node has another incarnation than at the last heartbeat. Only the lock script checks that, so this function sends
-    /// it a request that changes nothing.
+    /// Fails if the node may have lost its keys since the last heartbeat, that is, if its incarnation ID has changed.
+    /// Only the lock script checks that ID, so this function runs the script with a request that changes nothing.
     pub(super) async fn check_incarnation(&self, node: usize, key: Arc<str>) -> Result<(), Fault> {
         let request = Request::new(key, OwnerToken::from(0), Action::Mark { set: None });
-        let asked = ask(&self.nodes, node, request, BUDGET, &self.context);
-        let answer = self.in_time(asked.call).await;
+        let asked = ask(&self.nodes, node, request, REQUEST_TIMEOUT, &self.context);
+        let answer = self.with_timeout(asked.call).await;
         if let Err(Fault::OtherView(view)) = &answer {
             self.context.set.learn(view);
         }
         answer.map(drop)
     }
 
-    pub(super) async fn in_time<T>(&self, call: BoxFuture<'static, Result<T, Fault>>) -> Result<T, Fault> {
-        let answer = timeout(&self.context.runtime, BUDGET, call).await;
-        answer.unwrap_or(Err(Fault::Timeout { after: BUDGET }))
+    pub(super) async fn with_timeout<T>(
+        &self,
+        call: BoxFuture<'static, Result<T, Fault>>,
+    ) -> Result<T, Fault> {
+        let answer = timeout(&self.context.runtime, REQUEST_TIMEOUT, call).await;
+        answer.unwrap_or(Err(Fault::Timeout {
+            after: REQUEST_TIMEOUT,
+        }))
+    }
+}
+
+fn deletion_reply(is_deleted: bool) -> Reply {
+    if is_deleted {
+        Reply::Released { notified: false }
+    } else {
+        Reply::Missing
     }
 }

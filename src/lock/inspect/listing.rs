@@ -1,7 +1,8 @@
 //! Lists the locks of one partition's nodes, a page of keys at a time.
 //!
-//! Nodes list their keys in no common order, so the lists cannot be merged. Instead, one node after the other is listed, and a lock
-//! is returned with the first node that has it. Only one page of keys is in memory at a time.
+//! `SCAN` returns keys in a different order on each node, so the nodes' results cannot be merged as they arrive.
+//! Instead, the nodes are scanned one after the other, and a lock is returned during the scan of the first node that
+//! has its key. Only one page of keys is in memory at a time.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -10,51 +11,57 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::inspection::{Inspection, LockStatus, NodeInspection};
+use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
 use crate::node::{Fault, KeyState, KeyValue};
 use crate::options::{COUNTER_SUFFIX, is_reserved, literal};
 use crate::sys::timer::sleep_until;
 
 /// How many locks one request reads. A server needs well below 0.1 ms for them.
-const MOST_AT_ONCE: usize = 16;
-/// The longest pause between reads, even if this process was stopped during one.
-const LONGEST_REST: Duration = Duration::from_millis(100);
+const MAX_LOCKS_PER_REQUEST: usize = 16;
+/// Upper bound for the pause between reads. A pause is as long as the previous read, which can be very long if the
+/// process was suspended.
+const MAX_PAUSE: Duration = Duration::from_millis(100);
 
-/// The listing of one partition.
+/// The progress of listing the locks on the nodes of one partition.
 pub(super) struct Listing {
     inspector: Inspector,
     /// The pattern for locks, then optionally one for counters, to find locks that have only a counter.
     patterns: Vec<String>,
-    /// The node that is being listed, by which pattern, and where the next page begins.
+    /// The index of the node that is being scanned.
     node: usize,
+    /// The index of the current pattern in `patterns`.
     pattern: usize,
-    from: u64,
-    /// The connection on which the node's listing began. A restarted server would go on in another order of keys.
+    /// The `SCAN` cursor of the next page.
+    cursor: u64,
+    /// The ID of the connection on which this node's scan began. After a reconnect the server may have restarted, which
+    /// would make the cursor invalid.
     connection: Option<u64>,
+    /// The first fault of each node. A node that has failed is not read again.
     faults: Vec<Option<Fault>>,
+    /// Locks that have been read, but not returned yet.
     ready: VecDeque<Inspection>,
-    /// The unread keys of the last page, and where the next page begins.
+    /// The keys of the current page that have not been read yet, and the cursor of the next page.
     page: Option<(VecDeque<Arc<str>>, Option<u64>)>,
-    rests_until: Instant,
+    paused_until: Instant,
 }
 
 impl Listing {
     pub(super) fn new(inspector: Inspector, pattern: &str, counters: bool) -> Listing {
         let faults = vec![None; inspector.nodes.members().len()];
         let pattern = format!("{}{pattern}", literal(&inspector.prefix));
-        let of_counters = counters.then(|| format!("{pattern}{COUNTER_SUFFIX}"));
+        let counter_pattern = counters.then(|| format!("{pattern}{COUNTER_SUFFIX}"));
         Listing {
             inspector,
-            patterns: [pattern].into_iter().chain(of_counters).collect(),
+            patterns: [pattern].into_iter().chain(counter_pattern).collect(),
             node: 0,
             pattern: 0,
-            from: 0,
+            cursor: 0,
             connection: None,
             faults,
             ready: VecDeque::new(),
             page: None,
-            rests_until: Instant::now(),
+            paused_until: Instant::now(),
         }
     }
 
@@ -74,7 +81,7 @@ impl Listing {
                 None => self.read_page().await,
                 Some((keys, next)) if keys.is_empty() => self.next_page(*next),
                 Some((keys, _)) => {
-                    let keys = keys.iter().take(MOST_AT_ONCE).cloned().collect();
+                    let keys = keys.iter().take(MAX_LOCKS_PER_REQUEST).cloned().collect();
                     self.read_locks(keys).await;
                 }
             }
@@ -98,13 +105,14 @@ impl Listing {
     async fn read_page(&mut self) {
         let node = &self.inspector.nodes[self.node];
         let connection = node.connection();
-        if self.from == 0 && self.pattern == 0 {
+        if self.cursor == 0 && self.pattern == 0 {
             self.connection = connection;
         }
-        let scan = node.scan(&self.patterns[self.pattern], self.from);
-        let page = match self.inspector.in_time(scan).await {
+        let scan = node.scan(&self.patterns[self.pattern], self.cursor);
+        let page = match self.inspector.with_timeout(scan).await {
             Ok(_) if self.connection != connection => Err(Fault::Disconnected {
-                reason: "connected anew during the list".into(),
+                reason: "the connection was reopened while the locks were being listed; list them again"
+                    .into(),
             }),
             page => page,
         };
@@ -117,13 +125,15 @@ impl Listing {
         }
     }
 
-    /// Reads the next keys of the page. The next read waits for as long as this one took: locks matter more than lists.
+    /// Reads the locks for the next keys of the page. The following read is delayed by the duration of this one, to
+    /// leave the servers time for clients that acquire locks.
     async fn read_locks(&mut self, keys: Vec<Arc<str>>) {
-        sleep_until(&self.inspector.context.runtime, self.rests_until).await;
-        let (count, began) = (keys.len(), Instant::now());
+        sleep_until(&self.inspector.context.runtime, self.paused_until).await;
+        let count = keys.len();
+        let began = Instant::now();
         let new = self.without_listed(keys).await;
         let found = self.inspect(new).await;
-        self.rests_until = Instant::now() + began.elapsed().min(LONGEST_REST);
+        self.paused_until = Instant::now() + began.elapsed().min(MAX_PAUSE);
         // Advance only after the last await, so that a dropped call can be repeated.
         self.ready.extend(found);
         if let Some((keys, _)) = &mut self.page {
@@ -135,33 +145,42 @@ impl Listing {
     fn next_page(&mut self, next: Option<u64>) {
         self.page = None;
         match next {
-            Some(next) => self.from = next,
+            Some(next) => self.cursor = next,
             None if self.pattern + 1 < self.patterns.len() => {
-                (self.pattern, self.from) = (self.pattern + 1, 0)
+                self.pattern += 1;
+                self.cursor = 0;
             }
             None => self.next_node(),
         }
     }
 
     fn next_node(&mut self) {
-        (self.node, self.pattern, self.from) = (self.node + 1, 0, 0);
+        self.node += 1;
+        self.pattern = 0;
+        self.cursor = 0;
     }
 
-    fn counters(&self) -> bool {
+    fn includes_counters(&self) -> bool {
         self.patterns.len() > 1
     }
 
-    /// Returns the keys of locks, each once. A counter stands for its lock.
+    /// Returns the lock keys for a page of scanned keys, without duplicates. A fencing counter's key is mapped to its
+    /// lock's key.
     fn keys_of_locks(&self, keys: &[Arc<str>]) -> Vec<Arc<str>> {
         let mut locks = BTreeSet::new();
         for key in keys {
             match key.strip_suffix(COUNTER_SUFFIX) {
-                Some(lock) if self.pattern == 1 => drop(locks.insert(lock.into())),
-                None if self.pattern == 0 && !is_reserved(key) => drop(locks.insert(key.clone())),
+                Some(lock) if self.pattern == 1 => {
+                    locks.insert(lock.into());
+                }
+                None if self.pattern == 0 && !is_reserved(key) => {
+                    locks.insert(key.clone());
+                }
                 _ => {}
             }
         }
-        // A prefix alone is no lock. A server that lies may list other keys.
+        // A lock key is the prefix plus a non-empty name. A faulty server may return keys that do not match the
+        // pattern.
         locks.retain(|lock: &Arc<str>| self.resource(lock).is_some_and(|name| !name.is_empty()));
         locks.into_iter().collect()
     }
@@ -170,7 +189,8 @@ impl Listing {
         key.strip_prefix(&*self.inspector.prefix)
     }
 
-    /// Drops the keys of locks that were returned already: with an earlier node, or by this node's first pattern.
+    /// Removes the keys of locks that were already returned, during the scan of an earlier node or of this node's first
+    /// pattern.
     async fn without_listed(&mut self, mut keys: Vec<Arc<str>>) -> Vec<Arc<str>> {
         for earlier in 0..self.node + self.pattern {
             if keys.is_empty() {
@@ -182,11 +202,11 @@ impl Listing {
             match self.inspector.read(earlier, keys.clone().into()).await {
                 Ok(states) => {
                     let mut states = states.iter();
-                    let is_listed = |state: &KeyState| match earlier < self.node {
-                        true => self.is_listed(state),
-                        false => state.value != KeyValue::Free,
-                    };
-                    keys.retain(|_| !states.next().is_some_and(is_listed));
+                    keys.retain(|_| {
+                        !states
+                            .next()
+                            .is_some_and(|state| self.was_returned(earlier, state))
+                    });
                 }
                 Err(fault) => self.faults[earlier] = Some(fault),
             }
@@ -194,9 +214,19 @@ impl Listing {
         keys
     }
 
-    /// Returns whether a node with this state lists the lock.
+    /// Returns whether a finished scan of `node` has returned a lock that has this state on that node.
+    fn was_returned(&self, node: usize, state: &KeyState) -> bool {
+        if node < self.node {
+            self.is_listed(state)
+        } else {
+            // On the current node, only the scan for lock keys has finished, not the scan for counters.
+            state.value != KeyValue::Free
+        }
+    }
+
+    /// Returns whether scanning a node finds a lock that has this state on that node.
     fn is_listed(&self, state: &KeyState) -> bool {
-        state.value != KeyValue::Free || self.counters() && state.counter.is_some()
+        state.value != KeyValue::Free || self.includes_counters() && state.counter.is_some()
     }
 
     async fn inspect(&mut self, keys: Vec<Arc<str>>) -> Vec<Inspection> {
@@ -205,30 +235,32 @@ impl Listing {
         }
         let keys: Arc<[Arc<str>]> = keys.into();
         let nodes = 0..self.inspector.nodes.members().len();
-        // One node after the other: an acquire does not wait for a single busy node.
+        // Read one node at a time. An acquire needs only a quorum, so it is not delayed while a single node is busy
+        // with this read.
         let mut answers = Vec::with_capacity(nodes.len());
         for node in nodes.clone() {
             let answer = self.read(node, keys.clone()).await;
-            // Record it at once: the caller may stop waiting before the other nodes answer.
+            // Record the fault at once: the caller may drop this future before the other nodes answer.
             self.record_fault(node, &answer);
             answers.push(answer);
         }
-        let (unsettled, mut found): (Vec<Inspection>, Vec<Inspection>) = self
+        let (partial, mut found): (Vec<Inspection>, Vec<Inspection>) = self
             .inspections(&keys, &answers)
             .partition(|lock| lock.status == LockStatus::Partial);
-        if !unsettled.is_empty() {
+        if !partial.is_empty() {
             // A lock that was taken or released between the reads seems partial. Read it again, from all nodes at once.
-            let key = |lock: &Inspection| format!("{}{}", self.inspector.prefix, lock.resource).into();
-            let keys: Arc<[Arc<str>]> = unsettled.iter().map(key).collect();
+            let keys: Arc<[Arc<str>]> = partial
+                .iter()
+                .map(|lock| format!("{}{}", self.inspector.prefix, lock.resource).into())
+                .collect();
             let again = join_all(nodes.map(|node| self.read(node, keys.clone()))).await;
             for (node, answer) in again.iter().enumerate() {
                 self.record_fault(node, answer);
             }
             found.extend(self.inspections(&keys, &again));
         }
-        let is_listed = |node: &NodeInspection| node.key.as_ref().is_ok_and(|state| self.is_listed(state));
-        // A lock may have gone since the page was read.
-        found.retain(|lock| lock.nodes.iter().any(is_listed));
+        // Skip locks that were released or have expired since the page was scanned.
+        found.retain(|lock| lock.states().any(|state| self.is_listed(state)));
         found
     }
 
@@ -271,15 +303,15 @@ mod tests {
     use crate::node::{KeyPage, OwnerToken, Reply, Request};
     use crate::testing::simulation::Node;
 
-    /// A node with one lock, which is released once it has been read so many times, on any node.
+    /// A node with one lock. The lock is released after `held_for` reads, counted over all nodes.
     #[derive(Debug)]
-    struct Read {
+    struct FakeNode {
         name: Arc<str>,
         reads: Arc<AtomicUsize>,
         held_for: usize,
     }
 
-    impl Node for Read {
+    impl Node for FakeNode {
         fn name(&self) -> &Arc<str> {
             &self.name
         }
@@ -289,9 +321,10 @@ mod tests {
         }
 
         fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
-            let value = match self.reads.fetch_add(1, SeqCst) < self.held_for {
-                true => KeyValue::Owner(OwnerToken::from(1)),
-                false => KeyValue::Free,
+            let value = if self.reads.fetch_add(1, SeqCst) < self.held_for {
+                KeyValue::Owner(OwnerToken::from(1))
+            } else {
+                KeyValue::Free
             };
             let state = KeyState::new(value, Some(Duration::from_secs(1)), None);
             ready(Ok(vec![state; keys.len()])).boxed()
@@ -305,7 +338,7 @@ mod tests {
     async fn listed(held_for: usize) -> Option<Inspection> {
         let reads = Arc::new(AtomicUsize::new(0));
         let node = |number| -> Arc<dyn Node> {
-            Arc::new(Read {
+            Arc::new(FakeNode {
                 name: format!("node{number}").into(),
                 reads: reads.clone(),
                 held_for,
@@ -318,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lock_that_is_released_meanwhile_is_not_left_on_few_nodes() {
+    async fn lock_released_during_listing_is_not_partial() {
         assert_eq!(listed(2).await, None);
         assert_eq!(listed(5).await.map(|lock| lock.status), Some(LockStatus::Held));
     }

@@ -14,9 +14,11 @@ use crate::node::Fault;
 /// A lock whose keys stay on the same nodes during the listing is returned. A lock may be missed if it is acquired, released or
 /// repaired meanwhile. It is returned twice if a node fails meanwhile, or resizes its table of keys.
 ///
-/// The listing pauses half of the time, in favour of other clients. In a fast network, it reads about a thousand locks a second.
+/// The listing pauses for half of the time, to limit its load on the servers. In a fast network, it reads about a
+/// thousand locks a second.
 ///
-/// A node that fails is no error: locks that only this node has are missing. Read [`faults`](Self::faults) after the last lock.
+/// A node that fails does not end the listing, but locks that only this node has are missing. Check
+/// [`faults`](Self::faults) after the last lock.
 pub struct Locks {
     partitions: Vec<Listing>,
     /// The partition that is being listed.
@@ -25,9 +27,10 @@ pub struct Locks {
 
 impl Locks {
     pub(crate) fn new(inspectors: impl Iterator<Item = Inspector>, pattern: &str, counters: bool) -> Locks {
-        let listing = |inspector| Listing::new(inspector, pattern, counters);
         Locks {
-            partitions: inspectors.map(listing).collect(),
+            partitions: inspectors
+                .map(|inspector| Listing::new(inspector, pattern, counters))
+                .collect(),
             current: 0,
         }
     }
@@ -45,18 +48,19 @@ impl Locks {
         }
     }
 
-    /// Returns the nodes that could not be listed to the end, and why. Locks that only they have may be missing.
+    /// Returns the nodes whose scan failed, each with its fault. Locks that exist only on these nodes may be missing.
     pub fn faults(&self) -> impl Iterator<Item = (&Arc<str>, &Fault)> {
         self.partitions.iter().flat_map(Listing::faults)
     }
 
-    /// Returns the nodes that have been listed to the end. Once they are a quorum of each [partition](crate::Redlock::partitions), no
-    /// lock that was held all the time is missed, unless one of them has lost its data.
+    /// Returns the nodes that have been scanned completely. Once these are a quorum of each
+    /// [partition](crate::Redlock::partitions), every lock that was held throughout the listing has been returned,
+    /// unless one of the nodes has lost its data.
     pub fn listed(&self) -> impl Iterator<Item = &Arc<str>> {
         self.partitions.iter().flat_map(Listing::listed)
     }
 
-    /// Turns the list into a stream. Its faults cannot be read then.
+    /// Converts the listing into a stream. The stream gives no access to [`faults`](Self::faults).
     pub fn into_stream(self) -> impl Stream<Item = Inspection> + Send {
         stream::unfold(self, async |mut locks| Some((locks.next().await?, locks)))
     }

@@ -1,4 +1,4 @@
-//! Lists the marks of a lock's scheduled work on all nodes, and deletes one (L7).
+//! Lists and deletes a lock's completion marks: the keys that record which scheduled work is done (L7).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use super::inspector::Inspector;
 use crate::node::votes::Votes;
 use crate::node::{Fault, MarkState, Node};
 
-/// The marks that one node has of a lock's scheduled work. Returned by [`Redlock::marks`](crate::Redlock::marks).
+/// The completion marks of one lock on one node. They record which scheduled work is done. Returned by
+/// [`Redlock::marks`](crate::Redlock::marks).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeMarks {
@@ -27,15 +28,15 @@ impl Inspector {
                 marks: self.marks_on(node, key).await,
             }
         });
-        join_all(Vec::from_iter(listings)).await
+        join_all(listings.collect::<Vec<_>>()).await
     }
 
     async fn marks_on(&self, node: &Arc<dyn Node>, key: &Arc<str>) -> Result<Vec<MarkState>, Fault> {
-        // A scan may return a key twice.
+        // `SCAN` may return a key twice, so deduplicate by name.
         let mut by_name = BTreeMap::new();
         let mut next = Some(0);
         while let Some(from) = next {
-            let page = self.in_time(node.marks(key.clone(), from)).await?;
+            let page = self.with_timeout(node.marks(key.clone(), from)).await?;
             by_name.extend(page.marks.into_iter().map(|mark| (mark.name.clone(), mark)));
             next = page.next;
         }

@@ -1,7 +1,14 @@
-//! Reads locks without taking them (H4), and breaks another client's lock (H5).
+//! Reads locks without acquiring them (H4), and lets an operator break another client's lock (H5).
 //!
-//! Entry points: [`Inspector`] for one lock, [`Locks`] for all (`listing.rs` lists one partition), [`Observer`] for a leader.
-//! `inspection.rs` is what was read. `marks.rs` lists and deletes marks. Nothing here votes, or relies on what it has read.
+//! An inspection is only a report: the code that acquires and renews locks never relies on it.
+//!
+//! * `inspector.rs`: [`Inspector`] reads one lock from all nodes, and deletes its keys.
+//! * `inspection.rs`: the result of that read, and whether it means that the lock is held.
+//! * `locks.rs`: [`Locks`] lists all locks. `listing.rs` does the work for one partition.
+//! * `observer.rs`: [`Observer`] reads and watches the leader of an election.
+//! * `breaking.rs`: asks a holder to stop before its lock is broken.
+//! * `marks.rs`: lists and deletes completion marks, the keys that record which scheduled work is done.
+//! * `done.rs`: reads from those marks whether given occurrences are done.
 
 pub(crate) mod breaking;
 mod done;

@@ -1,4 +1,8 @@
-//! Finds out who leads an election, and follows its changes (V3).
+//! Reads the leader of an election, and watches for changes (V3).
+//!
+//! The leader is the holder of the election's lock, once that holder has stored its term (its fencing token) beside the
+//! lock. The observer reads the lock again after each pub/sub message about it, when the leader's keys are due to
+//! expire, and at least once a second.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,21 +21,25 @@ use crate::protocol::quorum::quorum;
 use crate::protocol::token::FencingToken;
 use crate::sys::mutex;
 
-/// Longest time between two reads: announcements may be lost, and renewals and outages are not announced.
-const POLL: Duration = Duration::from_secs(1);
-/// Shortest time between two reads: any client that may publish can forge announcements.
-const PAUSE: Duration = Duration::from_millis(2);
-/// Shortest time until a read at the leader's expiry: a node may report a wrong one.
-const EXPIRY_PAUSE: Duration = Duration::from_millis(50);
+/// Longest time between two reads. Polling is needed because pub/sub messages can be lost, and none is published for a
+/// renewal or an outage.
+const MAX_READ_INTERVAL: Duration = Duration::from_secs(1);
+/// Shortest time between two reads. Any Redis client can publish on the channel, and a flood of messages must not cause
+/// a flood of reads.
+const MIN_READ_INTERVAL: Duration = Duration::from_millis(2);
+/// Shortest delay of the read that is due when the leader's keys expire. A node that reports a wrong expiry must not
+/// cause a busy loop.
+const MIN_EXPIRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The state of an [`Election`](crate::Election), as the nodes show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ElectionState {
-    /// The nodes were not read yet, or too few can tell: they do not answer, may have forgotten the leader, or have a term of
-    /// an [unknown format](Inspection::unknown_format).
+    /// The nodes have not been read yet, or too few gave a usable answer. A node's answer is unusable if the node is
+    /// unreachable, may have lost the leader's key, or has a term in an [unknown format](Inspection::unknown_format).
     Unknown,
-    /// No leader has stored its term. A new leader does so just after its campaign. A plain holder of the lock is no leader.
+    /// There is no leader. A candidate becomes visible as the leader when it stores its term, just after winning the
+    /// campaign. A client that holds the lock without a term is not a leader.
     Vacant,
     /// There is a leader.
     Led(Leader),
@@ -41,11 +49,11 @@ pub enum ElectionState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// Its client. `None` if its owner token names none.
+    /// The leader's client. `None` if the owner token contains no client ID.
     pub holder: Option<Holder>,
-    /// Its [term](crate::Leadership::term).
+    /// The leader's [term](crate::Leadership::term).
     pub term: FencingToken,
-    /// When its keys expire on a quorum of nodes, unless it renews them.
+    /// When the leader's keys expire on a quorum of nodes, unless the leader renews them.
     pub until: std::time::Instant,
 }
 
@@ -58,7 +66,8 @@ impl ElectionState {
         }
     }
 
-    /// Returns whether the two differ by more than a renewal.
+    /// Returns whether watchers should be notified of the difference. A renewal by the same leader changes only
+    /// `until`, and does not count.
     fn differs_from(&self, other: &ElectionState) -> bool {
         match self.leader().zip(other.leader()) {
             Some((one, other)) => one.term != other.term,
@@ -67,14 +76,16 @@ impl ElectionState {
     }
 }
 
-/// Reads one election.
+/// Reads and watches the state of one election.
 pub(crate) struct Observer {
     pub(crate) inspector: Inspector,
     pub(crate) resource: Arc<str>,
     pub(crate) key: Arc<str>,
-    /// The window of the restart guard; `None` if it is off.
+    /// The guard window: for this long after a restart, a node may lack the leader's key. `None` if the restart guard
+    /// is off.
     pub(crate) guard: Option<Duration>,
-    /// The last leader that was seen. A new term may be on one node only, and the next read may end without that node.
+    /// The owner token and term of the last leader seen. A new term may be stored on only one node so far, and the next
+    /// read may reach its quorum without that node.
     pub(crate) last: Mutex<Option<(OwnerToken, FencingToken)>>,
 }
 
@@ -95,6 +106,7 @@ impl Observer {
         receiver
     }
 
+    /// Runs [`Self::follow`], and restarts it whenever the node set changes.
     async fn follow_views(&mut self, sender: &watch::Sender<ElectionState>) {
         self.inspector.context.connected().await;
         loop {
@@ -107,48 +119,61 @@ impl Observer {
         }
     }
 
+    /// Reads the election in a loop, and publishes each change of leader to `sender`.
     async fn follow(&self, sender: &watch::Sender<ElectionState>) {
         let changes = Arc::new(Changes::default());
         let _listening = listen_to_all(&self.inspector.nodes, &self.key, changes.clone());
         let mut published: Option<Instant> = None;
         loop {
             let began = Instant::now();
-            // Announcements that keep coming must not keep an old state alive.
-            let read = match published.is_some_and(|at| at.elapsed() < 2 * POLL) {
-                true => self.read_unless(&changes).await,
-                false => Some(self.read().await),
+            // A pub/sub message may abort a slow read. If the published state is getting old, finish the read
+            // regardless, or a steady stream of messages could keep a stale state published.
+            let is_fresh = published.is_some_and(|at| at.elapsed() < 2 * MAX_READ_INTERVAL);
+            let read = if is_fresh {
+                self.read_unless(&changes).await
+            } else {
+                Some(self.read().await)
             };
-            // Discard a read that has met a later view.
+            // Discard the result if the node set has changed during the read.
             let is_current = self.inspector.context.set.version() == self.inspector.nodes.version();
-            let Some(state) = read.filter(|_| is_current) else {
-                sleep_until(began + PAUSE).await;
-                continue;
+            let state = match read {
+                Some(state) if is_current => state,
+                _ => {
+                    sleep_until(began + MIN_READ_INTERVAL).await;
+                    continue;
+                }
             };
             let is_first = published.replace(Instant::now()).is_none();
             let expiry = state
                 .leader()
-                .map(|leader| Instant::from_std(leader.until).max(began + EXPIRY_PAUSE));
+                .map(|leader| Instant::from_std(leader.until).max(began + MIN_EXPIRY_DELAY));
             sender.send_if_modified(|known| std::mem::replace(known, state).differs_from(known) || is_first);
-            sleep_until(began + PAUSE).await;
+            sleep_until(began + MIN_READ_INTERVAL).await;
+            let next_poll = began + MAX_READ_INTERVAL;
+            let next_read = expiry.map_or(next_poll, |expiry| expiry.min(next_poll));
             tokio::select! {
                 () = changes.0.notified() => {}
-                () = sleep_until(expiry.into_iter().fold(began + POLL, Instant::min)) => {}
+                () = sleep_until(next_read) => {}
             }
         }
     }
 
-    /// Reads the state, waiting only for the nodes needed.
+    /// Reads the state. Returns as soon as enough nodes have answered to determine it.
     pub(crate) async fn read(&self) -> ElectionState {
         self.read_unless(&Changes::default())
             .await
             .unwrap_or(ElectionState::Unknown)
     }
 
-    /// Reads the state. Gives up (`None`) if a change is announced after a quorum has answered in vain: the other nodes may hang.
+    /// Like [`Self::read`], but returns `None` if a quorum has answered inconclusively and a pub/sub message then
+    /// reports a change. Starting again is faster than waiting for the remaining nodes, which may be hung.
     async fn read_unless(&self, changes: &Changes) -> Option<ElectionState> {
-        let (nodes, sent) = (self.inspector.nodes.members().len(), Instant::now());
-        let read = |node| self.read_node(node).map(move |answer| (node, answer));
-        let mut reads: FuturesUnordered<_> = (0..nodes).map(read).collect();
+        let nodes = self.inspector.nodes.members().len();
+        let sent = Instant::now();
+        let mut reads: FuturesUnordered<_> = (0..nodes)
+            .map(|node| self.read_node(node).map(move |answer| (node, answer)))
+            .collect();
+        // A node that has not answered yet counts as timed out.
         let mut answers = vec![
             Err(Fault::Timeout {
                 after: Duration::ZERO
@@ -173,7 +198,8 @@ impl Observer {
         Some(ElectionState::Unknown)
     }
 
-    /// Reads one node. A missing key is a fault if the node may have forgotten it.
+    /// Reads one node. A missing key is reported as a fault if the node may have lost the key, for example in a
+    /// restart.
     async fn read_node(&self, node: usize) -> Result<Vec<KeyState>, Fault> {
         let states = self.inspector.read(node, Arc::from([self.key.clone()])).await?;
         if states[0].value != KeyValue::Free {
@@ -187,21 +213,30 @@ impl Observer {
 
     /// Returns the state of an election whose lock is held.
     async fn held_by(&self, owner: OwnerToken, lock: &Inspection, sent: Instant) -> ElectionState {
-        let keys = || {
-            lock.states()
-                .filter(|state| state.value == KeyValue::Owner(owner))
-        };
+        let keys: Vec<&KeyState> = lock
+            .states()
+            .filter(|state| state.value == KeyValue::Owner(owner))
+            .collect();
         let last = mutex::lock(&self.last).filter(|(leader, _)| *leader == owner);
-        let term = match (keys().find_map(|state| state.term), without_term(lock), last) {
-            (Some(term), ..) | (None, ElectionState::Vacant, Some((_, term))) => term,
-            (None, state, _) => return state,
+        let term = match keys.iter().find_map(|state| state.term) {
+            Some(term) => term,
+            None => match (without_term(lock), last) {
+                // An earlier read found this owner's term, on a node that has not answered this time.
+                (ElectionState::Vacant, Some((_, term))) => term,
+                (state, _) => return state,
+            },
         };
-        if keys().filter_map(|state| state.term).any(|other| other != term) {
+        if keys
+            .iter()
+            .filter_map(|state| state.term)
+            .any(|other| other != term)
+        {
             return ElectionState::Unknown;
         }
         *mutex::lock(&self.last) = Some((owner, term));
-        // The read has ended with the first quorum of these keys, so the earliest expiry decides.
-        let remaining = keys()
+        // The read stopped as soon as a quorum of nodes had this owner's key, so the first expiry ends that quorum.
+        let remaining = keys
+            .iter()
             .filter_map(|state| state.remaining)
             .fold(MAX_TTL, Duration::min);
         ElectionState::Led(Leader {
@@ -214,13 +249,20 @@ impl Observer {
 
 /// Returns the state of an election whose lock is held, and has no term that this version can read.
 fn without_term(lock: &Inspection) -> ElectionState {
-    let mut unknown = lock.states().flat_map(|state| &state.unknown_format);
-    let is_later =
-        |state: &KeyState| matches!(&state.value, KeyValue::Other(text) if later_format(text).is_some());
-    match unknown.any(|key| key.ends_with(TERM_SUFFIX)) || lock.states().any(is_later) {
-        true => ElectionState::Unknown,
-        false => ElectionState::Vacant,
+    let has_unreadable_term = lock
+        .states()
+        .flat_map(|state| &state.unknown_format)
+        .any(|key| key.ends_with(TERM_SUFFIX));
+    if has_unreadable_term || lock.states().any(has_later_format) {
+        ElectionState::Unknown
+    } else {
+        ElectionState::Vacant
     }
+}
+
+/// Returns whether the lock's key was written by a later version of quorlock.
+fn has_later_format(state: &KeyState) -> bool {
+    matches!(&state.value, KeyValue::Other(text) if later_format(text).is_some())
 }
 
 /// Wakes the observer when the leader may have changed.
