@@ -20,7 +20,7 @@ pub struct ReleaseNotice {
 /// What an owner or an operator says without releasing anything. It is announced as an abandoned attempt of process 0, with the
 /// number as its count, and only while the key is that owner's.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Word {
+pub(crate) enum ControlMessage {
     /// An operator asks the holder to stop, and the holder agrees (H5).
     Stop = 1,
     Stopping = 2,
@@ -28,7 +28,7 @@ pub(crate) enum Word {
     Taken = 3,
 }
 
-impl Word {
+impl ControlMessage {
     pub(crate) fn notice(self) -> ReleaseNotice {
         let from = Sender {
             id: WaiterId(0),

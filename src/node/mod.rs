@@ -10,6 +10,7 @@ mod fault;
 pub(crate) mod inspection;
 mod news;
 mod nodes;
+mod operation;
 pub(crate) mod owner;
 pub(crate) mod port;
 pub(crate) mod request;
@@ -18,8 +19,8 @@ pub(crate) mod votes;
 
 pub(crate) use agreement::{Agreement, Export, StoredMark, Swap};
 pub(crate) use announcement::{
-    Announcement, LONGEST_SLOT, ReleaseKind, ReleaseNotice, ReleaseSink, Sender, Successor, Turn, WaitNotice,
-    WaiterId, Word,
+    Announcement, ControlMessage, LONGEST_SLOT, ReleaseKind, ReleaseNotice, ReleaseSink, Sender, Successor,
+    Turn, WaitNotice, WaiterId,
 };
 pub(crate) use client::LocalClient;
 pub use client::{ClientId, ClientInfo, Holder};
@@ -28,10 +29,11 @@ pub use fault::{Fault, ListConflict, Unfit};
 pub(crate) use inspection::MarkPage;
 pub use inspection::{Counter, GroupEntry, KeyPage, KeyState, KeyValue, MarkState};
 pub(crate) use nodes::{Nodes, begin_in_one_call, in_one_call, listen_to_all};
+pub(crate) use operation::Operation;
 pub use owner::OwnerToken;
 pub use port::NodeState;
 pub use request::Reply;
-pub(crate) use request::{Answer, SetMark, time_left};
+pub(crate) use request::{Answer, GroupDetail, SetMark, time_left};
 pub(crate) use set::{Connector, NodeSet};
 
 // Programs of 0.1 find these here. New ones take them from `simulation`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::announcement::{ReleaseNotice, WaitNotice, Word};
+use super::announcement::{ReleaseNotice, WaitNotice};
 use super::fault::Fault;
 use super::owner::OwnerToken;
 use crate::protocol::group::{Barrier, Share};
@@ -13,8 +13,6 @@ use crate::protocol::set::agreed_view::ViewId;
 use crate::protocol::token::FencingToken;
 use crate::schedule::occurrence::MarkKey;
 use crate::schedule::period::DoneMark;
-
-const BEYOND_ANY_TTL: Duration = Duration::from_secs(366 * 24 * 3_600);
 
 /// A request to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,15 +125,6 @@ pub enum Action {
 }
 
 impl Action {
-    /// Returns a release that announces a word, and leaves the key as it is.
-    pub(crate) fn saying(word: Word) -> Action {
-        Action::Release {
-            counter: None,
-            notice: Some(word.notice()),
-            keep_until: Some(Instant::now() + BEYOND_ANY_TTL),
-        }
-    }
-
     /// Returns for how long from now a release keeps its key. `None` if it keeps none.
     pub(crate) fn keeps_for(&self) -> Option<Duration> {
         match self {
@@ -214,7 +203,8 @@ pub enum Reply {
     Missing,
     /// Raise, extend, release, mark or proclaim: the key holds another token. Release: or a group that excludes the owner.
     Foreign,
-    /// `Held`, where a group is involved. A round takes it apart, so [`Votes`](crate::Votes) never have it.
+    /// `Held`, with the reason why readers, a reservation or a semaphore refused the request. It is normalised to `Held` on arrival,
+    /// so [`Votes`](crate::Votes) never contain it.
     #[doc(hidden)]
     #[non_exhaustive]
     Barred {
@@ -222,11 +212,42 @@ pub enum Reply {
         holder: Option<OwnerToken>,
         by: Barrier,
     },
-    /// `Granted`, for a permit beside one of another limit. A round takes it apart, too.
+    /// `Granted`, for a permit of a semaphore that another client uses with a different limit. It is normalised to `Granted` on arrival.
     #[doc(hidden)]
     #[non_exhaustive]
     Joined {
         counter: Option<FencingToken>,
         other_limit: u16,
     },
+}
+
+/// Extra information in a reply about a key that holds a group: readers, or the permits of a semaphore (B1).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GroupDetail {
+    /// Why the request was refused.
+    Refused(Barrier),
+    /// The permit was granted, but another holder uses this different limit.
+    OtherLimit(u16),
+}
+
+impl Reply {
+    /// Splits a group's reply into the reply that a plain lock would get and the extra information, so that the same rules apply to
+    /// both (B1). The result is never `Barred` or `Joined`.
+    ///
+    /// Those two variants only carry the detail through [`Node::call`](super::Node::call). Its return type is public, and users construct
+    /// `Held` and `Granted`, so these cannot gain a field. Code that looks at a reply before a round does must call this first.
+    pub(crate) fn normalize(self) -> (Reply, Option<GroupDetail>) {
+        match self {
+            Reply::Barred {
+                remaining,
+                holder,
+                by,
+            } => (Reply::Held { remaining, holder }, Some(GroupDetail::Refused(by))),
+            Reply::Joined { counter, other_limit } => (
+                Reply::Granted { counter },
+                Some(GroupDetail::OtherLimit(other_limit)),
+            ),
+            reply => (reply, None),
+        }
+    }
 }

@@ -7,7 +7,7 @@ use super::{Acquire, forget_outage};
 use crate::error::AcquireError;
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{PermitWaiter, Ticket};
-use crate::node::Word;
+use crate::node::ControlMessage;
 use crate::protocol::group::{Barrier, distance};
 
 impl Acquire {
@@ -58,7 +58,7 @@ impl Acquire {
                 Ok(lease) => {
                     match offered {
                         None => front.found(),
-                        Some(number) if front.was_named_for(number) => lease.say(Word::Taken),
+                        Some(number) if front.was_named_for(number) => lease.say(ControlMessage::Taken),
                         Some(_) => {}
                     }
                     forget_outage(ticket);

@@ -15,7 +15,7 @@ use super::inspector::{Inspector, REQUEST_TIMEOUT};
 use crate::MAX_TTL;
 use crate::lock::round::Round;
 use crate::node::{
-    Action, Listening, Nodes, OwnerToken, ReleaseNotice, ReleaseSink, Reply, Request, Word, listen_to_all,
+    ControlMessage, Listening, Nodes, Operation, OwnerToken, ReleaseNotice, ReleaseSink, Reply, listen_to_all,
 };
 use crate::protocol::quorum::quorum;
 use crate::sys::timer::timeout;
@@ -55,9 +55,9 @@ impl ReleaseSink for OwnerSink {
             return;
         }
         self.events.send_modify(|events| {
-            if notice == Word::Stop.notice() {
+            if notice == ControlMessage::Stop.notice() {
                 events.stop = true;
-            } else if notice == Word::Stopping.notice() {
+            } else if notice == ControlMessage::Stopping.notice() {
                 events.is_stopping = true;
             } else {
                 events.is_released = true;
@@ -113,7 +113,8 @@ impl Inspector {
         let started = Instant::now();
         let mut was_held = false;
         loop {
-            let request = Request::new(key.clone(), owner, Action::saying(Word::Stop));
+            let message = ControlMessage::Stop;
+            let request = Operation::SendControlMessage { owner, message }.into_request(key.clone());
             let mut round = Round::start(&self.nodes, &request, REQUEST_TIMEOUT, &self.context);
             round.settle(|_| false).await;
             // The holder may get the message from the fastest node, and release the lock before the request reaches the

@@ -14,7 +14,7 @@ use crate::lock::holders::Clients;
 use crate::lock::round::{Round, ask};
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{
-    Action, Fault, KeyState, Node, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, Reply, Request,
+    Action, Fault, KeyState, Node, Nodes, Operation, OwnerToken, ReleaseKind, ReleaseNotice, Reply, Request,
 };
 use crate::protocol::fencing::TEN_YEARS;
 use crate::protocol::quorum::quorum;
@@ -153,7 +153,7 @@ impl Inspector {
     /// Fails if the node may have lost its keys since the last heartbeat, that is, if its incarnation ID has changed.
     /// Only the lock script checks that ID, so this function runs the script with a request that changes nothing.
     pub(super) async fn check_incarnation(&self, node: usize, key: Arc<str>) -> Result<(), Fault> {
-        let request = Request::new(key, OwnerToken::from(0), Action::Mark { set: None });
+        let request = Operation::CheckIncarnation.into_request(key);
         let asked = ask(&self.nodes, node, request, REQUEST_TIMEOUT, &self.context);
         let answer = self.with_timeout(asked.call).await;
         if let Err(Fault::OtherView(view)) = &answer {

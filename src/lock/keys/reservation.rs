@@ -51,7 +51,7 @@ impl Reservation {
         self.claim.move_to_latest_view();
         let members = self.claim.nodes().lists().members();
         self.sent = members
-            .map(|node| self.claim.heal(node, &self.settings))
+            .map(|node| self.claim.reserve(node, &self.settings))
             .collect();
     }
 }

@@ -9,7 +9,9 @@ use tokio::sync::Notify;
 use super::LeaseHandle;
 use super::state::{LeaseState, Phase};
 use crate::lock::inspect::breaking::listen;
-use crate::node::{Action, Listening, OwnerToken, ReleaseNotice, ReleaseSink, Word, listen_to_all};
+use crate::node::{
+    ControlMessage, Listening, Operation, OwnerToken, ReleaseNotice, ReleaseSink, listen_to_all,
+};
 use crate::protocol::quorum::quorum;
 use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
@@ -39,7 +41,7 @@ impl LeaseHandle {
                     biased;
                     _ = changes.changed() => {}
                     true = async { heard.wait_for(|heard| heard.stop).await.is_ok() } => {
-                        self.say(Word::Stopping);
+                        self.say(ControlMessage::Stopping);
                         return;
                     }
                 }
@@ -50,10 +52,10 @@ impl LeaseHandle {
     }
 
     /// Announces a word, in the background.
-    pub(crate) fn say(&self, word: Word) {
-        let mut round = self
-            .state
-            .ask(Action::saying(word), self.state.settings().node_budget);
+    pub(crate) fn say(&self, message: ControlMessage) {
+        let owner = self.state.owner;
+        let request = Operation::SendControlMessage { owner, message }.into_request(self.state.key.clone());
+        let mut round = self.state.send(&request, self.state.settings().node_budget);
         self.state
             .runtime()
             .spawn(async move { round.settle(|_| false).await });

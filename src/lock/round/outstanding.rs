@@ -10,7 +10,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use crate::lock::context::Context;
-use crate::node::{Action, Fault, Fencing, Node, NodeState, Reply, Request};
+use crate::node::{Action, Fault, Fencing, GroupDetail, Node, NodeState, Reply, Request};
 use crate::node::{Answer, Nodes};
 use crate::protocol::fencing::credible;
 use crate::protocol::group::{Barrier, Share};
@@ -53,7 +53,7 @@ impl Future for Outstanding {
                 {
                     Err(first)
                 }
-                (answer, _) => answer.and_then(|reply| fitting(self.take_apart(reply), action)),
+                (answer, _) => answer.and_then(|reply| fitting(self.normalize(reply), action)),
             };
             return Poll::Ready((self.number, answer));
         }
@@ -71,32 +71,29 @@ impl Outstanding {
             && Instant::now() < self.until
     }
 
-    /// Returns a group's reply as that of a whole key, so that all rules apply to both (B1).
-    fn take_apart(&mut self, reply: Reply) -> Reply {
-        match reply {
-            Reply::Barred {
-                remaining,
-                holder,
-                by,
-            } => {
-                self.barrier = Some(by);
-                Reply::Held { remaining, holder }
-            }
-            Reply::Joined { counter, other_limit } => {
-                let Request { key, share, .. } = &self.request;
-                if let Some(Share::Permit { limit, .. }) = share
-                    && self.context.history().mark_other_limit(key, other_limit)
-                {
-                    tracing::warn!(
-                        target: "quorlock::acquire",
-                        key = &**key,
-                        "this client's limit of permits is {limit}, and another one's is {other_limit}. The larger limit holds until \
-                         all clients of the semaphore agree."
-                    );
-                }
-                Reply::Granted { counter }
-            }
-            reply => reply,
+    /// Normalises the reply, and records or logs its detail about a group.
+    fn normalize(&mut self, reply: Reply) -> Reply {
+        let (reply, detail) = reply.normalize();
+        match detail {
+            Some(GroupDetail::Refused(barrier)) => self.barrier = Some(barrier),
+            Some(GroupDetail::OtherLimit(other_limit)) => self.warn_of_other_limit(other_limit),
+            None => {}
+        }
+        reply
+    }
+
+    /// Warns, once for each semaphore and limit, that clients disagree about the number of permits.
+    fn warn_of_other_limit(&self, other_limit: u16) {
+        let Request { key, share, .. } = &self.request;
+        if let Some(Share::Permit { limit, .. }) = share
+            && self.context.history().mark_other_limit(key, other_limit)
+        {
+            tracing::warn!(
+                target: "quorlock::acquire",
+                key = &**key,
+                "this client's limit of permits is {limit}, and another one's is {other_limit}. The larger limit holds until \
+                 all clients of the semaphore agree."
+            );
         }
     }
 

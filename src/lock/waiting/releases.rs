@@ -7,7 +7,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::node::{
-    Listening, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, ReleaseSink, WaitNotice, Word, listen_to_all,
+    ControlMessage, Listening, Nodes, OwnerToken, ReleaseKind, ReleaseNotice, ReleaseSink, WaitNotice,
+    listen_to_all,
 };
 use crate::protocol::quorum::quorum;
 use crate::sys::mutex::lock;
@@ -218,10 +219,10 @@ impl ReleaseSink for Received {
     fn released(&self, node: usize, owner: OwnerToken, notice: ReleaseNotice) {
         if let Some(offers) = &self.offers {
             let (now, nodes) = (Instant::now(), self.state().nodes.len());
-            if notice == Word::Taken.notice() {
+            if notice == ControlMessage::Taken.notice() {
                 return lock(offers).taken(owner);
             }
-            if notice == Word::Stop.notice() || notice == Word::Stopping.notice() {
+            if notice == ControlMessage::Stop.notice() || notice == ControlMessage::Stopping.notice() {
                 return;
             }
             let terms = lock(&self.fairness).heard_permit(notice, now);

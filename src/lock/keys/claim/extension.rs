@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{Claim, PossibleKey, counting, expired_at, late_by};
 use crate::lock::keys::pending_delete::DeleteHorizon;
 use crate::lock::round::{Outstanding, Round, ask};
-use crate::node::{Action, Request};
+use crate::node::{Action, Operation, Request};
 use crate::options::LockSettings;
 
 impl Claim {
@@ -45,6 +45,19 @@ impl Claim {
             ttl: settings.ttl,
             fencing: self.token.map(|token| (counting(&self.nodes, settings), token)),
         };
+        self.write(node, self.request(action), settings)
+    }
+
+    /// Sets a waiting writer's reservation on a node, or extends it (B7).
+    pub(crate) fn reserve(&mut self, node: usize, settings: &LockSettings) -> Outstanding {
+        let reserve = Operation::Reserve {
+            owner: self.owner,
+            ttl: settings.ttl,
+        };
+        self.write(node, reserve.into_request(self.key.clone()), settings)
+    }
+
+    fn write(&mut self, node: usize, request: Request, settings: &LockSettings) -> Outstanding {
         let (sent, budget) = (Instant::now(), settings.node_budget);
         if let Some(won_on) = &mut self.won_on {
             let connection = self.nodes[node].connection();
@@ -61,7 +74,7 @@ impl Claim {
             }
         }
         self.expired_at = self.expired_at.max(expired_at(sent, budget, settings.ttl));
-        ask(&self.nodes, node, self.request(action), budget, self.context())
+        ask(&self.nodes, node, request, budget, self.context())
     }
 
     /// Moves a won claim to the nodes of the latest view. Keys on nodes that have left expire.

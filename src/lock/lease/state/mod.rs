@@ -313,6 +313,10 @@ impl LeaseState {
         Round::start(&self.nodes(), &request, budget, &self.context)
     }
 
+    pub(super) fn send(&self, request: &Request, budget: Duration) -> Round {
+        Round::start(&self.nodes(), request, budget, &self.context)
+    }
+
     /// Starts a round that reads a mark, or sets it.
     pub(super) fn ask_mark(
         &self,
