@@ -1,16 +1,20 @@
-//! `quorlock`: runs a command under a lock on a quorum of Redis masters. Each folder imports only those below it.
+//! The `quorlock` CLI: runs a command while holding a lock on a quorum of Redis masters, and inspects and manages those
+//! nodes.
+//!
+//! `main` parses the command line, fills in options from environment variables and the configuration file, and runs the
+//! subcommand on a single-threaded tokio runtime. Each folder imports only the folders listed below it.
 //!
 //! | folder | job |
 //! |---|---|
-//! | `commands/` | one file or folder for each command |
-//! | `holding/` | takes a lock, and runs a command while it is held |
-//! | `survey/` | the states of nodes, locks and elections, for operators |
-//! | `settings/` | options from variables and from the configuration file |
-//! | `connect/` | turns options into a manager |
+//! | `commands/` | one file or folder for each subcommand |
+//! | `holding/` | acquires a lock, and supervises a child process while the lock is held |
+//! | `survey/` | reads and formats the state of nodes, locks and elections, for operators |
+//! | `settings/` | parses the command line, and merges in environment variables and the configuration file |
+//! | `connect/` | builds a `Redlock` client from the options |
 //! | `process/` | the child process, its signals and its terminal |
 //! | `output/` | results, events and the log |
-//! | `args/` | the command line |
-//! | `exit/` | exit codes, and the end of this process |
+//! | `args/` | the clap definitions of all subcommands and options |
+//! | `exit/` | exit codes, and how this process terminates |
 
 mod args;
 mod commands;
@@ -31,32 +35,35 @@ use exit::end::End;
 use output::log;
 use output::report::Report;
 use process::{reaper, signals, suspension, witness};
-use settings::layers::{Given, without_variables};
-use settings::usage;
+use settings::command_line::CommandLine;
+use settings::{definition, usage};
 
 fn main() -> ExitCode {
-    let words: Vec<_> = std::env::args_os().collect();
-    if let Some(grace) = reaper::requested(&words) {
+    let argv: Vec<_> = std::env::args_os().collect();
+    // The CLI starts copies of its own executable as helper processes, which skip normal argument parsing.
+    if let Some(grace) = reaper::requested(&argv) {
         return reaper::run(grace);
     }
-    if let Some(code) = witness::run_if_requested(&words) {
+    if let Some(code) = witness::run_if_requested(&argv) {
         return code;
     }
-    let given = match Given::parse(words.clone()) {
-        Ok(given) => given,
-        Err(error) => return usage::end(error, &words, &without_variables()),
+    let command_line = match CommandLine::parse(argv.clone()) {
+        Ok(command_line) => command_line,
+        Err(error) => return usage::report(error, &argv, &definition::without_variables()),
     };
     signals::unblock();
+    // These subcommands handle Ctrl-Z themselves. The signal must be blocked before the first thread starts, so that
+    // all threads inherit the mask.
     if matches!(
-        given.arguments.command,
+        command_line.arguments.command,
         Command::Run(_) | Command::Lead(_) | Command::Hold(_) | Command::Acquire(_) | Command::Testbed(_)
     ) {
         suspension::block();
     }
-    let report = Report::start(&given.arguments.output);
-    let end = match given
-        .complete(&report)
-        .and_then(|arguments| work(arguments, &report))
+    let report = Report::start(&command_line.arguments.output);
+    let end = match command_line
+        .with_settings(&report)
+        .and_then(|arguments| run_subcommand(arguments, &report))
     {
         Ok(end) => end,
         Err(failure) => {
@@ -68,21 +75,24 @@ fn main() -> ExitCode {
     end.exit()
 }
 
-fn work(arguments: Arguments, report: &Report) -> Result<End, Failure> {
-    let log_would_disturb = matches!(arguments.command, Command::Top(_))
-        && commands::top::has_screen(report)
+/// Sets up logging and the async runtime, and runs the subcommand to completion.
+fn run_subcommand(arguments: Arguments, report: &Report) -> Result<End, Failure> {
+    // Log lines on the terminal would corrupt the full-screen display of `quorlock top`.
+    let is_stderr_on_screen = matches!(arguments.command, Command::Top(_))
+        && commands::top::is_interactive(report)
         && stderr().is_terminal();
-    if !log_would_disturb {
+    if !is_stderr_on_screen {
         log::start(report, &arguments.output, arguments.command.shows_settings())?;
     }
     connect::guard::warn_if_off(&arguments.command, report);
-    // One thread starts quickly, and a signal that stops this process takes effect where it is raised.
+    // A single-threaded runtime starts faster. Also, when this process stops itself with a signal, no other runtime
+    // thread keeps running in the meantime.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| Failure::system("start the runtime", &error))?;
     let end = runtime.block_on(commands::execute(arguments.command, report));
-    // A DNS lookup in flight must not delay the exit.
+    // Dropping the runtime would wait for blocking tasks, so a pending DNS lookup would delay the exit.
     runtime.shutdown_background();
     end
 }

@@ -1,4 +1,4 @@
-//! The commands that hold a lock.
+//! Arguments of the subcommands that acquire or hold a lock: `run`, `lead`, `hold`, `acquire`, `extend` and `release`.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -10,8 +10,8 @@ use quorlock::typed::duration;
 
 use super::once::Once;
 use super::variables::HANDLE;
-use super::watching::listen;
-use super::{Existing, LockTimes, Locking, Nodes, OTHER_NODES};
+use super::watching::parse_listen_address;
+use super::{CONFLICTS_WITH_TESTBED, Existing, LockTimes, Locking, Nodes};
 use crate::exit::{self, Failure};
 
 /// Run a command under a lock
@@ -33,14 +33,14 @@ use crate::exit::{self, Failure};
 /// example), quorlock warns and exits with the command's code. A suspended job (Ctrl-Z) does not renew its lease. If the lease ends,
 /// the command is ended.
 #[derive(Debug, Args)]
-#[command(after_help = exit::TABLE)]
+#[command(after_help = exit::help::RUN)]
 pub(crate) struct Run {
     /// The lock's name
     pub(crate) resource: String,
     #[command(flatten)]
     pub(crate) nodes: Nodes,
     /// Use five local Redis masters, started for this run only. For trials: the lock excludes no other run
-    #[arg(long, conflicts_with_all = OTHER_NODES)]
+    #[arg(long, conflicts_with_all = CONFLICTS_WITH_TESTBED)]
     pub(crate) testbed: bool,
     #[command(flatten)]
     pub(crate) lock: Locking,
@@ -60,7 +60,7 @@ pub(crate) struct Run {
     pub(crate) job: Supervised,
 }
 
-/// A command, and how it is supervised.
+/// The child command of `run` and `lead`, and the options for supervising it.
 #[derive(Debug, Args)]
 pub(crate) struct Supervised {
     /// Time between TERM and KILL when the lease is lost [default: 5s, at most a quarter of the TTL or of run's --max-hold]
@@ -86,7 +86,7 @@ pub(crate) struct Supervised {
 /// If the lease is lost, the command is ended before another host can lead. quorlock then stands by again, and starts the command
 /// anew in its next term. If the command ends by itself or after a signal, quorlock resigns, and exits with the command's code.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_LEAD)]
+#[command(after_help = exit::help::LEAD)]
 pub(crate) struct Lead {
     /// The election's name
     pub(crate) election: String,
@@ -99,7 +99,7 @@ pub(crate) struct Lead {
     pub(crate) name: Option<String>,
     /// Answer HTTP probes at /healthz on this address. The status is 200 while a quorum of nodes is in reach, whether this process
     /// leads or stands by, and otherwise 503
-    #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen)]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_listen_address)]
     pub(crate) listen: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) job: Supervised,
@@ -113,7 +113,7 @@ pub(crate) struct Lead {
 /// If the lease is lost or about to be, prints the event "lost": stop the work within its "valid_ms", and close standard input. Treat
 /// the end of the output as a loss, too. Signals do not release the lock, unless standard input is a terminal.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_HOLD)]
+#[command(after_help = exit::help::HOLD)]
 pub(crate) struct Hold {
     /// The lock's name
     pub(crate) resource: String,
@@ -128,7 +128,7 @@ pub(crate) struct Hold {
 /// Prints a handle, and exits. Nothing renews the lock: it is held until its TTL is over, or until `quorlock release`. Any machine with
 /// the handle can extend or release the lock. Keep the handle secret: it proves ownership.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_ACQUIRE)]
+#[command(after_help = exit::help::ACQUIRE)]
 pub(crate) struct Acquire {
     /// The lock's name
     pub(crate) resource: String,
@@ -149,7 +149,7 @@ pub(crate) struct Acquire {
 
 /// Keep a lock of `quorlock acquire` for another TTL
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_EXTEND)]
+#[command(after_help = exit::help::EXTEND)]
 pub(crate) struct Extend {
     #[command(flatten)]
     pub(crate) handle: Handle,
@@ -157,13 +157,13 @@ pub(crate) struct Extend {
 
 /// Release a lock of `quorlock acquire`
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_RELEASE)]
+#[command(after_help = exit::help::RELEASE)]
 pub(crate) struct Release {
     #[command(flatten)]
     pub(crate) handle: Handle,
 }
 
-/// A handle, and where its lock is.
+/// The arguments of `extend` and `release`: a lock handle from `quorlock acquire`, and the nodes that store the lock.
 #[derive(Debug, Args)]
 pub(crate) struct Handle {
     /// The handle that `quorlock acquire` has printed. Set QUORLOCK_HANDLE instead to keep it out of the process list
@@ -177,8 +177,9 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
+    /// Parses the handle. Fails with a usage error if the handle is missing or malformed.
     pub(crate) fn lease(&self) -> Result<DetachedLease, Failure> {
-        // An empty variable counts as unset.
+        // An empty `QUORLOCK_HANDLE` is treated as unset.
         match self.handle.as_deref().filter(|text| !text.is_empty()) {
             Some(text) => text.parse().map_err(Failure::usage),
             None => Err(Failure::usage(
@@ -188,7 +189,7 @@ impl Handle {
     }
 }
 
-/// Which processes get signals.
+/// Which processes receive the signals that the CLI forwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Recipient {
     /// The command and all processes that it has started, so that no part of a pipeline or script goes on

@@ -1,4 +1,4 @@
-//! The commands that initialise, show and change the set of nodes, and its guard window.
+//! Arguments of the subcommands that manage the node set: `members`, `window` and `init`.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use clap::{ArgGroup, Args, ValueEnum};
 use quorlock::typed::duration;
 
 use super::Existing;
-use super::times::ttl;
+use super::times::parse_ttl;
 use crate::exit;
 
 /// Show the set of nodes and its clients, or change it while locks are held
@@ -17,7 +17,7 @@ use crate::exit;
 /// `change` shows a plan, asks, and carries it out. It needs a quorum of the old nodes and of the new ones. Locks keep working if a
 /// change is interrupted: run it again, or `finish`, or `undo`. Listing clients and changing the set need the right +scan.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_MEMBERS)]
+#[command(after_help = exit::help::MEMBERS)]
 #[command(group = ArgGroup::new("changing").multiple(true).requires("action"))]
 pub(crate) struct Members {
     /// The action on the set
@@ -76,10 +76,10 @@ pub(crate) enum MembersAction {
 ///
 /// Storing needs all nodes. A window is not shortened while a client may hold locks for longer. Listing clients needs the right +scan.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_WINDOW)]
+#[command(after_help = exit::help::WINDOW)]
 pub(crate) struct Window {
     /// The window to store, from 10ms to 365days: the longest TTL that any client needs
-    #[arg(value_name = "DURATION", value_parser = ttl)]
+    #[arg(value_name = "DURATION", value_parser = parse_ttl)]
     pub(crate) window: Option<Duration>,
     #[command(flatten)]
     pub(crate) existing: Existing,
@@ -94,7 +94,7 @@ pub(crate) struct Window {
 /// Emptied nodes look like new ones, and a lock that they have forgotten would get a second holder. So run this once, by hand, when the
 /// nodes are set up: never in a start-up script. It needs all nodes and the right +scan, and refuses where it sees signs of use.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_INIT)]
+#[command(after_help = exit::help::INIT)]
 pub(crate) struct Init {
     #[command(flatten)]
     pub(crate) existing: Existing,

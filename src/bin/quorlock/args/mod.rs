@@ -1,4 +1,17 @@
-//! The command line.
+//! The clap definitions of all subcommands and options.
+//!
+//! Doc comments on subcommands and options are the `--help` text, and `docs/tool/options.md` is generated from them.
+//!
+//! * `holding.rs`: `run`, `lead`, `hold`, `acquire`, `extend` and `release`.
+//! * `once.rs`: the options of `run` for scheduled jobs.
+//! * `operating.rs`: `status`, `doctor`, `locks`, `show` and `break`.
+//! * `members.rs`: `members`, `window` and `init`.
+//! * `watching.rs`: `exporter`, `top` and `leader`.
+//! * `trials.rs`: `bench` and `testbed`.
+//! * `shell.rs`: `completions` and `man`.
+//! * `shared.rs`: option groups that several subcommands include.
+//! * `times.rs`: the TTL and related options, and parsers for durations.
+//! * `variables.rs`: names of environment variables.
 
 mod holding;
 mod members;
@@ -28,12 +41,12 @@ pub(crate) use watching::{Exporter, Leader, Top};
 use crate::exit;
 use variables::CONFIG;
 
-/// Options that name other nodes than those of a testbed, or their passwords and replicas.
-const OTHER_NODES: [&str; 4] = ["node", "password_file", "credentials_command", "acknowledged_by"];
+/// Options that conflict with `--testbed`, because they describe real nodes: their URLs, passwords and replicas.
+const CONFLICTS_WITH_TESTBED: [&str; 4] = ["node", "password_file", "credentials_command", "acknowledged_by"];
 
 /// Runs commands under a lock held on a quorum of independent Redis or Valkey masters (Redlock).
 #[derive(Debug, Parser)]
-#[command(version, after_help = exit::TABLE, max_term_width = 110)]
+#[command(version, after_help = exit::help::RUN, max_term_width = 110)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) output: Output,
@@ -70,7 +83,7 @@ pub(crate) enum Command {
     Man(Man),
 }
 
-/// How much is printed, and in which form.
+/// The options for verbosity and output format.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Output {
     /// Print more: -v shows the acquire, votes and the release; -vv also renewals and the library's log. The variable QUORLOCK_LOG sets
@@ -86,7 +99,7 @@ pub(crate) struct Output {
 }
 
 impl Command {
-    /// Returns how the command acquires a lock, if it does.
+    /// Returns the options for acquiring a lock, if the subcommand has them.
     pub(crate) fn locking(&mut self) -> Option<&mut Locking> {
         match self {
             Command::Run(Run { lock, .. })
@@ -96,7 +109,8 @@ impl Command {
         }
     }
 
-    /// Returns the nodes of a command to which the restart guard matters. A benchmark and a run on its own testbed share no lock.
+    /// Returns the node options of a subcommand that should warn if the restart guard is disabled. Returns `None` for
+    /// `bench` and `run --testbed`, whose locks no other client uses, and for subcommands without nodes.
     pub(crate) fn guarded_nodes(&self) -> Option<&Nodes> {
         match self {
             Command::Run(Run { testbed: true, .. })
@@ -125,7 +139,7 @@ impl Command {
         }
     }
 
-    /// Returns the command's times, if it has any.
+    /// Returns the TTL and related options, if the subcommand has them.
     pub(crate) fn times(&mut self) -> Option<&mut LockTimes> {
         match self {
             Command::Lead(Lead { times, .. })
@@ -137,7 +151,8 @@ impl Command {
         }
     }
 
-    /// Returns whether the result contains warnings about nodes' settings. The log then leaves them out.
+    /// Returns whether the subcommand's own output includes warnings about the Redis servers' settings. If so, the log
+    /// omits those warnings, so that they do not appear twice.
     pub(crate) fn shows_settings(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! The options that let a command run once.
+//! The options of `run` that make a scheduled job run only once per period or key, across all hosts.
 
 use std::num::NonZeroU8;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use clap::Args;
 use quorlock::CalendarUnit;
 use quorlock::typed::{self, duration};
 
-/// For which occurrence a command runs, and how often it is tried.
+/// Identifies the occurrence of a scheduled job (a time period or a key), and limits the attempts to run it.
 #[derive(Debug, Args)]
 pub(crate) struct Once {
     /// Run the command only if no run that started in the current period has ended with code 0. PERIOD is a calendar day, week, month
@@ -26,11 +26,11 @@ pub(crate) struct Once {
     pub(crate) remember: Option<Duration>,
     /// Start the command at most N times (1 to 255) for a period or key, on all hosts together. With 1, it runs at most once
     /// [default: until it succeeds]
-    #[arg(long, value_name = "N", value_parser = attempts)]
+    #[arg(long, value_name = "N", value_parser = parse_attempts)]
     pub(crate) attempts: Option<NonZeroU8>,
 }
 
-/// The periods of `--once-per`.
+/// The value of `--once-per`: a calendar unit, or a fixed length.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Per {
     Calendar(CalendarUnit),
@@ -39,22 +39,21 @@ pub(crate) enum Per {
 
 impl Per {
     fn parse(text: &str) -> Result<Per, String> {
-        Ok(Per::Calendar(
-            match typed::bare(text).trim_start_matches('@').to_lowercase().as_str() {
-                "day" | "daily" => CalendarUnit::Day,
-                "week" | "weekly" => CalendarUnit::Week,
-                "month" | "monthly" | "p1m" => CalendarUnit::Month,
-                "year" | "yearly" | "annually" | "p1y" => CalendarUnit::Year,
-                word if word.chars().all(char::is_alphabetic) => {
-                    return Err("use day, week, month or year, or a length such as 1h".to_owned());
-                }
-                _ => return duration(text).map(Per::Length),
-            },
-        ))
+        let unit = match typed::bare(text).trim_start_matches('@').to_lowercase().as_str() {
+            "day" | "daily" => CalendarUnit::Day,
+            "week" | "weekly" => CalendarUnit::Week,
+            "month" | "monthly" | "p1m" => CalendarUnit::Month,
+            "year" | "yearly" | "annually" | "p1y" => CalendarUnit::Year,
+            word if word.chars().all(char::is_alphabetic) => {
+                return Err("use day, week, month or year, or a length such as 1h".to_owned());
+            }
+            _ => return duration(text).map(Per::Length),
+        };
+        Ok(Per::Calendar(unit))
     }
 }
 
-fn attempts(text: &str) -> Result<NonZeroU8, String> {
+fn parse_attempts(text: &str) -> Result<NonZeroU8, String> {
     text.trim()
         .parse()
         .map_err(|_| "use a number from 1 to 255".to_owned())

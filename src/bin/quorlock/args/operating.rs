@@ -1,4 +1,4 @@
-//! The commands that show what is on the nodes, and that break a lock.
+//! Arguments of the subcommands that inspect nodes and locks (`status`, `doctor`, `locks`, `show`), and of `break`.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::exit;
 /// Exits with 0 if a quorum of nodes gives locks; with 69 if not, or not yet (restart guard); with 78 if any node may not vote,
 /// even if there is a quorum. After a quorum has answered, the other nodes get a quarter of a second more.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_STATUS)]
+#[command(after_help = exit::help::STATUS)]
 pub(crate) struct Status {
     #[command(flatten)]
     pub(crate) existing: Existing,
@@ -34,7 +34,7 @@ pub(crate) struct Status {
 /// Takes no lock, and registers no list of nodes. Writes keys that expire within ten seconds, and deletes them. Creates a node's record
 /// if there is none, which starts the restart guard of a new set.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_DOCTOR)]
+#[command(after_help = exit::help::DOCTOR)]
 pub(crate) struct Doctor {
     #[command(flatten)]
     pub(crate) existing: Existing,
@@ -49,7 +49,7 @@ pub(crate) struct Doctor {
 ///
 /// Takes no lock, and changes no lock's key. Locks are printed as they are found, in no order. Needs the right +scan.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_LOCKS)]
+#[command(after_help = exit::help::LOCKS)]
 pub(crate) struct Locks {
     /// Which names to list, as for KEYS: * for any text, ? for any character
     #[arg(default_value = "*")]
@@ -73,7 +73,7 @@ pub(crate) struct Locks {
 /// Also says whether a job of `run --once-per` is done for the current period, in this host's time zone or that of TZ. Takes no
 /// lock, and changes no lock's key.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_SHOW)]
+#[command(after_help = exit::help::SHOW)]
 pub(crate) struct Show {
     /// The lock's name
     pub(crate) resource: String,
@@ -92,7 +92,7 @@ pub(crate) struct Show {
 /// A holder that hangs does not notice. When it wakes up, it may go on to write. Only a store that checks fencing tokens refuses those
 /// writes.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_BREAK)]
+#[command(after_help = exit::help::BREAK)]
 pub(crate) struct Break {
     /// The lock's name
     pub(crate) resource: String,

@@ -1,4 +1,4 @@
-//! Options that several commands have: the nodes, and how locks are taken on them.
+//! Option groups that several subcommands include: which nodes to connect to, and how to acquire a lock.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -67,7 +67,7 @@ pub(crate) struct Nodes {
     pub(crate) tls_key: Option<PathBuf>,
 }
 
-/// Where existing locks and clients are looked for.
+/// The nodes and the key prefix, which together determine where locks and client registrations are stored.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Existing {
     #[command(flatten)]
@@ -82,7 +82,8 @@ pub(crate) struct Existing {
     pub(crate) key_prefix: String,
 }
 
-/// As [`Existing`], for commands that say whether a lock is free.
+/// [`Existing`] plus the guard window. Subcommands that report whether a lock is free need the window to decide whether
+/// a restarted node may be missing a held lock.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Inspected {
     #[command(flatten)]
@@ -109,12 +110,14 @@ pub(crate) struct Locking {
     )]
     #[arg(value_parser = Wait::parse_with_seconds)]
     pub(crate) wait: Wait,
-    /// Whether an option, a variable or the file has set `wait`.
+    /// Whether the user set `wait`, on the command line, in the environment or in the configuration file.
     #[arg(skip)]
     pub(crate) is_wait_given: bool,
-    /// As `is_wait_given`, for [`Nodes::connect_timeout`].
+    /// Whether the user set [`Nodes::connect_timeout`], on the command line, in the environment or in the configuration
+    /// file.
     #[arg(skip)]
     pub(crate) is_connect_timeout_given: bool,
+    /// When the arguments were parsed. An explicit `--wait` counts from this time, so it includes the time to connect.
     #[arg(skip = Instant::now())]
     pub(crate) started: Instant,
     /// How long to wait for nodes that are new, restarted or emptied (the restart guard), before --wait begins: a duration, or
@@ -126,7 +129,7 @@ pub(crate) struct Locking {
     #[arg(short, long, conflicts_with = "permits")]
     pub(crate) shared: bool,
     /// Use the name as a semaphore with N permits (1 to 256), and hold one of them. QUORLOCK_PERMIT is its number, from 0
-    #[arg(long, value_name = "N", value_parser = permits, allow_negative_numbers = true)]
+    #[arg(long, value_name = "N", value_parser = parse_permits, allow_negative_numbers = true)]
     pub(crate) permits: Option<usize>,
     /// Try once, without waiting. Nodes that refuse the connection are waited for only with --connect-timeout or --guard-wait
     #[arg(short, long, visible_aliases = ["nonblock", "nb"], conflicts_with = "wait")]
@@ -151,9 +154,9 @@ pub(crate) struct Locking {
     pub(crate) no_fencing: bool,
 }
 
-fn permits(text: &str) -> Result<usize, String> {
-    let permits = typed::bare(text).parse().ok();
-    permits
-        .filter(|permits| (1..=MAX_PERMITS).contains(permits))
-        .ok_or_else(|| format!("use a number from 1 to {MAX_PERMITS}"))
+fn parse_permits(text: &str) -> Result<usize, String> {
+    match typed::bare(text).parse() {
+        Ok(permits) if (1..=MAX_PERMITS).contains(&permits) => Ok(permits),
+        _ => Err(format!("use a number from 1 to {MAX_PERMITS}")),
+    }
 }

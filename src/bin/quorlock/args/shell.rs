@@ -1,4 +1,4 @@
-//! The commands for shells and packages.
+//! Arguments of `completions` and `man`, which generate shell completions and manual pages.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::exit;
 /// bash: `source <(quorlock completions bash)` in ~/.bashrc. Packages install the output, for example as
 /// /usr/share/bash-completion/completions/quorlock.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_COMPLETIONS)]
+#[command(after_help = exit::help::COMPLETIONS)]
 pub(crate) struct Completions {
     pub(crate) shell: Shell,
 }
@@ -21,7 +21,7 @@ pub(crate) struct Completions {
 ///
 /// `quorlock man | man -l -` shows the page. Packages install those of `quorlock man DIR`, for example in /usr/share/man/man1.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_MAN)]
+#[command(after_help = exit::help::MAN)]
 pub(crate) struct Man {
     /// The folder, which is created if it is missing
     #[arg(value_name = "DIR")]

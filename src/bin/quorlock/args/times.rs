@@ -1,4 +1,4 @@
-//! Durations on the command line.
+//! The TTL and related options, and parsers for durations on the command line.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -7,14 +7,15 @@ use clap::Args;
 use quorlock::typed::{self, duration};
 use quorlock::{MAX_TTL, MIN_TTL};
 
-/// The settings that matter to other clients, too.
+/// The TTL, and other lock settings that also affect other clients of the same nodes.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LockTimes {
     /// The TTL, from 10ms (run: 40ms) to 365days: how long the lock stays held after a crash of this machine. A node may take a
     /// tenth of it to answer
-    #[arg(long, value_name = "DURATION", env = "QUORLOCK_TTL", default_value = "30s", value_parser = ttl)]
+    #[arg(long, value_name = "DURATION", env = "QUORLOCK_TTL", default_value = "30s", value_parser = parse_ttl)]
     pub(crate) ttl: Duration,
-    /// Whether an option, a variable or the file has set `ttl`. The default gives way to a shorter window that the nodes store.
+    /// Whether the user set `ttl`, on the command line, in the environment or in the configuration file. If not, and
+    /// the nodes store a guard window shorter than the default TTL, the TTL is reduced to that window.
     #[arg(skip)]
     pub(crate) is_ttl_given: bool,
     /// How long a node that was started or emptied gives no locks: this time, or the TTL if that is longer, and up to 5s more. It must
@@ -27,13 +28,14 @@ pub(crate) struct LockTimes {
     pub(crate) accept_eviction: bool,
     /// How long the nodes keep the counter of the fencing tokens after the last grant: a duration, or "forever". The minimum is ten
     /// TTLs, or 5s if that is more [default: 24h, or ten TTLs if that is more]
-    #[arg(long, value_name = "DURATION", env = "QUORLOCK_COUNTER_RETENTION", value_parser = retention)]
+    #[arg(long, value_name = "DURATION", env = "QUORLOCK_COUNTER_RETENTION", value_parser = parse_retention)]
     pub(crate) counter_retention: Option<Duration>,
 }
 
 impl LockTimes {
-    /// Returns whether the TTL applies even if the nodes store a shorter window. The library's default would give way to
-    /// `guard_window`, too.
+    /// Returns whether `ttl` is passed to the library explicitly, so that a shorter guard window does not reduce it.
+    /// That includes the default TTL together with `--guard-window`: the library would otherwise reduce its own default
+    /// TTL to that window.
     pub(crate) fn is_ttl_fixed(&self) -> bool {
         self.is_ttl_given || self.guard_window.is_some()
     }
@@ -54,7 +56,7 @@ impl Wait {
         }
     }
 
-    /// As [`Wait::parse`], but a number without a unit is seconds, as for flock(1).
+    /// Like [`Wait::parse`], but also accepts a number without a unit as seconds, for compatibility with flock(1).
     pub(super) fn parse_with_seconds(text: &str) -> Result<Wait, String> {
         let number = typed::bare(text);
         let is_decimal = number.chars().all(|c| c.is_ascii_digit() || c == '.');
@@ -65,10 +67,10 @@ impl Wait {
     }
 
     pub(crate) fn parse(text: &str) -> Result<Wait, String> {
-        match text {
-            text if is_forever(text) => Ok(Wait::Forever),
-            text => duration(text).map(Wait::Within),
+        if is_forever(text) {
+            return Ok(Wait::Forever);
         }
+        duration(text).map(Wait::Within)
     }
 }
 
@@ -76,24 +78,29 @@ fn is_forever(text: &str) -> bool {
     typed::bare(text).eq_ignore_ascii_case("forever")
 }
 
-pub(super) fn ttl(text: &str) -> Result<Duration, String> {
-    within(text, MIN_TTL..=MAX_TTL, "10ms to 365days")
+pub(super) fn parse_ttl(text: &str) -> Result<Duration, String> {
+    parse_duration_in(text, MIN_TTL..=MAX_TTL, "10ms to 365days")
 }
 
-/// Parses a duration within `bounds`. `words` names them in the error.
-pub(super) fn within(text: &str, bounds: RangeInclusive<Duration>, words: &str) -> Result<Duration, String> {
-    match duration(text)? {
-        within if bounds.contains(&within) => Ok(within),
-        _ => Err(format!("must be from {words}")),
+/// Parses a duration, and checks that it is within `bounds`. `bounds_text` describes the bounds in the error message.
+pub(super) fn parse_duration_in(
+    text: &str,
+    bounds: RangeInclusive<Duration>,
+    bounds_text: &str,
+) -> Result<Duration, String> {
+    let parsed = duration(text)?;
+    if !bounds.contains(&parsed) {
+        return Err(format!("must be from {bounds_text}"));
     }
+    Ok(parsed)
 }
 
-/// Parses how long counters are kept.
-fn retention(text: &str) -> Result<Duration, String> {
-    match text {
-        text if is_forever(text) => Ok(Duration::MAX),
-        text => duration(text),
+/// Parses `--counter-retention`: a duration, or "forever".
+fn parse_retention(text: &str) -> Result<Duration, String> {
+    if is_forever(text) {
+        return Ok(Duration::MAX);
     }
+    duration(text)
 }
 
 #[cfg(test)]
@@ -101,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_in_the_spellings_of_other_programs() {
+    fn parses_common_duration_formats() {
         for (text, seconds) in [
             ("30S", 30),
             ("24H", 86_400),
@@ -134,6 +141,6 @@ mod tests {
         for text in ["", ".", "-1", "1e3", "inf", &"9".repeat(30)] {
             assert!(Wait::parse_with_seconds(text).is_err(), "{text}");
         }
-        assert_eq!(retention("FOREVER"), Ok(Duration::MAX));
+        assert_eq!(parse_retention("FOREVER"), Ok(Duration::MAX));
     }
 }

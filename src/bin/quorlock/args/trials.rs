@@ -1,4 +1,4 @@
-//! The commands that measure nodes, and that start local ones.
+//! Arguments of `bench`, which measures lock performance, and `testbed`, which starts local Redis servers.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::Args;
 use quorlock::typed::duration;
 
-use super::times::{ttl, within};
-use super::{Nodes, OTHER_NODES};
+use super::times::{parse_duration_in, parse_ttl};
+use super::{CONFLICTS_WITH_TESTBED, Nodes};
 use crate::exit;
 
 /// Measure what a lock costs on these nodes, and give advice
@@ -22,27 +22,27 @@ use crate::exit;
 ///
 /// Ctrl-C ends the measurement early, and shows the results so far.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_BENCH)]
+#[command(after_help = exit::help::BENCH)]
 pub(crate) struct Bench {
     #[command(flatten)]
     pub(crate) nodes: Nodes,
     /// Use local Redis masters, started for this run only: five, or N. For trials: all share this machine
-    #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "5", conflicts_with_all = OTHER_NODES)]
+    #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "5", conflicts_with_all = CONFLICTS_WITH_TESTBED)]
     pub(crate) testbed: Option<usize>,
     /// How long each measurement takes, from 1ms to 1day
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = measured)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_measurement_duration)]
     pub(crate) duration: Duration,
     /// How many tasks acquire locks at once, each its own lock. Each number (1 to 10000) is a measurement, and 1 is always measured
-    #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,8,64,256", value_parser = number(1, 10_000))]
+    #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,8,64,256", value_parser = number_parser(1, 10_000))]
     pub(crate) tasks: Vec<usize>,
     /// How many tasks share one lock in the hand-over, from 2 to 10000
-    #[arg(long, value_name = "N", default_value = "8", value_parser = number(2, 10_000))]
+    #[arg(long, value_name = "N", default_value = "8", value_parser = number_parser(2, 10_000))]
     pub(crate) waiters: usize,
     /// How long each hand-over task holds the lock: less than --duration. Timers add about a millisecond
     #[arg(long, value_name = "DURATION", default_value = "1ms", value_parser = duration)]
     pub(crate) hold: Duration,
     /// The TTL of your locks, from 10ms to 365days. A node may take a tenth of it to answer. The benchmark's locks have 10s at most
-    #[arg(long, value_name = "DURATION", env = "QUORLOCK_TTL", default_value = "30s", value_parser = ttl)]
+    #[arg(long, value_name = "DURATION", env = "QUORLOCK_TTL", default_value = "30s", value_parser = parse_ttl)]
     pub(crate) ttl: Duration,
     /// The prefix of the locks' keys
     #[arg(
@@ -60,20 +60,20 @@ pub(crate) struct Bench {
     pub(crate) chart: Option<PathBuf>,
 }
 
-/// Parses how long a measurement takes.
-fn measured(text: &str) -> Result<Duration, String> {
-    within(
+/// Parses `bench --duration`.
+fn parse_measurement_duration(text: &str) -> Result<Duration, String> {
+    parse_duration_in(
         text,
         Duration::from_millis(1)..=Duration::from_secs(86_400),
         "1ms to 1day",
     )
 }
 
-/// Returns a parser of numbers from `least` to `most`.
-fn number(least: usize, most: usize) -> impl Fn(&str) -> Result<usize, String> + Clone {
+/// Returns a parser that accepts the integers from `min` to `max`, inclusive.
+fn number_parser(min: usize, max: usize) -> impl Fn(&str) -> Result<usize, String> + Clone {
     move |text| match text.trim().parse() {
-        Ok(number) if (least..=most).contains(&number) => Ok(number),
-        _ => Err(format!("not a number from {least} to {most}")),
+        Ok(number) if (min..=max).contains(&number) => Ok(number),
+        _ => Err(format!("not a number from {min} to {max}")),
     }
 }
 
@@ -82,7 +82,7 @@ fn number(least: usize, most: usize) -> impl Fn(&str) -> Result<usize, String> +
 /// Without a command, prints the masters' URLs and runs them until Ctrl-C or TERM. With a command, runs it with QUORLOCK_NODES
 /// set and no configuration file, and exits with its code. In the end, removes the masters and their data.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_TESTBED)]
+#[command(after_help = exit::help::TESTBED)]
 pub(crate) struct Testbed {
     /// How many masters. With --sentinel: how many servers, 3 by default
     #[arg(

@@ -1,25 +1,27 @@
 //! Names of environment variables that are used outside `args/`.
 
-// Set for a command that runs under a lock.
+// The CLI sets these variables for a child process that runs under a lock.
 pub(crate) const RESOURCE: &str = "QUORLOCK_RESOURCE";
 pub(crate) const FENCING_TOKEN: &str = "QUORLOCK_FENCING_TOKEN";
 pub(crate) const READ_TOKEN: &str = "QUORLOCK_READ_TOKEN";
 pub(crate) const PERMIT: &str = "QUORLOCK_PERMIT";
 pub(crate) const PERIOD: &str = "QUORLOCK_PERIOD";
-/// The variable for the handle that `quorlock acquire` prints for the steps that follow.
+/// Passes the lock handle that `quorlock acquire` prints to a later `quorlock extend` or `quorlock release`.
 pub(crate) const HANDLE: &str = "QUORLOCK_HANDLE";
 
-// Options. They are removed from a command's environment, or replaced in it.
+// These variables set options. The CLI may remove or replace them in a child process's environment (`--hide-nodes`,
+// `--testbed`).
 pub(crate) const NODES: &str = "QUORLOCK_NODES";
 pub(crate) const ACKNOWLEDGED_BY: &str = "QUORLOCK_ACKNOWLEDGED_BY";
 pub(crate) const PASSWORD_FILE: &str = "QUORLOCK_PASSWORD_FILE";
 pub(crate) const CREDENTIALS_COMMAND: &str = "QUORLOCK_CREDENTIALS_COMMAND";
 
-/// Names the configuration file.
+/// The path of the configuration file.
 pub(crate) const CONFIG: &str = "QUORLOCK_CONFIG";
-/// Filters of the log, which replace those of `-v`.
+/// Log filters, such as `quorlock=debug`. They override the filters that `-v` selects.
 pub(crate) const LOG: &str = "QUORLOCK_LOG";
-/// The server of a testbed.
+/// The Redis or Valkey executable that a testbed starts.
 pub(crate) const REDIS_SERVER: &str = "QUORLOCK_REDIS_SERVER";
-/// The clients that hold locks for the enclosing `quorlock` commands. Internal, so the name lacks the settings' prefix.
+/// The client IDs of the enclosing `quorlock` processes, so that a nested `quorlock` can detect that it would wait for
+/// its own ancestor's lock. The variable is internal, so its name does not start with `QUORLOCK_`.
 pub(crate) const HOLDERS: &str = "_QUORLOCK_HOLDERS";

@@ -1,11 +1,11 @@
-//! The commands that show nodes and locks continuously.
+//! Arguments of the subcommands that monitor nodes, locks and elections: `exporter`, `top` and `leader`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::Args;
 
-use super::times::within;
+use super::times::parse_duration_in;
 use super::{Existing, Inspected, LockTimes};
 use crate::exit;
 
@@ -21,14 +21,14 @@ use crate::exit;
 /// On a loopback address, it answers only requests to localhost or to an IP address. This keeps web pages of other sites from reading
 /// it (DNS rebinding).
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_EXPORTER)]
+#[command(after_help = exit::help::EXPORTER)]
 pub(crate) struct Exporter {
     #[command(flatten)]
     pub(crate) existing: Existing,
     #[command(flatten)]
     pub(crate) times: LockTimes,
     /// Where to listen. Anybody who can connect there sees the names of locks and their holders
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9654", value_parser = listen)]
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9654", value_parser = parse_listen_address)]
     pub(crate) listen: SocketAddr,
 }
 
@@ -40,18 +40,19 @@ pub(crate) struct Exporter {
 /// Without a terminal, or with --json, prints the nodes and locks once. The JSON has owner tokens, with which anybody who can reach the
 /// nodes can release the locks. Takes no lock; writes keys that expire within ten seconds.
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_TOP)]
+#[command(after_help = exit::help::TOP)]
 pub(crate) struct Top {
     #[command(flatten)]
     pub(crate) existing: Existing,
     #[command(flatten)]
     pub(crate) times: LockTimes,
     /// How often to refresh
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = period)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_refresh_interval)]
     pub(crate) every: Duration,
 }
 
-pub(super) fn listen(text: &str) -> Result<SocketAddr, String> {
+/// Parses `--listen`. `localhost` is the only host name accepted, so no DNS lookup is needed.
+pub(super) fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
     let numeric = match text.strip_prefix("localhost:") {
         Some(port) => format!("127.0.0.1:{port}"),
         None => text.to_owned(),
@@ -61,8 +62,8 @@ pub(super) fn listen(text: &str) -> Result<SocketAddr, String> {
     })
 }
 
-fn period(text: &str) -> Result<Duration, String> {
-    within(
+fn parse_refresh_interval(text: &str) -> Result<Duration, String> {
+    parse_duration_in(
         text,
         Duration::from_millis(200)..=Duration::from_secs(3_600),
         "200ms to 1h",
@@ -71,7 +72,7 @@ fn period(text: &str) -> Result<Duration, String> {
 
 /// Show who leads an election, and in which term
 #[derive(Debug, Args)]
-#[command(after_help = exit::OF_LEADER)]
+#[command(after_help = exit::help::LEADER)]
 pub(crate) struct Leader {
     /// The election's name
     pub(crate) election: String,

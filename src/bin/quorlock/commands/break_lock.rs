@@ -1,4 +1,8 @@
-//! `quorlock break`: takes a lock away from its holder, or deletes counters that block it, or a mark.
+//! `quorlock break`: takes a lock away from its holder.
+//!
+//! The holder is first asked to stop, and any keys that remain are deleted. With `--counter`, the command instead
+//! deletes invalid fencing counters that block the lock. With `--mark`, it deletes the completion mark of a scheduled
+//! job.
 
 use std::io::{Write, stderr};
 
@@ -15,51 +19,61 @@ use crate::survey::breaking::{Outcome, PATIENCE, sole_owner, take_away};
 use crate::survey::lock_text::text;
 
 pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, Failure> {
-    let given = arguments.owner.as_deref().map(owner).transpose()?;
+    let given_owner = arguments.owner.as_deref().map(parse_owner).transpose()?;
     let resource = &*arguments.resource;
     let redlock = connect_to_all(&arguments.existing, Some(resource), GRACE_OF_REPORTS).await?;
     if let Some(mark) = &arguments.mark {
         return break_mark(&redlock, resource, mark, report).await;
     }
-    let owner = match given {
-        None if !arguments.counter => match confirmed(&redlock, resource, report).await? {
+    let (owner, other_holders) = match given_owner {
+        Some(owner) => (owner, count_other_holders(&redlock, resource, owner).await?),
+        None if arguments.counter => return break_counter(&redlock, resource, report).await,
+        None => match confirm_owner(&redlock, resource, report).await? {
+            Some(owner) => (owner, 0),
             None => return Ok(exit::OK),
-            owner => owner,
         },
-        given => given,
     };
-    let others = match given {
-        Some(owner) => others_beside(&redlock, resource, owner).await?,
-        None => 0,
+    let patience = if arguments.now {
+        None
+    } else {
+        Some(arguments.patience.unwrap_or(PATIENCE))
     };
-    let (outcome, votes, missing) = match owner {
-        Some(owner) => {
-            let patience = (!arguments.now).then(|| arguments.patience.unwrap_or(PATIENCE));
-            let (outcome, votes) = take_away(&redlock, resource, owner, patience)
-                .await
-                .map_err(Failure::usage)?;
-            (outcome, votes, "no key")
-        }
-        None => {
-            let votes = redlock.break_counter(resource).await.map_err(Failure::usage)?;
-            (Outcome::of(&votes), votes, "no such counter")
-        }
+    let (outcome, votes) = take_away(&redlock, resource, owner, patience)
+        .await
+        .map_err(Failure::usage)?;
+    let summary = match other_holders {
+        0 => outcome.words(&votes),
+        1 => format!("{}; 1 other holder goes on", outcome.words(&votes)),
+        others => format!("{}; {others} other holders go on", outcome.words(&votes)),
     };
-    let summary = match owner {
-        Some(_) if others == 1 => format!("{}; 1 other holder goes on", outcome.words(&votes)),
-        Some(_) if others > 1 => format!("{}; {others} other holders go on", outcome.words(&votes)),
-        Some(_) => outcome.words(&votes),
-        None => outcome.words_for_counters(&votes),
-    };
-    print(resource, owner, (outcome, &summary), &votes, missing, report)
+    print(resource, Some(owner), outcome, &summary, &votes, "no key", report)
 }
 
+/// Deletes the lock's fencing counters that are so far ahead of the nodes' clocks that clients reject them.
+async fn break_counter(redlock: &Redlock, resource: &str, report: &Report) -> Result<u8, Failure> {
+    let votes = redlock.break_counter(resource).await.map_err(Failure::usage)?;
+    let outcome = Outcome::of(&votes);
+    let summary = outcome.words_for_counters(&votes);
+    print(
+        resource,
+        None,
+        outcome,
+        &summary,
+        &votes,
+        "no such counter",
+        report,
+    )
+}
+
+/// Deletes a scheduled job's completion mark, so that the job can run again.
 async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Report) -> Result<u8, Failure> {
     let votes = redlock.break_mark(resource, mark).await.map_err(Failure::usage)?;
-    let (deleted, nodes) = (votes.yes(), votes.iter().count());
-    // A quorum is not enough: the next holder would copy a remaining mark to the other nodes.
-    let all_answered = votes.iter().all(|vote| matches!(vote.answer, Some(Ok(_))));
-    let (outcome, summary) = if !all_answered {
+    let deleted = votes.yes();
+    let nodes = votes.iter().count();
+    // The mark must be deleted on every node, not only on a quorum: the next holder would copy a remaining mark back to
+    // the other nodes.
+    let have_all_replied = votes.iter().all(|vote| matches!(vote.answer, Some(Ok(_))));
+    let (outcome, summary) = if !have_all_replied {
         let summary = format!(
             "mark deleted on {deleted} of {nodes} nodes, but a mark on any node counts: run this again when all nodes answer"
         );
@@ -74,21 +88,16 @@ async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Repo
             format!("mark deleted on {deleted} of {nodes} nodes"),
         )
     };
-    print(
-        resource,
-        None,
-        (outcome, &summary),
-        &votes,
-        "no such mark",
-        report,
-    )
+    print(resource, None, outcome, &summary, &votes, "no such mark", report)
 }
 
-/// Prints the outcome and each node's answer, and returns the exit code. `missing` is the text for a node that had nothing to delete.
+/// Prints the outcome and each node's reply, and returns the exit code. `missing` is the text for a node that had
+/// nothing to delete.
 fn print(
     resource: &str,
     owner: Option<OwnerToken>,
-    (outcome, summary): (Outcome, &str),
+    outcome: Outcome,
+    summary: &str,
     votes: &Votes,
     missing: &str,
     report: &Report,
@@ -101,21 +110,27 @@ fn print(
             json!({"resource": resource, "owner": owner, "outcome": outcome.name(), "nodes": nodes})
         },
         || {
-            let mut lines = vec![format!("{resource}: {summary}")];
-            let node = |vote: &NodeVote| format!("  {}: {}", vote.node, words(vote, missing));
-            lines.extend(votes.iter().map(node));
-            let line = |line: &String| escape_control_characters(line) + "\n";
-            lines.iter().map(line).collect()
+            let mut text = escape_control_characters(&format!("{resource}: {summary}")) + "\n";
+            for vote in votes.iter() {
+                text += &escape_control_characters(&format!(
+                    "  {}: {}",
+                    vote.node,
+                    describe_reply(vote, missing)
+                ));
+                text.push('\n');
+            }
+            text
         },
     )?;
     Ok(outcome.code())
 }
 
-/// Returns how many readers or permits hold the name beside this owner. Refuses a waiting writer, which would reserve again at once.
-async fn others_beside(redlock: &Redlock, resource: &str, owner: OwnerToken) -> Result<usize, Failure> {
+/// Returns how many readers or permit holders other than `owner` hold the lock. Fails if `owner` is only a waiting
+/// writer: breaking its reservation is pointless, because the writer would immediately create a new one.
+async fn count_other_holders(redlock: &Redlock, resource: &str, owner: OwnerToken) -> Result<usize, Failure> {
     let lock = redlock.inspect(resource).await.map_err(Failure::usage)?;
-    let own = lock.sharers.iter().find(|sharer| sharer.owner == owner);
-    if own.is_some_and(|sharer| sharer.share == Share::WaitingWriter) {
+    let entry = lock.sharers.iter().find(|sharer| sharer.owner == owner);
+    if entry.is_some_and(|sharer| sharer.share == Share::WaitingWriter) {
         return Err(Failure::usage(format!(
             "this owner does not hold {resource:?}, it only waits to write: end its process to let new readers in"
         )));
@@ -126,14 +141,15 @@ async fn others_beside(redlock: &Redlock, resource: &str, owner: OwnerToken) -> 
         .count())
 }
 
-fn owner(text: &str) -> Result<OwnerToken, Failure> {
+fn parse_owner(text: &str) -> Result<OwnerToken, Failure> {
     OwnerToken::from_value(text).ok_or_else(|| {
         Failure::usage("--owner is not an owner token: give the 36 characters that `quorlock show` prints")
     })
 }
 
-/// Shows the holder, and asks whether to go on. Returns its owner token; `None` if there is nothing to break, or the answer is no.
-async fn confirmed(
+/// Shows the lock's holder, and asks the user for confirmation. Returns the holder's owner token, or `None` if the lock
+/// has no keys or the user declines.
+async fn confirm_owner(
     redlock: &Redlock,
     resource: &str,
     report: &Report,
@@ -148,8 +164,9 @@ async fn confirmed(
         }
         (_, Some(owner)) => owner,
         (_, None) if lock.keys() == 0 => {
-            let document = || json!({"resource": resource, "owner": null, "outcome": Outcome::Nothing.name(), "nodes": []});
-            out::print(report, document, || text(&lock))?;
+            let document =
+                json!({"resource": resource, "owner": null, "outcome": Outcome::Nothing.name(), "nodes": []});
+            out::print(report, || document, || text(&lock))?;
             return Ok(None);
         }
         (_, None) if lock.holding_sharers().next().is_some() => {
@@ -158,7 +175,7 @@ async fn confirmed(
                 holder::sharers(&lock)
             )));
         }
-        (_, None) if is_group(&lock) => {
+        (_, None) if has_shared_entries(&lock) => {
             return Err(Failure::usage(format!(
                 "{resource:?} has no holder, only entries of attempts or of a waiting writer: they expire by themselves"
             )));
@@ -186,7 +203,9 @@ async fn confirmed(
     Ok(None)
 }
 
-fn is_group(lock: &Inspection) -> bool {
+/// Returns whether the lock's key on any node is a list of readers, permits or waiting writers, rather than a single
+/// owner token.
+fn has_shared_entries(lock: &Inspection) -> bool {
     let mut states = lock.nodes.iter().filter_map(|node| node.key.as_ref().ok());
     states.any(|state| matches!(state.value, KeyValue::Group(_)))
 }
@@ -197,12 +216,12 @@ fn node_document(vote: &NodeVote, missing: &str) -> serde_json::Value {
         Some(Err(trouble)) => {
             json!({"node": node, "outcome": null, "reason": trouble.kind(), "trouble": trouble.to_string()})
         }
-        _ => json!({"node": node, "outcome": words(vote, missing)}),
+        _ => json!({"node": node, "outcome": describe_reply(vote, missing)}),
     }
 }
 
-/// Describes a node's answer. `missing` is the text for a node that had nothing to delete.
-fn words(vote: &NodeVote, missing: &str) -> String {
+/// Describes a node's reply to the delete request. `missing` is the text for a node that had nothing to delete.
+fn describe_reply(vote: &NodeVote, missing: &str) -> String {
     match &vote.answer {
         Some(Ok(Reply::Released { .. })) => "deleted".to_owned(),
         Some(Ok(Reply::Missing)) => missing.to_owned(),
@@ -217,9 +236,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_owner_is_given_as_it_is_shown() {
+    fn parses_owner_as_shown() {
         let shown = OwnerToken::from(7).value();
-        assert_eq!(owner(&shown).unwrap(), OwnerToken::from(7));
-        assert!(owner("7").unwrap_err().message.contains("36 characters"));
+        assert_eq!(parse_owner(&shown).unwrap(), OwnerToken::from(7));
+        assert!(parse_owner("7").unwrap_err().message.contains("36 characters"));
     }
 }

@@ -1,4 +1,7 @@
-//! `quorlock acquire`, `extend` and `release`: locks that outlive a process.
+//! `quorlock acquire`, `extend` and `release`: locks that outlive the process that acquired them.
+//!
+//! `acquire` detaches its lease and prints a handle, a string that contains the owner token, the fencing token, the TTL
+//! and the lock name. A later process passes the handle to `extend` or `release`. Nothing renews the lock in between.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -21,8 +24,8 @@ use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out};
 use crate::process::signals::Signals;
 
-/// How far this machine's clock may be behind that of the machine that has acquired a lock.
-const CLOCKS_DIFFER: Duration = Duration::from_secs(5);
+/// How far this machine's clock may lag behind the clock of the machine that acquired the lock.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
 
 pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, Failure> {
     locking::check(&arguments.resource, &arguments.lock)?;
@@ -51,12 +54,12 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     );
     let mut request =
         locking::request(&redlock, &arguments.resource, &arguments.lock).min_hold(arguments.min_hold);
-    if let Some(most) = arguments.max_hold {
-        request = request.max_hold(most);
+    if let Some(max_hold) = arguments.max_hold {
+        request = request.max_hold(max_hold);
     }
     let acquiring = acquire::acquire(&redlock, &arguments.resource, request, &arguments.lock, report);
     let end = match signals.or(acquiring).await {
-        Ok(Ok(lease)) => give_out(&redlock, lease, arguments.export, report).await,
+        Ok(Ok(lease)) => detach_and_print(&redlock, lease, arguments.export, report).await,
         Ok(Err(failure)) => Err(locking::not_acquired(failure, &arguments.lock)),
         Err(signal) => Ok(End::by(signal)),
     };
@@ -64,18 +67,24 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     end
 }
 
-/// Prints the lease's handle, and leaves the lock to whoever reads it.
-async fn give_out(redlock: &Redlock, lease: Lease, export: bool, report: &Report) -> Result<End, Failure> {
-    let valid = lease.remaining();
+/// Detaches the lease and prints its handle, which passes ownership of the lock to the reader. Releases the lock if the
+/// handle cannot be printed.
+async fn detach_and_print(
+    redlock: &Redlock,
+    lease: Lease,
+    is_export: bool,
+    report: &Report,
+) -> Result<End, Failure> {
+    let validity = lease.remaining();
     let Some(detached) = lease.detach() else {
-        return Err(lost("the lease ended before it could be given out"));
+        return Err(lease_lost("the lease ended before it could be given out"));
     };
-    let reason = match print(&detached, valid, export, report) {
+    let reason = match print_handle(&detached, validity, is_export, report) {
         Ok(true) => return Ok(End::Code(exit::OK)),
         Ok(false) => "nobody reads the handle".to_owned(),
         Err(failure) => format!("{} (the lock's handle)", failure.message),
     };
-    // Nobody has the handle, so nobody could release the lock.
+    // The caller did not receive the handle and cannot release the lock, so release it here.
     let outcome = redlock
         .release_detached(&detached)
         .await
@@ -87,47 +96,72 @@ async fn give_out(redlock: &Redlock, lease: Lease, export: bool, report: &Report
     ))
 }
 
-fn print(detached: &DetachedLease, valid: Duration, export: bool, report: &Report) -> Result<bool, Failure> {
-    let document = || {
-        let mut document = validity(detached, valid);
-        document["handle"] = detached.to_string().into();
-        document["owner"] = detached.owner().value().into();
-        document
-    };
-    out::print_for_scripts(report, document, || match export {
-        true => exported(detached, std::env::var_os(READ_TOKEN).is_some()),
-        false => format!("{detached}\n"),
-    })
-}
-
-fn validity(detached: &DetachedLease, valid: Duration) -> Value {
-    json!({
-        "resource": detached.resource(), "fencing_token": detached.fencing_token().map(FencingToken::get),
-        "read_token": detached.read_token().map(ReadToken::get), "permit": detached.share().and_then(holder::permit),
-        "valid_ms": millis(valid), "valid_until": at(Instant::now() + valid),
-    })
-}
-
-/// Returns a line for the shell to evaluate. A share's variables are added for a share, or to replace those of an `earlier` one.
-fn exported(detached: &DetachedLease, earlier: bool) -> String {
-    let quoted = |text: &str| format!("'{}'", text.replace('\'', "'\\''"));
-    let digits = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
-    let of_share = match earlier || detached.share().is_some() {
-        true => format!(
-            " {PERMIT}={} {READ_TOKEN}={}",
-            digits(detached.share().and_then(holder::permit).map(u64::from)),
-            digits(detached.read_token().map(ReadToken::get))
-        ),
-        false => String::new(),
-    };
-    format!(
-        "export {HANDLE}={} {RESOURCE}={} {FENCING_TOKEN}={}{of_share}\n",
-        quoted(&detached.to_string()),
-        quoted(detached.resource()),
-        digits(detached.fencing_token().map(FencingToken::get))
+/// Prints the handle. Returns `false` if standard output is a closed pipe.
+fn print_handle(
+    detached: &DetachedLease,
+    validity: Duration,
+    is_export: bool,
+    report: &Report,
+) -> Result<bool, Failure> {
+    out::print_for_scripts(
+        report,
+        || handle_document(detached, validity),
+        || {
+            if is_export {
+                export_line(detached, std::env::var_os(READ_TOKEN).is_some())
+            } else {
+                format!("{detached}\n")
+            }
+        },
     )
 }
 
+fn handle_document(detached: &DetachedLease, validity: Duration) -> Value {
+    let mut document = lease_document(detached, validity);
+    document["handle"] = detached.to_string().into();
+    document["owner"] = detached.owner().value().into();
+    document
+}
+
+fn lease_document(detached: &DetachedLease, validity: Duration) -> Value {
+    json!({
+        "resource": detached.resource(), "fencing_token": detached.fencing_token().map(FencingToken::get),
+        "read_token": detached.read_token().map(ReadToken::get), "permit": detached.share().and_then(holder::permit),
+        "valid_ms": millis(validity), "valid_until": at(Instant::now() + validity),
+    })
+}
+
+/// Returns the `export` statement that `--export` prints for a shell to evaluate.
+///
+/// The variables for read locks and semaphore permits are included if this lease is one of those, or if the environment
+/// still has their values from an earlier acquire, which must be overwritten.
+fn export_line(detached: &DetachedLease, has_stale_share_variables: bool) -> String {
+    let share_variables = if has_stale_share_variables || detached.share().is_some() {
+        format!(
+            " {PERMIT}={} {READ_TOKEN}={}",
+            number_or_empty(detached.share().and_then(holder::permit).map(u64::from)),
+            number_or_empty(detached.read_token().map(ReadToken::get))
+        )
+    } else {
+        String::new()
+    };
+    format!(
+        "export {HANDLE}={} {RESOURCE}={} {FENCING_TOKEN}={}{share_variables}\n",
+        shell_quoted(&detached.to_string()),
+        shell_quoted(detached.resource()),
+        number_or_empty(detached.fencing_token().map(FencingToken::get))
+    )
+}
+
+fn shell_quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "'\\''"))
+}
+
+fn number_or_empty(number: Option<u64>) -> String {
+    number.map(|number| number.to_string()).unwrap_or_default()
+}
+
+/// Attaches to the handle's lease, which renews the lock for another TTL, and detaches again.
 pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Failure> {
     let handle = &arguments.handle.lease()?;
     check_ttl(&arguments.handle, handle).await?;
@@ -137,21 +171,21 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
     let redlock = connect(builder).await?;
     let lease = redlock.attach(handle).await.map_err(|error| match error {
         AttachError::Config(_) | AttachError::NotIssued { .. } => Failure::usage(error),
-        AttachError::Lost(gone) => lost(&gone.to_string()),
+        AttachError::Lost(gone) => lease_lost(&gone.to_string()),
         other => Failure::new(exit::NO_QUORUM, other.to_string()),
     })?;
-    let valid = lease.remaining();
+    let validity = lease.remaining();
     if lease.detach().is_none() {
-        return Err(lost("the lease ended before it was extended"));
+        return Err(lease_lost("the lease ended before it was extended"));
     }
     let printed = out::print(
         report,
-        || validity(handle, valid),
+        || lease_document(handle, validity),
         || {
             format!(
                 "{}: valid for another {}\n",
                 escape_control_characters(handle.resource()),
-                short(valid)
+                short(validity)
             )
         },
     );
@@ -159,15 +193,17 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
     printed.map(|()| exit::OK)
 }
 
-/// Refuses a TTL that looks mistyped, before a client registers it as its guard window.
+/// Rejects a handle whose TTL appears to have been altered. Without this check, the client would register the wrong TTL
+/// on the nodes as its guard window.
 ///
-/// The nodes can tell: a lock's keys never expire earlier than a TTL after its owner token was made.
+/// A lock's keys expire no earlier than one TTL after the owner token was created. The real TTL is therefore at most
+/// the token's age plus the keys' remaining time.
 async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Failure> {
     if handle.ttl() <= arguments.guard_window.unwrap_or(locking::USUAL_WINDOW) {
         return Ok(());
     }
     let observer = nodes::connect(&arguments.existing, Some(handle.resource())).await?;
-    // A stored window limits the TTL by itself.
+    // If the nodes store a guard window, the library itself rejects any longer TTL.
     if observer.guard_window().is_some() {
         return Ok(());
     }
@@ -176,7 +212,7 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
         .await
         .map_err(Failure::usage)?;
     let keys = lock.nodes.iter().filter_map(|node| node.key.as_ref().ok());
-    let own = keys.filter_map(|key| match &key.value {
+    let remaining_times = keys.filter_map(|key| match &key.value {
         KeyValue::Owner(owner) if *owner == handle.owner() => Some(key.remaining.unwrap_or_default()),
         KeyValue::Group(entries) => Some(
             entries
@@ -186,13 +222,13 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
         ),
         _ => None,
     });
-    let Some(remaining) = own.max() else {
+    let Some(remaining) = remaining_times.max() else {
         return Err(match lock.status {
             LockStatus::Unknown => Failure::new(
                 exit::NO_QUORUM,
                 "too few nodes answered to tell who holds the lock",
             ),
-            _ => lost(&format!(
+            _ => lease_lost(&format!(
                 "lease on {:?} lost: no node has its key",
                 handle.resource()
             )),
@@ -200,19 +236,19 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
     };
     let now = SystemTime::now();
     let age = now.duration_since(handle.owner().began().unwrap_or(now));
-    match handle.ttl() <= age.unwrap_or_default() + remaining + CLOCKS_DIFFER {
-        true => Ok(()),
-        false => Err(Failure::usage(format!(
-            "the handle's TTL of {ttl} is longer than the one that the lock was acquired with: give the handle as it was printed. If \
-             the TTL is right, give all clients of these nodes --guard-window '{ttl}', this one too",
-            ttl = humantime::format_duration(handle.ttl())
-        ))),
+    if handle.ttl() <= age.unwrap_or_default() + remaining + MAX_CLOCK_SKEW {
+        return Ok(());
     }
+    Err(Failure::usage(format!(
+        "the handle's TTL of {ttl} is longer than the one that the lock was acquired with: give the handle as it was printed. If \
+             the TTL is right, give all clients of these nodes --guard-window '{ttl}', this one too",
+        ttl = humantime::format_duration(handle.ttl())
+    )))
 }
 
 pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Failure> {
     let handle = &arguments.lease()?;
-    // A client that only deletes need not register.
+    // Connect as an observer: a client that only deletes keys does not need to register its node list.
     let redlock = connect(builder(&arguments, handle)?.observe()).await?;
     let outcome = redlock.release_detached(handle).await.map_err(Failure::usage)?;
     let code = match outcome {
@@ -229,19 +265,20 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Fa
     printed.map(|()| code)
 }
 
-fn lost(what: &str) -> Failure {
+fn lease_lost(what: &str) -> Failure {
     Failure::new(exit::LOST, what)
 }
 
-/// Returns a builder for the handle's nodes.
+/// Returns a client builder for the nodes that store the handle's lock.
 fn builder(arguments: &Handle, handle: &DetachedLease) -> Result<RedlockBuilder, Failure> {
-    let builder = nodes::builder_for(&arguments.existing)?.for_resources([handle.resource()]);
-    Ok(arguments
-        .guard_window
-        .into_iter()
-        .fold(builder, RedlockBuilder::guard_window))
+    let mut builder = nodes::builder_for(&arguments.existing)?.for_resources([handle.resource()]);
+    if let Some(window) = arguments.guard_window {
+        builder = builder.guard_window(window);
+    }
+    Ok(builder)
 }
 
+/// Connects with automatic renewal disabled, because the process exits while the lock is still held.
 async fn connect(builder: RedlockBuilder) -> Result<Redlock, Failure> {
     let connected = builder.watchdog(false).connect().await;
     connected.map_err(|error| nodes::not_connected(&error))
@@ -252,14 +289,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_reads_what_is_exported() {
+    fn export_line_quotes_for_shell() {
         let handle = "01a22951-9b43-788f-a88b-4954003a191e:17:30000:it's";
         assert_eq!(
-            exported(&handle.parse().unwrap(), false),
+            export_line(&handle.parse().unwrap(), false),
             "export QUORLOCK_HANDLE='01a22951-9b43-788f-a88b-4954003a191e:17:30000:it'\\''s' QUORLOCK_RESOURCE='it'\\''s' \
              QUORLOCK_FENCING_TOKEN=17\n"
         );
-        let after_a_share = exported(&handle.parse().unwrap(), true);
+        let after_a_share = export_line(&handle.parse().unwrap(), true);
         assert!(after_a_share.ends_with("=17 QUORLOCK_PERMIT= QUORLOCK_READ_TOKEN=17\n"));
     }
 }

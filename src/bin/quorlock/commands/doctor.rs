@@ -1,4 +1,4 @@
-//! `quorlock doctor`: says everything that makes the nodes unfit for locks.
+//! `quorlock doctor`: runs the library's diagnostic checks on the nodes, and prints each finding with advice.
 
 use std::fmt::Write as _;
 
@@ -20,55 +20,58 @@ pub(crate) async fn doctor(arguments: Doctor, report: &Report) -> Result<u8, Fai
         report,
     );
     let builder = nodes::builder_for(&arguments.existing)?;
-    let found = locking::with_times(builder, &arguments.times)
+    let check_up = locking::with_times(builder, &arguments.times)
         .check_up()
         .await
         .map_err(|error| nodes::not_connected(&error))?;
-    out::print(report, || document(&found), || text(&found))?;
-    Ok(code(&found, arguments.strict))
+    out::print(report, || document(&check_up), || text(&check_up))?;
+    Ok(exit_code(&check_up, arguments.strict))
 }
 
-fn count(found: &CheckUp, severity: Severity) -> usize {
-    let findings = found.findings.iter();
+fn count(check_up: &CheckUp, severity: Severity) -> usize {
+    let findings = check_up.findings.iter();
     findings.filter(|finding| finding.severity == severity).count()
 }
 
-fn code(found: &CheckUp, strict: bool) -> u8 {
-    match () {
-        () if !found.has_quorum_in_reach() => exit::NO_QUORUM,
-        () if count(found, Severity::Error) > 0 => exit::FINDINGS,
-        () if strict && !found.findings.is_empty() => exit::FINDINGS,
-        () => exit::OK,
+fn exit_code(check_up: &CheckUp, is_strict: bool) -> u8 {
+    if !check_up.has_quorum_in_reach() {
+        exit::NO_QUORUM
+    } else if count(check_up, Severity::Error) > 0 || (is_strict && !check_up.findings.is_empty()) {
+        exit::FINDINGS
+    } else {
+        exit::OK
     }
 }
 
-fn document(found: &CheckUp) -> Value {
-    let node = |node: &CheckedNode| json!({"node": &*node.name, "version": node.version, "master": node.master, "in_reach": node.is_in_reach});
-    let finding = |finding: &Finding| {
-        json!({
-            "code": finding.code, "severity": finding.severity.name(), "node": finding.node.as_deref(),
-            "seen": finding.seen, "advice": finding.advice,
-        })
-    };
-    let nodes: Vec<_> = found.nodes.iter().map(node).collect();
-    let findings: Vec<_> = found.findings.iter().map(finding).collect();
-    let deployment = found
+fn document(check_up: &CheckUp) -> Value {
+    let nodes: Vec<_> = check_up.nodes.iter().map(node_document).collect();
+    let findings: Vec<_> = check_up.findings.iter().map(finding_document).collect();
+    let deployment = check_up
         .deployment
-        .map(|found| json!({"kind": found.kind, "promise": found.promise}));
+        .map(|deployment| json!({"kind": deployment.kind, "promise": deployment.promise}));
     json!({
         "deployment": deployment,
-        "nodes": nodes, "findings": findings, "quorum": found.quorum(), "partitions": found.partitions,
-        "quorum_in_reach": found.has_quorum_in_reach(), "errors": count(found, Severity::Error),
-        "warnings": count(found, Severity::Warning), "unknown": count(found, Severity::Unknown),
+        "nodes": nodes, "findings": findings, "quorum": check_up.quorum(), "partitions": check_up.partitions,
+        "quorum_in_reach": check_up.has_quorum_in_reach(), "errors": count(check_up, Severity::Error),
+        "warnings": count(check_up, Severity::Warning), "unknown": count(check_up, Severity::Unknown),
     })
 }
 
-fn text(found: &CheckUp) -> String {
+fn node_document(node: &CheckedNode) -> Value {
+    json!({"node": &*node.name, "version": node.version, "master": node.master, "in_reach": node.is_in_reach})
+}
+
+fn finding_document(finding: &Finding) -> Value {
+    json!({
+        "code": finding.code, "severity": finding.severity.name(), "node": finding.node.as_deref(),
+        "seen": finding.seen, "advice": finding.advice,
+    })
+}
+
+/// Formats the findings in sections: those of each single node, those common to all nodes, and those of the node set.
+fn text(check_up: &CheckUp) -> String {
     let mut text = String::new();
-    let is_shared = |finding: &Finding| {
-        found.nodes.len() > 1 && finding.node.is_some() && is_on_each_node(found, finding)
-    };
-    for node in &found.nodes {
+    for node in &check_up.nodes {
         let version = node
             .version
             .as_ref()
@@ -80,40 +83,48 @@ fn text(found: &CheckUp) -> String {
             master.unwrap_or_default(),
             version.unwrap_or_default()
         );
-        let is_own = |finding: &&Finding| finding.node.as_ref() == Some(&node.name) && !is_shared(finding);
-        group(&mut text, &heading, found.findings.iter().filter(is_own));
+        let of_node = check_up.findings.iter().filter(|finding| {
+            finding.node.as_ref() == Some(&node.name) && !is_common_to_all_nodes(check_up, finding)
+        });
+        write_section(&mut text, &heading, of_node);
     }
-    let first = found.nodes.first().map(|node| &node.name);
-    let on_each = |finding: &&Finding| finding.node.as_ref() == first && is_shared(finding);
-    group(&mut text, "each node", found.findings.iter().filter(on_each));
-    let of_set = |finding: &&Finding| finding.node.is_none();
-    group(
-        &mut text,
-        "the set of nodes",
-        found.findings.iter().filter(of_set),
-    );
-    if let Some(deployment) = found.deployment {
+    // Print a finding that all nodes have only once, using the first node's copy.
+    let first_node = check_up.nodes.first().map(|node| &node.name);
+    let common = check_up
+        .findings
+        .iter()
+        .filter(|finding| finding.node.as_ref() == first_node && is_common_to_all_nodes(check_up, finding));
+    write_section(&mut text, "each node", common);
+    let of_set = check_up.findings.iter().filter(|finding| finding.node.is_none());
+    write_section(&mut text, "the set of nodes", of_set);
+    if let Some(deployment) = check_up.deployment {
         let _ = writeln!(text, "{}", deployment.promise);
     }
-    let _ = writeln!(text, "{}", verdict(found));
+    let _ = writeln!(text, "{}", summary_line(check_up));
     text
 }
 
-/// Returns whether every node has this finding.
-fn is_on_each_node(found: &CheckUp, finding: &Finding) -> bool {
-    let has_it = |node: &CheckedNode| {
-        let mut findings = found.findings.iter();
-        findings.any(|other| {
-            let is_same =
-                (other.code, &other.seen, &other.advice) == (finding.code, &finding.seen, &finding.advice);
-            other.node.as_ref() == Some(&node.name) && is_same
-        })
-    };
-    found.nodes.iter().all(has_it)
+/// Returns whether there are several nodes, and every node has a finding identical to this one.
+fn is_common_to_all_nodes(check_up: &CheckUp, finding: &Finding) -> bool {
+    check_up.nodes.len() > 1
+        && finding.node.is_some()
+        && check_up
+            .nodes
+            .iter()
+            .all(|node| has_same_finding(check_up, node, finding))
+}
+
+fn has_same_finding(check_up: &CheckUp, node: &CheckedNode, finding: &Finding) -> bool {
+    check_up.findings.iter().any(|other| {
+        other.node.as_ref() == Some(&node.name)
+            && other.code == finding.code
+            && other.seen == finding.seen
+            && other.advice == finding.advice
+    })
 }
 
 /// Writes findings under a heading. Writes nothing if there are none.
-fn group<'a>(text: &mut String, heading: &str, findings: impl Iterator<Item = &'a Finding>) {
+fn write_section<'a>(text: &mut String, heading: &str, findings: impl Iterator<Item = &'a Finding>) {
     let mut findings = findings.peekable();
     if findings.peek().is_some() {
         let _ = writeln!(text, "{}", escape_control_characters(heading));
@@ -126,28 +137,31 @@ fn group<'a>(text: &mut String, heading: &str, findings: impl Iterator<Item = &'
     }
 }
 
-fn verdict(found: &CheckUp) -> String {
-    let found_any = |severity, thing| {
-        let count = count(found, severity);
-        (count > 0).then(|| counted(count, thing))
-    };
-    let mut found_words: Vec<String> = [(Severity::Error, "error"), (Severity::Warning, "warning")]
-        .into_iter()
-        .filter_map(|(severity, thing)| found_any(severity, thing))
-        .collect();
-    if found_words.is_empty() {
-        found_words.push("nothing found".to_owned());
+/// Returns the final line, which counts the findings by severity.
+fn summary_line(check_up: &CheckUp) -> String {
+    let mut counts = Vec::new();
+    counts.extend(count_text(check_up, Severity::Error, "error"));
+    counts.extend(count_text(check_up, Severity::Warning, "warning"));
+    if counts.is_empty() {
+        counts.push("nothing found".to_owned());
     }
-    let nodes = counted(found.nodes.len(), "node");
-    let unchecked =
-        found_any(Severity::Unknown, "thing").map(|things| format!("; {things} could not be checked"));
-    let out_of_reach = match found.has_quorum_in_reach() {
-        true => "",
-        false => "; NO QUORUM IS IN REACH",
+    let nodes = counted(check_up.nodes.len(), "node");
+    let unchecked = count_text(check_up, Severity::Unknown, "thing")
+        .map(|things| format!("; {things} could not be checked"));
+    let quorum_warning = if check_up.has_quorum_in_reach() {
+        ""
+    } else {
+        "; NO QUORUM IS IN REACH"
     };
-    let words = found_words.join(", ");
+    let summary = counts.join(", ");
     format!(
-        "{words} on {nodes}{}{out_of_reach}",
+        "{summary} on {nodes}{}{quorum_warning}",
         unchecked.unwrap_or_default()
     )
+}
+
+/// Formats the number of findings with this severity, such as "2 errors". Returns `None` if there are none.
+fn count_text(check_up: &CheckUp, severity: Severity, noun: &str) -> Option<String> {
+    let count = count(check_up, severity);
+    (count > 0).then(|| counted(count, noun))
 }

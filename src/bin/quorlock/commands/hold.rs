@@ -1,4 +1,8 @@
-//! `quorlock hold`: holds a lock for the program that keeps standard input open.
+//! `quorlock hold`: holds a lock on behalf of another program, for as long as that program keeps standard input open.
+//!
+//! This lets a program in any language use a lock. The client program starts `quorlock hold`, and reads JSON events
+//! (acquired, lost, asked to stop) from its standard output. To release the lock, the program closes the pipe to
+//! standard input, which also happens if the program crashes.
 
 use std::io::{self, IsTerminal, copy, sink, stdin};
 use std::pin::pin;
@@ -25,6 +29,7 @@ use crate::output::stream::Blocking;
 use crate::process::signals::Signals;
 
 pub(crate) async fn hold(arguments: Hold, report: &Report) -> Result<End, Failure> {
+    // Called only for its check, which rejects a TTL that is too short to be renewed in time.
     Times::new(arguments.lock.times.ttl, None, None)?;
     locking::check(&arguments.resource, &arguments.lock)?;
     let urls = nodes::urls(&arguments.nodes)?;
@@ -47,23 +52,24 @@ pub(crate) async fn hold(arguments: Hold, report: &Report) -> Result<End, Failur
         redlock.has_restart_guard(),
         report,
     );
-    let end = connected(&arguments, &redlock, &mut signals, report).await;
+    let end = acquire_and_hold(&arguments, &redlock, &mut signals, report).await;
     clean_up(&redlock, CLEAN_UP).await;
     end
 }
 
-async fn connected(
+async fn acquire_and_hold(
     arguments: &Hold,
     redlock: &Redlock,
     signals: &mut Signals,
     report: &Report,
 ) -> Result<End, Failure> {
     let resource = arguments.resource.as_str();
-    // The thread that reads the input may start later than the acquire ends.
+    // Check synchronously first, because the acquire could finish before the reader thread notices that the input has
+    // already ended.
     if Blocking(stdin()).has_ended() {
-        return Err(ended_early(Ok(())));
+        return Err(input_ended_early(Ok(())));
     }
-    let mut closed = pin!(input_closed()?);
+    let mut input_end = pin!(watch_input()?);
     let acquiring = acquire::acquire(
         redlock,
         resource,
@@ -73,19 +79,20 @@ async fn connected(
     );
     let lease = tokio::select! {
         biased;
-        ended = &mut closed => return Err(ended_early(ended)),
+        ended = &mut input_end => return Err(input_ended_early(ended)),
         lease = signals.or(acquiring) => match lease {
             Ok(lease) => lease.map_err(|failure| locking::not_acquired(failure, &arguments.lock))?,
             Err(signal) => return Ok(End::by(signal)),
         },
     };
     let outcome = {
-        let mut held = pin!(held(&lease, closed));
+        let mut holding = pin!(wait_until_done(&lease, input_end));
         loop {
-            match signals.or(&mut held).await {
+            match signals.or(&mut holding).await {
                 Ok(outcome) => break outcome?,
-                Err(signal) if stdin().is_terminal() => break Outcome::Release(End::by(signal)),
-                // Ctrl-C and service managers signal the program, too. The program needs the lock until it has stopped.
+                Err(signal) if stdin().is_terminal() => break HoldOutcome::Release(End::by(signal)),
+                // Keep the lock. Ctrl-C and service managers usually signal the client program too, and the program
+                // needs the lock until it has shut down.
                 Err(_) => report.event(&Event::Log {
                     weight: Weight::Notice,
                     text: &format!("{resource} stays locked until standard input is closed"),
@@ -94,8 +101,8 @@ async fn connected(
         }
     };
     let end = match outcome {
-        Outcome::Release(end) => end,
-        Outcome::Unreadable(error) => return Err(leave_to_expire(lease, &error)),
+        HoldOutcome::Release(end) => end,
+        HoldOutcome::InputFailed(error) => return Err(leave_to_expire(lease, &error)),
     };
     let handle = lease.handle();
     let outcome = &lease.release().await;
@@ -105,16 +112,16 @@ async fn connected(
     Ok(end)
 }
 
-/// How the holding ends.
-enum Outcome {
-    /// The program has stopped, or its time to stop is over.
+/// What to do with the lock when `hold` stops holding it.
+enum HoldOutcome {
+    /// Release the lock: the client program has stopped, or its deadline for stopping has passed.
     Release(End),
-    /// Standard input has failed, so nothing tells when the program stops.
-    Unreadable(io::Error),
+    /// Let the lock expire: reading standard input failed, so the client program may still be working.
+    InputFailed(io::Error),
 }
 
-/// Returns the failure for an input that ends or fails before the lock is acquired.
-fn ended_early(ended: io::Result<()>) -> Failure {
+/// Returns the error to report if standard input ends or fails before the lock is acquired.
+fn input_ended_early(ended: io::Result<()>) -> Failure {
     let what = match ended {
         Ok(()) => "standard input ended before the lock was acquired".to_owned(),
         Err(error) => format!("cannot read standard input ({error})"),
@@ -122,7 +129,8 @@ fn ended_early(ended: io::Result<()>) -> Failure {
     Failure::usage(format!("{what}: keep it open for as long as the lock is needed"))
 }
 
-/// Stops renewing, and leaves the keys. The program has the rest of the TTL to notice that the output has ended.
+/// Stops renewing the lease, but leaves its keys on the nodes. The client program then has the rest of the TTL to
+/// notice that this process's output has ended, and to stop.
 fn leave_to_expire(lease: Lease, error: &io::Error) -> Failure {
     let cause = match lease.detach() {
         Some(left) => format!("{error}; {} stays locked until its TTL is over", left.resource()),
@@ -131,46 +139,57 @@ fn leave_to_expire(lease: Lease, error: &io::Error) -> Failure {
     Failure::system("read standard input", &cause)
 }
 
-/// Tells the program of the lease and of its loss. Returns when the holding is to end.
-async fn held(lease: &Lease, closed: impl Future<Output = io::Result<()>>) -> Result<Outcome, Failure> {
+/// Reports the lease to the client program. Returns when the program closes standard input, or when the program was
+/// told to stop and the lease's deadline has passed.
+async fn wait_until_done(
+    lease: &Lease,
+    input_end: impl Future<Output = io::Result<()>>,
+) -> Result<HoldOutcome, Failure> {
     let times = Times::new(lease.ttl(), None, None)?;
-    let tell = |event: Event<'_>| out::write(json_line(event.json()).as_bytes());
-    let mut closed = pin!(closed);
-    if !tell(Event::Acquired { lease })? {
+
+    let mut input_end = pin!(input_end);
+    if !write_event(Event::Acquired { lease })? {
         return Err(Failure::system("print the result", &"nobody reads it"));
     }
-    let told = tokio::select! {
+    let written = tokio::select! {
         biased;
-        lost = lease.expiring(times.lead()) => tell(Event::Lost { lost: &lost, deadline: lease.deadline(), paused: None }),
-        ended = &mut closed => {
+        lost = lease.expiring(times.lead()) => write_event(Event::Lost { lost: &lost, deadline: lease.deadline(), paused: None }),
+        ended = &mut input_end => {
             let code = if lease.is_held() { exit::OK } else { exit::LOST };
-            return Ok(ended.map_or_else(Outcome::Unreadable, |()| Outcome::Release(End::Code(code))));
+            return Ok(ended.map_or_else(HoldOutcome::InputFailed, |()| HoldOutcome::Release(End::Code(code))));
         }
-        () = lease.asked_to_stop() => tell(Event::Broken { lease }),
+        () = lease.asked_to_stop() => write_event(Event::Broken { lease }),
     };
-    // The program has been told how long it may take to stop. After a loss, the remaining keys keep others out for that time.
+    // The event gave the client program a deadline for stopping. Do not release before the program has stopped or that
+    // deadline has passed: even after a loss, the remaining keys help to block other clients.
     let deadline = lease.deadline().into();
-    if let Ok(Err(_)) = timeout_at(deadline, closed).await {
-        // An input that has failed does not show that the program has stopped.
+    if let Ok(Err(_)) = timeout_at(deadline, input_end).await {
+        // A read error does not prove that the client program has stopped, so wait for the full deadline.
         sleep_until(deadline).await;
     }
-    told.map(|_| Outcome::Release(End::Code(exit::LOST)))
+    written.map(|_| HoldOutcome::Release(End::Code(exit::LOST)))
 }
 
-/// Returns a future that is ready when standard input ends or fails.
-fn input_closed() -> Result<impl Future<Output = io::Result<()>>, Failure> {
+/// Writes an event to standard output as a line of JSON. Returns `false` if the pipe is closed.
+fn write_event(event: Event<'_>) -> Result<bool, Failure> {
+    out::write(json_line(event.json()).as_bytes())
+}
+
+/// Starts a thread that reads standard input. The returned future completes on end of file or on a read error.
+fn watch_input() -> Result<impl Future<Output = io::Result<()>>, Failure> {
     let (sender, ended) = oneshot::channel();
     let reader = thread::Builder::new().spawn(move || sender.send(read_to_end()));
     reader.map_err(|error| Failure::system("read standard input", &error))?;
     Ok(ended.map(|ended| ended.map_err(io::Error::other)?))
 }
 
-/// Discards standard input up to its end.
+/// Reads and discards standard input until end of file.
 fn read_to_end() -> io::Result<()> {
     let mut input = Blocking(stdin());
     match copy(&mut input, &mut sink()) {
         Ok(_) => Ok(()),
-        // A socket that was reset, and a terminal that was closed, end with an error.
+        // A reset socket or a closed terminal returns an error instead of end of file, but also means that the other
+        // side is gone.
         Err(_) if input.is_hung_up() => Ok(()),
         Err(error) => Err(error),
     }

@@ -1,6 +1,10 @@
-//! `quorlock init`: lets new nodes give locks at once.
+//! `quorlock init`: declares the nodes to be new, so that they grant locks immediately.
+//!
+//! A client cannot distinguish a new node from one that lost its data, so the restart guard normally excludes both
+//! until any lost locks have expired. This command skips that wait after checking for signs of earlier use and asking
+//! for confirmation.
 
-use quorlock::InitError;
+use quorlock::{InitError, NodeStatus};
 use serde_json::json;
 
 use crate::args::Init;
@@ -15,9 +19,8 @@ const QUESTION: &str = "Restarted or emptied nodes can look like new ones, and a
 pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure> {
     let existing = &arguments.existing;
     let redlock = nodes::connect_to_all(existing, None, existing.nodes.connect_timeout).await?;
-    let gives_locks =
-        |node: &quorlock::NodeStatus| nodes::warnings(node.state.clone()).is_ok() && node.left_out.is_none();
-    let (outcome, text) = if redlock.nodes().iter().all(gives_locks) {
+
+    let (outcome, text) = if redlock.nodes().iter().all(grants_locks) {
         if redlock.has_restart_guard() {
             ("unchanged", "the nodes give locks already")
         } else {
@@ -30,7 +33,7 @@ pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure
         report.progress(Some((0, 1, "watching for running clients")));
         let checked = redlock.check_new().await;
         report.progress(None);
-        // The question must not be written into the progress bar.
+        // Wait until the progress bar is cleared, so that it does not overwrite the confirmation prompt.
         report.flush();
         checked.map_err(failure)?;
         if !arguments.yes && !question::is_possible() {
@@ -47,6 +50,11 @@ pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure
     };
     out::print(report, || json!({"outcome": outcome}), || format!("{text}\n"))?;
     Ok(exit::OK)
+}
+
+/// Returns whether the node is connected and its votes count.
+fn grants_locks(node: &NodeStatus) -> bool {
+    nodes::warnings(node.state.clone()).is_ok() && node.left_out.is_none()
 }
 
 fn failure(error: InitError) -> Failure {

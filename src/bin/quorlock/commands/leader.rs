@@ -1,4 +1,4 @@
-//! `quorlock leader`: shows who leads an election.
+//! `quorlock leader`: shows the current leader of an election, once or (with `--watch`) on every change.
 
 use std::time::Instant;
 
@@ -19,16 +19,18 @@ pub(crate) async fn leader(arguments: Leader, report: &Report) -> Result<u8, Fai
     let name = &arguments.election;
     let redlock = nodes::observe_nodes(&arguments.inspected, Some(name)).await?;
     let election = redlock.election(name);
-    let print = |state: &ElectionState| {
-        let line = || format!("{}\n", escape_control_characters(&words(name, state)));
-        out::print_one(report, || document(name, state), line)
-    };
+
     if arguments.watch {
-        let watched = Signals::listen(&END)?.or(follow(&election, print)).await;
+        let watched = Signals::listen(&END)?
+            .or(follow(&election, |state: &ElectionState| {
+                print(name, state, report)
+            }))
+            .await;
+        // A signal is the normal way to end `--watch`, so it is not an error.
         return watched.unwrap_or(Ok(())).map(|()| exit::OK);
     }
     let state = election.state().await.map_err(Failure::usage)?;
-    print(&state)?;
+    print(name, &state, report)?;
     if state == ElectionState::Unknown {
         require_known_format(&redlock.inspect(name).await.map_err(Failure::usage)?)?;
     }
@@ -37,6 +39,15 @@ pub(crate) async fn leader(arguments: Leader, report: &Report) -> Result<u8, Fai
         ElectionState::Vacant => exit::NO_LEADER,
         _ => exit::NO_QUORUM,
     })
+}
+
+/// Prints the election's state. Returns `false` if standard output is a closed pipe.
+fn print(name: &str, state: &ElectionState, report: &Report) -> Result<bool, Failure> {
+    out::print_one(
+        report,
+        || document(name, state),
+        || format!("{}\n", escape_control_characters(&words(name, state))),
+    )
 }
 
 fn document(name: &str, state: &ElectionState) -> Value {

@@ -1,7 +1,8 @@
-//! `quorlock locks`: lists the locks on the nodes, and who holds them.
+//! `quorlock locks`: scans the nodes, and lists their locks with the holders.
+//!
+//! `--holders` prints a count for each client instead. `--leaked` lists only keys that need an operator's attention.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
 use quorlock::{ClientId, Holder, Inspection, Leak, LockStatus};
 use serde_json::{Value, json};
@@ -15,16 +16,17 @@ use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out};
 use crate::survey::lock_text::{leak_name, line};
 
-/// Stands for all holders that their keys do not name.
-const UNKNOWN: &str = "clients that their keys do not name (quorlock 0.1, or another library)";
+/// The label for holders that cannot be identified, because their owner tokens contain no client ID.
+const UNIDENTIFIED_HOLDERS: &str = "clients that their keys do not name (quorlock 0.1, or another library)";
 
 pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failure> {
     let redlock = observe_nodes(&arguments.inspected, None).await?;
-    let mut locks = match arguments.leaked {
-        true => redlock.locks_and_counters(&arguments.pattern),
-        false => redlock.locks(&arguments.pattern),
+    let mut locks = if arguments.leaked {
+        redlock.locks_and_counters(&arguments.pattern)
+    } else {
+        redlock.locks(&arguments.pattern)
     };
-    let mut holders = Holders::default();
+    let mut holders = HolderCounts::default();
     let mut found = 0_u64;
     while let Some(lock) = locks.next().await {
         if arguments.leaked {
@@ -71,11 +73,12 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
             ),
         });
     }
-    let unread = locks
+    // A held lock has keys on a quorum of nodes, so the list is complete only if a quorum was read reliably.
+    let unread: Vec<_> = locks
         .faults()
         .map(|(node, _)| node)
-        .chain(forgetful.iter().map(|(node, _)| node));
-    let unread = Vec::from_iter(unread);
+        .chain(forgetful.iter().map(|(node, _)| node))
+        .collect();
     if !have_quorums(&redlock.partitions(), |node| !unread.contains(&&node.name)) {
         return Ok(exit::NO_QUORUM);
     }
@@ -102,19 +105,22 @@ fn leak_document(lock: &Inspection, leaks: &[Leak]) -> Value {
     document
 }
 
-/// How many locks each client holds. Grows with the number of clients, not of locks.
+/// The number of locks that each client holds. Memory use grows with the number of clients, not with the number of
+/// locks.
 #[derive(Default)]
-struct Holders {
+struct HolderCounts {
     known: BTreeMap<ClientId, (Holder, u64)>,
     unknown: u64,
 }
 
-impl Holders {
+impl HolderCounts {
     fn count(&mut self, lock: &Inspection) {
         if lock.status != LockStatus::Held {
             return;
         }
-        self.unknown += u64::from(holder::all(lock).next().is_none());
+        if holder::all(lock).next().is_none() {
+            self.unknown += 1;
+        }
         for holder in holder::all(lock) {
             let (known, count) = self
                 .known
@@ -126,7 +132,8 @@ impl Holders {
         }
     }
 
-    /// Returns the clients, those with the most locks first. `None` stands for all unknown holders.
+    /// Returns each client with its lock count, highest count first. A final `None` entry covers all unidentified
+    /// holders.
     fn all(&self) -> Vec<(Option<&Holder>, u64)> {
         let mut all: Vec<_> = self
             .known
@@ -144,9 +151,10 @@ impl Holders {
 fn holder_line(holder: Option<&Holder>, count: u64) -> String {
     let locks = counted(count, "lock");
     let Some(holder) = holder else {
-        return format!("{UNKNOWN}: {locks}\n");
+        return format!("{UNIDENTIFIED_HOLDERS}: {locks}\n");
     };
-    let (name, since) = (holder.name(), holder::since(holder));
+    let name = holder.name();
+    let since = holder::since(holder);
     format!(
         "{}: {locks}, the oldest since {since}\n",
         escape_control_characters(&name)
@@ -154,11 +162,8 @@ fn holder_line(holder: Option<&Holder>, count: u64) -> String {
 }
 
 fn holder_document(holder: Option<&Holder>, count: u64) -> Value {
-    let oldest = holder
-        .map(|holder| holder.since)
-        .unwrap_or(SystemTime::UNIX_EPOCH);
     json!({
         "holder": holder.map(holder::document), "locks": count,
-        "oldest": holder.map(|_| humantime::format_rfc3339_millis(oldest).to_string()),
+        "oldest": holder.map(|holder| humantime::format_rfc3339_millis(holder.since).to_string()),
     })
 }

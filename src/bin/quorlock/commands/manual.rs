@@ -1,4 +1,4 @@
-//! `quorlock completions` and `quorlock man`: what shells and `man` know of the command line.
+//! `quorlock completions` and `quorlock man`: generate shell completions and manual pages from the clap definition.
 
 use std::fs;
 use std::io;
@@ -11,17 +11,22 @@ use clap_mangen::roff::{Roff, bold, roman};
 use crate::args::{self, Completions};
 use crate::exit::{self, Failure};
 use crate::output::out;
-use crate::settings::layers::described;
+use crate::settings::definition;
 
 pub(crate) fn completions(arguments: &Completions) -> Result<u8, Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(arguments.shell, &mut described(), "quorlock", &mut script);
+    clap_complete::generate(
+        arguments.shell,
+        &mut definition::with_variables(),
+        "quorlock",
+        &mut script,
+    );
     out::write(&script)?;
     Ok(exit::OK)
 }
 
 pub(crate) fn man(arguments: &args::Man) -> Result<u8, Failure> {
-    let mut command = described().disable_help_subcommand(true);
+    let mut command = definition::with_variables().disable_help_subcommand(true);
     command.build();
     match &arguments.folder {
         Some(folder) => write_pages(&command, folder)
@@ -34,6 +39,7 @@ pub(crate) fn man(arguments: &args::Man) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
+/// Writes the main manual page and one page for each subcommand into `folder`.
 fn write_pages(command: &Command, folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     for command in [command].into_iter().chain(command.get_subcommands()) {
@@ -59,7 +65,8 @@ fn page(command: &Command) -> io::Result<Vec<u8>> {
     Ok(page)
 }
 
-/// Returns a table of exit codes as a list, which man wraps.
+/// Converts an exit code table from `exit/help.rs` into an EXIT STATUS section. Each code becomes a tagged paragraph,
+/// so that man can wrap its text.
 fn exit_status(table: &str) -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["EXIT STATUS"]);

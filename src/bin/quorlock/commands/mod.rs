@@ -1,6 +1,10 @@
-//! One file or folder for each command. No command imports another: shared code is in the other folders.
+//! The implementations of the subcommands. No subcommand imports another: shared code lives outside this folder.
 //!
-//! `detached.rs` has `acquire`, `extend` and `release`. `manual.rs` has `completions` and `man`.
+//! Each file or folder is named after its subcommand, with these exceptions:
+//!
+//! * `break_lock.rs`: `break`, which is a Rust keyword.
+//! * `detached.rs`: `acquire`, `extend` and `release`.
+//! * `manual.rs`: `completions` and `man`.
 
 mod bench;
 mod break_lock;
@@ -26,7 +30,7 @@ use crate::exit::Failure;
 use crate::exit::end::End;
 use crate::output::report::Report;
 
-/// Carries a command out.
+/// Runs a subcommand, and returns how the process should terminate.
 pub(crate) async fn execute(command: Command, report: &Report) -> Result<End, Failure> {
     match command {
         Command::Run(run) => run::run(run, report).await,
@@ -43,7 +47,7 @@ pub(crate) async fn execute(command: Command, report: &Report) -> Result<End, Fa
         Command::Members(members) => members::members(members, report).await.map(End::Code),
         Command::Show(show) => show::show(show, report).await.map(End::Code),
         Command::Locks(locks) => locks::locks(locks, report).await.map(End::Code),
-        Command::Break(breaks) => break_lock::break_lock(breaks, report).await.map(End::Code),
+        Command::Break(arguments) => break_lock::break_lock(arguments, report).await.map(End::Code),
         Command::Exporter(exporter) => exporter::exporter(exporter, report).await,
         Command::Top(top) => top::top(top, report).await,
         Command::Bench(bench) => bench::bench(bench, report).await,

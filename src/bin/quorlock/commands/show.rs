@@ -1,6 +1,6 @@
-//! `quorlock show`: shows who holds a lock, and what each node has of it.
+//! `quorlock show`: shows the holder of one lock, the lock's key on each node, and whether its scheduled job is done.
 
-use quorlock::{LockStatus, NodeInspection, NodeMarks};
+use quorlock::{LockStatus, NodeMarks};
 
 use crate::args::Show;
 use crate::connect::nodes::{self, observe_nodes, quorum};
@@ -12,29 +12,33 @@ use crate::survey::{marks, periods};
 
 pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure> {
     let redlock = observe_nodes(&arguments.inspected, Some(&arguments.resource)).await?;
-    let (lock, current) = tokio::join!(
+    let (lock, current_periods) = tokio::join!(
         redlock.inspect(&arguments.resource),
         periods::read(&redlock, &arguments.resource)
     );
-    let (lock, current) = (lock.map_err(Failure::usage)?, current?);
+    let lock = lock.map_err(Failure::usage)?;
+    let current_periods = current_periods?;
     let forgetful = nodes::forgetful(&redlock);
     nodes::warn_of_forgetful(&forgetful, report);
     let mut document = holder::lock_document(&lock);
-    document["periods"] = periods::document(&current);
-    let mut text = text_with_periods(&lock, &periods::done(&current));
-    let mut listed = Vec::new();
+    document["periods"] = periods::document(&current_periods);
+    let mut text = text_with_periods(&lock, &periods::done(&current_periods));
+    let mut node_marks = Vec::new();
     if arguments.marks {
-        listed = redlock.marks(&arguments.resource).await.map_err(Failure::usage)?;
-        document["marks"] = marks::document(&listed);
-        text += &marks::text(&listed);
+        node_marks = redlock.marks(&arguments.resource).await.map_err(Failure::usage)?;
+        document["marks"] = marks::document(&node_marks);
+        text += &marks::text(&node_marks);
     }
     out::print(report, || document, || text)?;
     require_known_format(&lock)?;
-    require_all_listed(&listed)?;
-    let knows = |node: &&NodeInspection| {
-        node.key.is_ok() && forgetful.iter().all(|(forgetful, _)| *forgetful != node.node)
-    };
-    let is_known = lock.nodes.iter().filter(knows).count() >= quorum(lock.nodes.len());
+    require_all_listed(&node_marks)?;
+    // "Not held" is reliable only if a quorum of nodes replied, and none of those nodes may have lost its keys.
+    let reliable_nodes = lock
+        .nodes
+        .iter()
+        .filter(|node| node.key.is_ok() && forgetful.iter().all(|(name, _)| *name != node.node))
+        .count();
+    let is_known = reliable_nodes >= quorum(lock.nodes.len());
     Ok(match lock.status {
         LockStatus::Held => exit::OK,
         LockStatus::Free | LockStatus::Partial if is_known => exit::OK,
@@ -42,9 +46,10 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
     })
 }
 
-/// Fails if a node's marks are unknown: a mark on that node alone can skip a run.
-fn require_all_listed(listed: &[NodeMarks]) -> Result<(), Failure> {
-    for NodeMarks { node, marks, .. } in listed {
+/// Fails if any node could not list its completion marks. A mark on a single node is enough to skip a run, so a partial
+/// list would mislead.
+fn require_all_listed(node_marks: &[NodeMarks]) -> Result<(), Failure> {
+    for NodeMarks { node, marks, .. } in node_marks {
         if let Err(fault) = marks {
             let what = format!("marks may be missing, because {node} has not listed its own: {fault}");
             return Err(Failure::new(exit::NO_QUORUM, what));

@@ -1,4 +1,4 @@
-//! `quorlock status`: shows which nodes are up, and why the others are not.
+//! `quorlock status`: shows which nodes can grant locks, and why the others cannot.
 
 use quorlock::ConnectError;
 use quorlock::node::Fault;
@@ -24,14 +24,15 @@ pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Fai
         redlock.has_restart_guard(),
         report,
     );
-    if let Some(window) = redlock
-        .guard_window()
-        .filter(|window| *window < arguments.times.ttl && arguments.times.is_ttl_fixed())
+    if let Some(window) = redlock.guard_window()
+        && window < arguments.times.ttl
+        && arguments.times.is_ttl_fixed()
     {
         let window = humantime::format_duration(window);
         tracing::warn!("the set's guard window is {window}: commands with this --ttl get no locks");
     }
     let lines = lines(&redlock).await;
+    // The view is the node list in effect. It has a target list while a change of the node set is in progress.
     let view = redlock.watch_nodes().borrow().clone();
     if view.target().is_some() {
         let text = &format!(
@@ -44,15 +45,15 @@ pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Fai
     }
     let verdict = Verdict::of(&lines);
     out::print(report, || document(&lines, &verdict), || text(&lines, &verdict))?;
-    Ok(match error {
-        Some(ConnectError::Misconfigured(_)) => exit::MISCONFIGURED,
-        _ if lines
+    let is_misconfigured = matches!(error, Some(ConnectError::Misconfigured(_)))
+        || lines
             .iter()
-            .any(|line| matches!(line.fault, Some(Fault::Unfit(_)))) =>
-        {
-            exit::MISCONFIGURED
-        }
-        _ if arguments.all && verdict.ready < lines.len() => exit::NO_QUORUM,
-        _ => verdict.code(),
-    })
+            .any(|line| matches!(line.fault, Some(Fault::Unfit(_))));
+    if is_misconfigured {
+        return Ok(exit::MISCONFIGURED);
+    }
+    if arguments.all && verdict.ready < lines.len() {
+        return Ok(exit::NO_QUORUM);
+    }
+    Ok(verdict.code())
 }

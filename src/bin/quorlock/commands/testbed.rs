@@ -1,4 +1,7 @@
-//! `quorlock testbed`: starts local masters, to try things out.
+//! `quorlock testbed`: starts temporary local Redis servers for experiments and tests.
+//!
+//! Without a child command, it prints the servers' URLs and waits for a signal. With a child command, it runs that
+//! command with `QUORLOCK_NODES` set. The servers are removed afterwards.
 
 use std::future::pending;
 use std::time::Duration;
@@ -17,13 +20,15 @@ use crate::process::job::{Change, Job};
 use crate::process::reaper::Reaper;
 use crate::process::signals::Signals;
 
-/// The time between TERM and KILL if this process is killed.
-const GRACE: Duration = Duration::from_secs(5);
+/// If this process is killed, the reaper process sends SIGTERM to the child command, and SIGKILL this much later.
+const KILL_AFTER: Duration = Duration::from_secs(5);
+/// The number of sentinels that `--sentinel` starts.
 const SENTINELS: usize = 3;
 
 pub(crate) async fn testbed(mut arguments: args::Testbed, report: &Report) -> Result<End, Failure> {
     let mut signals = Signals::for_command()?;
     let shards = arguments.cluster.map(usize::from);
+    // Each shard of a cluster has a master and a replica.
     arguments.nodes = shards.map_or(arguments.nodes, |shards| 2 * shards);
     let masters = shards.unwrap_or(arguments.nodes);
     if arguments.dead > masters {
@@ -32,8 +37,7 @@ pub(crate) async fn testbed(mut arguments: args::Testbed, report: &Report) -> Re
             arguments.dead
         )));
     }
-    let work =
-        async |testbed: &Testbed, signals: &mut Signals| on(testbed, &arguments, signals, report).await;
+
     let mut builder = Testbed::builder().nodes(arguments.nodes);
     if arguments.sentinel {
         builder = builder.sentinels(SENTINELS);
@@ -44,16 +48,24 @@ pub(crate) async fn testbed(mut arguments: args::Testbed, report: &Report) -> Re
     if let Some(server) = &arguments.server {
         builder = builder.server(server);
     }
-    nodes::with_testbed(builder, &mut signals, work).await
+    nodes::with_testbed(
+        builder,
+        &mut signals,
+        async |testbed: &Testbed, signals: &mut Signals| {
+            use_testbed(testbed, &arguments, signals, report).await
+        },
+    )
+    .await
 }
 
-async fn on(
+/// Kills the `--dead` nodes. Then runs the child command, or prints the URLs and waits for a signal.
+async fn use_testbed(
     testbed: &Testbed,
     arguments: &args::Testbed,
     signals: &mut Signals,
     report: &Report,
 ) -> Result<End, Failure> {
-    // A cluster's replicas come after its masters.
+    // `--dead` kills only masters. In a cluster testbed, the masters are listed first, followed by the replicas.
     let masters = arguments.cluster.map_or(usize::MAX, usize::from);
     for node in testbed.nodes().iter().take(masters).rev().take(arguments.dead) {
         node.kill()
@@ -62,25 +74,34 @@ async fn on(
     }
     let urls = testbed.urls();
     if !arguments.command.is_empty() {
-        return command(arguments, &urls, signals).await;
+        return run_command(arguments, &urls, signals).await;
     }
-    let listed = || listed(&urls, arguments.export);
-    if !out::print_one(report, || json!({ "urls": urls }), listed)? {
+    if !out::print_one(
+        report,
+        || json!({ "urls": urls }),
+        || format_urls(&urls, arguments.export),
+    )? {
         return Ok(End::Code(exit::OK));
     }
     let _ = signals.or(pending::<()>()).await;
     Ok(End::Code(exit::OK))
 }
 
-fn listed(urls: &[String], export: bool) -> String {
-    match export {
-        true => format!("export {}='{}'\n", NODES, urls.join(",")),
-        false => format!("{}\n", urls.join("\n")),
+fn format_urls(urls: &[String], is_export: bool) -> String {
+    if is_export {
+        format!("export {}='{}'\n", NODES, urls.join(","))
+    } else {
+        format!("{}\n", urls.join("\n"))
     }
 }
 
-async fn command(arguments: &args::Testbed, urls: &[String], signals: &mut Signals) -> Result<End, Failure> {
-    let reaper = Reaper::start(GRACE)?;
+/// Runs the child command against the testbed, and forwards signals to it until it exits.
+async fn run_command(
+    arguments: &args::Testbed,
+    urls: &[String],
+    signals: &mut Signals,
+) -> Result<End, Failure> {
+    let reaper = Reaper::start(KILL_AFTER)?;
     let urls = urls.join(",");
     let environment = nodes::testbed_variables(&urls);
     let mut job = Job::start(&arguments.command, &environment, Recipient::Group, reaper).await?;

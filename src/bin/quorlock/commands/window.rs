@@ -1,4 +1,8 @@
-//! `quorlock window`: shows the set's guard window and the clients that disagree, or stores it.
+//! `quorlock window`: shows or sets the guard window that is stored on the nodes, and lists clients that use another
+//! window.
+//!
+//! The guard window is the time for which a node is excluded from granting locks after it may have lost its data. It
+//! must be at least as long as the longest TTL of any client.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,7 +11,7 @@ use std::time::Duration;
 
 use humantime::format_duration;
 use quorlock::WindowError;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::args::Window;
 use crate::connect::nodes;
@@ -16,22 +20,24 @@ use crate::output::format::millis;
 use crate::output::out;
 use crate::output::report::{Report, escape_control_characters};
 
-const DAY: Duration = Duration::from_secs(24 * 3_600);
+/// A longer window is probably a typo, such as `5M` (months) for `5m` (minutes).
+const MAX_WINDOW_WITHOUT_FORCE: Duration = Duration::from_secs(24 * 3_600);
 
-/// Clients with their windows. `None` if a client does not tell.
-type Clients = BTreeMap<Arc<str>, Option<Duration>>;
+/// The guard window of each registered client. `None` for a client whose version does not report its window.
+type ClientWindows = BTreeMap<Arc<str>, Option<Duration>>;
 
 pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Failure> {
     let existing = &arguments.existing;
-    if let Some(window) = arguments
-        .window
-        .filter(|window| *window > DAY && !arguments.force)
+    if let Some(window) = arguments.window
+        && window > MAX_WINDOW_WITHOUT_FORCE
+        && !arguments.force
     {
         return Err(Failure::usage(format!(
             "each restart would stop a node for {}: M means months, m minutes. If that is meant, add --force",
             format_duration(window)
         )));
     }
+    // Storing a window needs all nodes, so wait for them longer than when only showing it.
     let grace = match arguments.window {
         Some(_) => existing.nodes.connect_timeout,
         None => nodes::GRACE_OF_REPORTS,
@@ -48,25 +54,22 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
         tracing::warn!("clients that disagree are not listed: {node}: {fault}");
     }
     let lists = found.lists.into_iter();
-    let mut clients: Clients = lists
+    let mut clients: ClientWindows = lists
         .flat_map(|list| list.clients.into_iter().zip(list.windows))
         .collect();
     let window = arguments.window.or(redlock.guard_window());
-    // Without a stored window, clients disagree with each other.
+    // Keep only the clients that differ from the stored window. If no window is stored, keep all clients unless they
+    // all use the same window.
     let agreed = window.or(clients.values().next().copied().flatten());
-    if window.is_some() || clients.values().all(|own| *own == agreed) {
-        clients.retain(|_, own| *own != agreed);
+    if window.is_some() || clients.values().all(|client_window| *client_window == agreed) {
+        clients.retain(|_, client_window| *client_window != agreed);
     }
     stored.map_err(|error| failure(&error, &clients))?;
-    let document = || {
-        let client = |(client, own): (&Arc<str>, &Option<Duration>)| json!({"client": &**client, "window_ms": own.map(millis)});
-        json!({"window_ms": window.map(millis), "disagreeing": Vec::from_iter(clients.iter().map(client))})
-    };
-    out::print(report, document, || text(window, &clients))?;
+    out::print(report, || document(window, &clients), || text(window, &clients))?;
     Ok(exit::OK)
 }
 
-fn failure(error: &WindowError, clients: &Clients) -> Failure {
+fn failure(error: &WindowError, clients: &ClientWindows) -> Failure {
     match error {
         WindowError::OtherList { .. } => Failure::new(
             exit::MISCONFIGURED,
@@ -76,31 +79,41 @@ fn failure(error: &WindowError, clients: &Clients) -> Failure {
             exit::HELD,
             format!(
                 "{error}. If no lock is held for longer, add --force{}",
-                lines(clients, "; ")
+                client_list(clients, "; ")
             ),
         ),
         _ => Failure::new(exit::NO_QUORUM, error.to_string()),
     }
 }
 
-fn text(window: Option<Duration>, clients: &Clients) -> String {
+fn document(window: Option<Duration>, clients: &ClientWindows) -> Value {
+    let disagreeing: Vec<Value> = clients
+        .iter()
+        .map(|(client, window)| json!({"client": &**client, "window_ms": window.map(millis)}))
+        .collect();
+    json!({"window_ms": window.map(millis), "disagreeing": disagreeing})
+}
+
+fn text(window: Option<Duration>, clients: &ClientWindows) -> String {
     let mut text = match window {
         Some(window) => format!("the set's guard window is {}", format_duration(window)),
         None => "the nodes store no guard window: each client uses its own".to_owned(),
     };
     if !clients.is_empty() {
-        let _ = write!(text, "\nclients that disagree:{}", lines(clients, "\n  "));
+        let _ = write!(text, "\nclients that disagree:{}", client_list(clients, "\n  "));
     }
     text + "\n"
 }
 
-fn lines(clients: &Clients, separator: &str) -> String {
-    let escaped = clients
-        .iter()
-        .map(|(client, own)| (escape_control_characters(client), own));
-    let line = |(client, own): (String, &Option<Duration>)| match own {
-        Some(own) => format!("{separator}{client}: {}", format_duration(*own)),
-        None => format!("{separator}{client}: does not tell; version 0.2.0 ignores the set's window"),
-    };
-    escaped.map(line).collect()
+/// Formats each client with its window. `separator` precedes every entry.
+fn client_list(clients: &ClientWindows, separator: &str) -> String {
+    let mut list = String::new();
+    for (client, window) in clients {
+        let client = escape_control_characters(client);
+        list += &match window {
+            Some(window) => format!("{separator}{client}: {}", format_duration(*window)),
+            None => format!("{separator}{client}: does not tell; version 0.2.0 ignores the set's window"),
+        };
+    }
+    list
 }

@@ -1,4 +1,7 @@
-//! How the tool ends: with an exit code, or by INT or QUIT.
+//! How the CLI terminates: with an exit code, or by re-raising SIGINT or SIGQUIT.
+//!
+//! A shell aborts a script or loop on Ctrl-C only if the foreground process dies of the signal. After a normal exit,
+//! even with code 130, the script continues. So the CLI re-raises the signal after it has cleaned up.
 
 use std::process::ExitCode;
 
@@ -6,45 +9,51 @@ use rustix::process::{Resource, Rlimit, Signal, getpid, kill_current_process_gro
 
 use crate::exit;
 
+/// The way in which this process will terminate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
+    /// Exit with this code.
     Code(u8),
-    /// With the code of a command that has caught Ctrl-C from its terminal. The shell has missed INT, so send it to this group.
+    /// Exit with the code of a child process that caught Ctrl-C. The child owned the terminal, so the calling shell did
+    /// not receive the SIGINT: send SIGINT to this process group before exiting.
     Caught(u8),
-    /// By INT or QUIT. After an exit code, a shell would go on with its script or loop.
+    /// Die of SIGINT or SIGQUIT. After a normal exit, the calling shell would continue its script or loop.
     Interrupt {
         signal: Signal,
-        /// The command had the terminal, so the shell has missed the signal. Send it to this group.
-        for_group: bool,
+        /// Whether to send the signal to the whole process group. Set if the child process owned the terminal, because
+        /// the calling shell then did not receive the signal.
+        is_for_group: bool,
     },
 }
 
 impl End {
+    /// Returns how to terminate after this process received `signal`.
     pub(crate) fn by(signal: Signal) -> End {
         End::of_command(signal.as_raw(), false)
     }
 
-    /// Returns how to end after the signal with this number ended the command.
+    /// Returns how to terminate after the child process was killed by signal `number`.
     pub(crate) fn of_command(number: i32, had_terminal: bool) -> End {
         match Signal::from_named_raw(number) {
             Some(signal @ (Signal::INT | Signal::QUIT)) => End::Interrupt {
                 signal,
-                for_group: had_terminal,
+                is_for_group: had_terminal,
             },
             _ => End::Code(exit::by_signal(number)),
         }
     }
 
-    /// Ends this process if it is to end by a signal. Otherwise returns the exit code.
+    /// Kills this process for [`End::Interrupt`]. Otherwise returns the exit code for `main` to return.
     pub(crate) fn exit(self) -> ExitCode {
         let code = match self {
             End::Code(code) => code,
             End::Caught(code) => {
-                let _ = kill_current_process_group(Signal::INT); // this process still handles it
+                // This process survives the signal, because its handler is still installed.
+                let _ = kill_current_process_group(Signal::INT);
                 code
             }
-            End::Interrupt { signal, for_group } => {
-                interrupt(signal, for_group);
+            End::Interrupt { signal, is_for_group } => {
+                die_of_signal(signal, is_for_group);
                 exit::by_signal(signal.as_raw())
             }
         };
@@ -52,19 +61,21 @@ impl End {
     }
 }
 
-/// Ends this process by `signal`. Returns only in the first process of a container, where the signal has no effect.
-fn interrupt(signal: Signal, for_group: bool) {
-    if for_group {
-        let _ = kill_current_process_group(signal); // this process still handles it
+/// Kills this process with `signal`. Returns only if this process is PID 1, as in a container, because the kernel does
+/// not apply default signal actions to PID 1.
+fn die_of_signal(signal: Signal, is_for_group: bool) {
+    if is_for_group {
+        // This process survives the signal, because its handler is still installed.
+        let _ = kill_current_process_group(signal);
     }
     if getpid().is_init() {
         return;
     }
-    // A core dump of this process would be mistaken for the command's.
-    let none = Rlimit {
+    // Disable core dumps: a dump of this process would be mistaken for a dump of the child process.
+    let no_core_dump = Rlimit {
         current: Some(0),
         maximum: Some(0),
     };
-    let _ = setrlimit(Resource::Core, none);
+    let _ = setrlimit(Resource::Core, no_core_dump);
     let _ = signal_hook::low_level::emulate_default_handler(signal.as_raw());
 }

@@ -1,4 +1,6 @@
-//! The configuration file.
+//! Finds and parses the TOML configuration file.
+//!
+//! The file is a flat table with one key per option. Errors name the file and the line.
 
 use std::borrow::Cow;
 use std::env;
@@ -16,49 +18,45 @@ use quorlock::typed;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::setting::{PREFIX, Setting, check, key, options};
+use super::setting::{Setting, VARIABLE_PREFIX, all_options, file_key};
 use crate::args::variables::CONFIG;
 use crate::connect::nodes;
 use crate::exit::Failure;
 use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 
-/// Longest file, in bytes.
-const LONGEST: u64 = 1_000_000;
-const SYSTEM_WIDE: &str = "/etc/quorlock/config.toml";
+/// In bytes. The limit prevents reading without end from a path such as `/dev/zero`.
+const MAX_FILE_SIZE: u64 = 1_000_000;
+const SYSTEM_PATH: &str = "/etc/quorlock/config.toml";
 
-pub(crate) struct File {
+pub(super) struct ConfigFile {
     path: PathBuf,
     text: String,
 }
 
-impl File {
-    /// Reads the file that is named, otherwise the first one in the usual places. `None` if there is none.
-    pub(crate) fn find(named: Option<&Path>) -> Result<Option<File>, Failure> {
-        let variable = || {
-            env::var_os(CONFIG)
-                .map(|path| typed::path(Path::new(""), path.as_ref()))
-                .filter(|path| !path.as_os_str().is_empty())
-        };
-        match named.map(Path::to_owned).or_else(variable) {
-            Some(path) => File::read(path).map(Some),
-            // A file that this user can see but not read is an error: without it, locks may be taken elsewhere.
-            None => usual_places()
-                .find(|path| is_there(path))
-                .map(File::read)
-                .transpose(),
-        }
+impl ConfigFile {
+    /// Reads the file given by `--config` or `QUORLOCK_CONFIG`, or else the first file that exists at a default path.
+    /// Returns `None` if there is no file.
+    pub(super) fn find(from_option: Option<&Path>) -> Result<Option<ConfigFile>, Failure> {
+        let path = from_option
+            .map(Path::to_owned)
+            .or_else(path_from_environment)
+            // A default file that exists but cannot be read is an error. Ignoring the file could make this client use
+            // other nodes or another key prefix than the clients it must exclude.
+            .or_else(|| default_paths().find(|path| may_exist(path)));
+        path.map(ConfigFile::read).transpose()
     }
 
-    fn read(path: PathBuf) -> Result<File, Failure> {
+    fn read(path: PathBuf) -> Result<ConfigFile, Failure> {
         let mut text = String::new();
-        let read = fs::File::open(&path).and_then(|file| file.take(LONGEST + 1).read_to_string(&mut text));
+        let read =
+            fs::File::open(&path).and_then(|file| file.take(MAX_FILE_SIZE + 1).read_to_string(&mut text));
         match read {
-            Ok(_) if text.len() as u64 > LONGEST => Err(Failure::usage(format!(
+            Ok(_) if text.len() as u64 > MAX_FILE_SIZE => Err(Failure::usage(format!(
                 "the configuration file {} is longer than a megabyte",
                 path.display()
             ))),
-            Ok(_) => Ok(File { path, text }),
+            Ok(_) => Ok(ConfigFile { path, text }),
             Err(error) => Err(Failure::usage(format!(
                 "cannot read the configuration file {}: {error} (--config /dev/null reads none)",
                 path.display()
@@ -66,52 +64,53 @@ impl File {
         }
     }
 
-    /// Returns the settings in the file. All of them are checked, also those of other commands.
-    pub(crate) fn settings<'a>(&self, known: &'a Command) -> Result<Vec<Setting<'a>>, Failure> {
+    /// Returns the settings in the file. Every setting is validated, including those that only other subcommands use.
+    pub(super) fn settings<'a>(&self, cli: &'a Command) -> Result<Vec<Setting<'a>>, Failure> {
         let table = DeTable::parse(&self.text)
-            .map_err(|error| self.wrong(error.span().unwrap_or_default(), error.message()))?;
+            .map_err(|error| self.error_at(error.span().unwrap_or_default(), error.message()))?;
         let mut settings: Vec<Setting> = Vec::new();
         for (name, value) in table.get_ref() {
-            let option = option(known, name.get_ref())
-                .ok_or_else(|| self.wrong(name.span(), unknown(known, name.get_ref())))?;
+            let option = find_option(cli, name.get_ref())
+                .ok_or_else(|| self.error_at(name.span(), unknown_key_message(cli, name.get_ref())))?;
             if settings
                 .iter()
                 .any(|other| other.option.get_id() == option.get_id())
             {
                 let what = format!("{} is given twice, in different spellings", name.get_ref());
-                return Err(self.wrong(name.span(), what));
+                return Err(self.error_at(name.span(), what));
             }
             let values = self.values(option, value).ok_or_else(|| {
-                self.wrong(
+                self.error_at(
                     value.span(),
-                    format!("{}: expected {}", name.get_ref(), kind(option)),
+                    format!("{}: expected {}", name.get_ref(), expected_type(option)),
                 )
             })?;
-            let place = format!("{}: {}", self.line(name.span()), name.get_ref());
+            let origin = format!("{}: {}", self.location(name.span()), name.get_ref());
             let setting = Setting {
                 option,
                 values,
-                place,
+                origin,
             };
-            check(&setting)?;
+            setting.validate()?;
             settings.push(setting);
         }
         Ok(settings)
     }
 
-    /// Returns the values as the option takes them. `None` if they have another type.
+    /// Converts a TOML value into command-line values for `option`. Returns `None` if the TOML type does not fit the
+    /// option.
     fn values(&self, option: &Arg, value: &Spanned<DeValue<'_>>) -> Option<Vec<OsString>> {
         match (option.get_action(), value.get_ref()) {
-            (ArgAction::SetTrue, DeValue::Boolean(on)) => Some(vec![on.to_string().into()]),
+            (ArgAction::SetTrue, DeValue::Boolean(is_on)) => Some(vec![is_on.to_string().into()]),
             (ArgAction::SetTrue, _) => None,
             (ArgAction::Append, DeValue::Array(list)) => list
                 .iter()
-                .map(|item| Some(text(item)?.into_owned().into()))
+                .map(|item| Some(as_string(item)?.into_owned().into()))
                 .collect(),
             _ => {
-                let text = text(value)?;
+                let text = as_string(value)?;
                 Some(vec![match option.get_value_hint() {
-                    // A relative path begins where the file is.
+                    // A relative path is resolved against the directory of the configuration file.
                     ValueHint::AnyPath => typed::path(self.path.parent()?, Path::new(&*text)).into(),
                     _ => text.into_owned().into(),
                 }])
@@ -119,16 +118,15 @@ impl File {
         }
     }
 
-    /// Warns if every user of this machine may read the nodes' passwords.
-    pub(crate) fn warn_if_exposed(&self, settings: &[Setting<'_>], report: &Report) {
-        let for_all = |metadata: fs::Metadata| metadata.permissions().mode() & 0o004 != 0;
-        let nodes = settings
+    /// Warns if the file is world-readable and its node URLs contain passwords.
+    pub(super) fn warn_if_exposed(&self, settings: &[Setting<'_>], report: &Report) {
+        let has_passwords = settings
             .iter()
-            .filter(|setting| key(setting.option).as_deref() == Some("nodes"));
-        let mut lists = nodes
+            .filter(|setting| file_key(setting.option).as_deref() == Some("nodes"))
             .flat_map(|setting| &setting.values)
-            .filter_map(|list| list.to_str());
-        if lists.any(nodes::have_passwords) && fs::metadata(&self.path).is_ok_and(for_all) {
+            .filter_map(|list| list.to_str())
+            .any(nodes::have_passwords);
+        if has_passwords && is_world_readable(&self.path) {
             let path = self.path.display();
             report.event(&Event::Log {
                 weight: Weight::Warning,
@@ -137,13 +135,13 @@ impl File {
         }
     }
 
-    fn wrong(&self, place: Range<usize>, what: impl Display) -> Failure {
-        Failure::usage(format!("{}: {what}", self.line(place)))
+    fn error_at(&self, span: Range<usize>, what: impl Display) -> Failure {
+        Failure::usage(format!("{}: {what}", self.location(span)))
     }
 
-    /// Returns the file and the line, for messages.
-    fn line(&self, place: Range<usize>) -> String {
-        let before = self.text.get(..place.start).unwrap_or_default();
+    /// Returns the path and the line number of the byte range `span`, for messages.
+    fn location(&self, span: Range<usize>) -> String {
+        let before = self.text.get(..span.start).unwrap_or_default();
         format!(
             "{}: line {}",
             self.path.display(),
@@ -152,11 +150,18 @@ impl File {
     }
 }
 
-/// Returns whether there may be a file.
-fn is_there(path: &Path) -> bool {
+fn path_from_environment() -> Option<PathBuf> {
+    env::var_os(CONFIG)
+        .map(|path| typed::path(Path::new(""), path.as_ref()))
+        .filter(|path| !path.as_os_str().is_empty())
+}
+
+/// Returns whether a file exists at `path`, or may exist but cannot be accessed.
+fn may_exist(path: &Path) -> bool {
     match fs::symlink_metadata(path).map_err(|error| error.kind()) {
         Err(ErrorKind::NotFound | ErrorKind::NotADirectory) => false,
-        // An inaccessible folder named quorlock suggests a file. An inaccessible home does not: services often inherit another user's.
+        // An inaccessible `quorlock` directory probably contains a configuration file. An inaccessible home directory
+        // is ignored, because services often inherit another user's `HOME`.
         Err(ErrorKind::PermissionDenied) => path
             .parent()
             .is_some_and(|folder| folder.symlink_metadata().is_ok()),
@@ -164,34 +169,45 @@ fn is_there(path: &Path) -> bool {
     }
 }
 
-fn usual_places() -> impl Iterator<Item = PathBuf> {
-    let folder = |variable| {
-        env::var_os(variable)
-            .map(PathBuf::from)
-            .filter(|path| path.is_absolute())
-    };
-    let own = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")));
-    own.map(|folder| folder.join("quorlock/config.toml"))
+fn is_world_readable(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0)
+}
+
+/// Returns the default locations of the file in search order: the user's configuration, then the system's.
+fn default_paths() -> impl Iterator<Item = PathBuf> {
+    let user_folder =
+        absolute_path_in("XDG_CONFIG_HOME").or_else(|| Some(absolute_path_in("HOME")?.join(".config")));
+    user_folder
+        .map(|folder| folder.join("quorlock/config.toml"))
         .into_iter()
-        .chain([SYSTEM_WIDE.into()])
+        .chain([SYSTEM_PATH.into()])
 }
 
-/// Returns the option with this key, which may be spelled like its option or variable. All commands agree about the values of a key.
-fn option<'a>(known: &'a Command, name: &str) -> Option<&'a Arg> {
-    let name = name.strip_prefix(PREFIX).unwrap_or(name);
+/// Returns the path in an environment variable, or `None` if the variable is unset or the path is relative.
+fn absolute_path_in(variable: &str) -> Option<PathBuf> {
+    env::var_os(variable)
+        .map(PathBuf::from)
+        .filter(|path| path.is_absolute())
+}
+
+/// Returns the option for a key in the file. The key may also be spelled like the command-line option or like the
+/// environment variable. The first match is enough, because an option accepts the same values in every subcommand.
+fn find_option<'a>(cli: &'a Command, name: &str) -> Option<&'a Arg> {
+    let name = name.strip_prefix(VARIABLE_PREFIX).unwrap_or(name);
     let name = name.to_lowercase().replace('_', "-");
-    options(known)
-        .find(|option| key(option).is_some_and(|key| key == name || option.get_long() == Some(&name)))
+    all_options(cli)
+        .find(|option| file_key(option).is_some_and(|key| key == name || option.get_long() == Some(&name)))
 }
 
-fn unknown(known: &Command, name: &str) -> String {
-    let mut keys: Vec<String> = options(known).filter_map(key).collect();
+fn unknown_key_message(cli: &Command, name: &str) -> String {
+    let mut keys: Vec<String> = all_options(cli).filter_map(file_key).collect();
     keys.sort_unstable();
     keys.dedup();
     format!("unknown key {name:?}; the keys are {}", keys.join(", "))
 }
 
-fn kind(option: &Arg) -> String {
+/// Describes the TOML type that `option` needs, for error messages.
+fn expected_type(option: &Arg) -> String {
     match option.get_action() {
         ArgAction::SetTrue => "true or false".to_owned(),
         ArgAction::Append => "a list of strings".to_owned(),
@@ -199,7 +215,7 @@ fn kind(option: &Arg) -> String {
     }
 }
 
-fn text<'a>(value: &Spanned<DeValue<'a>>) -> Option<Cow<'a, str>> {
+fn as_string<'a>(value: &Spanned<DeValue<'a>>) -> Option<Cow<'a, str>> {
     match value.get_ref() {
         DeValue::String(text) => Some(text.clone()),
         _ => None,

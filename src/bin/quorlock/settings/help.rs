@@ -1,11 +1,12 @@
-//! The layout of the help: `-h` is one screen with the common options, and `--help` has all options in groups.
+//! The layout of the help. `-h` fits on one screen and shows only the common options. `--help` shows all options,
+//! grouped under headings.
 
 use std::ffi::OsString;
 
 use clap::{Arg, Command};
 
-/// The options of `-h` in their order, each with a summary that fits beside its name in 80 columns.
-const COMMON: &[(&str, &str)] = &[
+/// The options that `-h` shows, in display order. Each summary must fit next to the option's name in 80 columns.
+const SHORT_HELP: &[(&str, &str)] = &[
     ("node", "The nodes, such as redis://localhost"),
     ("wait", "How long to wait for the lock"),
     ("no-wait", "Try once, without waiting"),
@@ -47,8 +48,9 @@ const COMMON: &[(&str, &str)] = &[
     ("json", "Print events and results as JSON"),
 ];
 
-/// The groups of `--help` in their order. A command's other options come first, under "Options".
-const GROUPS: &[(&str, &[&str])] = &[
+/// The headings of `--help` and their options, in display order. Options that are not listed here come first, under
+/// "Options".
+const HELP_GROUPS: &[(&str, &[&str])] = &[
     ("Nodes", &["node", "testbed", "key-prefix"]),
     ("Waiting", &["wait", "no-wait", "conflict-exit-code"]),
     (
@@ -101,54 +103,58 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Lays the tool out for the kind of help that `words` ask for.
-pub(super) fn lay_out(tool: Command, words: &[OsString]) -> Command {
-    let mut own_words = words.iter().take_while(|word| *word != "--");
-    if own_words.any(|word| word == "--help" || word == "help") {
-        grouped(tool)
+/// Configures `cli` for the long help if `argv` contains `--help` or `help`, and for the short help otherwise.
+pub(super) fn lay_out(cli: Command, argv: &[OsString]) -> Command {
+    let mut own_arguments = argv.iter().take_while(|word| *word != "--");
+    if own_arguments.any(|word| word == "--help" || word == "help") {
+        long_help(cli)
     } else {
-        shortened(tool)
+        short_help(cli)
     }
 }
 
-fn grouped(mut command: Command) -> Command {
-    for (heading, names) in GROUPS {
-        for (place, name) in names.iter().enumerate() {
+fn long_help(mut command: Command) -> Command {
+    for (heading, names) in HELP_GROUPS {
+        for (position, name) in names.iter().enumerate() {
             let found = command
                 .get_arguments()
                 .find(|option| option.get_long() == Some(name));
             let Some(id) = found.map(|option| option.get_id().clone()) else {
                 continue;
             };
-            // clap orders headings by their first options, and `mut_arg` moves an option to the end.
-            command = command.mut_arg(id, |option| option.help_heading(*heading).display_order(place));
+            // clap sorts headings by their first option, and `mut_arg` moves an option to the end. The headings
+            // therefore appear in the order of this loop.
+            command = command.mut_arg(id, |option| option.help_heading(*heading).display_order(position));
         }
     }
-    command.mut_subcommands(grouped)
+    command.mut_subcommands(long_help)
 }
 
-fn shortened(command: Command) -> Command {
+fn short_help(command: Command) -> Command {
     command
         .after_help("--help has all options, their variables, and the exit codes.")
-        .mut_args(summarised)
-        .mut_subcommands(shortened)
+        .mut_args(summarise)
+        .mut_subcommands(short_help)
 }
 
-fn summarised(option: Arg) -> Arg {
+/// Shortens an argument's help for `-h`. A positional argument keeps its first sentence, a common option gets its
+/// summary from [`SHORT_HELP`], and any other option is hidden.
+fn summarise(option: Arg) -> Arg {
     let option = option.hide_env(true);
     let Some(name) = option.get_long() else {
         let help = option.get_help().map(ToString::to_string).unwrap_or_default();
         return option.help(help.split(". ").next().unwrap_or_default().to_owned());
     };
-    let Some(place) = COMMON.iter().position(|(common, _)| *common == name) else {
+    let Some(position) = SHORT_HELP.iter().position(|(common, _)| *common == name) else {
         return option.hide_short_help(true);
     };
-    // The aliases are hidden, but must still parse: they may stand before `-h`.
+    // Re-add the visible aliases as hidden ones. They must still parse, because they may precede `-h` on the command
+    // line.
     let aliases = option.get_all_aliases().unwrap_or_default();
-    let aliases = Vec::from_iter(aliases.into_iter().map(str::to_owned));
+    let aliases: Vec<String> = aliases.into_iter().map(str::to_owned).collect();
     option
         .alias(None)
         .aliases(aliases)
-        .help(COMMON[place].1)
-        .display_order(place)
+        .help(SHORT_HELP[position].1)
+        .display_order(position)
 }

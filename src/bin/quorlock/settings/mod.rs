@@ -1,15 +1,25 @@
-//! Completes the command line from variables and the configuration file.
+//! Parses the command line, and fills in the remaining options from environment variables and the configuration file.
 //!
-//! `layers.rs` decides which source counts. `setting.rs` is one option with its variable and key, and `file.rs` reads the file.
-//! `usage.rs` answers wrong command lines, with the tip of `separator.rs`. `help.rs` lays out the help, and `reference.rs` generates the
-//! page of options.
+//! * `command_line.rs`: the entry point, which parses the arguments and applies the settings.
+//! * `definition.rs`: the variants of the clap definition for parsing and for documentation.
+//! * `setting.rs`: a value for one option, from an environment variable or the configuration file.
+//! * `layers.rs`: decides which source takes precedence.
+//! * `file.rs`: finds and parses the configuration file.
+//! * `warnings.rs`: warns about settings that are probably mistakes.
+//! * `usage.rs`: reports an invalid command line.
+//! * `separator.rs`: suggests a missing `--` before the child command.
+//! * `help.rs`: the layout of `-h` and `--help`.
+//! * `reference.rs`: a test that generates `docs/tool/options.md`.
 
-pub(crate) mod file;
+pub(crate) mod command_line;
+pub(crate) mod definition;
+mod file;
 mod help;
-pub(crate) mod layers;
-// Without `tls`, some options are missing.
+mod layers;
+// The generated page includes the TLS options, which exist only with the `tls` feature.
 #[cfg(all(test, feature = "tls"))]
 mod reference;
 mod separator;
-pub(crate) mod setting;
+mod setting;
 pub(crate) mod usage;
+mod warnings;

@@ -1,7 +1,9 @@
-//! A setting: an option with a variable (`env` in `args/`). It may also stand in the configuration file, under the variable's name
-//! without `QUORLOCK_`.
+//! A setting: a value for an option that comes from an environment variable or from the configuration file.
+//!
+//! An option can be set this way if it has an `env` attribute in `args/`. Its key in the file is derived from the
+//! variable's name: `QUORLOCK_KEY_PREFIX` becomes `key-prefix`.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
 use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, Command};
@@ -11,72 +13,90 @@ use crate::args::variables::CONFIG;
 use crate::connect::nodes;
 use crate::exit::Failure;
 
-pub(crate) const PREFIX: &str = "QUORLOCK_";
+pub(super) const VARIABLE_PREFIX: &str = "QUORLOCK_";
+/// The clap IDs of the options that supply the nodes' password.
+pub(super) const PASSWORD_OPTIONS: [&str; 2] = ["password_file", "credentials_command"];
 
-/// A value for an option, and the name of its place for messages.
-pub(crate) struct Setting<'a> {
-    pub(crate) option: &'a Arg,
-    pub(crate) values: Vec<OsString>,
-    pub(crate) place: String,
+/// The values that an environment variable or a key in the configuration file supplies for an option.
+pub(super) struct Setting<'a> {
+    pub(super) option: &'a Arg,
+    pub(super) values: Vec<OsString>,
+    /// Where the values came from, for messages: the variable's name, or the file, line and key.
+    pub(super) origin: String,
 }
 
-/// Returns the options of all commands.
-pub(crate) fn options(known: &Command) -> impl Iterator<Item = &Arg> {
-    known.get_subcommands().flat_map(Command::get_arguments)
-}
+impl Setting<'_> {
+    /// Returns whether the option is a flag that is set to `false`. Such a flag does not conflict with other options.
+    pub(super) fn is_disabled_flag(&self) -> bool {
+        matches!(self.option.get_action(), ArgAction::SetTrue) && self.values == ["false"]
+    }
 
-/// Returns an option's key in the file. `None` if the option is no setting.
-pub(crate) fn key(option: &Arg) -> Option<String> {
-    let variable = option.get_env()?.to_str()?;
-    let is_setting = option.get_long().is_some() && variable != CONFIG;
-    let name = variable.strip_prefix(PREFIX).filter(|_| is_setting)?;
-    Some(name.to_lowercase().replace('_', "-"))
-}
-
-/// Returns whether the setting is a flag that is switched off, which excludes nothing.
-pub(crate) fn is_off(setting: &Setting<'_>) -> bool {
-    matches!(setting.option.get_action(), ArgAction::SetTrue) && setting.values == ["false"]
-}
-
-/// Checks that the option takes the values. The message names their place.
-pub(crate) fn check(setting: &Setting<'_>) -> Result<(), Failure> {
-    let Setting { option, place, .. } = setting;
-    for value in &setting.values {
-        let alone = Arg::new("value")
-            .value_parser(parser(option))
-            .allow_hyphen_values(true);
-        let parsed = Command::new("")
-            .no_binary_name(true)
-            .arg(alone)
-            .try_get_matches_from([value]);
-        let Err(error) = parsed else {
-            if let (true, Some(list)) = (option.get_id() == "node", value.to_str()) {
-                nodes::check(list).map_err(|error| Failure::usage(format!("{place}: {error}")))?;
+    /// Checks that the option's parser accepts each value. Unlike clap's own errors, the error names the variable or the
+    /// line of the file that the value came from.
+    pub(super) fn validate(&self) -> Result<(), Failure> {
+        for value in &self.values {
+            // clap can run a value parser only as part of a command, so build a command with this one argument.
+            let argument = Arg::new("value")
+                .value_parser(value_parser(self.option))
+                .allow_hyphen_values(true);
+            Command::new("")
+                .no_binary_name(true)
+                .arg(argument)
+                .try_get_matches_from([value])
+                .map_err(|error| self.invalid_value(value, &error))?;
+            if self.option.get_id() == "node"
+                && let Some(urls) = value.to_str()
+            {
+                nodes::check(urls).map_err(|error| Failure::usage(format!("{}: {error}", self.origin)))?;
             }
-            continue;
-        };
-        // The message omits a non-UTF-8 value: it may be a part of a password.
+        }
+        Ok(())
+    }
+
+    fn invalid_value(&self, value: &OsStr, error: &clap::Error) -> Failure {
+        let Setting { option, origin, .. } = self;
+        // The message omits a value that is not UTF-8, because the value may contain a password.
         let Some(value) = value.to_str() else {
-            let in_url = match option.get_id() == "node" {
-                true => ": in a URL, write other bytes as %XX, such as %FC",
-                false => "",
+            let hint = if option.get_id() == "node" {
+                ": in a URL, write other bytes as %XX, such as %FC"
+            } else {
+                ""
             };
-            return Err(Failure::usage(format!("{place} is not UTF-8{in_url}")));
+            return Failure::usage(format!("{origin} is not UTF-8{hint}"));
         };
-        let expected = match std::error::Error::source(&error) {
+        let reason = match std::error::Error::source(error) {
             Some(reason) => reason.to_string(),
             None => "expected true or false".to_owned(),
         };
-        return Err(Failure::usage(format!(
-            "{place}: invalid value {value:?} for {option}: {expected}"
-        )));
+        Failure::usage(format!(
+            "{origin}: invalid value {value:?} for {option}: {reason}"
+        ))
     }
-    Ok(())
 }
 
-/// Returns the parser for an option's variable and key.
-fn parser(option: &Arg) -> ValueParser {
-    // Only flock's command line makes a bare number seconds. In a file of settings, it could as well be meant as milliseconds.
+/// Returns the options of all subcommands. An option appears once for each subcommand that has it.
+pub(super) fn all_options(cli: &Command) -> impl Iterator<Item = &Arg> {
+    cli.get_subcommands().flat_map(Command::get_arguments)
+}
+
+/// Returns the option's key in the configuration file, or `None` if the file cannot set the option.
+pub(super) fn file_key(option: &Arg) -> Option<String> {
+    let variable = option.get_env()?.to_str()?;
+    if option.get_long().is_none() || variable == CONFIG {
+        return None;
+    }
+    let name = variable.strip_prefix(VARIABLE_PREFIX)?;
+    Some(name.to_lowercase().replace('_', "-"))
+}
+
+pub(super) fn is_password_option(option: &Arg) -> bool {
+    PASSWORD_OPTIONS.contains(&option.get_id().as_str())
+}
+
+/// Returns the parser for a value of `option` that comes from the environment or the configuration file.
+fn value_parser(option: &Arg) -> ValueParser {
+    // On the command line, `--wait 5` means seconds, for compatibility with flock(1). In a configuration, a number
+    // without a unit could also be meant as milliseconds, so it is rejected.
     if option.get_id() == "wait" {
         return ValueParser::new(Wait::parse);
     }

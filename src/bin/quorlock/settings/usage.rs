@@ -1,4 +1,4 @@
-//! Wrong command lines, and requests for help.
+//! Reports clap errors: invalid command lines, and requests for help or the version.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -13,54 +13,55 @@ use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
 
-/// Prints clap's message: as an event if it is an error and `--json` is given, otherwise as text. `tool` has refused `words`.
-pub(crate) fn end(mut error: clap::Error, words: &[OsString], tool: &Command) -> ExitCode {
-    let tip = separator::tip(&error, words, tool);
+/// Prints the `error` that `cli` returned for `argv`. With `--json`, a usage error is printed as a JSON event. In all
+/// other cases, clap prints its usual text and exits the process.
+pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -> ExitCode {
+    let tip = separator::tip(&error, argv, cli);
     if let Some(tip) = &tip {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
-    // A node's URL without its option may contain passwords.
-    for place in [
+    // clap quotes the rejected argument. Redact it if it is a URL with a password, as when the user forgot `--node`.
+    for context in [
         ContextKind::InvalidArg,
         ContextKind::InvalidValue,
         ContextKind::InvalidSubcommand,
     ] {
-        if matches!(error.get(place), Some(ContextValue::String(word)) if word.contains("://") && have_passwords(word))
+        if matches!(error.get(context), Some(ContextValue::String(word)) if word.contains("://") && have_passwords(word))
         {
-            error.insert(place, ContextValue::String("a URL with a password".into()));
+            error.insert(context, ContextValue::String("a URL with a password".into()));
         }
     }
-    // clap may have failed before it reached `--json`.
-    let json = words
+    // Search the raw arguments, because clap may have failed before it parsed `--json`.
+    let is_json = argv
         .iter()
         .take_while(|word| *word != "--")
         .any(|word| word == "--json");
-    if !json || !error.use_stderr() {
+    if !is_json || !error.use_stderr() {
         error.exit();
     }
     let report = Report::start(&Output {
         verbose: 0,
         quiet: false,
-        json,
+        json: is_json,
     });
     let message = match tip {
-        Some(tip) => format!("{}; {tip}", self::words(&error)),
-        None => self::words(&error),
+        Some(tip) => format!("{}; {tip}", one_line(&error)),
+        None => one_line(&error),
     };
     report.failure(&Failure::usage(message));
     report.flush();
     End::Code(exit::USAGE).exit()
 }
 
-pub(crate) fn is_help(error: &clap::Error) -> bool {
+pub(super) fn is_help(error: &clap::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
     )
 }
 
-/// Returns clap's message as one line, without advice about `--help`.
-pub(crate) fn words(error: &clap::Error) -> String {
+/// Returns the first paragraph of clap's message as one line, without the usage summary and the hint about `--help`.
+pub(super) fn one_line(error: &clap::Error) -> String {
     let text = error.render().to_string();
     let message = text.split("\n\n").next().unwrap_or_default();
     let message = message.strip_prefix("error: ").unwrap_or(message);

@@ -1,6 +1,7 @@
-//! Draws the results: latencies over percentiles, in one SVG.
+//! Draws the benchmark results as an SVG chart of latency by percentile.
 //!
-//! Each nine of a percentile takes the same room. Otherwise the rare latencies, which matter most, would be a thin line.
+//! The x axis counts nines: 90 %, 99 % and 99.9 % are equally far apart. On a linear axis, the tail latencies, which
+//! matter most, would be squeezed against the right edge.
 
 use std::fmt::Display;
 use std::fs::Permissions;
@@ -17,10 +18,11 @@ use super::text::title;
 use crate::exit::Failure;
 
 const SIZE: (u32, u32) = (1_000, 640);
-/// The chart ends at 99.999 %.
-const NINES: f64 = 5.0;
+/// The x axis ends at five nines (99.999 %) at most.
+const MAX_NINES: f64 = 5.0;
 
-/// A temporary file, which replaces the file with the chart's name once it is drawn.
+/// The chart's output file. The SVG is written to a temporary file and then renamed to `path`, so that a failed run
+/// leaves an existing chart intact.
 #[derive(Debug)]
 pub(crate) struct Chart {
     file: NamedTempFile,
@@ -29,17 +31,19 @@ pub(crate) struct Chart {
 
 impl Chart {
     pub(crate) fn open(path: &Path) -> Result<Chart, Failure> {
-        let refused =
-            |why: &dyn Display| Failure::usage(format!("cannot write --chart {}: {why}", path.display()));
-        let end = path.extension().unwrap_or_default();
-        if !end.eq_ignore_ascii_case("svg") {
-            return Err(refused(&"the chart is an SVG, so its name has to end in .svg"));
+        let extension = path.extension().unwrap_or_default();
+        if !extension.eq_ignore_ascii_case("svg") {
+            return Err(invalid_path(
+                path,
+                &"the chart is an SVG, so its name has to end in .svg",
+            ));
         }
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
         let file = tempfile::Builder::new()
-            .permissions(Permissions::from_mode(0o666)) // less the umask
+            // Use the permissions of an ordinary new file (the umask still applies), not the private default of 0o600.
+            .permissions(Permissions::from_mode(0o666))
             .tempfile_in(folder.unwrap_or(Path::new(".")))
-            .map_err(|error| refused(&error))?;
+            .map_err(|error| invalid_path(path, &error))?;
         Ok(Chart {
             file,
             path: path.to_owned(),
@@ -47,35 +51,43 @@ impl Chart {
     }
 
     pub(crate) fn draw(mut self, results: &Results) -> Result<(), Failure> {
-        let failed = |error: &dyn Display| Failure::system("draw the chart", error);
         let mut svg = String::new();
-        draw(&mut svg, results).map_err(|error| failed(&error))?;
+        draw(&mut svg, results).map_err(|error| draw_failure(&error))?;
         let written = self.file.write_all(svg.as_bytes());
-        written.map_err(|error| failed(&error))?;
+        written.map_err(|error| draw_failure(&error))?;
         let placed = self.file.persist(self.path);
-        placed.map(drop).map_err(|error| failed(&error))
+        placed.map(drop).map_err(|error| draw_failure(&error))
     }
+}
+
+fn invalid_path(path: &Path, reason: &dyn Display) -> Failure {
+    Failure::usage(format!("cannot write --chart {}: {reason}", path.display()))
+}
+
+fn draw_failure(error: &dyn Display) -> Failure {
+    Failure::system("draw the chart", error)
 }
 
 fn draw(svg: &mut String, results: &Results) -> Result<(), DrawingAreaErrorKind<std::io::Error>> {
     let area = SVGBackend::with_string(svg, SIZE).into_drawing_area();
     area.fill(&WHITE)?;
-    let curves: Vec<(String, Vec<(f64, f64)>)> = timed(results)
+    let curves: Vec<(String, Vec<(f64, f64)>)> = named_latencies(results)
+        .into_iter()
         .filter(|(_, latencies)| latencies.count() > 0)
         .map(|(name, latencies)| (name, curve(latencies)))
         .collect();
-    let points = || curves.iter().flat_map(|(_, points)| points);
-    // Curves rise, so the legend gets space below them.
-    let least = points().map(|point| point.1).fold(f64::INFINITY, f64::min);
-    let most = points().map(|point| point.1).fold(1e-3, f64::max);
-    let nines = points().map(|point| point.0).fold(1.0, f64::max).ceil();
+    let points = curves.iter().flat_map(|(_, points)| points);
+    let min_ms = points.clone().map(|point| point.1).fold(f64::INFINITY, f64::min);
+    let max_ms = points.clone().map(|point| point.1).fold(1e-3, f64::max);
+    let nines = points.map(|point| point.0).fold(1.0, f64::max).ceil();
+    // The y axis starts a factor of ten below the lowest point, to leave room for the legend in the lower right corner.
     let mut chart = ChartBuilder::on(&area)
         .caption(format!("quorlock bench: {}", title(results)), ("sans-serif", 20))
         .margin(16)
         .margin_right(40)
         .x_label_area_size(46)
         .y_label_area_size(72)
-        .build_cartesian_2d(0.0..nines, (least.min(most) / 10.0..most * 2.0).log_scale())?;
+        .build_cartesian_2d(0.0..nines, (min_ms.min(max_ms) / 10.0..max_ms * 2.0).log_scale())?;
     chart
         .configure_mesh()
         .max_light_lines(0)
@@ -102,26 +114,34 @@ fn draw(svg: &mut String, results: &Results) -> Result<(), DrawingAreaErrorKind<
     area.present()
 }
 
-fn timed(results: &Results) -> impl Iterator<Item = (String, &Latencies)> {
-    let nodes = results.nodes.iter();
-    let nodes = nodes.map(|node| (format!("round trip to {}", node.name), &node.plain));
-    let loads = results.loads.iter().flat_map(|load| match load.contended {
-        true => vec![("hand-over: released to next grant", &load.gap)],
-        false if load.tasks == 1 => vec![
-            ("one task: acquire", &load.acquire),
-            ("one task: release", &load.release),
-        ],
-        false => Vec::new(),
-    });
-    let loads = loads.map(|(name, latencies)| (name.to_owned(), latencies));
-    nodes.chain(loads)
+/// Returns the histograms that the chart shows, each with its label for the legend.
+fn named_latencies(results: &Results) -> Vec<(String, &Latencies)> {
+    let mut named = Vec::new();
+    for node in &results.nodes {
+        named.push((format!("round trip to {}", node.name), &node.unfenced));
+    }
+    for load in &results.loads {
+        if load.is_contended {
+            named.push(("hand-over: released to next grant".to_owned(), &load.gap));
+        } else if load.tasks == 1 {
+            named.push(("one task: acquire".to_owned(), &load.acquire));
+            named.push(("one task: release".to_owned(), &load.release));
+        }
+    }
+    named
 }
 
-/// Returns pairs of nines and milliseconds: 1 nine is 90 %, 2 are 99 %. The sample count caps the nines.
+/// Returns the points of a curve as (nines, milliseconds), where 1 nine is 90 % and 2 nines are 99 %. The sample count
+/// limits the nines: 1,000 samples resolve only three.
 fn curve(latencies: &Latencies) -> Vec<(f64, f64)> {
-    let known = (latencies.count() as f64).log10().min(NINES);
+    let max_nines = (latencies.count() as f64).log10().min(MAX_NINES);
     latencies
         .quantiles()
-        .map(|(quantile, took)| ((-(1.0 - quantile).log10()).min(known), took.as_secs_f64() * 1e3))
+        .map(|(quantile, took)| {
+            (
+                (-(1.0 - quantile).log10()).min(max_nines),
+                took.as_secs_f64() * 1e3,
+            )
+        })
         .collect()
 }

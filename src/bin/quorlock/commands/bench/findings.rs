@@ -1,65 +1,79 @@
-//! Findings about the nodes and the TTL, with advice.
+//! Derives findings from the benchmark results: unavailable or slow nodes, how many nodes may fail, and whether the TTL
+//! is long enough.
 
 use std::time::Duration;
 
+use humantime::format_duration;
+
 use super::Results;
-use super::round_trips::Node;
+use super::round_trips::MeasuredNode;
 use super::tally::{Failures, ms};
 use crate::connect::nodes::of_slots;
-use humantime::format_duration as shown;
 
-/// A slow node takes at least this many times as long as the usual node.
-const SLOW: u32 = 3;
-/// A slow node also takes at least this much longer. A busy processor can explain less.
-const NOTICEABLE: Duration = Duration::from_micros(500);
+/// A node is reported as slow only if its latency is at least this many times the median node's latency.
+const SLOW_NODE_FACTOR: u32 = 3;
+/// A node is reported as slow only if its latency also exceeds the median node's by this much. A smaller difference
+/// could be caused by CPU load on this machine.
+const SLOW_NODE_MIN_EXTRA: Duration = Duration::from_micros(500);
 
 #[derive(Debug)]
-pub(crate) struct Finding {
+pub(crate) struct BenchFinding {
+    /// Whether the user should act on the finding. Otherwise it is only informational.
     pub(crate) is_advice: bool,
-    /// The finding's name, for programs.
+    /// A stable identifier for the kind of finding, for the JSON output.
     pub(crate) code: &'static str,
     pub(crate) text: String,
 }
 
-fn finding(is_advice: bool, code: &'static str, text: impl Into<String>) -> Finding {
-    Finding {
-        is_advice,
+fn note(code: &'static str, text: impl Into<String>) -> BenchFinding {
+    BenchFinding {
+        is_advice: false,
         code,
         text: text.into(),
     }
 }
 
-fn advice(code: &'static str, text: impl Into<String>) -> Finding {
-    finding(true, code, text)
+fn advice(code: &'static str, text: impl Into<String>) -> BenchFinding {
+    BenchFinding {
+        is_advice: true,
+        code,
+        text: text.into(),
+    }
 }
 
-pub(crate) fn findings(results: &Results) -> Vec<Finding> {
+pub(crate) fn findings(results: &Results) -> Vec<BenchFinding> {
     let mut all = Vec::new();
     if cfg!(debug_assertions) {
         let text = "This build is not optimised and several times slower: build quorlock with --release.";
         all.push(advice("unoptimised_build", text));
     }
-    let mut of_partitions = Vec::new();
-    for nodes in results.nodes.chunks(results.nodes_of_a_lock()) {
+    let mut voting_by_partition = Vec::new();
+    for nodes in results.nodes.chunks(results.nodes_per_lock()) {
         let mut voting = Vec::new();
         for node in nodes {
-            match trouble(results, node) {
-                Some(trouble) => all.push(trouble),
+            match voting_problem(results, node) {
+                Some(problem) => all.push(problem),
                 None => voting.push(node),
             }
         }
-        of_partitions.push(voting);
+        voting_by_partition.push(voting);
     }
-    all.push(spare(
+    all.push(fault_tolerance(
         results,
-        of_partitions.iter().map(Vec::len).min().unwrap_or(0),
+        voting_by_partition.iter().map(Vec::len).min().unwrap_or(0),
     ));
-    all.extend(of_partitions.iter().flat_map(|voting| slow(results, voting)));
-    let voting = of_partitions.concat();
-    all.extend(budget(results, &voting));
+    all.extend(
+        voting_by_partition
+            .iter()
+            .flat_map(|voting| slow_nodes(results, voting)),
+    );
+    let voting = voting_by_partition.concat();
+    all.extend(ttl_finding(results, &voting));
     let of_loads = results.loads.iter().map(|load| (load.name(), &load.failures));
     let of_nodes = voting.iter().map(|node| (node.name.to_string(), &node.failures));
-    all.extend(of_loads.chain(of_nodes).flat_map(failures));
+    for (source, failures) in of_loads.chain(of_nodes) {
+        all.extend(failure_findings(&source, failures));
+    }
     if results.partitions > 1 {
         let warnings = results.nodes.iter().flat_map(|node| node.state.iter().flatten());
         all.extend(
@@ -76,24 +90,34 @@ pub(crate) fn findings(results: &Results) -> Vec<Finding> {
     all
 }
 
-/// Says why locks cannot count on a node's vote. `None` if they can.
-fn trouble(results: &Results, node: &Node) -> Option<Finding> {
-    let (name, plan) = (&node.name, &results.plan);
+/// Returns a finding if the node is down, too slow to vote, or could not be measured. Returns `None` if locks can rely
+/// on the node's vote.
+fn voting_problem(results: &Results, node: &MeasuredNode) -> Option<BenchFinding> {
+    let name = &node.name;
+    let plan = &results.plan;
     if let Err(fault) = &node.state {
         let text = format!("{name} is missing ({fault}).");
         return Some(advice("node_missing", text));
     }
-    let taken = [&node.fenced, &node.plain][usize::from(plan.args.no_fencing)];
-    // Failed votes sort last, and their messages are about this node alone.
+    let latencies = if plan.args.no_fencing {
+        &node.unfenced
+    } else {
+        &node.fenced
+    };
+    // Prefer the last entry: "vote" failures sort after the other operations, and their messages concern only this
+    // node.
     let failed = node.failures.iter().last();
-    match taken.median().or(node.first) {
-        Some(usual) if usual >= plan.args.ttl / 10 => {
-            let facts = format!("{name} is too slow to vote: it usually takes {} ms", ms(usual));
-            Some(advice("node_late", budgeted(plan.args.ttl, &facts, usual)))
+    match latencies.median().or(node.warm_up_latency) {
+        Some(median) if median >= plan.args.ttl / 10 => {
+            let facts = format!("{name} is too slow to vote: it usually takes {} ms", ms(median));
+            Some(advice(
+                "node_late",
+                with_ttl_advice(plan.args.ttl, &facts, median),
+            ))
         }
         None if results.interrupted.is_none() || failed.is_some() => {
             let no_time = "there was no time, use a longer --duration";
-            let why = failed.map_or(no_time, |(_, _, _, words)| words);
+            let why = failed.map_or(no_time, |(_, _, _, message)| message);
             let text = format!("{name} is up, but was not measured: {why}");
             Some(advice("node_unmeasured", text))
         }
@@ -101,9 +125,10 @@ fn trouble(results: &Results, node: &Node) -> Option<Finding> {
     }
 }
 
-/// Says how many nodes may fail.
-fn spare(results: &Results, voting: usize) -> Finding {
-    let (all, quorum) = (results.nodes_of_a_lock(), results.quorum());
+/// Returns a finding about how many of the `voting` nodes may fail before the quorum is lost.
+fn fault_tolerance(results: &Results, voting: usize) -> BenchFinding {
+    let all = results.nodes_per_lock();
+    let quorum = results.quorum();
     let place = if results.partitions > 1 {
         " in the weakest partition"
     } else {
@@ -113,75 +138,79 @@ fn spare(results: &Results, voting: usize) -> Finding {
     match voting.checked_sub(quorum) {
         None => advice("no_quorum", format!("{counted}: that is no quorum.")),
         Some(0) => advice("spare_nodes", format!("{counted}: none of them may fail.")),
-        Some(spare) => finding(
-            false,
-            "spare_nodes",
-            format!("{counted}: {spare} of them may fail."),
-        ),
+        Some(spare) => note("spare_nodes", format!("{counted}: {spare} of them may fail.")),
     }
 }
 
-/// Names the slow nodes among those that vote, and says whether locks wait for them.
-fn slow(results: &Results, voting: &[&Node]) -> Vec<Finding> {
+/// Returns a finding for each voting node that is much slower than the median node. The finding states whether the slow
+/// node delays locks, which it does if the faster nodes are not a quorum.
+fn slow_nodes(results: &Results, voting: &[&MeasuredNode]) -> Vec<BenchFinding> {
     let measured = voting
         .iter()
-        .filter_map(|node| Some((node.plain.median()?, &node.name)));
+        .filter_map(|node| Some((node.unfenced.median()?, &node.name)));
     let mut measured: Vec<_> = measured.collect();
     measured.sort_unstable();
-    let Some(&(usual, _)) = measured.get(measured.len().saturating_sub(1) / 2) else {
+    let Some(&(median, _)) = measured.get(measured.len().saturating_sub(1) / 2) else {
         return Vec::new();
     };
-    let fast = measured.partition_point(|(took, _)| *took < (usual * SLOW).max(usual + NOTICEABLE));
+    let fast = measured
+        .partition_point(|(took, _)| *took < (median * SLOW_NODE_FACTOR).max(median + SLOW_NODE_MIN_EXTRA));
     let quorum = results.quorum();
-    let felt = match fast >= quorum {
-        true => format!("Locks do not wait for it while {quorum} others are up."),
-        false => format!("Locks wait for it: only {fast} nodes are faster, and {quorum} are needed."),
+    let effect = if fast >= quorum {
+        format!("Locks do not wait for it while {quorum} others are up.")
+    } else {
+        format!("Locks wait for it: only {fast} nodes are faster, and {quorum} are needed.")
     };
-    let usual = ms(usual);
-    let to_advice = |(took, name): &(Duration, _)| {
+    let median = ms(median);
+    let mut findings = Vec::new();
+    for (took, name) in &measured[fast..] {
         let took = ms(*took);
-        advice(
+        findings.push(advice(
             "slow_node",
-            format!("{name} is slow: {took} ms; the usual node takes {usual} ms. {felt}"),
-        )
-    };
-    measured[fast..].iter().map(to_advice).collect()
+            format!("{name} is slow: {took} ms; the usual node takes {median} ms. {effect}"),
+        ));
+    }
+    findings
 }
 
-/// Says whether the TTL leaves nodes enough time. `None` if nothing was timed.
-fn budget(results: &Results, voting: &[&Node]) -> Option<Finding> {
+/// Returns a finding about whether the TTL is long enough for the worst p99 latency, or `None` if there are no samples.
+fn ttl_finding(results: &Results, voting: &[&MeasuredNode]) -> Option<BenchFinding> {
     let ttl = results.plan.args.ttl;
-    let nodes = voting.iter().map(|node| (node.name.to_string(), &node.plain));
-    let loads = results.loads.iter().filter(|load| !load.contended);
+    let nodes = voting.iter().map(|node| (node.name.to_string(), &node.unfenced));
+    let loads = results.loads.iter().filter(|load| !load.is_contended);
     let loads = loads.map(|load| (format!("acquire, {}", load.name()), &load.acquire));
     let (took, what) = nodes
         .chain(loads)
         .filter_map(|(what, latencies)| Some((latencies.percentile(99.0)?, what)))
         .max()?;
     let facts = format!("One answer in a hundred takes {} ms or more ({what})", ms(took));
-    Some(match took * quorlock::ROUND_TRIPS_IN_A_TTL > ttl {
-        true => advice("node_budget", budgeted(ttl, &facts, took)),
-        false => finding(
-            false,
-            "node_budget",
-            format!("{facts}. A TTL of {} is long enough.", shown(ttl)),
-        ),
-    })
+    if took * quorlock::ROUND_TRIPS_IN_A_TTL > ttl {
+        return Some(advice("node_budget", with_ttl_advice(ttl, &facts, took)));
+    }
+    Some(note(
+        "node_budget",
+        format!("{facts}. A TTL of {} is long enough.", format_duration(ttl)),
+    ))
 }
 
-/// Appends the node budget to `facts`, and a TTL that suits answers as slow as `took`.
-fn budgeted(ttl: Duration, facts: &str, took: Duration) -> String {
-    let enough = quorlock::ttl_for_round_trip(took);
-    let (ttl, budget, enough) = (shown(ttl), shown(ttl / 10), shown(enough));
-    format!("{facts}, and with a TTL of {ttl} a node has {budget} (a tenth). Use a TTL of {enough} or more.")
+/// Appends to `facts` the request timeout that results from `ttl`, and a TTL that would be long enough for a latency of
+/// `took`.
+fn with_ttl_advice(ttl: Duration, facts: &str, took: Duration) -> String {
+    let enough = format_duration(quorlock::ttl_for_round_trip(took));
+    let timeout = format_duration(ttl / 10);
+    let ttl = format_duration(ttl);
+    format!("{facts}, and with a TTL of {ttl} a node has {timeout} (a tenth). Use a TTL of {enough} or more.")
 }
 
-fn failures((place, failures): (String, &Failures)) -> Vec<Finding> {
-    let to_advice = |(operation, kind, count, first)| {
-        advice(
-            "failures",
-            format!("{place}: {operation} failed, {count} x {kind}. The first: {first}"),
-        )
-    };
-    failures.iter().map(to_advice).collect()
+/// Returns a finding for each kind of failure. `source` names the measurement or the node.
+fn failure_findings(source: &str, failures: &Failures) -> Vec<BenchFinding> {
+    failures
+        .iter()
+        .map(|(operation, kind, count, first_message)| {
+            advice(
+                "failures",
+                format!("{source}: {operation} failed, {count} x {kind}. The first: {first_message}"),
+            )
+        })
+        .collect()
 }

@@ -1,6 +1,4 @@
-//! The results for programs, as one document. `docs/schema/bench.json` lists its fields.
-
-use std::time::Duration;
+//! Formats the benchmark results as one JSON document. `docs/schema/bench.json` is its schema.
 
 use serde_json::{Map, Value, json};
 
@@ -19,16 +17,17 @@ pub(crate) fn document(results: &Results) -> Value {
             "up": node.state.is_ok(),
             "trouble": node.state.as_ref().err().map(ToString::to_string),
             "warnings": node.state.as_ref().ok().into_iter().flatten().collect::<Vec<_>>(),
-            "round_trip": latencies(&node.plain),
+            "round_trip": latencies(&node.unfenced),
             "round_trip_with_token": latencies(&node.fenced),
             "failures": failures(&node.failures),
-            "heard": node.part.heard,
-            "not_waited_for": node.part.not_waited_for,
-            "faults": Map::from_iter(node.part.faults.iter().map(|(_, kind, count, _)| (kind.into(), count.into()))),
+            "heard": node.votes.received,
+            "not_waited_for": node.votes.not_waited_for,
+            "faults": fault_counts(&node.votes.faults),
         })
     });
-    let (apart, contended): (Vec<_>, Vec<_>) = results.loads.iter().partition(|load| !load.contended);
-    let throughput: Vec<_> = apart.into_iter().map(of_throughput).collect();
+    let (uncontended, contended): (Vec<_>, Vec<_>) =
+        results.loads.iter().partition(|load| !load.is_contended);
+    let throughput: Vec<_> = uncontended.into_iter().map(throughput_document).collect();
     let findings = findings(results).into_iter().map(|finding| {
         let kind = if finding.is_advice { "advice" } else { "note" };
         json!({"kind": kind, "code": finding.code, "text": finding.text})
@@ -46,40 +45,40 @@ pub(crate) fn document(results: &Results) -> Value {
         "partitions": results.partitions,
         "nodes": nodes.collect::<Vec<_>>(),
         "throughput": throughput,
-        "hand_over": contended.first().map(|load| of_hand_over(load, hold_ms)),
+        "hand_over": contended.first().map(|load| hand_over_document(load, hold_ms)),
         "findings": findings.collect::<Vec<_>>(),
         "partial": results.interrupted.is_some(),
     })
 }
 
-fn of_throughput(load: &Load) -> Value {
+fn throughput_document(load: &Load) -> Value {
     let failed: u64 = load.failures.iter().map(|(_, _, count, _)| count).sum();
-    let own = json!({
+    let fields = json!({
         "begun": load.release.count() + failed,
         "pairs": load.release.count(),
         "pairs_per_second": rounded(load.per_second),
     });
-    of_load(load, own)
+    with_common_fields(load, fields)
 }
 
-fn of_hand_over(load: &Load, hold_ms: f64) -> Value {
+fn hand_over_document(load: &Load, hold_ms: f64) -> Value {
     let mean = load.acquire.count() as f64 / load.tasks as f64;
-    let most = load.grants.iter().max().filter(|most| **most > 0);
-    let own = json!({
+    let max_grants = load.grants.iter().max().filter(|max_grants| **max_grants > 0);
+    let fields = json!({
         "waiters": load.tasks,
         "hold_ms": hold_ms,
         "grants_per_second": rounded(load.per_second),
         "grants": load.grants,
-        "most_by_mean": most.map(|most| (*most as f64 / mean * 1e3).round() / 1e3),
+        "most_by_mean": max_grants.map(|max_grants| (*max_grants as f64 / mean * 1e3).round() / 1e3),
         "wait": latencies(&load.acquire),
         "held": latencies(&load.held),
         "gap": latencies(&load.gap),
     });
-    of_load(load, own)
+    with_common_fields(load, fields)
 }
 
-/// Adds the fields that each measurement has to `own`.
-fn of_load(load: &Load, mut own: Value) -> Value {
+/// Adds the fields that uncontended and contended measurements have in common.
+fn with_common_fields(load: &Load, mut fields: Value) -> Value {
     let shared = json!({
         "tasks": load.tasks,
         "locks_per_second": rounded(load.per_second),
@@ -90,26 +89,35 @@ fn of_load(load: &Load, mut own: Value) -> Value {
         "failures": failures(&load.failures),
     });
     for (name, value) in shared.as_object().into_iter().flatten() {
-        own[name] = value.clone();
+        fields[name] = value.clone();
     }
-    own
+    fields
 }
 
-/// Returns the percentiles; null if nothing was timed.
+/// Returns the sample count and the percentiles in microseconds. The percentiles are null if there are no samples.
 fn latencies(all: &Latencies) -> Value {
-    let mut members = json!({"count": all.count()});
+    let mut fields = json!({"count": all.count()});
     for (name, percent) in PERCENTILES {
-        let micros = |took: Duration| rounded(took.as_secs_f64() * 1e6);
-        members[name.replace('.', "_") + "_us"] = json!(all.percentile(percent).map(micros));
+        let micros = all
+            .percentile(percent)
+            .map(|took| rounded(took.as_secs_f64() * 1e6));
+        fields[name.replace('.', "_") + "_us"] = json!(micros);
     }
-    members
+    fields
 }
 
 fn failures(all: &Failures) -> Value {
-    let entry = |(operation, kind, count, first)| json!({"operation": operation, "kind": kind, "count": count, "first": first});
-    all.iter().map(entry).collect()
+    all.iter().map(|(operation, kind, count, first)| json!({"operation": operation, "kind": kind, "count": count, "first": first})).collect()
 }
 
+fn fault_counts(faults: &Failures) -> Map<String, Value> {
+    faults
+        .iter()
+        .map(|(_, kind, count, _)| (kind.into(), count.into()))
+        .collect()
+}
+
+/// Rounds to one decimal place.
 fn rounded(number: f64) -> f64 {
     (number * 10.0).round() / 10.0
 }

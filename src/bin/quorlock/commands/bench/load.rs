@@ -1,6 +1,8 @@
-//! Measures acquires and releases by one task or by many: each with its own lock, or all with one that is handed over.
+//! Measures acquires and releases on all nodes by concurrent tasks. Either each task has its own lock (uncontended), or
+//! all tasks compete for one lock (contended, the "hand-over").
 //!
-//! A closed loop: each task asks again after an answer. So a stall counts once for each task, however long it lasts.
+//! The load is a closed loop: a task sends its next request only after the previous reply. A stall therefore adds only
+//! one slow sample for each task, however long the stall lasts.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,175 +13,190 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::plan::{Plan, Window};
-use super::tally::{Failures, Latencies, Parts, lock};
+use super::plan::{MeasurementPeriod, Plan};
+use super::tally::{Failures, Latencies, VoteCounter, lock};
 use crate::process::reaper::time;
 
-/// The pause after a failure. Retrying at once would only repeat the same error.
-const PAUSE: Duration = Duration::from_millis(10);
+/// The delay after a failed acquire or release. An immediate retry would only repeat the same error.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
+/// The configuration and the results of one load measurement.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Load {
     pub(crate) tasks: usize,
-    pub(crate) contended: bool,
+    /// Whether all tasks compete for the same lock.
+    pub(crate) is_contended: bool,
     pub(crate) acquire: Latencies,
     pub(crate) release: Latencies,
-    /// From the call that releases a contended lock to the next grant.
+    /// For a contended lock, the time from the start of a release until the next task acquires the lock.
     pub(crate) gap: Latencies,
-    /// From the grant of a contended lock to the call that releases it.
+    /// For a contended lock, the time from the acquire until the start of its release.
     pub(crate) held: Latencies,
-    /// How often each task got a contended lock.
+    /// For a contended lock, how many times each task acquired it.
     pub(crate) grants: Vec<u64>,
     pub(crate) failures: Failures,
-    /// Locks acquired and released, until the end of the window.
+    /// Completed acquire and release pairs per second, excluding those that finish after the measurement has ended.
     pub(crate) per_second: f64,
-    /// The share of one processor that this process took.
+    /// The CPU usage of this process, as a percentage of one core.
     pub(crate) cpu_percent: f64,
+    /// When the latest release of the contended lock started. The next acquire uses it to record `gap`.
     released_at: Option<Instant>,
 }
 
 impl Load {
-    /// Returns the measurements after the round trips: one for each number of tasks, and the hand-over.
+    /// Returns the load measurements to run, with empty results: an uncontended one for each task count, then the
+    /// contended hand-over.
     pub(crate) fn planned(plan: &Plan) -> impl Iterator<Item = Load> {
-        let apart = plan.args.tasks.iter().map(|&tasks| (tasks, false));
-        let loads = apart.chain([(plan.args.waiters, true)]);
-        loads.map(|(tasks, contended)| Load {
+        let uncontended = plan.args.tasks.iter().map(|&tasks| (tasks, false));
+        let loads = uncontended.chain([(plan.args.waiters, true)]);
+        loads.map(|(tasks, is_contended)| Load {
             tasks,
-            contended,
-            grants: vec![0; if contended { tasks } else { 0 }],
+            is_contended,
+            grants: vec![0; if is_contended { tasks } else { 0 }],
             ..Load::default()
         })
     }
 
     pub(crate) fn name(&self) -> String {
-        match (self.contended, self.tasks) {
-            (true, waiters) => format!("hand-over, {waiters} waiters"),
-            (false, 1) => "one task".to_owned(),
-            (false, tasks) => format!("{tasks} tasks"),
+        let tasks = self.tasks;
+        if self.is_contended {
+            format!("hand-over, {tasks} waiters")
+        } else if tasks == 1 {
+            "one task".to_owned()
+        } else {
+            format!("{tasks} tasks")
         }
     }
 }
 
-/// Measures one load. Uncontended locks are taken once before, to start their counters.
-pub(crate) async fn load(
+/// Runs the `planned` measurement, and returns it with its results filled in.
+pub(crate) async fn measure(
     plan: &Arc<Plan>,
     redlock: &Redlock,
-    parts: &Parts,
-    nothing: Load,
+    vote_counter: &VoteCounter,
+    planned: Load,
     stop: &CancellationToken,
 ) -> Load {
-    let (tasks, contended) = (nothing.tasks, nothing.contended);
-    let all = Arc::new(Mutex::new(nothing));
-    let task = |number: usize| Task {
+    let tasks = planned.tasks;
+    let is_contended = planned.is_contended;
+    let results = Arc::new(Mutex::new(planned));
+    let new_task = |number: usize| Task {
         plan: plan.clone(),
         redlock: redlock.clone(),
-        parts: parts.clone(),
-        contended,
+        vote_counter: vote_counter.clone(),
+        is_contended,
         number,
-        name: match contended {
-            true => plan.name("handed-over"),
-            false => plan.name(number),
+        name: if is_contended {
+            plan.name("handed-over")
+        } else {
+            plan.name(number)
         },
-        all: all.clone(),
+        results: results.clone(),
     };
     let mut running = JoinSet::new();
-    let names = if contended { 0 } else { tasks };
-    for number in 0..names {
-        let task = task(number);
-        running.spawn(async move {
-            task.pair(None).await;
-        });
+    // Warm up: acquire each uncontended lock once, so that creating its fencing counter is not measured.
+    if !is_contended {
+        for number in 0..tasks {
+            let task = new_task(number);
+            running.spawn(async move {
+                task.acquire_and_release(None).await;
+            });
+        }
     }
     std::mem::take(&mut running).join_all().await;
 
-    let window = Window::open(plan.args.duration, stop);
+    let period = MeasurementPeriod::open(plan.args.duration, stop);
     let cpu = time(ClockId::ProcessCPUTime);
     for number in 0..tasks {
-        let (task, window) = (task(number), window.clone());
+        let task = new_task(number);
+        let period = period.clone();
         running.spawn(async move {
-            while !window.is_over() {
-                if !task.pair(Some(&window)).await {
-                    sleep(PAUSE).await;
+            while !period.is_over() {
+                if !task.acquire_and_release(Some(&period)).await {
+                    sleep(RETRY_DELAY).await;
                 }
             }
         });
     }
-    window.over().await;
+    period.ended().await;
     {
         let cpu = time(ClockId::ProcessCPUTime).saturating_sub(cpu);
-        let mut all = lock(&all);
-        all.per_second = window.per_second(all.release.count() as f64);
-        all.cpu_percent = window.per_second(100.0 * cpu.as_secs_f64());
+        let mut results = lock(&results);
+        results.per_second = period.per_second(results.release.count() as f64);
+        results.cpu_percent = period.per_second(100.0 * cpu.as_secs_f64());
     }
-    // Requests and waits in flight count, too: otherwise the slowest would be missing.
+    // Wait for the operations still in flight. Dropping them would remove the slowest samples from the latencies.
     running.join_all().await;
-    lock(&all).clone()
+    lock(&results).clone()
 }
 
+/// One of the concurrent tasks of a measurement. All tasks record into the same `results`.
 struct Task {
     plan: Arc<Plan>,
     redlock: Redlock,
-    parts: Parts,
-    contended: bool,
+    vote_counter: VoteCounter,
+    is_contended: bool,
     number: usize,
     name: String,
-    all: Arc<Mutex<Load>>,
+    results: Arc<Mutex<Load>>,
 }
 
 impl Task {
-    /// Acquires and releases one lock. Returns whether both succeeded. Without a window, only failures are recorded.
-    async fn pair(&self, window: Option<&Window>) -> bool {
-        let asked = Instant::now();
+    /// Acquires and releases the task's lock, and returns whether both succeeded. `period` is `None` during the
+    /// warm-up, which records only failures.
+    async fn acquire_and_release(&self, period: Option<&MeasurementPeriod>) -> bool {
+        let acquire_started = Instant::now();
         let request = self.plan.lock(&self.redlock, &self.name);
-        let acquired = match window.filter(|_| self.contended) {
-            Some(window) => {
-                // Long enough for all waiters at the end of the window.
-                let limit = window.left() + 2 * self.plan.node_budget.max(Duration::from_secs(1));
+        let acquired = match period {
+            Some(period) if self.is_contended => {
+                // Wait beyond the end of the measurement, so that tasks still queued at that point get the lock instead
+                // of timing out.
+                let limit = period.remaining() + 2 * self.plan.request_timeout.max(Duration::from_secs(1));
                 request.within(limit).acquire().await
             }
-            None => request.try_acquire().await,
+            _ => request.try_acquire().await,
         };
-        let now = Instant::now();
+        let acquired_at = Instant::now();
         let lease = match acquired {
             Ok(lease) => lease,
             Err(error) => {
-                lock(&self.all).failures.acquire(&error);
-                self.parts.count(error.votes());
+                lock(&self.results).failures.acquire(&error);
+                self.vote_counter.count(error.votes());
                 return false;
             }
         };
-        if let Some(window) = window {
+        if let Some(period) = period {
             {
-                let mut all = lock(&self.all);
-                all.acquire.record(now - asked);
-                if let Some(grants) = all.grants.get_mut(self.number) {
+                let mut results = lock(&self.results);
+                results.acquire.record(acquired_at - acquire_started);
+                if let Some(grants) = results.grants.get_mut(self.number) {
                     *grants += 1;
                 }
-                if let Some(released) = all.released_at.take() {
-                    all.gap.record(now - released);
+                if let Some(released) = results.released_at.take() {
+                    results.gap.record(acquired_at - released);
                 }
             }
-            self.parts.count(Some(lease.votes()));
-            if self.contended && !self.plan.args.hold.is_zero() {
+            self.vote_counter.count(Some(lease.votes()));
+            if self.is_contended && !self.plan.args.hold.is_zero() {
                 tokio::select! {
                     () = sleep(self.plan.args.hold) => {}
-                    () = window.over() => {}
+                    () = period.ended() => {}
                 }
             }
         }
-        let asked = Instant::now();
-        if self.contended {
-            let mut all = lock(&self.all);
-            all.held.record(asked - now);
-            all.released_at = Some(asked);
+        let release_started = Instant::now();
+        if self.is_contended {
+            let mut results = lock(&self.results);
+            results.held.record(release_started - acquired_at);
+            results.released_at = Some(release_started);
         }
         let outcome = lease.release().await;
-        let took = asked.elapsed();
-        let mut all = lock(&self.all);
-        let released = all.failures.release(&outcome);
-        if released && window.is_some() {
-            all.release.record(took);
+        let took = release_started.elapsed();
+        let mut results = lock(&self.results);
+        let is_released = results.failures.release(&outcome);
+        if is_released && period.is_some() {
+            results.release.record(took);
         }
-        released
+        is_released
     }
 }

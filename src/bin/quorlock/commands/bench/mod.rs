@@ -1,7 +1,14 @@
-//! `quorlock bench`: measures what a lock costs on these nodes.
+//! `quorlock bench`: measures the latency and throughput of locks on the given nodes.
 //!
-//! [`bench`] runs the measurements (`round_trips`, `load`) one after the other, derives advice (`findings`), and shows the
-//! results for people, for programs, and as a chart (`text`, `json`, `chart`).
+//! [`bench`] runs these measurements in order: the round trip to each node, uncontended locks with increasing numbers
+//! of tasks, and the hand-over of one contended lock.
+//!
+//! * `plan.rs`: the lock names, TTLs and timeouts of a run.
+//! * `round_trips.rs`: measures the latency of each node.
+//! * `load.rs`: measures uncontended and contended locks on all nodes together.
+//! * `tally.rs`: latency histograms, and counters for failures and votes.
+//! * `findings.rs`: derives advice from the results.
+//! * `text.rs`, `json.rs` and `chart.rs`: the output formats.
 
 mod chart;
 mod findings;
@@ -18,7 +25,7 @@ use std::time::Duration;
 
 use quorlock::node::NodeState;
 use quorlock::testbed::Testbed;
-use quorlock::{NodeStatus, Redlock, RedlockBuilder};
+use quorlock::{Redlock, RedlockBuilder};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -34,23 +41,27 @@ use crate::process::signals::{self, Signals};
 use chart::Chart;
 use load::Load;
 use plan::Plan;
-use round_trips::Node;
-use tally::Parts;
+use round_trips::MeasuredNode;
+use tally::VoteCounter;
 
-/// How long a measurement may take to end after a signal.
+/// How long to wait for requests in flight after a signal has interrupted a measurement.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Enough for a turn of each of its slots.
-const SHORTEST_FOR_A_PARTITION: Duration = Duration::from_millis(50);
-/// How often the nodes' states are read while some are unknown. Reading them sends nothing.
+/// The minimum time for measuring round trips in one cluster partition. It is long enough to give each of the
+/// partition's nodes a turn.
+const MIN_DURATION_PER_PARTITION: Duration = Duration::from_millis(50);
+/// How often to check whether all nodes have finished connecting. The check reads local state, and sends no request.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(crate) struct Results {
     pub(crate) plan: Arc<Plan>,
-    /// One partition after the other.
-    pub(crate) nodes: Vec<Node>,
+    /// The results for each node, grouped by cluster partition.
+    pub(crate) nodes: Vec<MeasuredNode>,
+    /// The number of partitions: independent node sets in a cluster, which divide the lock names among them. Otherwise
+    /// 1.
     pub(crate) partitions: usize,
-    /// One task first, then more tasks, then the hand-over.
+    /// The results of the load measurements: uncontended ones by increasing number of tasks, then the contended
+    /// hand-over.
     pub(crate) loads: Vec<Load>,
     /// The signal that ended the benchmark early.
     pub(crate) interrupted: Option<Signal>,
@@ -58,31 +69,40 @@ pub(crate) struct Results {
 
 impl Results {
     pub(crate) fn quorum(&self) -> usize {
-        nodes::quorum(self.nodes_of_a_lock())
+        nodes::quorum(self.nodes_per_lock())
     }
 
-    pub(crate) fn nodes_of_a_lock(&self) -> usize {
+    pub(crate) fn nodes_per_lock(&self) -> usize {
         self.nodes.len() / self.partitions
     }
 
-    /// Returns why no lock could be acquired. `None` if one was, or if none was tried.
+    /// Returns the error if the first load measurement acquired no lock at all. Returns `None` if it acquired a lock or
+    /// has not run.
     fn no_lock_reason(&self) -> Option<&str> {
-        let one = self.loads.first()?;
-        one.failures.first().filter(|_| one.acquire.count() == 0)
+        let single_task = self.loads.first()?;
+        if single_task.acquire.count() > 0 {
+            return None;
+        }
+        single_task.failures.first()
     }
 }
 
 pub(crate) async fn bench(arguments: Bench, report: &Report) -> Result<End, Failure> {
     let plan = Plan::new(arguments)?;
     let mut signals = Signals::listen(&signals::END)?;
-    // First, so that a missing folder is reported before half a minute of measuring.
+    // Create the chart file before measuring, so that a bad path is reported immediately instead of after half a
+    // minute.
     let chart = plan.args.chart.as_deref().map(Chart::open).transpose()?;
     match plan.args.testbed {
         Some(size) => {
-            let work = async |testbed: &Testbed, signals: &mut Signals| {
-                with_nodes(plan, &testbed.urls(), chart, signals, report).await
-            };
-            nodes::with_testbed(Testbed::builder().nodes(size), &mut signals, work).await
+            nodes::with_testbed(
+                Testbed::builder().nodes(size),
+                &mut signals,
+                async |testbed: &Testbed, signals: &mut Signals| {
+                    with_nodes(plan, &testbed.urls(), chart, signals, report).await
+                },
+            )
+            .await
         }
         None => {
             let urls = nodes::urls(&plan.args.nodes)?;
@@ -91,6 +111,7 @@ pub(crate) async fn bench(arguments: Bench, report: &Report) -> Result<End, Fail
     }
 }
 
+/// Connects to the nodes at `urls`, runs the measurements, and prints the results.
 async fn with_nodes(
     mut plan: Plan,
     urls: &[String],
@@ -99,30 +120,25 @@ async fn with_nodes(
     report: &Report,
 ) -> Result<End, Failure> {
     let args = &plan.args;
-    // No other client locks these names, so a node can have forgotten none of these locks.
-    let settings = |builder: RedlockBuilder| {
-        builder
-            .restart_guard(false)
-            .unregistered()
-            .fencing(!args.no_fencing)
-            .key_prefix(&args.key_prefix)
-    };
+
     let redlock = match signals
-        .or(settings(nodes::builder(&args.nodes, urls)?).connect())
+        .or(configure(nodes::builder(&args.nodes, urls)?, args).connect())
         .await
     {
         Ok(redlock) => redlock.map_err(|error| nodes::not_connected(&error))?,
         Err(signal) => return Ok(End::by(signal)),
     };
-    let alone = nodes::each(&args.nodes, urls)?.into_iter();
-    let alone = Vec::from_iter(alone.map(|node| settings(nodes::builder_of(&args.nodes, vec![node]))));
-    let answered = wait_for_answers(&redlock, args.nodes.connect_timeout);
+    let single_node_builders: Vec<_> = nodes::each(&args.nodes, urls)?
+        .into_iter()
+        .map(|node| configure(nodes::builder_of(&args.nodes, vec![node]), args))
+        .collect();
+    let answered = wait_for_connections(&redlock, args.nodes.connect_timeout);
     if let Err(signal) = signals.or(answered).await {
         return Ok(End::by(signal));
     }
-    plan.fit(redlock.guard_window());
+    plan.limit_ttl(redlock.guard_window());
     let mut results = Results {
-        nodes: redlock.nodes().into_iter().map(Node::new).collect(),
+        nodes: redlock.nodes().into_iter().map(MeasuredNode::new).collect(),
         partitions: redlock.partitions().len(),
         loads: Vec::new(),
         interrupted: None,
@@ -131,18 +147,27 @@ async fn with_nodes(
     report.event(&Event::Plan {
         keys: &results.plan.keys(),
         nodes: results.nodes.len(),
-        parts: results.plan.parts(),
-        length: results.plan.length(),
+        parts: results.plan.measurement_count(),
+        length: results.plan.total_duration(),
         counters_expire_after: (!results.plan.args.no_fencing).then_some(results.plan.retention),
     });
-    let (votes, stop) = (Parts::default(), CancellationToken::new());
+    let votes = VoteCounter::default();
+    let stop = CancellationToken::new();
     results.interrupted = {
-        let mut work = pin!(measure(&mut results, &redlock, alone, &votes, &stop, report));
+        let mut work = pin!(measure(
+            &mut results,
+            &redlock,
+            single_node_builders,
+            &votes,
+            &stop,
+            report
+        ));
         tokio::select! {
             () = &mut work => None,
             signal = signals.next() => {
                 stop.cancel();
-                // Requests in flight end, and count. A second signal ends the wait for them.
+                // Let requests in flight finish, so that they are included in the results. A second signal skips this
+                // wait.
                 tokio::select! {
                     _ = timeout(STOP_TIMEOUT, work) => {}
                     _ = signals.next() => {}
@@ -152,13 +177,13 @@ async fn with_nodes(
         }
     };
     report.progress(None);
-    // The results may go to the same terminal, after the last event.
+    // Write pending events first, because the results may be printed to the same terminal.
     report.flush();
-    // A node may have come or gone meanwhile.
+    // Refresh each node's state, because the node may have connected or failed during the measurements.
     for (node, now) in results.nodes.iter_mut().zip(redlock.nodes()) {
         node.state = nodes::warnings(now.state);
-        node.part = votes.take(&node.name);
-        node.failures.append(node.part.faults.clone());
+        node.votes = votes.take(&node.name);
+        node.failures.append(node.votes.faults.clone());
     }
     nodes::clean_up(&redlock, nodes::CLEAN_UP).await;
 
@@ -176,49 +201,72 @@ async fn with_nodes(
     }
 }
 
-/// Waits until every node is known to be up or down, `limit` at most. A connected quorum is not enough to measure far nodes.
-async fn wait_for_answers(redlock: &Redlock, limit: Duration) {
-    let give_up = Instant::now() + limit;
-    let has_not_answered = |node: &NodeStatus| matches!(node.state, NodeState::Connecting);
-    while redlock.nodes().iter().any(has_not_answered) && Instant::now() < give_up {
+/// Applies the settings that all of the benchmark's clients share.
+fn configure(builder: RedlockBuilder, args: &Bench) -> RedlockBuilder {
+    // The lock names are random and used by no other client, so neither the restart guard nor registration is needed.
+    builder
+        .restart_guard(false)
+        .unregistered()
+        .fencing(!args.no_fencing)
+        .key_prefix(&args.key_prefix)
+}
+
+/// Waits up to `limit` until every node has either connected or failed. `connect` waits only for a quorum, which would
+/// leave distant nodes unmeasured.
+async fn wait_for_connections(redlock: &Redlock, limit: Duration) {
+    let deadline = Instant::now() + limit;
+
+    while redlock
+        .nodes()
+        .iter()
+        .any(|node| matches!(node.state, NodeState::Connecting))
+        && Instant::now() < deadline
+    {
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Runs all measurements, until `stop`.
+/// Runs the measurements in order, and stores their outcomes in `results`. Returns early if `stop` is cancelled.
 async fn measure(
     results: &mut Results,
     redlock: &Redlock,
-    alone: Vec<RedlockBuilder>,
-    votes: &Parts,
+    single_node_builders: Vec<RedlockBuilder>,
+    votes: &VoteCounter,
     stop: &CancellationToken,
     report: &Report,
 ) {
     let plan = results.plan.clone();
-    let parts = plan.parts();
-    let begin = |part: usize, what: &str| {
-        report.event(&Event::Measuring { what, part, parts });
-        report.progress(Some((part, parts, what)));
-    };
-
-    begin(1, "round trips");
-    // One partition at a time: each node has a manager of its own here, with connections to all masters.
-    let (size, length) = (
-        results.nodes_of_a_lock(),
-        plan.args.duration / results.partitions as u32,
-    );
-    let length = length.max(SHORTEST_FOR_A_PARTITION.min(plan.args.duration));
-    let mut alone = alone.into_iter();
+    report_progress(&plan, 1, "round trips", report);
+    // Measure one partition at a time to limit open connections: each node gets its own client, and in a cluster each
+    // client connects to all masters.
+    let size = results.nodes_per_lock();
+    let length = plan.args.duration / results.partitions as u32;
+    let length = length.max(MIN_DURATION_PER_PARTITION.min(plan.args.duration));
+    let mut single_node_builders = single_node_builders.into_iter();
     for nodes in results.nodes.chunks_mut(size) {
-        round_trips::round_trips(&plan, nodes, alone.by_ref().take(size).collect(), length, stop).await;
+        round_trips::measure(
+            &plan,
+            nodes,
+            single_node_builders.by_ref().take(size).collect(),
+            length,
+            stop,
+        )
+        .await;
     }
     for (number, load) in Load::planned(&plan).enumerate() {
-        // If one task acquires no lock, more tasks do not either.
+        // If a single task could not acquire any lock, measuring with more tasks is pointless.
         if stop.is_cancelled() || results.no_lock_reason().is_some() {
             return;
         }
-        begin(number + 2, &load.name());
-        let load = load::load(&plan, redlock, votes, load, stop).await;
+        report_progress(&plan, number + 2, &load.name(), report);
+        let load = load::measure(&plan, redlock, votes, load, stop).await;
         results.loads.push(load);
     }
+}
+
+/// Reports the start of measurement number `part`, counted from 1.
+fn report_progress(plan: &Plan, part: usize, what: &str, report: &Report) {
+    let parts = plan.measurement_count();
+    report.event(&Event::Measuring { what, part, parts });
+    report.progress(Some((part, parts, what)));
 }

@@ -1,8 +1,9 @@
-//! The measurements, their locks and their durations.
+//! The parameters of a benchmark run (lock names, TTLs and timeouts), and the timing of a single measurement.
 
 use std::fmt::Display;
 use std::time::Duration;
 
+use humantime::format_duration;
 use quorlock::{LockRequest, Redlock};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -10,40 +11,42 @@ use tokio_util::sync::CancellationToken;
 use crate::args::Bench;
 use crate::exit::Failure;
 
-/// The longest TTL of locks here: if `bench` is killed, they expire soon.
-const LONGEST_LIFE: Duration = Duration::from_secs(10);
-/// Counters must be kept for at least this many TTLs, and [`SHORTEST_RETENTION`].
+/// The maximum TTL of the benchmark's locks, so that they expire soon if the process is killed.
+const MAX_LOCK_TTL: Duration = Duration::from_secs(10);
+/// The library requires fencing counters to be kept for at least this many TTLs, and for at least [`MIN_RETENTION`].
 const RETENTION_IN_TTLS: u32 = 10;
-const SHORTEST_RETENTION: Duration = Duration::from_secs(5);
-/// Even a far node answers within this time.
-const LONG: Duration = Duration::from_secs(1);
+const MIN_RETENTION: Duration = Duration::from_secs(5);
+/// A request timeout that is long enough even for a distant node.
+const MIN_ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Everything that is decided before the first lock is taken.
+/// The parameters of a benchmark run, derived from the options before the first lock is acquired.
 #[derive(Debug)]
 pub(crate) struct Plan {
     /// The random prefix of the names of all locks of this run.
     name: String,
     /// The options, with `tasks` sorted and starting at 1.
     pub(crate) args: Bench,
-    /// The TTL of the locks that are taken.
+    /// The TTL of the benchmark's locks. It may be shorter than `args.ttl`, which is the TTL that the advice is about.
     pub(crate) lock_ttl: Duration,
-    /// How long a node may take to answer a request for such a lock.
-    pub(crate) node_budget: Duration,
+    /// The request timeout for each node.
+    pub(crate) request_timeout: Duration,
+    /// How long the nodes keep the fencing counters of the benchmark's locks.
     pub(crate) retention: Duration,
 }
 
 impl Plan {
     pub(crate) fn new(mut args: Bench) -> Result<Plan, Failure> {
-        let shown = humantime::format_duration;
-        let (ttl, duration, hold) = (args.ttl, args.duration, args.hold);
+        let Bench {
+            ttl, duration, hold, ..
+        } = args;
         if hold >= duration {
             return Err(Failure::usage(format!(
                 "--hold {} is no shorter than --duration {}: the lock would not be handed over",
-                shown(hold),
-                shown(duration)
+                format_duration(hold),
+                format_duration(duration)
             )));
         }
-        let lock_ttl = ttl.min(LONGEST_LIFE);
+        let lock_ttl = ttl.min(MAX_LOCK_TTL);
         args.tasks.push(1);
         args.tasks.sort_unstable();
         args.tasks.dedup();
@@ -51,25 +54,27 @@ impl Plan {
             name: format!("bench:{:012x}:", fastrand::u64(..1 << 48)),
             args,
             lock_ttl,
-            node_budget: (ttl / 10).min(lock_ttl / 2),
-            retention: SHORTEST_RETENTION.max(lock_ttl * RETENTION_IN_TTLS),
+            request_timeout: (ttl / 10).min(lock_ttl / 2),
+            retention: MIN_RETENTION.max(lock_ttl * RETENTION_IN_TTLS),
         })
     }
 
-    /// Shortens the locks' TTL to the window that the nodes store.
-    pub(crate) fn fit(&mut self, window: Option<Duration>) {
-        self.lock_ttl = self.lock_ttl.min(window.unwrap_or(Duration::MAX));
-        self.node_budget = self.node_budget.min(self.lock_ttl / 2);
+    /// Limits the locks' TTL to the guard window stored on the nodes, because the library rejects longer TTLs.
+    pub(crate) fn limit_ttl(&mut self, guard_window: Option<Duration>) {
+        self.lock_ttl = self.lock_ttl.min(guard_window.unwrap_or(Duration::MAX));
+        self.request_timeout = self.request_timeout.min(self.lock_ttl / 2);
     }
 
-    pub(crate) fn parts(&self) -> usize {
+    /// Returns the number of measurements: the round trips, one for each task count, and the hand-over.
+    pub(crate) fn measurement_count(&self) -> usize {
         self.args.tasks.len() + 2
     }
 
-    pub(crate) fn length(&self) -> Duration {
-        self.args.duration * self.parts() as u32
+    pub(crate) fn total_duration(&self) -> Duration {
+        self.args.duration * self.measurement_count() as u32
     }
 
+    /// Returns a lock name under this run's random prefix.
     pub(crate) fn name(&self, what: impl Display) -> String {
         format!("{}{what}", self.name)
     }
@@ -78,56 +83,60 @@ impl Plan {
         redlock
             .lock(resource)
             .ttl(self.lock_ttl)
-            .node_budget(self.node_budget)
+            .node_budget(self.request_timeout)
             .counter_retention(self.retention)
     }
 
-    /// Returns the node budget for round trips: long enough to measure nodes that are too slow for locks.
-    pub(crate) fn longest_answer(&self) -> Duration {
-        self.node_budget.max(LONG).min(self.lock_ttl / 2)
+    /// Returns the request timeout for measuring round trips. It is longer than the usual timeout, so that nodes too
+    /// slow to vote can still be measured.
+    pub(crate) fn round_trip_timeout(&self) -> Duration {
+        self.request_timeout
+            .max(MIN_ROUND_TRIP_TIMEOUT)
+            .min(self.lock_ttl / 2)
     }
 
-    /// Returns the pattern of the locks' keys, for people.
+    /// Returns a glob pattern that matches the Redis keys of this run's locks, for display.
     pub(crate) fn keys(&self) -> String {
         format!("{}{}*", self.args.key_prefix, self.name)
     }
 }
 
-/// The time of one measurement.
+/// The time span of one measurement. It ends after a fixed duration, or earlier if the benchmark is interrupted.
 #[derive(Clone, Debug)]
-pub(crate) struct Window {
+pub(crate) struct MeasurementPeriod {
     from: Instant,
     until: Instant,
     stop: CancellationToken,
 }
 
-impl Window {
-    pub(crate) fn open(length: Duration, stop: &CancellationToken) -> Window {
+impl MeasurementPeriod {
+    pub(crate) fn open(length: Duration, stop: &CancellationToken) -> MeasurementPeriod {
         let from = Instant::now();
-        Window {
+        MeasurementPeriod {
             from,
             until: from + length,
             stop: stop.clone(),
         }
     }
 
-    /// Returns whether no further request is to begin.
+    /// Returns whether the measurement has ended, so that no new request should start.
     pub(crate) fn is_over(&self) -> bool {
-        self.stop.is_cancelled() || self.left().is_zero()
+        self.stop.is_cancelled() || self.remaining().is_zero()
     }
 
-    pub(crate) fn left(&self) -> Duration {
+    pub(crate) fn remaining(&self) -> Duration {
         self.until.saturating_duration_since(Instant::now())
     }
 
-    pub(crate) async fn over(&self) {
+    /// Waits until the measurement ends.
+    pub(crate) async fn ended(&self) {
         tokio::select! {
             () = tokio::time::sleep_until(self.until) => {}
             () = self.stop.cancelled() => {}
         }
     }
 
-    /// Divides `count` by the seconds that the window has been open.
+    /// Converts `count` into a rate, based on the elapsed part of the measurement.
     pub(crate) fn per_second(&self, count: f64) -> f64 {
         let elapsed = Instant::now().min(self.until) - self.from;
         count / elapsed.as_secs_f64().max(1e-9)

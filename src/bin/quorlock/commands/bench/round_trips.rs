@@ -1,4 +1,6 @@
-//! Measures round trips to each node: locks on that node alone, one request at a time.
+//! Measures the round trip time to each node, by acquiring locks on that node alone, one request at a time.
+//!
+//! The nodes take turns, so that other load on this machine affects all of them equally.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,69 +11,75 @@ use quorlock::{NodeStatus, Redlock, RedlockBuilder};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::plan::{Plan, Window};
-use super::tally::{Failures, Latencies, Part};
+use super::plan::{MeasurementPeriod, Plan};
+use super::tally::{Failures, Latencies, VoteCounts};
 use crate::connect::nodes;
 
-/// After this many failures in a row, a node is not asked again: each request could take the whole budget.
-const MOST_FAILURES: u32 = 3;
-/// The most requests to a node in a turn. One would not do: the first takes longer on an idle node.
-const MOST_PER_TURN: u32 = 10;
-/// A turn begins no further request after this time.
-const LONGEST_TURN: Duration = Duration::from_millis(10);
-/// How long a node may take after a failure, at most: it may hang.
-const BUDGET_AFTER_FAILURE: Duration = Duration::from_millis(500);
+/// A node is no longer measured after this many consecutive failures, because each further request could take the full
+/// timeout.
+const MAX_CONSECUTIVE_FAILURES: u32 = 3;
+/// The maximum number of requests of each kind in a node's turn. A single request would skew the results, because the
+/// first request to an idle node is slower.
+const MAX_REQUESTS_PER_TURN: u32 = 10;
+/// A node's turn ends once it has taken this long.
+const MAX_TURN_DURATION: Duration = Duration::from_millis(10);
+/// The maximum request timeout after a failure, so that an unresponsive node does not use up the measurement.
+const MAX_TIMEOUT_AFTER_FAILURE: Duration = Duration::from_millis(500);
 
+/// The benchmark results for one node.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct MeasuredNode {
     pub(crate) name: Arc<str>,
-    /// Warnings about its settings, or why it is not up.
+    /// Warnings about the server's settings if the node is up, or else the reason why it is unavailable.
     pub(crate) state: Result<Vec<String>, Fault>,
-    /// The time of the first lock, which starts a counter and does not count.
-    pub(crate) first: Option<Duration>,
-    /// Without a token: the key is set, and nothing is counted.
-    pub(crate) plain: Latencies,
-    /// With a token: the grant is counted, too.
+    /// The latency of the warm-up acquire, which is excluded from the histograms because it also creates the fencing
+    /// counter.
+    pub(crate) warm_up_latency: Option<Duration>,
+    /// Acquire latencies without a fencing token, where the node only sets the lock key.
+    pub(crate) unfenced: Latencies,
+    /// Acquire latencies with a fencing token, where the node also increments the fencing counter.
     pub(crate) fenced: Latencies,
     pub(crate) failures: Failures,
-    pub(crate) part: Part,
+    /// How the node voted in the load measurements, which use all nodes.
+    pub(crate) votes: VoteCounts,
 }
 
-impl Node {
-    pub(crate) fn new(status: NodeStatus) -> Node {
-        Node {
+impl MeasuredNode {
+    pub(crate) fn new(status: NodeStatus) -> MeasuredNode {
+        MeasuredNode {
             name: status.name,
             state: nodes::warnings(status.state),
-            first: None,
-            plain: Latencies::default(),
+            warm_up_latency: None,
+            unfenced: Latencies::default(),
             fenced: Latencies::default(),
             failures: Failures::default(),
-            part: Part::default(),
+            votes: VoteCounts::default(),
         }
     }
 }
 
-/// Measures the nodes that are up. `alone` has a builder for each node. Nodes take turns, so that other load affects all.
-pub(crate) async fn round_trips(
+/// Measures the available nodes in `measured` for a total of `length`. `builders` has a single-node client builder for
+/// each node, in the same order.
+pub(crate) async fn measure(
     plan: &Plan,
-    measured: &mut [Node],
-    alone: Vec<RedlockBuilder>,
+    measured: &mut [MeasuredNode],
+    builders: Vec<RedlockBuilder>,
     length: Duration,
     stop: &CancellationToken,
 ) {
-    let connecting = alone.into_iter().zip(measured).enumerate();
+    let connecting = builders.into_iter().zip(measured).enumerate();
     let connecting = connecting.map(async |(index, (builder, node))| {
         if node.state.is_err() {
             return None;
         }
         match builder.connect().await {
-            Ok(redlock) => Some(Asked {
+            Ok(redlock) => Some(Probe {
                 redlock,
                 node,
                 index,
-                failed: 0,
-                warm_after: Duration::ZERO,
-                used: Duration::ZERO,
+                consecutive_failures: 0,
+                warm_up_time: Duration::ZERO,
+                time_used: Duration::ZERO,
             }),
             Err(error) => {
                 node.failures.add("connect", "other", &error);
@@ -79,110 +87,114 @@ pub(crate) async fn round_trips(
             }
         }
     });
-    let Some(asked) = stop.run_until_cancelled(join_all(connecting)).await else {
+    let Some(probes) = stop.run_until_cancelled(join_all(connecting)).await else {
         return;
     };
-    let mut asked: Vec<Asked<'_>> = asked.into_iter().flatten().collect();
-    in_turns(plan, &mut asked, length, stop).await;
-    let redlocks = asked.iter().map(|asked| &asked.redlock);
+    let mut probes: Vec<Probe<'_>> = probes.into_iter().flatten().collect();
+    take_turns(plan, &mut probes, length, stop).await;
+    let redlocks = probes.iter().map(|probe| &probe.redlock);
     join_all(redlocks.map(|redlock| nodes::clean_up(redlock, nodes::CLEAN_UP))).await;
 }
 
-/// Gives each turn to the node that has had the least time. So near nodes answer many times while a far one answers once.
-async fn in_turns(plan: &Plan, asked: &mut [Asked<'_>], length: Duration, stop: &CancellationToken) {
-    let warming = asked.iter_mut().map(|asked| asked.warm_up(plan));
+/// Repeatedly gives a turn to the node that has used the least time so far. All nodes thus get a similar share of time,
+/// and a nearby node serves many requests for each request to a distant node.
+async fn take_turns(plan: &Plan, probes: &mut [Probe<'_>], length: Duration, stop: &CancellationToken) {
+    let warming = probes.iter_mut().map(|probe| probe.warm_up(plan));
     if stop.run_until_cancelled(join_all(warming)).await.is_none() {
         return;
     }
-    let window = Window::open(length, stop);
-    // Near nodes first: the first turn of a far one may use up the time.
-    asked.sort_by_key(|asked| asked.warm_after);
-    while !window.is_over()
-        && let Some(next) = asked
+    let period = MeasurementPeriod::open(length, stop);
+    // Start with the fastest nodes, because the first turn of a distant node may use up the whole measurement.
+    probes.sort_by_key(|probe| probe.warm_up_time);
+    while !period.is_over()
+        && let Some(next) = probes
             .iter_mut()
-            .filter(|asked| asked.failed < MOST_FAILURES)
-            .min_by_key(|asked| asked.used)
+            .filter(|probe| probe.consecutive_failures < MAX_CONSECUTIVE_FAILURES)
+            .min_by_key(|probe| probe.time_used)
     {
-        let begun = Instant::now();
-        next.turn(plan, &window).await;
-        next.used += begun.elapsed();
+        let started = Instant::now();
+        next.turn(plan, &period).await;
+        next.time_used += started.elapsed();
     }
 }
 
-struct Asked<'a> {
+/// A client that is connected to a single node, and the progress of measuring that node.
+struct Probe<'a> {
     redlock: Redlock,
-    node: &'a mut Node,
+    node: &'a mut MeasuredNode,
     index: usize,
-    /// Failures in a row.
-    failed: u32,
-    /// How long the first requests took.
-    warm_after: Duration,
-    /// How long its turns took so far.
-    used: Duration,
+    consecutive_failures: u32,
+    /// How long the warm-up took, as a first estimate of the node's latency.
+    warm_up_time: Duration,
+    /// The total duration of this node's turns so far.
+    time_used: Duration,
 }
 
-impl Asked<'_> {
-    /// Starts the counters, and loads the script.
+impl Probe<'_> {
+    /// Acquires each kind of lock once, so that loading the Lua script and creating the fencing counter are not
+    /// measured.
     async fn warm_up(&mut self, plan: &Plan) {
-        let begun = Instant::now();
-        for &fencing in kinds(plan) {
-            self.node.first = self.once(plan, fencing).await;
+        let started = Instant::now();
+        for &is_fenced in fencing_modes(plan) {
+            self.node.warm_up_latency = self.time_acquire(plan, is_fenced).await;
         }
-        self.warm_after = begun.elapsed();
+        self.warm_up_time = started.elapsed();
     }
 
-    /// Asks up to [`MOST_PER_TURN`] times, until [`LONGEST_TURN`] is over.
-    async fn turn(&mut self, plan: &Plan, window: &Window) {
-        let begun = Instant::now();
-        for _ in 0..MOST_PER_TURN {
-            for &fencing in kinds(plan) {
-                if self.failed >= MOST_FAILURES || window.is_over() {
+    /// Measures each kind of lock up to [`MAX_REQUESTS_PER_TURN`] times, or until [`MAX_TURN_DURATION`] has passed.
+    async fn turn(&mut self, plan: &Plan, period: &MeasurementPeriod) {
+        let started = Instant::now();
+        for _ in 0..MAX_REQUESTS_PER_TURN {
+            for &is_fenced in fencing_modes(plan) {
+                if self.consecutive_failures >= MAX_CONSECUTIVE_FAILURES || period.is_over() {
                     return;
                 }
-                if let Some(took) = self.once(plan, fencing).await {
-                    match fencing {
-                        true => self.node.fenced.record(took),
-                        false => self.node.plain.record(took),
+                if let Some(took) = self.time_acquire(plan, is_fenced).await {
+                    if is_fenced {
+                        self.node.fenced.record(took);
+                    } else {
+                        self.node.unfenced.record(took);
                     }
                 }
             }
-            if begun.elapsed() >= LONGEST_TURN {
+            if started.elapsed() >= MAX_TURN_DURATION {
                 return;
             }
         }
     }
 
-    /// Acquires and releases a lock. Returns how long the acquire took. `None` if it failed, which is counted.
-    async fn once(&mut self, plan: &Plan, fencing: bool) -> Option<Duration> {
-        let kind = if fencing { "fenced" } else { "plain" };
+    /// Acquires and releases a lock, and returns the latency of the acquire. If the acquire fails, records the failure
+    /// and returns `None`.
+    async fn time_acquire(&mut self, plan: &Plan, is_fenced: bool) -> Option<Duration> {
+        let kind = if is_fenced { "fenced" } else { "plain" };
         let name = plan.name(format_args!("{kind}-{}", self.index));
-        let request = plan.lock(&self.redlock, &name).fencing(fencing);
-        let request = request.node_budget(match self.failed {
-            0 => plan.longest_answer(),
-            _ => plan.longest_answer().min(BUDGET_AFTER_FAILURE),
+        let request = plan.lock(&self.redlock, &name).fencing(is_fenced);
+        let request = request.node_budget(match self.consecutive_failures {
+            0 => plan.round_trip_timeout(),
+            _ => plan.round_trip_timeout().min(MAX_TIMEOUT_AFTER_FAILURE),
         });
-        let asked = Instant::now();
+        let started = Instant::now();
         match request.try_acquire().await {
             Ok(lease) => {
-                let took = asked.elapsed();
-                self.failed = 0;
+                let took = started.elapsed();
+                self.consecutive_failures = 0;
                 self.node.failures.release(&lease.release().await);
                 Some(took)
             }
             Err(error) => {
                 self.node.failures.acquire(&error);
-                self.failed += 1;
+                self.consecutive_failures += 1;
                 None
             }
         }
     }
 }
 
-/// Returns whether requests use a token: without, and also with one unless `--no-fencing` is set.
-fn kinds(plan: &Plan) -> &'static [bool] {
-    if !plan.args.no_fencing {
-        &[false, true]
-    } else {
+/// Returns the kinds of lock to measure: without a fencing token, and also with a token unless `--no-fencing` is set.
+fn fencing_modes(plan: &Plan) -> &'static [bool] {
+    if plan.args.no_fencing {
         &[false]
+    } else {
+        &[false, true]
     }
 }

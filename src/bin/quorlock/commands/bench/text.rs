@@ -1,4 +1,4 @@
-//! The results for people.
+//! Formats the benchmark results as text: latency tables, followed by the findings.
 
 use std::fmt::Write as _;
 
@@ -10,21 +10,21 @@ use super::tally::{Latencies, PERCENTILES, ms};
 use crate::output::format::counted;
 use crate::output::report::escape_control_characters;
 
-/// The first column's width, unless a node's name is longer.
-const NAMES: usize = 24;
+/// The width of the first table column. A longer node name widens the column.
+const MIN_NAME_WIDTH: usize = 24;
 
 pub(crate) fn text(results: &Results) -> String {
     let mut text = format!("{}; times in milliseconds\n", title(results));
-    tables(results, &mut text);
+    write_tables(results, &mut text);
     text.push('\n');
     for finding in findings(results) {
-        let mark = if finding.is_advice { '!' } else { ' ' };
-        let _ = writeln!(text, "{mark} {}", escape_control_characters(&finding.text));
+        let marker = if finding.is_advice { '!' } else { ' ' };
+        let _ = writeln!(text, "{marker} {}", escape_control_characters(&finding.text));
     }
     text
 }
 
-/// Returns a line that says what was measured.
+/// Returns a title that describes the nodes and settings of the run.
 pub(crate) fn title(results: &Results) -> String {
     let args = &results.plan.args;
     let partitions = match results.partitions {
@@ -33,7 +33,11 @@ pub(crate) fn title(results: &Results) -> String {
     };
     format!(
         "{}{}{partitions}, {} needed for a lock; {} fencing tokens; TTL {}",
-        results.interrupted.map_or("", |_| "PARTIAL (interrupted): "),
+        if results.interrupted.is_some() {
+            "PARTIAL (interrupted): "
+        } else {
+            ""
+        },
         counted(results.nodes.len(), "node"),
         results.quorum(),
         if args.no_fencing { "without" } else { "with" },
@@ -41,42 +45,65 @@ pub(crate) fn title(results: &Results) -> String {
     )
 }
 
-fn tables(results: &Results, text: &mut String) {
+fn write_tables(results: &Results, text: &mut String) {
     let names = results.nodes.iter().map(|node| node.name.chars().count());
-    let width = names.fold(NAMES, usize::max);
-    let head = PERCENTILES.map(|(name, _)| name.to_owned());
-    let mut line = |name: &str, cells: &[String], more: &[&str]| {
-        if cells == head {
-            text.push('\n');
-        }
-        let _ = write!(text, "{name:width$}");
-        for cell in cells.iter().map(String::as_str).chain(more.iter().copied()) {
-            let _ = write!(text, "{cell:>10}");
-        }
-        text.push('\n');
-    };
-    line("round trip", &head, &[]);
+    let width = names.fold(MIN_NAME_WIDTH, usize::max);
+    write_heading(text, width, "round trip", &[]);
     for node in &results.nodes {
-        line(&node.name, &cells(&node.plain), &[]);
+        write_row(text, width, &node.name, &percentile_cells(&node.unfenced), &[]);
         if node.fenced.count() > 0 {
-            line("  with token", &cells(&node.fenced), &[]);
+            write_row(text, width, "  with token", &percentile_cells(&node.fenced), &[]);
         }
     }
     for load in &results.loads {
-        line(&load.name(), &head, &["a second", "own CPU"]);
-        let (rate, cpu) = (whole(load.per_second), format!("{:.0} %", load.cpu_percent));
-        line("acquire", &cells(&load.acquire), &[&rate, &cpu]);
-        line("release", &cells(&load.release), &[]);
-        if load.contended {
-            line("released to next grant", &cells(&load.gap), &[]);
+        write_heading(text, width, &load.name(), &["a second", "own CPU"]);
+        let rate = format_rate(load.per_second);
+        let cpu = format!("{:.0} %", load.cpu_percent);
+        write_row(
+            text,
+            width,
+            "acquire",
+            &percentile_cells(&load.acquire),
+            &[&rate, &cpu],
+        );
+        write_row(text, width, "release", &percentile_cells(&load.release), &[]);
+        if load.is_contended {
+            write_row(
+                text,
+                width,
+                "released to next grant",
+                &percentile_cells(&load.gap),
+                &[],
+            );
         }
     }
 }
 
-fn cells(latencies: &Latencies) -> [String; 5] {
+/// Starts a new table: writes a blank line, and a row with the names of the percentiles and of the `extra` columns.
+fn write_heading(text: &mut String, width: usize, title: &str, extra: &[&str]) {
+    text.push('\n');
+    write_row(
+        text,
+        width,
+        title,
+        &PERCENTILES.map(|(name, _)| name.to_owned()),
+        extra,
+    );
+}
+
+/// Writes `name` padded to `width`, followed by `cells` and `extra` in right-aligned columns.
+fn write_row(text: &mut String, width: usize, name: &str, cells: &[String], extra: &[&str]) {
+    let _ = write!(text, "{name:width$}");
+    for cell in cells.iter().map(String::as_str).chain(extra.iter().copied()) {
+        let _ = write!(text, "{cell:>10}");
+    }
+    text.push('\n');
+}
+
+fn percentile_cells(latencies: &Latencies) -> [String; 5] {
     PERCENTILES.map(|(_, percent)| latencies.percentile(percent).map_or("-".to_owned(), ms))
 }
 
-fn whole(rate: f64) -> String {
+fn format_rate(rate: f64) -> String {
     HumanCount(rate.round() as u64).to_string()
 }

@@ -1,6 +1,11 @@
-//! `quorlock exporter`: serves metrics of nodes and locks, and a page.
+//! `quorlock exporter`: an HTTP server with Prometheus metrics, a health check and a status page for the nodes and
+//! their locks.
 //!
-//! `prometheus.rs` and `page.rs` show a survey, `server.rs` answers requests.
+//! Requests are answered from a survey, a briefly cached snapshot of all nodes and locks.
+//!
+//! * `server.rs`: routes the HTTP requests.
+//! * `prometheus.rs`: formats a survey as Prometheus metrics.
+//! * `page.rs`: formats a survey as an HTML page.
 
 mod page;
 mod prometheus;
@@ -19,11 +24,11 @@ use crate::output::{http, out};
 use crate::process::signals::{self, Signals};
 use crate::survey::surveyor::Surveyor;
 
-/// For how long a survey is shown.
-const FRESH: Duration = Duration::from_secs(5);
+/// How long a snapshot of the nodes and locks is reused. This limits the load that frequent requests put on the nodes.
+const SURVEY_CACHE_TTL: Duration = Duration::from_secs(5);
 
 pub(crate) async fn exporter(arguments: Exporter, report: &Report) -> Result<End, Failure> {
-    let mut heard = Signals::listen(&signals::END)?;
+    let mut signals = Signals::listen(&signals::END)?;
     locking::check_window(
         None,
         &arguments.times,
@@ -31,8 +36,12 @@ pub(crate) async fn exporter(arguments: Exporter, report: &Report) -> Result<End
         report,
     );
     let (listener, address) = http::listen(arguments.listen).await?;
-    let surveyor = match heard
-        .or(Surveyor::start(&arguments.existing, &arguments.times, FRESH))
+    let surveyor = match signals
+        .or(Surveyor::start(
+            &arguments.existing,
+            &arguments.times,
+            SURVEY_CACHE_TTL,
+        ))
         .await
     {
         Ok(surveyor) => surveyor?,
@@ -41,13 +50,13 @@ pub(crate) async fn exporter(arguments: Exporter, report: &Report) -> Result<End
     let url = format!("http://{address}/");
     out::print(report, || json!({ "url": url }), || format!("{url}\n"))?;
     let pages = server::Pages {
-        is_local: address.ip().to_canonical().is_loopback(),
+        is_loopback: address.ip().to_canonical().is_loopback(),
         surveyor: surveyor.clone(),
     };
     tokio::select! {
         () = http::serve(listener, pages) => {}
         () = surveyor.check_again_and_again() => {}
-        _ = heard.next() => {}
+        _ = signals.next() => {}
     }
     Ok(End::Code(exit::OK))
 }

@@ -1,4 +1,5 @@
-//! A survey as a page for people, also on a phone. It needs no scripts, and loads nothing.
+//! The exporter's HTML status page, with the nodes, the findings of `quorlock doctor`, and the locks. The page uses no
+//! JavaScript and no external resources, and fits on a phone.
 
 use std::fmt::Write as _;
 use std::time::SystemTime;
@@ -32,30 +33,31 @@ pub(super) fn html(survey: &Survey) -> String {
     let _ = writeln!(
         page,
         "<h1>quorlock: <span class=\"{}\">{}</span></h1>\n<p><small>{}, {}; {}</small></p>",
-        class(verdict.is_quorum()),
-        escaped(&verdict.words()),
+        css_class(verdict.is_quorum()),
+        escape_html(&verdict.words()),
         counted(survey.nodes.len(), "node"),
         verdict.needed(),
         utc(SystemTime::now()),
     );
-    list(&mut page, "Nodes", survey.nodes.iter().map(node));
+    write_list(&mut page, "Nodes", survey.nodes.iter().map(node_item));
     match survey.findings.as_deref() {
-        None => paragraph(&mut page, "Findings", "not looked for yet"),
+        None => write_paragraph(&mut page, "Findings", "not looked for yet"),
         Some(Findings { at, found }) => {
             let heading = format!("Findings at {}", utc(*at));
             match found {
-                Ok(found) => list(&mut page, &heading, found.findings.iter().map(finding)),
-                Err(error) => paragraph(&mut page, &heading, error),
+                Ok(found) => write_list(&mut page, &heading, found.findings.iter().map(finding_item)),
+                Err(error) => write_paragraph(&mut page, &heading, error),
             }
         }
     }
     let locks = survey.locks_now();
-    match survey.knows_locks() || !locks.is_empty() {
-        true => list(&mut page, &survey.locks_in_words(), locks.iter().map(lock)),
-        false => paragraph(&mut page, "Locks", &survey.locks_in_words()),
+    if survey.knows_locks() || !locks.is_empty() {
+        write_list(&mut page, &survey.locks_in_words(), locks.iter().map(lock_item));
+    } else {
+        write_paragraph(&mut page, "Locks", &survey.locks_in_words());
     }
     if !survey.locks.unread.is_empty() {
-        let unread = escaped(&survey.unread_in_words());
+        let unread = escape_html(&survey.unread_in_words());
         let _ = writeln!(page, "<p><small>{unread}</small></p>");
     }
     if survey.locks.has_more {
@@ -68,8 +70,8 @@ pub(super) fn html(survey: &Survey) -> String {
     page
 }
 
-/// Writes a list under a heading. An empty one says so.
-fn list(page: &mut String, heading: &str, items: impl Iterator<Item = String>) {
+/// Writes a heading and a list, or "none" if there are no items. `heading` and `items` must already be valid HTML.
+fn write_list(page: &mut String, heading: &str, items: impl Iterator<Item = String>) {
     let _ = writeln!(page, "<h2>{heading}</h2>\n<ul>");
     let mut items = items.peekable();
     if items.peek().is_none() {
@@ -81,56 +83,56 @@ fn list(page: &mut String, heading: &str, items: impl Iterator<Item = String>) {
     page.push_str("</ul>\n");
 }
 
-fn paragraph(page: &mut String, heading: &str, text: &str) {
+fn write_paragraph(page: &mut String, heading: &str, text: &str) {
     let _ = writeln!(
         page,
         "<h2>{heading}</h2>\n<p><small>{}</small></p>",
-        escaped(text)
+        escape_html(text)
     );
 }
 
-fn finding(finding: &Finding) -> String {
+fn finding_item(finding: &Finding) -> String {
     let node = finding.node.as_deref().unwrap_or("the set of nodes");
     format!(
         "<b>{}</b>: {}: {}<br><small>{}</small>",
         finding.severity.name(),
-        escaped(node),
-        escaped(&finding.seen),
-        escaped(&finding.advice)
+        escape_html(node),
+        escape_html(&finding.seen),
+        escape_html(&finding.advice)
     )
 }
 
-fn node(line: &Line) -> String {
+fn node_item(line: &Line) -> String {
     let write = line
         .write
         .map(|time| format!(" <small>a write takes {}</small>", tenths(time)));
     let warnings: String = line
         .warnings
         .iter()
-        .map(|warning| format!("<br><small>{}</small>", escaped(warning)))
+        .map(|warning| format!("<br><small>{}</small>", escape_html(warning)))
         .collect();
     format!(
         "<b>{}</b>: <span class=\"{}\">{}</span>{}{warnings}",
-        escaped(&line.node),
-        class(line.is_good()),
-        escaped(&line.words()),
+        escape_html(&line.node),
+        css_class(line.is_good()),
+        escape_html(&line.words()),
         write.unwrap_or_default(),
     )
 }
 
-fn lock(lock: &Inspection) -> String {
+fn lock_item(lock: &Inspection) -> String {
     format!(
         "<b>{}</b>: {}",
-        escaped(&lock.resource),
-        escaped(&holder::line(lock))
+        escape_html(&lock.resource),
+        escape_html(&holder::line(lock))
     )
 }
 
-fn class(is_good: bool) -> &'static str {
+fn css_class(is_good: bool) -> &'static str {
     if is_good { "good" } else { "bad" }
 }
 
-fn escaped(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     escape_control_characters(text)
         .replace('&', "&amp;")
         .replace('<', "&lt;")

@@ -1,60 +1,61 @@
-//! A survey as text for Prometheus. `docs/metrics.md` describes it for users.
+//! Formats a snapshot of the nodes and locks in the Prometheus text format. `docs/metrics.md` documents the metrics for
+//! users.
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write as _};
+use std::fmt::Write as _;
 use std::iter;
 use std::time::{Duration, UNIX_EPOCH};
 
 use crate::survey::node_states::Line;
 use crate::survey::surveyor::{Findings, Survey};
 
-/// The kinds of leaks that are always exported, even as 0.
-const LEAKS: [&str; 3] = ["no_expiry", "wrong_type", "partial"];
+/// The values of the `kind` label of `leaked_locks`. Each is exported even with a count of 0, so that its time series
+/// always exists.
+const LEAK_KINDS: [&str; 3] = ["no_expiry", "wrong_type", "partial"];
 
 pub(super) fn text(survey: &Survey) -> String {
-    let mut text = Text::default();
-    let of_nodes = |value: fn(&Line) -> Option<f64>| {
-        let nodes = survey.nodes.iter();
-        nodes.filter_map(move |line| Some((vec![("node", &*line.node)], value(line)?)))
-    };
+    let mut text = MetricsText::default();
+
     text.gauge(
         "node_up",
         "1 if the node is connected.",
-        of_nodes(|line| Some(flag(line.up))),
+        per_node(survey, |line| Some(flag(line.up))),
     );
     text.gauge(
         "node_gives_locks",
         "1 if the node gives locks.",
-        of_nodes(|line| Some(flag(line.ready_in() == Some(Duration::ZERO)))),
+        per_node(survey, |line| Some(flag(line.ready_in() == Some(Duration::ZERO)))),
     );
     text.gauge(
         "node_left_out_seconds",
         "How long to wait until the node gives locks; 0 if it does, or if waiting does not help.",
-        of_nodes(|line| Some(line.ready_in().unwrap_or_default().as_secs_f64())),
+        per_node(survey, |line| {
+            Some(line.ready_in().unwrap_or_default().as_secs_f64())
+        }),
     );
     text.gauge(
         "node_write_seconds",
         "How long a write to the node took.",
-        of_nodes(|line| Some(line.write?.as_secs_f64())),
+        per_node(survey, |line| Some(line.write?.as_secs_f64())),
     );
     if let Some(findings) = &survey.findings {
-        of_doctor(&mut text, findings);
+        write_doctor_metrics(&mut text, findings);
     }
-    of_locks(&mut text, survey);
+    write_lock_metrics(&mut text, survey);
     text.0
 }
 
-fn of_doctor(text: &mut Text, findings: &Findings) {
+fn write_doctor_metrics(text: &mut MetricsText, findings: &Findings) {
     text.gauge(
         "doctor_ok",
         "1 if `quorlock doctor` could look at the nodes.",
-        one(flag(findings.found.is_ok())),
+        unlabelled(flag(findings.found.is_ok())),
     );
     let at = findings.at.duration_since(UNIX_EPOCH).unwrap_or_default();
     text.gauge(
         "doctor_timestamp_seconds",
         "When `quorlock doctor` last looked, since 1970.",
-        one(at.as_secs_f64().floor()),
+        unlabelled(at.as_secs_f64().floor()),
     );
     let Ok(check_up) = &findings.found else { return };
     let mut counts: BTreeMap<_, u32> = BTreeMap::new();
@@ -71,23 +72,27 @@ fn of_doctor(text: &mut Text, findings: &Findings) {
     text.gauge("findings", "Findings of `quorlock doctor`.", counts);
 }
 
-fn of_locks(text: &mut Text, survey: &Survey) {
+fn write_lock_metrics(text: &mut MetricsText, survey: &Survey) {
     let locks = &survey.locks;
     text.gauge(
         "unread_nodes",
         "Nodes that did not list their locks to the end, or may have forgotten some.",
-        one(locks.unread.len() as f64),
+        unlabelled(locks.unread.len() as f64),
     );
     text.gauge(
         "list_is_cut",
         "1 if the locks were not read to the end within five seconds.",
-        one(flag(locks.is_cut)),
+        unlabelled(flag(locks.is_cut)),
     );
-    // Zero would claim that no lock is held.
+    // If too few nodes were read, omit the lock metrics: a count of 0 would falsely claim that no lock is held.
     if !survey.knows_locks() {
         return;
     }
-    text.gauge("locks_held", "Locks that are held.", one(locks.held as f64));
+    text.gauge(
+        "locks_held",
+        "Locks that are held.",
+        unlabelled(locks.held as f64),
+    );
     let shares = [
         ("reader", locks.readers),
         ("permit", locks.permits),
@@ -103,16 +108,20 @@ fn of_locks(text: &mut Text, survey: &Survey) {
     text.gauge(
         "locks_uncertain",
         "Locks with keys of which too few nodes answered to say whether they are held.",
-        one(locks.uncertain as f64),
+        unlabelled(locks.uncertain as f64),
     );
+    // The age is 0 only if certainly no lock is held. If locks are held but their age is unknown, the metric is
+    // omitted.
     let is_none_held = locks.held == 0 && locks.uncertain == 0;
     let oldest = locks.oldest.or(is_none_held.then_some(Duration::ZERO));
     text.gauge(
         "oldest_hold_seconds",
         "How long the oldest lock is held.",
-        oldest.into_iter().flat_map(|oldest| one(oldest.as_secs_f64())),
+        oldest
+            .into_iter()
+            .flat_map(|oldest| unlabelled(oldest.as_secs_f64())),
     );
-    let leaks = LEAKS.into_iter().map(|kind| {
+    let leaks = LEAK_KINDS.into_iter().map(|kind| {
         let count = locks.leaks.get(kind).copied().unwrap_or_default();
         (vec![("kind", kind)], count as f64)
     });
@@ -123,19 +132,31 @@ fn of_locks(text: &mut Text, survey: &Survey) {
     );
 }
 
-/// Returns the only value of a metric without labels.
-fn one(value: f64) -> impl Iterator<Item = (Vec<(&'static str, &'static str)>, f64)> {
+/// Returns one sample for each node, labelled with the node's name. Skips nodes for which `value` returns `None`.
+fn per_node(
+    survey: &Survey,
+    value: fn(&Line) -> Option<f64>,
+) -> impl Iterator<Item = (Vec<(&str, &str)>, f64)> {
+    survey
+        .nodes
+        .iter()
+        .filter_map(move |line| Some((vec![("node", &*line.node)], value(line)?)))
+}
+
+/// Returns the single sample of a metric that has no labels.
+fn unlabelled(value: f64) -> impl Iterator<Item = (Vec<(&'static str, &'static str)>, f64)> {
     iter::once((Vec::new(), value))
 }
 
-fn flag(is: bool) -> f64 {
-    f64::from(u8::from(is))
+fn flag(value: bool) -> f64 {
+    f64::from(u8::from(value))
 }
 
 #[derive(Default)]
-struct Text(String);
+struct MetricsText(String);
 
-impl Text {
+impl MetricsText {
+    /// Appends a gauge with one sample for each pair of labels and value. Appends nothing if there are no samples.
     fn gauge<'a>(
         &mut self,
         name: &str,
@@ -151,11 +172,12 @@ impl Text {
         for (labels, value) in values {
             let labels: Vec<String> = labels
                 .into_iter()
-                .map(|(name, value)| format!("{name}=\"{}\"", escaped(value)))
+                .map(|(name, value)| format!("{name}=\"{}\"", escape_label(value)))
                 .collect();
-            let labels: &dyn Display = match labels.is_empty() {
-                true => &"",
-                false => &format!("{{{}}}", labels.join(",")),
+            let labels = if labels.is_empty() {
+                String::new()
+            } else {
+                format!("{{{}}}", labels.join(","))
             };
             let _ = writeln!(self.0, "quorlock_exporter_{name}{labels} {value}");
         }
@@ -163,7 +185,7 @@ impl Text {
 }
 
 /// Escapes a label's value.
-fn escaped(value: &str) -> String {
+fn escape_label(value: &str) -> String {
     value
         .replace('\\', "\\\\")
         .replace('"', "\\\"")

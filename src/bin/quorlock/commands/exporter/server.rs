@@ -1,4 +1,4 @@
-//! Answers HTTP requests.
+//! The exporter's HTTP routes: `/` (status page), `/metrics` and `/healthz`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,19 +13,19 @@ use crate::output::http::{Answer, Routes, TEXT, response};
 use crate::survey::node_states::Verdict;
 use crate::survey::surveyor::Surveyor;
 
-const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
-const PAGE: &str = "text/html; charset=utf-8";
+const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+const HTML_CONTENT_TYPE: &str = "text/html; charset=utf-8";
 
 #[derive(Clone)]
 pub(super) struct Pages {
-    /// Whether the server's address is loopback.
-    pub(super) is_local: bool,
+    /// Whether the server listens on a loopback address. If so, it checks the `Host` header to prevent DNS rebinding.
+    pub(super) is_loopback: bool,
     pub(super) surveyor: Arc<Surveyor>,
 }
 
 impl Routes for Pages {
     async fn get(&self, request: Request<Incoming>) -> Answer {
-        if self.is_local && !is_asked_by_address(&request) {
+        if self.is_loopback && !is_host_localhost_or_ip(&request) {
             return response(
             StatusCode::MISDIRECTED_REQUEST,
             TEXT,
@@ -33,17 +33,22 @@ impl Routes for Pages {
         );
         }
         match request.uri().path() {
-            "/" => response(StatusCode::OK, PAGE, page::html(&self.surveyor.survey().await)),
+            "/" => response(
+                StatusCode::OK,
+                HTML_CONTENT_TYPE,
+                page::html(&self.surveyor.survey().await),
+            ),
             "/metrics" => response(
                 StatusCode::OK,
-                METRICS,
+                METRICS_CONTENT_TYPE,
                 prometheus::text(&self.surveyor.survey().await),
             ),
             "/healthz" => {
                 let verdict = Verdict::of(&self.surveyor.nodes().await);
-                let status = match verdict.is_quorum() {
-                    true => StatusCode::OK,
-                    false => StatusCode::SERVICE_UNAVAILABLE,
+                let status = if verdict.is_quorum() {
+                    StatusCode::OK
+                } else {
+                    StatusCode::SERVICE_UNAVAILABLE
                 };
                 response(status, TEXT, verdict.words() + "\n")
             }
@@ -56,17 +61,21 @@ impl Routes for Pages {
     }
 }
 
-/// Returns whether the client asked for `localhost` or an IP address. With DNS rebinding, another site's page asks for that site's
-/// name, and browsers would let it read the answer.
-fn is_asked_by_address(request: &Request<Incoming>) -> bool {
+/// Returns whether the `Host` header is `localhost` or an IP address.
+///
+/// In a DNS rebinding attack, a web page makes its own domain resolve to 127.0.0.1, so that the browser lets the page
+/// read responses from this server. Such requests carry the attacker's domain in `Host`.
+fn is_host_localhost_or_ip(request: &Request<Incoming>) -> bool {
     let Some(host) = request.headers().get(HOST) else {
-        return true; // no browser
+        // Browsers always send `Host`, so this request is not from a web page.
+        return true;
     };
     let authority = host.to_str().ok().and_then(|host| host.parse::<Authority>().ok());
     authority.is_some_and(|authority| {
         let host = authority.host().to_ascii_lowercase();
         let name = host.trim_end_matches('.');
-        // Browsers take these names for this machine, whatever a name server says (RFC 6761).
+        // Browsers resolve these names to the loopback address without a DNS query (RFC 6761), so they cannot be
+        // rebound.
         let is_localhost = name == "localhost" || name.ends_with(".localhost");
         let address = host.trim_start_matches('[').trim_end_matches(']');
         is_localhost || address.parse::<IpAddr>().is_ok()

@@ -1,4 +1,6 @@
-//! Answers the probes of a service manager. A candidate is healthy while it reaches a quorum, whether it leads or stands by.
+//! The `/healthz` endpoint of `quorlock lead --listen`, for health checks by a service manager.
+//!
+//! The process is healthy while it can reach a quorum of nodes, whether it is the leader or a standby.
 
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
@@ -11,7 +13,8 @@ pub(super) struct Health(pub(super) Redlock);
 
 impl Routes for Health {
     async fn get(&self, request: Request<Incoming>) -> Answer {
-        // The answer comes from the heartbeats' results, so a node that hangs cannot make a probe time out.
+        // The status comes from cached heartbeat results, so an unresponsive node cannot make the health check time
+        // out.
         let (status, text) = if request.uri().path() != "/healthz" {
             (StatusCode::NOT_FOUND, "there is only /healthz\n")
         } else if self.0.ready_in().is_some() {

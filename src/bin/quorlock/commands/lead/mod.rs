@@ -1,4 +1,7 @@
-//! `quorlock lead`: runs a command whenever this process leads.
+//! `quorlock lead`: takes part in a leader election, and runs a child command while this process is the leader.
+//!
+//! If leadership is lost, the command is terminated and the process campaigns again. `health.rs` answers HTTP health
+//! checks.
 
 mod health;
 
@@ -27,19 +30,20 @@ use crate::process::signals::{STOP, Signals};
 use crate::survey::election;
 use health::Health;
 
-/// How long a leader that was asked to stop lets other candidates go first. It would otherwise win the race for its own lock.
-const STAND_BACK: Duration = Duration::from_secs(2);
+/// How long a leader waits before campaigning again after `quorlock break` asked it to stop. Without the delay, it
+/// would usually win back the lock that it has just released.
+const YIELD_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failure> {
     let (name, job) = (&arguments.election, &arguments.job);
     let times = Times::new(arguments.times.ttl, job.kill_after, None)?;
     command::look_for(&job.command)?;
-    let client = arguments
+    let client_name = arguments
         .name
         .unwrap_or_else(|| command::client_name("lead", &job.command));
     let builder = locking::with_times(
         nodes::builder_for(&arguments.existing)?
-            .name(client)
+            .name(client_name)
             .for_resources([name]),
         &arguments.times,
     );
@@ -67,20 +71,22 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
         times,
         report,
     };
-    let probes = listening.map(|(listener, address)| {
-        candidate.say(
+    let health_server = listening.map(|(listener, address)| {
+        candidate.log(
             Weight::Detail,
             &format!("answering probes at http://{address}/healthz"),
         );
         AbortOnDropHandle::new(tokio::spawn(http::serve(listener, Health(redlock.clone()))))
     });
     let end = candidate.serve(&mut signals).await;
-    drop(probes);
+    drop(health_server);
     clean_up(&redlock, CLEAN_UP).await;
-    // A signal may have come after the command's end.
+    // SIGINT or SIGQUIT may have arrived after the child command exited. The signal then takes precedence over the exit
+    // code.
     Ok(signals.interrupt().map_or(end?, End::by))
 }
 
+/// This process as a participant in the election.
 struct Candidate<'a> {
     redlock: &'a Redlock,
     election: Election,
@@ -91,10 +97,12 @@ struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// Serves one term after the other, until the command ends by itself or a signal comes.
+    /// Campaigns, and runs the child command for each term that this process wins. Returns when the command exits on
+    /// its own, a signal stops this process, or the command cannot be terminated.
     async fn serve(&self, signals: &mut Signals) -> Result<End, Failure> {
         loop {
-            // The reaper gets ready during the campaign.
+            // The reaper is a helper process that kills the child command if this process dies. Start it now, so that
+            // its start-up overlaps with the campaign.
             let reaper = Reaper::start(self.times.kill_after)?;
             let leadership = match signals
                 .or(nested::refuse(
@@ -113,13 +121,13 @@ impl Candidate<'_> {
             let lease = &leadership.handle();
             let (times, reaper) = self.times.fitted(reaper, lease, self.job.kill_after, None)?;
             self.report.event(&Event::Acquired { lease });
-            self.say(
+            self.log(
                 Weight::Notice,
                 &format!("leading {} in term {}", self.name, leadership.term()),
             );
             let mut job = match start(self.job, &[(PERIOD, None)], lease, times, reaper).await {
                 Err(failure) if failure.code == exit::LOST => {
-                    self.say(Weight::Warning, &failure.message);
+                    self.log(Weight::Warning, &failure.message);
                     continue;
                 }
                 job => job?,
@@ -127,14 +135,15 @@ impl Candidate<'_> {
             self.report.event(&Event::Started { pid: job.pid() });
             match supervise(&mut job, lease, times, signals, self.report).await {
                 Outcome::Lost { is_stopped: true } if !signals.has_received(&STOP) => {
-                    let gives_up = lease.is_held();
+                    let was_asked_to_stop = lease.is_held();
                     drop(leadership);
-                    if gives_up && let Err(signal) = signals.or(sleep(STAND_BACK)).await {
+                    if was_asked_to_stop && let Err(signal) = signals.or(sleep(YIELD_DELAY)).await {
                         return Ok(End::by(signal));
                     }
                 }
                 Outcome::Lost { is_stopped: false } => {
-                    // The command is still running. Without a resignation, the remaining keys keep the next one out until they expire.
+                    // The child command could not be killed. Skip the destructor, which would delete the keys: until
+                    // they expire, the remaining keys help to keep the next leader from starting.
                     std::mem::forget(leadership);
                     return Ok(End::Code(exit::LOST));
                 }
@@ -147,38 +156,44 @@ impl Candidate<'_> {
         }
     }
 
-    /// Campaigns, and reports who leads meanwhile.
+    /// Campaigns until this process is elected, and meanwhile logs each change of leader.
     async fn stand_by(&self) -> Result<Leadership, Failure> {
-        // The campaign goes on even if this wait fails.
+        // Wait for restarted nodes to leave the restart guard. An error is ignored, because the campaign retries
+        // anyway.
         let _ = ready::wait_out(self.redlock, self.name, Duration::MAX, self.report).await;
-        let show = |state: &ElectionState| {
-            // A vacancy is about to be filled.
-            if *state == ElectionState::Vacant {
-                return Ok(true);
-            }
-            if !matches!(state, ElectionState::Led(_))
-                && let Some(why) = &ready::obstacle(self.redlock)
-            {
-                self.report.event(&Event::Waiting {
-                    resource: self.name,
-                    why,
-                });
-                return Ok(true);
-            }
-            self.say(
-                Weight::Notice,
-                &format!("standing by: {}", election::words(self.name, state)),
-            );
-            Ok(true)
-        };
+
         tokio::select! {
             biased;
             leadership = self.election.campaign() => leadership.map_err(|error| not_acquired(&error)),
-            Err(failure) = election::follow(&self.election, show) => Err(failure),
+            Err(failure) = election::follow(&self.election, |state: &ElectionState| {
+                self.report_state(state);
+                Ok(true)
+            }) => Err(failure),
         }
     }
 
-    fn say(&self, weight: Weight, text: &str) {
+    /// Reports why this process is not the leader yet.
+    fn report_state(&self, state: &ElectionState) {
+        // A vacancy is not worth reporting, because this process or another candidate is about to fill it.
+        if *state == ElectionState::Vacant {
+            return;
+        }
+        if !matches!(state, ElectionState::Led(_))
+            && let Some(why) = &ready::obstacle(self.redlock)
+        {
+            self.report.event(&Event::Waiting {
+                resource: self.name,
+                why,
+            });
+            return;
+        }
+        self.log(
+            Weight::Notice,
+            &format!("standing by: {}", election::words(self.name, state)),
+        );
+    }
+
+    fn log(&self, weight: Weight, text: &str) {
         self.report.event(&Event::Log { weight, text });
     }
 }

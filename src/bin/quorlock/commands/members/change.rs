@@ -1,14 +1,17 @@
-//! `quorlock members change`, `finish` and `undo`.
+//! `quorlock members change`, `finish` and `undo`: change the node set while clients keep using locks.
+//!
+//! The library's [`Proposer`] runs the change protocol. This file builds the new node list from the options, shows the
+//! plan, asks for confirmation, and reports progress and errors.
 
 use std::io::{Write, stderr};
 use std::sync::Arc;
 
+use quorlock::NodeConfig;
 use quorlock::change::{ChangeError, Plan, Proposer, Step};
 use quorlock::node::Fault;
-use quorlock::{NodeConfig, RedlockBuilder};
 use serde_json::json;
 
-use super::set;
+use super::format;
 use crate::args::{Members, MembersAction};
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
@@ -16,16 +19,17 @@ use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 use crate::output::{out, question};
 
+/// Runs one of the actions `change`, `finish` and `undo`, and prints the resulting state of the node set.
 pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Report) -> Result<u8, Failure> {
-    let edit = Edit::of(arguments)?;
-    let names_a_change =
+    let edit = NodeListEdit::from_arguments(arguments)?;
+    let has_change_options =
         !edit.added.is_empty() || !edit.removed.is_empty() || arguments.pin || arguments.no_pin;
-    if action == MembersAction::Change && !names_a_change {
+    if action == MembersAction::Change && !has_change_options {
         return Err(Failure::usage(
             "name the change: --to, --add, --remove, --replace, --pin or --no-pin",
         ));
     }
-    if action != MembersAction::Change && (names_a_change || arguments.dry_run || arguments.no_finish) {
+    if action != MembersAction::Change && (has_change_options || arguments.dry_run || arguments.no_finish) {
         return Err(Failure::usage(
             "only `members change` takes the options of a change",
         ));
@@ -33,7 +37,7 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
     if arguments.force {
         report.print(&Event::Log {
             weight: Weight::Warning,
-            text: set::FORCED,
+            text: format::FORCE_WARNING,
         });
     }
     let mut proposer = proposer(arguments, edit.added.clone(), report)?;
@@ -48,15 +52,13 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
         }
         MembersAction::Finish | MembersAction::Undo => None,
     };
-    if let Some(plan) = plan.as_ref().filter(|_| arguments.dry_run) {
-        let document = || json!({"outcome": "planned", "plan": set::plan_document(plan), "set": set::document(&plan.survey)});
-        let warnings = set::warnings(plan)
-            .into_iter()
-            .map(|text| format!("warning: {text}\n"));
-        let text = || set::plan_text(plan) + &String::from_iter(warnings);
-        return out::print(report, document, text).map(|()| exit::OK);
+    if arguments.dry_run
+        && let Some(plan) = &plan
+    {
+        print_plan(plan, report)?;
+        return Ok(exit::OK);
     }
-    if !is_confirmed(plan.as_ref().filter(|plan| !plan.is_done()), arguments, report).await? {
+    if !confirm(plan.as_ref().filter(|plan| !plan.is_done()), arguments, report).await? {
         let _ = writeln!(stderr(), "not changed");
         return Ok(exit::OK);
     }
@@ -73,67 +75,89 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
         Err(error) => return Err(failure(error, &mut proposer).await),
     };
     let survey = proposer.survey().await;
-    // Repeat the warnings: the operator hands out the new list next.
-    for text in &plan.as_ref().map(set::prefix_warnings).unwrap_or_default() {
+    // Repeat the warnings about other key prefixes, because the operator's next step is to give the new node list to
+    // the clients.
+    for text in &plan.as_ref().map(format::prefix_warnings).unwrap_or_default() {
         report.event(&Event::Log {
             weight: Weight::Warning,
             text,
         });
     }
     report.flush();
-    let document = || json!({"outcome": outcome, "plan": plan.as_ref().map(set::plan_document), "set": set::document(&survey)});
-    out::print(report, document, || format!("{outcome}; {}", set::text(&survey)))?;
+    out::print(
+        report,
+        || json!({"outcome": outcome, "plan": plan.as_ref().map(format::plan_document), "set": format::document(&survey)}),
+        || format!("{outcome}; {}", format::text(&survey)),
+    )?;
     Ok(exit::OK)
 }
 
-/// Returns a proposer that reports its steps.
+/// Prints the result of `--dry-run`.
+fn print_plan(plan: &Plan, report: &Report) -> Result<(), Failure> {
+    out::print(
+        report,
+        || json!({"outcome": "planned", "plan": format::plan_document(plan), "set": format::document(&plan.survey)}),
+        || {
+            let mut text = format::plan_text(plan);
+            for warning in format::warnings(plan) {
+                text += &format!("warning: {warning}\n");
+            }
+            text
+        },
+    )
+}
+
+/// Returns a proposer that reports its progress. `spare` has the nodes that may join the node set.
 pub(super) fn proposer(
     arguments: &Members,
     spare: Vec<NodeConfig>,
     report: &Report,
 ) -> Result<Proposer, Failure> {
-    let builder = spare.into_iter().fold(
-        nodes::builder_for(&arguments.existing)?,
-        RedlockBuilder::spare_node,
-    );
-    let builder = arguments
-        .guard_window
-        .into_iter()
-        .fold(builder, RedlockBuilder::guard_window);
+    let mut builder = nodes::builder_for(&arguments.existing)?;
+    for node in spare {
+        builder = builder.spare_node(node);
+    }
+    if let Some(window) = arguments.guard_window {
+        builder = builder.guard_window(window);
+    }
+    let mut proposer = builder.proposer().map_err(|error| nodes::not_connected(&error))?;
+    if arguments.pin || arguments.no_pin {
+        proposer = proposer.pin(arguments.pin);
+    }
     let report = report.clone();
-    let on_step = move |step: Step| {
-        report.event(&Event::Changing(&step));
-        report.progress(match step {
-            Step::WaitsForLeftovers(_) => Some((0, 3, "old keys")),
-            Step::WaitsForGuard(_) => Some((0, 3, "restart guard")),
-            Step::Transfers => Some((1, 3, "tokens")),
-            Step::WaitsForLeases(_) => Some((2, 3, "leases")),
-            _ => None,
-        });
-    };
-    let proposer = builder.proposer().map_err(|error| nodes::not_connected(&error))?;
-    let pin = (arguments.pin || arguments.no_pin).then_some(arguments.pin);
-    Ok(pin
-        .into_iter()
-        .fold(proposer, Proposer::pin)
+    Ok(proposer
         .force(arguments.force)
-        .on_step(on_step))
+        .on_step(move |step: Step| report_step(step, &report)))
 }
 
-/// Shows the plan. Asks before a change, and before anything that is forced.
-async fn is_confirmed(plan: Option<&Plan>, arguments: &Members, report: &Report) -> Result<bool, Failure> {
-    let text = plan.map(set::plan_text).unwrap_or_default();
-    let warnings = plan.map(set::warnings).unwrap_or_default();
+/// Logs a step of the change, and updates the progress bar.
+fn report_step(step: Step, report: &Report) {
+    report.event(&Event::Changing(&step));
+    report.progress(match step {
+        Step::WaitsForLeftovers(_) => Some((0, 3, "old keys")),
+        Step::WaitsForGuard(_) => Some((0, 3, "restart guard")),
+        Step::Transfers => Some((1, 3, "tokens")),
+        Step::WaitsForLeases(_) => Some((2, 3, "leases")),
+        _ => None,
+    });
+}
+
+/// Shows the plan, and returns whether to proceed. Unless `--yes` is given, the user must confirm a new change and any
+/// action with `--force`.
+async fn confirm(plan: Option<&Plan>, arguments: &Members, report: &Report) -> Result<bool, Failure> {
+    let text = plan.map(format::plan_text).unwrap_or_default();
+    let warnings = plan.map(format::warnings).unwrap_or_default();
     let lines = text.lines().map(|text| (Weight::Notice, text));
     for (weight, text) in lines.chain(warnings.iter().map(|text| (Weight::Warning, &**text))) {
         let line = Event::Log { weight, text };
+        // A user who is about to be asked must see the plan, even with `--quiet`.
         if arguments.yes {
             report.event(&line)
         } else {
             report.print(&line)
         }
     }
-    if arguments.yes || plan.is_none() && !arguments.force {
+    if arguments.yes || (plan.is_none() && !arguments.force) {
         return Ok(true);
     }
     if !question::is_possible() {
@@ -145,37 +169,41 @@ async fn is_confirmed(plan: Option<&Plan>, arguments: &Members, report: &Report)
     Ok(question::ask("Go on? [y/N] ".to_owned()).await)
 }
 
-/// The nodes that the options name.
-struct Edit {
+/// The nodes to add and to remove, according to `--to`, `--add`, `--remove` and `--replace`.
+struct NodeListEdit {
     added: Vec<NodeConfig>,
     removed: Vec<NodeConfig>,
 }
 
-impl Edit {
-    fn of(arguments: &Members) -> Result<Edit, Failure> {
+impl NodeListEdit {
+    fn from_arguments(arguments: &Members) -> Result<NodeListEdit, Failure> {
         let mut added = [nodes::split(&arguments.to)?, nodes::split(&arguments.add)?].concat();
         let mut removed = nodes::split(&arguments.remove)?;
         for pair in &arguments.replace {
-            // A URL may contain "=", too.
-            let at = pair.rfind("://").and_then(|scheme| pair[..scheme].rfind('='));
-            let at = at.ok_or_else(|| Failure::usage("--replace takes two URLs: redis://OLD=redis://NEW"))?;
-            removed.push(pair[..at].to_owned());
-            added.push(pair[at + 1..].to_owned());
+            // Split `OLD=NEW` at the last "=" before the second URL's scheme, because the URLs may contain "="
+            // themselves.
+            let separator = pair.rfind("://").and_then(|scheme| pair[..scheme].rfind('='));
+            let separator = separator
+                .ok_or_else(|| Failure::usage("--replace takes two URLs: redis://OLD=redis://NEW"))?;
+            removed.push(pair[..separator].to_owned());
+            added.push(pair[separator + 1..].to_owned());
         }
-        let configs = |urls| nodes::configs(&arguments.existing.nodes, urls);
-        Ok(Edit {
-            added: configs(&added)?,
-            removed: configs(&removed)?,
+        Ok(NodeListEdit {
+            added: nodes::configs(&arguments.existing.nodes, &added)?,
+            removed: nodes::configs(&arguments.existing.nodes, &removed)?,
         })
     }
 
-    /// Returns the new list. The same options give the same list again, during the change and after it.
+    /// Returns the node list that results from applying this edit to `members`. The edit is idempotent, so an
+    /// interrupted or completed change can be run again with the same options.
     fn apply(&self, mut members: Vec<Arc<str>>, arguments: &Members) -> Result<Vec<Arc<str>>, Failure> {
-        let (mut added, removed) = (addresses(&self.added), addresses(&self.removed));
+        let mut added = addresses(&self.added);
+        let removed = addresses(&self.removed);
         if !arguments.to.is_empty() {
             return Ok(added);
         }
         let nodes = &arguments.existing.nodes;
+        // A node that an earlier run already removed is no longer a member, but is still accepted if `--node` lists it.
         let given = addresses(&nodes::configs(nodes, &nodes::urls(nodes)?)?);
         if let Some(unknown) = removed
             .iter()
@@ -196,7 +224,7 @@ fn addresses(configs: &[NodeConfig]) -> Vec<Arc<str>> {
     configs.iter().map(|config| config.name().clone()).collect()
 }
 
-/// Turns the error into a failure that names the command to run next.
+/// Converts the error into an exit code and a message that suggests the next command to run.
 async fn failure(error: ChangeError, proposer: &mut Proposer) -> Failure {
     let code = match error {
         ChangeError::Config(_) => return Failure::usage(error),
@@ -217,9 +245,9 @@ async fn failure(error: ChangeError, proposer: &mut Proposer) -> Failure {
                 view.members().contains(node) || view.target().is_some_and(|list| list.contains(node));
             (!is_named).then_some("If no client of that set lists the node, --force takes it with its data")
         }
-        // These errors say what to do, and no other command would help.
+        // The messages of these errors already contain advice, and no other subcommand would help.
         ChangeError::MarksUnread { .. } | ChangeError::Outbid => None,
-        _ => proposer.survey().await.way_out().map(set::advice),
+        _ => proposer.survey().await.way_out().map(format::advice),
     };
     let advice = advice.map(|advice| format!("{advice}. ")).unwrap_or_default();
     Failure::new(

@@ -1,7 +1,13 @@
-//! `quorlock members`: shows the lists of nodes in use, and their clients. `change.rs` changes the set.
+//! `quorlock members`: shows which node lists are in use, and by which clients.
+//!
+//! Each client registers its node list on the nodes. Two different lists are dangerous, because each could form its own
+//! quorum for the same lock.
+//!
+//! * `change.rs`: the actions `change`, `finish` and `undo`, which change the node set.
+//! * `format.rs`: formats the node set and the plan of a change as text and JSON.
 
 mod change;
-mod set;
+mod format;
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -23,72 +29,86 @@ pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, F
         return change::act(action, &arguments, report).await;
     }
     let existing = &arguments.existing;
-    let each = nodes::each(&existing.nodes, &nodes::urls(&existing.nodes)?)?;
-    let (asked, partitions) = (each.len(), each.first().map_or(1, NodeConfig::partitions));
+    let configs = nodes::each(&existing.nodes, &nodes::urls(&existing.nodes)?)?;
+    let node_count = configs.len();
+    let partitions = configs.first().map_or(1, NodeConfig::partitions);
     let mut proposer = change::proposer(&arguments, Vec::new(), report)?;
-    let (found, survey) = tokio::join!(nodes::builder_for(existing)?.registrations(), proposer.survey());
-    let mut found = found.map_err(Failure::usage)?;
-    // A node with an unreadable or foreign record may not show all lists.
+    let (registrations, survey) =
+        tokio::join!(nodes::builder_for(existing)?.registrations(), proposer.survey());
+    let mut registrations = registrations.map_err(Failure::usage)?;
+    // Also report nodes whose metadata has an unknown format or belongs to another configuration, because the
+    // registrations read from such a node may be incomplete.
     for node in survey.nodes() {
         if let Some(
             fault @ (Fault::UnknownFormat { .. }
             | Fault::Unfit(Unfit::OtherRecord { .. } | Unfit::OtherPartitions { .. })),
         ) = &node.fault
-            && found.faults.iter().all(|(other, _)| *other != node.address)
+            && registrations
+                .faults
+                .iter()
+                .all(|(other, _)| *other != node.address)
         {
-            found.faults.push((node.address.clone(), fault.clone()));
+            registrations.faults.push((node.address.clone(), fault.clone()));
         }
     }
     out::print(
         report,
-        || document(&found, &survey),
-        || text(&found, &survey, asked, partitions),
+        || document(&registrations, &survey),
+        || text(&registrations, &survey, node_count, partitions),
     )?;
-    Ok(code(&found, asked))
+    Ok(exit_code(&registrations, node_count))
 }
 
-fn code(found: &Registrations, asked: usize) -> u8 {
-    match () {
-        () if has_other_partitions(found) => exit::MISCONFIGURED,
-        () if found.faults.len() >= asked => exit::NO_QUORUM,
-        () if found.has_conflict => exit::MISCONFIGURED,
-        () => exit::OK,
+fn exit_code(registrations: &Registrations, node_count: usize) -> u8 {
+    if has_other_partitions(registrations) {
+        return exit::MISCONFIGURED;
     }
+    if registrations.faults.len() >= node_count {
+        return exit::NO_QUORUM;
+    }
+    if registrations.has_conflict {
+        return exit::MISCONFIGURED;
+    }
+    exit::OK
 }
 
-fn has_other_partitions(found: &Registrations) -> bool {
-    let mut faults = found.faults.iter();
-    faults.any(|(_, fault)| matches!(fault, Fault::Unfit(Unfit::OtherPartitions { .. })))
+/// Returns whether a node is set up for a different number of cluster partitions than this client's URL specifies.
+fn has_other_partitions(registrations: &Registrations) -> bool {
+    registrations
+        .faults
+        .iter()
+        .any(|(_, fault)| matches!(fault, Fault::Unfit(Unfit::OtherPartitions { .. })))
 }
 
-fn document(found: &Registrations, survey: &Survey) -> Value {
-    let list = |list: &NodeList| {
-        json!({
-            "nodes": words(&list.nodes), "clients": words(&list.clients), "registered_on": words(&list.registered_on),
-            "remaining_ms": millis(list.remaining), "partition": list.partition,
-        })
-    };
-    let lists: Vec<_> = found.lists.iter().map(list).collect();
+fn document(registrations: &Registrations, survey: &Survey) -> Value {
+    let lists: Vec<_> = registrations.lists.iter().map(list_document).collect();
     json!({
-        "lists": lists, "has_conflict": found.has_conflict, "faults": faults(&found.faults), "unlisted": faults(&found.unlisted),
-        "set": set::document(survey),
+        "lists": lists, "has_conflict": registrations.has_conflict, "faults": fault_documents(&registrations.faults), "unlisted": fault_documents(&registrations.unlisted),
+        "set": format::document(survey),
     })
 }
 
-fn faults(faults: &[(Arc<str>, Fault)]) -> Vec<Value> {
-    let faults = faults.iter();
+fn list_document(list: &NodeList) -> Value {
+    json!({
+        "nodes": as_strs(&list.nodes), "clients": as_strs(&list.clients), "registered_on": as_strs(&list.registered_on),
+        "remaining_ms": millis(list.remaining), "partition": list.partition,
+    })
+}
+
+fn fault_documents(faults: &[(Arc<str>, Fault)]) -> Vec<Value> {
     faults
+        .iter()
         .map(|(node, fault)| json!({ "node": &**node, "reason": fault.kind(), "trouble": fault.to_string() }))
         .collect()
 }
 
-fn words(list: &[Arc<str>]) -> Vec<&str> {
-    list.iter().map(|word| &**word).collect()
+fn as_strs(list: &[Arc<str>]) -> Vec<&str> {
+    list.iter().map(|name| &**name).collect()
 }
 
-fn text(found: &Registrations, survey: &Survey, asked: usize, partitions: usize) -> String {
+fn text(registrations: &Registrations, survey: &Survey, node_count: usize, partitions: usize) -> String {
     let mut text = String::new();
-    for list in &found.lists {
+    for list in &registrations.lists {
         if partitions > 1 {
             let _ = write!(text, "partition {}, ", list.partition);
         }
@@ -102,37 +122,50 @@ fn text(found: &Registrations, survey: &Survey, asked: usize, partitions: usize)
             text,
             "  registered on {} of {}, expires in {} unless renewed",
             list.registered_on.len(),
-            asked / partitions,
+            node_count / partitions,
             short(list.remaining)
         );
         for client in &list.clients {
             let _ = writeln!(text, "  {}", escape_control_characters(client));
         }
     }
-    for (node, fault) in &found.faults {
+    for (node, fault) in &registrations.faults {
         let _ = writeln!(text, "{node}: {fault}");
     }
-    for (node, fault) in &found.unlisted {
+    for (node, fault) in &registrations.unlisted {
         let _ = writeln!(text, "{node}: clients are not listed: {fault}");
     }
-    if !found.has_conflict && (survey.view().version() > 0 || survey.proposed().is_some()) {
-        return text + &set::text(survey);
+    // If the node set has ever been changed, or a change is proposed, end with the set's stored state instead of the
+    // verdict.
+    if !registrations.has_conflict && (survey.view().version() > 0 || survey.proposed().is_some()) {
+        return text + &format::text(survey);
     }
-    let of_partitions = found
+    let _ = writeln!(text, "{}", verdict(registrations, node_count, partitions));
+    text
+}
+
+/// Returns the final line, which states whether all clients use the same node list.
+fn verdict(registrations: &Registrations, node_count: usize, partitions: usize) -> &'static str {
+    if has_other_partitions(registrations) {
+        return "clients with this number of partitions get no locks";
+    }
+    if registrations.faults.len() >= node_count {
+        return "no node could be asked";
+    }
+    let max_lists_per_partition = registrations
         .lists
-        .chunk_by(|one, other| one.partition == other.partition);
-    let verdict = match of_partitions.map(<[_]>::len).max().unwrap_or(0) {
-        _ if has_other_partitions(found) => "clients with this number of partitions get no locks",
-        _ if found.faults.len() >= asked => "no node could be asked",
+        .chunk_by(|a, b| a.partition == b.partition)
+        .map(<[_]>::len)
+        .max()
+        .unwrap_or(0);
+    match max_lists_per_partition {
         0 => "no list of nodes is in use: no client takes locks on these nodes",
         1 if partitions > 1 => "one list of nodes is in use in each of these partitions",
         1 => "one list of nodes is in use",
-        _ if found.has_conflict => {
+        _ if registrations.has_conflict => {
             "MORE THAN ONE LIST OF NODES IS IN USE: two lists could give one lock to two clients, so clients of the later list \
              get no locks. Let all clients use the same list"
         }
         _ => "one set of nodes is in use, by different names: use the same names in all clients",
-    };
-    let _ = writeln!(text, "{verdict}");
-    text
+    }
 }

@@ -1,4 +1,7 @@
-//! `quorlock run`: runs a command under a lock.
+//! `quorlock run`: acquires a lock, runs a child command while renewing the lease, and releases the lock.
+//!
+//! * `once.rs`: skips the command if it has already succeeded for this period or key (`--once-per`, `--once-for`).
+//! * `latecomers.rs`: handles nodes that are slow to connect.
 
 mod latecomers;
 pub(crate) mod once;
@@ -22,10 +25,11 @@ use crate::output::report::Report;
 use crate::process::command;
 use crate::process::reaper::Reaper;
 use crate::process::signals::Signals;
-use once::Due;
+use once::ScheduledRun;
 
-/// As [`CLEAN_UP`], after a release that a quorum has confirmed, or a loss.
-const TIDY_UP: Duration = Duration::from_millis(300);
+/// How long to wait at exit for slow nodes to delete their keys, after a quorum has confirmed the release or the lease
+/// was lost. Shorter than [`CLEAN_UP`], because the leftover keys no longer hold the lock.
+const SHORT_CLEAN_UP_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure> {
     let times = Times::new(
@@ -35,7 +39,8 @@ pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure>
     )?;
     command::look_for(&arguments.job.command)?;
     locking::check(&arguments.resource, &arguments.lock)?;
-    let (min_hold, ttl) = (arguments.min_hold, arguments.lock.times.ttl);
+    let min_hold = arguments.min_hold;
+    let ttl = arguments.lock.times.ttl;
     if min_hold > ttl {
         return Err(Failure::usage(format!(
             "--min-hold {min} is longer than --ttl {}, so a crash would end the lock earlier: use --ttl {min}, and a \
@@ -44,9 +49,9 @@ pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure>
             min = humantime::format_duration(min_hold),
         )));
     }
-    let due = Due::now(&arguments.once, report)?;
-    let due = due.as_ref();
-    if due.is_some() && (arguments.lock.shared || arguments.lock.permits.is_some()) {
+    let scheduled = ScheduledRun::now(&arguments.once, report)?;
+    let scheduled = scheduled.as_ref();
+    if scheduled.is_some() && (arguments.lock.shared || arguments.lock.permits.is_some()) {
         return Err(Failure::usage(
             "--once-per and --once-for need the lock alone, or several runs would do the work: leave out --shared and --permits",
         ));
@@ -54,23 +59,28 @@ pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure>
     let mut signals = Signals::for_command()?;
     if !arguments.testbed {
         let urls = nodes::urls(&arguments.nodes)?;
-        return with_nodes(&arguments, &urls, times, due, &mut signals, report).await;
+        return with_nodes(&arguments, &urls, times, scheduled, &mut signals, report).await;
     }
-    let work = async |testbed: &Testbed, signals: &mut Signals| {
-        with_nodes(&arguments, &testbed.urls(), times, due, signals, report).await
-    };
-    nodes::with_testbed(Testbed::builder(), &mut signals, work).await
+    nodes::with_testbed(
+        Testbed::builder(),
+        &mut signals,
+        async |testbed: &Testbed, signals: &mut Signals| {
+            with_nodes(&arguments, &testbed.urls(), times, scheduled, signals, report).await
+        },
+    )
+    .await
 }
 
+/// Connects to the nodes at `urls`, acquires the lock, runs the child command, and releases the lock.
 async fn with_nodes(
     arguments: &Run,
     urls: &[String],
     times: Times,
-    due: Option<&Due>,
+    scheduled: Option<&ScheduledRun>,
     signals: &mut Signals,
     report: &Report,
 ) -> Result<End, Failure> {
-    let redlock = match signals.or(connect(arguments, urls, due.is_some())).await {
+    let redlock = match signals.or(connect(arguments, urls, scheduled.is_some())).await {
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
@@ -81,7 +91,8 @@ async fn with_nodes(
         report,
     );
     let late = latecomers::of(&redlock);
-    // The reaper gets ready while the lock is being acquired.
+    // The reaper is a helper process that kills the child command if this process dies. Start it now, so that its
+    // start-up overlaps with the acquire.
     let reaper = Reaper::start(times.kill_after)?;
     let lease = match signals.or(lock(arguments, &redlock, report)).await {
         Ok(Ok(lease)) => lease,
@@ -103,7 +114,7 @@ async fn with_nodes(
         }
     };
     let spreading = latecomers::give_lock(&redlock, lease.handle(), late);
-    let held = Held {
+    let held = HeldLock {
         arguments,
         urls,
         lease: &lease,
@@ -113,48 +124,53 @@ async fn with_nodes(
     let mut has_run = false;
     let command = async |signals: &mut Signals| {
         let outcome = held
-            .run_command(due.map(|due| &due.occurrence), reaper, signals)
+            .run_command(scheduled.map(|scheduled| &scheduled.occurrence), reaper, signals)
             .await;
         has_run = outcome.is_ok();
         outcome
     };
-    let outcome = match due {
+    let outcome = match scheduled {
         None => command(signals).await,
-        Some(due) => {
-            let skipped = arguments.lock.conflict_exit_code;
-            due.run((&lease, times), skipped, signals, report, command).await
+        Some(scheduled) => {
+            let skip_code = arguments.lock.conflict_exit_code;
+            scheduled
+                .run(&lease, times, skip_code, signals, report, command)
+                .await
         }
     };
-    let lost = match &outcome {
+    let is_lost = match &outcome {
         Ok(outcome) => matches!(outcome, Outcome::Lost { .. }),
         Err(failure) => failure.code == exit::LOST,
     };
     drop(spreading);
     if matches!(outcome, Ok(Outcome::Lost { is_stopped: false })) {
-        // The command is still running, so the remaining keys keep the next one out for as long as they can.
+        // The child command could not be killed. Leave the remaining keys on the nodes, where they help to block the
+        // next holder until they expire.
         let _ = lease.detach();
-        clean_up(&redlock, TIDY_UP).await;
+        clean_up(&redlock, SHORT_CLEAN_UP_TIMEOUT).await;
         return Ok(End::Code(exit::LOST));
     }
     let handle = lease.handle();
     let released = lease.release().await;
-    // A loss has been reported already.
+    // Skip the report after a lost lease, because the loss has already been reported.
     let mut taken_over = Ok(());
-    if !lost {
+    if !is_lost {
         taken_over = report_release(&handle, &released, report);
     }
-    let enough = match released {
-        ReleaseOutcome::Released => TIDY_UP,
-        _ if lost => TIDY_UP,
+    let clean_up_timeout = match released {
+        ReleaseOutcome::Released => SHORT_CLEAN_UP_TIMEOUT,
+        _ if is_lost => SHORT_CLEAN_UP_TIMEOUT,
         _ => CLEAN_UP,
     };
-    clean_up(&redlock, enough).await;
+    clean_up(&redlock, clean_up_timeout).await;
+    // A takeover by another client matters only if the command ran, because only then could their work overlap.
     if has_run {
         taken_over?;
     }
     Ok(match outcome? {
         Outcome::Lost { .. } => End::Code(exit::LOST),
-        // A signal may have come after the command's end.
+        // SIGINT or SIGQUIT may have arrived after the child command exited. The signal then takes precedence over the
+        // exit code.
         Outcome::Ended(end) => signals.interrupt().map_or(end, End::by),
     })
 }
@@ -168,7 +184,7 @@ async fn connect(arguments: &Run, urls: &[String], is_once: bool) -> Result<Redl
         command::client_name("run", &arguments.job.command),
     )?;
     if arguments.testbed {
-        // No lock was ever held on a testbed of this run.
+        // The testbed was started for this run, so its nodes cannot have lost any locks.
         builder = builder.restart_guard(false);
     }
     if let Some(max_hold) = arguments.max_hold {
@@ -190,9 +206,9 @@ async fn lock(arguments: &Run, redlock: &Redlock, report: &Report) -> Result<Lea
     Ok(lease)
 }
 
-/// A lock that is held for a command.
+/// An acquired lock, with everything needed to run the child command under it.
 #[derive(Clone, Copy)]
-struct Held<'a> {
+struct HeldLock<'a> {
     arguments: &'a Run,
     urls: &'a [String],
     lease: &'a Lease,
@@ -200,15 +216,16 @@ struct Held<'a> {
     report: &'a Report,
 }
 
-impl Held<'_> {
-    /// Runs the command.
+impl HeldLock<'_> {
+    /// Starts the child command, and supervises it until it exits or the lease is lost.
     async fn run_command(
         &self,
         occurrence: Option<&Occurrence>,
         reaper: Reaper,
         signals: &mut Signals,
     ) -> Result<Outcome, Failure> {
-        let (arguments, lease) = (self.arguments, self.lease);
+        let arguments = self.arguments;
+        let lease = self.lease;
         let period = occurrence.map(Occurrence::to_string);
         let mut environment = vec![(PERIOD, period.as_deref())];
         let urls = self.urls.join(",");
@@ -216,9 +233,10 @@ impl Held<'_> {
             environment.extend(nodes::testbed_variables(&urls));
         }
         let mut job = start(&arguments.job, &environment, lease, self.times, reaper).await?;
-        // Set after the start: a command that was not run needs no minimum hold. The lease's TTL is in whole milliseconds.
-        let least = arguments.min_hold.min(lease.ttl());
-        lease.min_hold(least).map_err(Failure::usage)?;
+        // Apply `--min-hold` only after the command has started, so that the lock is released immediately if the
+        // command is skipped or fails to start. Cap it at the lease's TTL, which is rounded to whole milliseconds.
+        let min_hold = arguments.min_hold.min(lease.ttl());
+        lease.min_hold(min_hold).map_err(Failure::usage)?;
         self.report.event(&Event::Started { pid: job.pid() });
         Ok(supervise(&mut job, lease, self.times, signals, self.report).await)
     }

@@ -1,4 +1,8 @@
-//! `run --once-per` and `--once-for`: runs a command unless its occurrence is done, and reports the outcome.
+//! `run --once-per` and `--once-for`: runs a scheduled job only once across all hosts.
+//!
+//! An occurrence is one scheduled execution of the job, identified by a time period or by a key. While holding the
+//! lock, this module checks the nodes for the occurrence's completion mark, a key that records success. If there is no
+//! mark, it runs the command, and writes the mark when the command exits with 0.
 
 use std::time::{Duration, SystemTime};
 
@@ -15,25 +19,30 @@ use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 use crate::process::signals::Signals;
 
-/// The pause before another try to mark an occurrence.
-const MARK_AGAIN: Duration = Duration::from_millis(200);
-/// How long marking is retried.
-const MARK_WITHIN: Duration = Duration::from_secs(10);
+/// The delay before retrying a failed write of the completion mark.
+const MARK_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long to keep retrying the write of the completion mark.
+const MARK_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default of `--remember`.
-const REMEMBER: Duration = Duration::from_secs(7 * 24 * 3_600);
-/// The seconds of a month and a year in a duration.
-const MONTH: u64 = 2_630_016;
-const YEAR: u64 = 31_557_600;
+const DEFAULT_REMEMBER: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// The length of "1month" in a parsed duration: 30.44 days.
+const SECONDS_PER_MONTH: u64 = 2_630_016;
+/// The length of "1year" in a parsed duration: 365.25 days.
+const SECONDS_PER_YEAR: u64 = 31_557_600;
 
-/// The occurrence that a run was started for.
-pub(crate) struct Due {
+/// One run of a scheduled job: its occurrence, and the time at which this process started it.
+pub(crate) struct ScheduledRun {
     pub(crate) occurrence: Occurrence,
     started: SystemTime,
 }
 
-impl Due {
-    /// Returns the occurrence of this run. A period goes by this host's clock: the one that also starts its scheduled commands.
-    pub(crate) fn now(once: &Once, report: &Report) -> Result<Option<Due>, Failure> {
+impl ScheduledRun {
+    /// Validates the options, and determines the current occurrence. Returns `None` without `--once-per` or
+    /// `--once-for`.
+    ///
+    /// The period is determined by this host's clock, because the host's scheduler uses the same clock to start the
+    /// job.
+    pub(crate) fn now(once: &Once, report: &Report) -> Result<Option<ScheduledRun>, Failure> {
         let started = SystemTime::now();
         let occurrence = match (once.once_per, &once.once_for) {
             (Some(_), Some(_)) => return Err(Failure::usage("use either --once-per or --once-for")),
@@ -52,32 +61,36 @@ impl Due {
                 return Err(Failure::usage("--remember needs --once-for"));
             }
             (None, None) => return Ok(None),
-            (None, Some(key)) => Occurrence::named(key, once.remember.unwrap_or(REMEMBER)),
-            (Some(Per::Length(length)), None) => Ok(period(started, length, report)?.into()),
-            (Some(Per::Calendar(unit)), None) => match &once.tz {
-                Some(zone) => Calendar::new(unit, typed::bare(zone)),
-                None => Ok(Calendar::local(unit).map_err(|error| Failure::usage(format!("TZ: {error}")))?),
+            (None, Some(key)) => Occurrence::named(key, once.remember.unwrap_or(DEFAULT_REMEMBER)),
+            (Some(Per::Length(length)), None) => Ok(fixed_period(started, length, report)?.into()),
+            (Some(Per::Calendar(unit)), None) => {
+                let calendar = match &once.tz {
+                    Some(zone) => Calendar::new(unit, typed::bare(zone)).map_err(Failure::usage)?,
+                    None => Calendar::local(unit).map_err(|error| Failure::usage(format!("TZ: {error}")))?,
+                };
+                calendar.containing(started)
             }
-            .and_then(|calendar| calendar.containing(started)),
         };
         let mut occurrence = occurrence.map_err(Failure::usage)?;
-        if let Some(most) = once.attempts {
-            occurrence = occurrence.attempts(most);
+        if let Some(max_attempts) = once.attempts {
+            occurrence = occurrence.attempts(max_attempts);
         }
-        Ok(Some(Due { occurrence, started }))
+        Ok(Some(ScheduledRun { occurrence, started }))
     }
 
-    /// Runs `command` unless the occurrence is done, and marks it as done when the command has ended with 0. `skipped` is the code
-    /// that the user chose for a command that is not run.
+    /// Runs `command` unless the occurrence is already done, and writes the completion mark if the command exits with
+    /// 0. `skip_code` is the exit code for a skipped command (`--conflict-exit-code`).
     pub(crate) async fn run(
         &self,
-        (lease, times): (&Lease, Times),
-        skipped: Option<u8>,
+        lease: &Lease,
+        times: Times,
+        skip_code: Option<u8>,
         signals: &mut Signals,
         report: &Report,
         command: impl AsyncFnOnce(&mut Signals) -> Result<Outcome, Failure>,
     ) -> Result<Outcome, Failure> {
-        let (resource, occurrence) = (lease.resource(), &self.occurrence);
+        let resource = lease.resource();
+        let occurrence = &self.occurrence;
         let standing = match signals.or(self.begin(lease, report)).await {
             Ok(standing) => standing,
             Err(signal) => return Ok(Outcome::Ended(End::by(signal))),
@@ -92,19 +105,20 @@ impl Due {
             Standing::Open { attempts_left } => attempts_left,
             Standing::Done => {
                 report.event(&Event::Done { resource, occurrence });
-                return Ok(Outcome::Ended(End::Code(skipped.unwrap_or(exit::OK))));
+                return Ok(Outcome::Ended(End::Code(skip_code.unwrap_or(exit::OK))));
             }
             Standing::NoAttemptLeft => {
                 let what = format!(
                     "the command was not run: {resource} has had all its attempts for {occurrence}, and none is known to have \
                      succeeded. To try again, raise --attempts"
                 );
-                return Err(Failure::new(skipped.unwrap_or(exit::HELD), what));
+                return Err(Failure::new(skip_code.unwrap_or(exit::HELD), what));
             }
         };
         let outcome = command(signals).await;
         let has_succeeded = matches!(outcome, Ok(Outcome::Ended(End::Code(exit::OK))));
-        // A command that was told to end, and ends with 0, may have left work undone.
+        // A command that received a termination signal may exit with 0 without finishing its work, so it is not marked
+        // as done.
         if !has_succeeded || signals.told_to_end() {
             report.event(&Event::NotDone {
                 resource,
@@ -114,13 +128,17 @@ impl Due {
             });
             return outcome;
         }
-        let signal = self.mark(lease, signals, report).await;
-        signal.map_or(outcome, |signal| Ok(Outcome::Ended(End::by(signal))))
+        match self.write_mark(lease, signals, report).await {
+            Some(signal) => Ok(Outcome::Ended(End::by(signal))),
+            None => outcome,
+        }
     }
 
-    /// Asks whether the command is to run, and warns of each doubt about its period.
+    /// Asks the nodes whether the occurrence still needs to run. Warns if this run may have been assigned to the wrong
+    /// period, for example because of clock skew or a different time zone.
     async fn begin(&self, lease: &Lease, report: &Report) -> Result<Standing, PeriodError> {
-        let (resource, occurrence) = (lease.resource(), &self.occurrence);
+        let resource = lease.resource();
+        let occurrence = &self.occurrence;
         let standing = lease.begin(occurrence).await?;
         for doubt in lease.doubts(occurrence, self.started, standing).await {
             let what = match doubt {
@@ -137,15 +155,21 @@ impl Due {
         Ok(standing)
     }
 
-    /// Marks the occurrence as done. Retries for some seconds, until the lease ends or a signal tells this process to end. If it gives
-    /// up, reports the first error, which tells the most, and returns any pending INT or QUIT.
-    async fn mark(&self, lease: &Lease, signals: &mut Signals, report: &Report) -> Option<Signal> {
-        let (begin, mut first) = (Instant::now(), None);
+    /// Writes the completion mark. Retries until [`MARK_RETRY_TIMEOUT`] has passed, the lease ends, or a termination
+    /// signal arrives.
+    ///
+    /// On giving up, reports the first error, which is the most likely to show the cause, and returns a pending SIGINT
+    /// or SIGQUIT if there is one. Returns `None` on success.
+    async fn write_mark(&self, lease: &Lease, signals: &mut Signals, report: &Report) -> Option<Signal> {
+        let started = Instant::now();
+        let mut first_error = None;
         loop {
-            let why = lease.finish(&self.occurrence).await.err()?;
-            let why = first.get_or_insert(why);
-            sleep(MARK_AGAIN).await;
-            if signals.told_to_end() || !lease.is_held() || begin.elapsed() > MARK_WITHIN {
+            let Err(error) = lease.finish(&self.occurrence).await else {
+                return None;
+            };
+            let why = first_error.get_or_insert(error);
+            sleep(MARK_RETRY_DELAY).await;
+            if signals.told_to_end() || !lease.is_held() || started.elapsed() > MARK_RETRY_TIMEOUT {
                 report.event(&Event::NotMarked {
                     resource: lease.resource(),
                     occurrence: &self.occurrence,
@@ -157,20 +181,25 @@ impl Due {
     }
 }
 
-fn period(now: SystemTime, length: Duration, report: &Report) -> Result<Period, Failure> {
-    let (shown, seconds) = (humantime::format_duration(length), length.as_secs());
-    let is_many = |unit: u64| seconds > 0 && seconds % unit == 0;
-    let advice = match (is_many(YEAR), is_many(MONTH)) {
-        (true, _) => ". For the years of the calendar, use --once-per year",
-        (_, true) => ". For the months of the calendar, use --once-per month",
-        _ => "",
+/// Returns the fixed-length period that contains `now`. Warns if `length` was probably meant as calendar months.
+fn fixed_period(now: SystemTime, length: Duration, report: &Report) -> Result<Period, Failure> {
+    let shown = humantime::format_duration(length);
+    let seconds = length.as_secs();
+    let is_whole_years = seconds > 0 && seconds % SECONDS_PER_YEAR == 0;
+    let is_whole_months = seconds > 0 && seconds % SECONDS_PER_MONTH == 0;
+    let advice = if is_whole_years {
+        ". For the years of the calendar, use --once-per year"
+    } else if is_whole_months {
+        ". For the months of the calendar, use --once-per month"
+    } else {
+        ""
     };
     let period = Period::containing(now, length).ok_or_else(|| {
         Failure::usage(format!(
             "--once-per {shown} is out of bounds: whole seconds, from 1s to 365days{advice}"
         ))
     })?;
-    if is_many(MONTH) {
+    if is_whole_months {
         let text = &format!(
             "--once-per {shown} counts months of 30.44 days from 1970, so a monthly job misses some of its runs{advice}"
         );
@@ -179,7 +208,7 @@ fn period(now: SystemTime, length: Duration, report: &Report) -> Result<Period, 
     Ok(period)
 }
 
-/// Warns also under `-q`: a run may be lost.
+/// Prints a warning even with `--quiet`, because the problem can make a scheduled job miss a run.
 fn warn(text: &str, report: &Report) {
     let weight = Weight::Warning;
     report.print(&Event::Log { weight, text });

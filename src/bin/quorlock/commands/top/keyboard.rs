@@ -1,4 +1,4 @@
-//! Reads keys, and changes of the terminal's size.
+//! Reads key presses and resize events from the terminal.
 
 use std::io;
 use std::thread;
@@ -6,15 +6,16 @@ use std::thread;
 use ratatui::crossterm::event::{self, Event};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-/// Reads on a thread of its own, which ends with this process, or with the terminal.
+/// Starts a thread that forwards terminal events to the returned channel, because reading them blocks. The thread runs
+/// until the process exits, reading fails or the receiver is dropped.
 pub(super) fn read() -> io::Result<UnboundedReceiver<Event>> {
-    let (tell, keys) = unbounded_channel();
+    let (sender, receiver) = unbounded_channel();
     thread::Builder::new().name("keyboard".into()).spawn(move || {
         while let Ok(event) = event::read() {
-            if tell.send(event).is_err() {
+            if sender.send(event).is_err() {
                 return;
             }
         }
     })?;
-    Ok(keys)
+    Ok(receiver)
 }

@@ -1,6 +1,12 @@
-//! `quorlock top`: shows nodes and locks continuously.
+//! `quorlock top`: a full-screen display of the nodes and their locks that refreshes periodically.
 //!
-//! `state.rs` has the survey and the user's choices, `view.rs` draws it, `fit.rs` makes texts fit, `keyboard.rs` reads keys.
+//! A background task takes surveys, which are snapshots of all nodes and locks. The event loop in this file redraws the
+//! screen after each survey, key press and timer tick. Without a terminal, the command prints a single survey.
+//!
+//! * `state.rs`: the state of the user interface, and key handling.
+//! * `view.rs`: draws the screen.
+//! * `fit.rs`: shortens and wraps text.
+//! * `keyboard.rs`: reads terminal events.
 
 mod fit;
 mod keyboard;
@@ -33,41 +39,42 @@ use crate::survey::breaking::{PATIENCE, take_away};
 use crate::survey::lock_text;
 use crate::survey::node_states::{self, Verdict};
 use crate::survey::surveyor::{MOST_SHOWN, Survey, Surveyor};
-use state::{Act, State};
+use state::{KeyAction, State};
 
-/// How often the screen is drawn anew without a key or a survey, so that times go on.
-const REDRAW: Duration = Duration::from_secs(1);
+/// How often the screen is redrawn without a key press or a new survey, so that the displayed times keep advancing.
+const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn top(arguments: Top, report: &Report) -> Result<End, Failure> {
-    let mut heard = Signals::listen(&signals::END)?;
+    let mut signals = Signals::listen(&signals::END)?;
     locking::check_window(None, &arguments.times, true, report);
-    if !has_screen(report) {
-        let looked = async { Ok(start(&arguments).await?.survey().await) };
-        let survey = match heard.or(looked).await {
+    if !is_interactive(report) {
+        let surveying = async { Ok(start(&arguments).await?.survey().await) };
+        let survey = match signals.or(surveying).await {
             Ok(survey) => survey?,
             Err(_) => return Ok(End::Code(exit::OK)),
         };
         out::print(report, || document(&survey), || text(&survey))?;
         return Ok(End::Code(exit::OK));
     }
-    // A warning that is printed later would disturb the screen.
+    // Write pending warnings now, because they would corrupt the full-screen display.
     report.flush();
-    let shown = match ratatui::try_init() {
+    let result = match ratatui::try_init() {
         Ok(terminal) => {
-            // A `Terminal` that is dropped prints an error if the cursor cannot be shown, and printing panics if the terminal is gone.
+            // Never drop the `Terminal`. Its destructor prints an error if it cannot show the cursor, and that print
+            // panics if the terminal has been closed.
             let mut terminal = ManuallyDrop::new(terminal);
-            let shown = show(&mut terminal, &arguments, &mut heard).await;
+            let result = event_loop(&mut terminal, &arguments, &mut signals).await;
             let _ = terminal.show_cursor();
-            shown
+            result
         }
-        Err(error) => Err(unusable(error)),
+        Err(error) => Err(terminal_failure(error)),
     };
-    // The first error is reported, not this one.
+    // Ignore a failure to restore the terminal, so that it does not hide an earlier error.
     let _ = ratatui::try_restore();
-    shown
+    result
 }
 
-fn unusable(error: Error) -> Failure {
+fn terminal_failure(error: Error) -> Failure {
     Failure::system("use the terminal", &error)
 }
 
@@ -75,50 +82,55 @@ async fn start(arguments: &Top) -> Result<Arc<Surveyor>, Failure> {
     Surveyor::start(&arguments.existing, &arguments.times, arguments.every).await
 }
 
-/// Returns whether `top` draws on a terminal, instead of printing.
-pub(crate) fn has_screen(report: &Report) -> bool {
+/// Returns whether `top` shows the full-screen display, rather than printing one survey and exiting.
+pub(crate) fn is_interactive(report: &Report) -> bool {
     !report.is_json() && stdin().is_terminal() && stdout().is_terminal()
 }
 
-/// Shows surveys until a key or a signal ends it.
-async fn show(terminal: &mut DefaultTerminal, arguments: &Top, heard: &mut Signals) -> Result<End, Failure> {
-    let mut keys = keyboard::read().map_err(unusable)?;
+/// Draws the screen and handles events, until the user quits or a signal arrives.
+async fn event_loop(
+    terminal: &mut DefaultTerminal,
+    arguments: &Top,
+    signals: &mut Signals,
+) -> Result<End, Failure> {
+    let mut keys = keyboard::read().map_err(terminal_failure)?;
     let mut state = State::default();
-    let mut redraw = interval_at(Instant::now(), REDRAW);
+    let mut redraw = interval_at(Instant::now(), REDRAW_INTERVAL);
     redraw.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut starting = pin!(start(arguments).fuse());
-    // Both are set once the nodes are connected.
-    let (mut surveyor, mut surveys) = (None, None);
+    // `surveyor` and `surveys` are `None` until the nodes are connected.
+    let mut surveyor = None;
+    let mut surveys = None;
     let mut breaking = None;
     loop {
         terminal
             .draw(|frame| view::draw(frame, &state))
-            .map_err(unusable)?;
+            .map_err(terminal_failure)?;
         tokio::select! {
             _ = redraw.tick() => {}
             started = &mut starting => {
                 let started = started?;
-                surveys = Some(make_surveys(started.clone(), arguments.every));
+                surveys = Some(spawn_surveys(started.clone(), arguments.every));
                 surveyor = Some(started);
             }
-            survey = next(&mut surveys) => match survey {
-                Some(survey) => state.show(survey),
-                None => return Err(unusable(Error::other("the nodes are no longer looked at"))),
+            survey = next_survey(&mut surveys) => match survey {
+                Some(survey) => state.update(survey),
+                None => return Err(terminal_failure(Error::other("the nodes are no longer looked at"))),
             },
-            outcome = done(&mut breaking) => {
+            outcome = wait_if_some(&mut breaking) => {
                 breaking = None;
-                state.say(outcome);
+                state.set_message(outcome);
             }
-            _ = heard.next() => return Ok(End::Code(exit::OK)),
+            _ = signals.next() => return Ok(End::Code(exit::OK)),
             event = keys.recv() => {
                 let Some(event) = event else {
-                    return Err(unusable(Error::other("keys can no longer be read")));
+                    return Err(terminal_failure(Error::other("keys can no longer be read")));
                 };
-                state.room = view::foot_room(terminal.size().map_err(unusable)?);
-                match (state.take(&event), &surveyor) {
-                    (Act::Quit, _) => return Ok(End::Code(exit::OK)),
-                    (Act::Break(lock, owner), Some(surveyor)) => {
-                        state.say(format!("breaking: {lock}"));
+                state.footer_capacity = view::footer_capacity(terminal.size().map_err(terminal_failure)?);
+                match (state.handle_event(&event), &surveyor) {
+                    (KeyAction::Quit, _) => return Ok(End::Code(exit::OK)),
+                    (KeyAction::Break(lock, owner), Some(surveyor)) => {
+                        state.set_message(format!("breaking: {lock}"));
                         breaking = Some(break_lock(surveyor.clone(), lock, owner).boxed());
                     }
                     _ => {}
@@ -128,35 +140,38 @@ async fn show(terminal: &mut DefaultTerminal, arguments: &Top, heard: &mut Signa
     }
 }
 
-async fn next(surveys: &mut Option<Receiver<Arc<Survey>>>) -> Option<Arc<Survey>> {
+/// Receives the next survey. Stays pending while the nodes are not connected yet, which disables its `select!` branch.
+async fn next_survey(surveys: &mut Option<Receiver<Arc<Survey>>>) -> Option<Arc<Survey>> {
     match surveys {
         Some(surveys) => surveys.recv().await,
         None => pending().await,
     }
 }
 
-async fn done<T>(work: &mut Option<BoxFuture<'_, T>>) -> T {
+/// Awaits `work`. Stays pending if there is no work, which disables its `select!` branch.
+async fn wait_if_some<T>(work: &mut Option<BoxFuture<'_, T>>) -> T {
     match work {
         Some(work) => work.await,
         None => pending().await,
     }
 }
 
-/// Returns the outcome in words.
+/// Breaks the lock, and returns a message for the footer.
 async fn break_lock(surveyor: Arc<Surveyor>, lock: Arc<str>, owner: OwnerToken) -> String {
-    let words = match take_away(surveyor.redlock(), &lock, owner, Some(PATIENCE)).await {
+    let message = match take_away(surveyor.redlock(), &lock, owner, Some(PATIENCE)).await {
         Ok((outcome, votes)) => outcome.words(&votes),
         Err(error) => error.to_string(),
     };
-    format!("{words}: {lock}")
+    format!("{message}: {lock}")
 }
 
-/// Makes a survey at once, and another `every` after each. Runs in its own task, so that keys are answered meanwhile.
-fn make_surveys(surveyor: Arc<Surveyor>, every: Duration) -> Receiver<Arc<Survey>> {
-    let (tell, surveys) = channel(1);
+/// Spawns a task that takes surveys, pausing for `interval` after each one. A separate task keeps the interface
+/// responsive while nodes are slow.
+fn spawn_surveys(surveyor: Arc<Surveyor>, interval: Duration) -> Receiver<Arc<Survey>> {
+    let (sender, surveys) = channel(1);
     tokio::spawn(async move {
-        while tell.send(Arc::new(surveyor.survey().await)).await.is_ok() {
-            sleep(every).await;
+        while sender.send(Arc::new(surveyor.survey().await)).await.is_ok() {
+            sleep(interval).await;
         }
     });
     surveys
@@ -164,14 +179,14 @@ fn make_surveys(surveyor: Arc<Surveyor>, every: Duration) -> Receiver<Arc<Survey
 
 fn document(survey: &Survey) -> Value {
     let locks: Vec<Value> = survey.locks_now().iter().map(holder::lock_document).collect();
-    let known = survey.knows_locks();
+    let are_locks_known = survey.knows_locks();
     let unread = survey.locks.unread.iter();
     let unread: Vec<Value> = unread
         .map(|(node, why)| json!({"node": &**node, "trouble": why}))
         .collect();
     json!({
         "status": node_states::document(&survey.nodes, &Verdict::of(&survey.nodes)),
-        "held": known.then_some(survey.locks.held), "uncertain": known.then_some(survey.locks.uncertain),
+        "held": are_locks_known.then_some(survey.locks.held), "uncertain": are_locks_known.then_some(survey.locks.uncertain),
         "unread_nodes": unread, "is_cut": survey.locks.is_cut, "locks": locks,
         "has_more": survey.locks.has_more,
     })

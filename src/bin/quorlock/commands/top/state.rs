@@ -1,4 +1,5 @@
-//! The state of `quorlock top`: a survey, and the choices of the person in front of it.
+//! The state of the `quorlock top` interface: the latest snapshot of nodes and locks, the selection, the sort order and
+//! the filter. Key presses update this state.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,31 +15,33 @@ use crate::output::report::escape_control_characters;
 use crate::survey::breaking::sole_owner;
 use crate::survey::surveyor::Survey;
 
-/// How many surveys' latencies are shown.
-pub(super) const HISTORY: usize = 40;
+/// How many write latencies are kept for each node. Each refresh adds one.
+pub(super) const LATENCY_HISTORY_LEN: usize = 40;
 
 #[derive(Default)]
 pub(super) struct State {
     pub(super) survey: Option<Arc<Survey>>,
-    /// How long a write took in the last surveys, by node. `None` if it failed.
-    pub(super) writes: BTreeMap<String, VecDeque<Option<Duration>>>,
+    /// Each node's latencies for the test write of recent refreshes, oldest first. `None` is a failed write.
+    pub(super) write_latencies: BTreeMap<String, VecDeque<Option<Duration>>>,
     pub(super) sort: Sort,
     pub(super) filter: String,
     pub(super) mode: Mode,
+    /// A message that replaces the footer's text until the next key press.
     pub(super) message: Option<String>,
-    /// How many columns the footer has in all.
-    pub(super) room: usize,
-    /// The selected lock's name: it stays selected although the list changes.
+    /// How much text the footer can hold: its width in columns times its maximum number of rows.
+    pub(super) footer_capacity: usize,
+    /// The name of the selected lock. Storing the name instead of an index keeps the lock selected when the list
+    /// changes.
     selected: Option<Arc<str>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Sort {
-    /// Longest first.
+    /// By how long the lock has been held, longest first.
     #[default]
     Held,
     Name,
-    /// Soonest first.
+    /// By remaining TTL, shortest first.
     Expiry,
 }
 
@@ -46,15 +49,15 @@ pub(super) enum Sort {
 pub(super) enum Mode {
     #[default]
     Browse,
-    /// The filter is being typed.
+    /// The user is typing the filter text.
     Filter,
-    /// Asks whether to break this lock of this owner, which was shown.
+    /// Waiting for the user to confirm breaking this lock. The token identifies the owner that was displayed.
     Confirm(Arc<str>, OwnerToken),
 }
 
-/// The consequence of a key.
+/// What the event loop must do after a key press.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Act {
+pub(super) enum KeyAction {
     Nothing,
     Quit,
     Break(Arc<str>, OwnerToken),
@@ -79,37 +82,43 @@ impl Sort {
 }
 
 impl State {
-    pub(super) fn show(&mut self, survey: Arc<Survey>) {
+    /// Stores a new survey, records its write latencies, and keeps the selection valid.
+    pub(super) fn update(&mut self, survey: Arc<Survey>) {
         for node in survey.nodes.iter() {
-            let writes = self.writes.entry(node.node.clone()).or_default();
-            if writes.len() == HISTORY {
-                writes.pop_front();
+            let write_latencies = self.write_latencies.entry(node.node.clone()).or_default();
+            if write_latencies.len() == LATENCY_HISTORY_LEN {
+                write_latencies.pop_front();
             }
-            writes.push_back(node.write);
+            write_latencies.push_back(node.write);
         }
-        let place = self.selected();
+        let index = self.selected();
         self.survey = Some(survey);
-        // A lock that is gone yields its place to the next one.
+        // If the selected lock has disappeared, select the lock that is now at its position.
         let locks = self.locks();
-        let is_gone = |name: &Arc<str>| locks.iter().all(|lock| lock.resource != *name);
-        if let (Some(place), true) = (place, self.selected.as_ref().is_some_and(is_gone)) {
-            let next = locks.get(place.min(locks.len().saturating_sub(1)));
+        let is_gone = self
+            .selected
+            .as_ref()
+            .is_some_and(|name| locks.iter().all(|lock| lock.resource != *name));
+        if is_gone && let Some(index) = index {
+            let next = locks.get(index.min(locks.len().saturating_sub(1)));
             self.selected = next.map(|lock| lock.resource.clone());
         }
     }
 
-    pub(super) fn say(&mut self, message: String) {
+    pub(super) fn set_message(&mut self, message: String) {
         self.message = Some(message);
     }
 
-    /// Returns the locks that pass the filter, in order.
+    /// Returns the locks that match the filter, in the current sort order.
     pub(super) fn locks(&self) -> Vec<&Inspection> {
         let all = self.survey.iter().flat_map(|survey| &survey.locks.shown);
-        let mut locks: Vec<&Inspection> = all.filter(|lock| self.passes(lock)).collect();
+        let mut locks: Vec<&Inspection> = all.filter(|lock| self.matches_filter(lock)).collect();
         locks.sort_by(|a, b| match self.sort {
-            Sort::Held => since(a).cmp(&since(b)).then_with(|| a.resource.cmp(&b.resource)),
+            Sort::Held => held_since_key(a)
+                .cmp(&held_since_key(b))
+                .then_with(|| a.resource.cmp(&b.resource)),
             Sort::Name => a.resource.cmp(&b.resource),
-            // Locks that never expire come first: they need attention.
+            // Locks without an expiry (`None`) sort first, because they need an operator's attention.
             Sort::Expiry => a
                 .remaining()
                 .cmp(&b.remaining())
@@ -118,21 +127,26 @@ impl State {
         locks
     }
 
-    /// Returns whether the lock's name, or its holder's, contains the filter.
-    fn passes(&self, lock: &Inspection) -> bool {
+    /// Returns whether the lock's name or the name of one of its holders contains the filter text.
+    fn matches_filter(&self, lock: &Inspection) -> bool {
         lock.resource.contains(&self.filter)
             || holder::all(lock).any(|holder| holder.name().contains(&self.filter))
     }
 
-    /// Returns the selected lock's place among the locks shown. `None` without locks.
+    /// Returns the index of the selected lock in [`State::locks`], which defaults to 0. Returns `None` if no locks are
+    /// shown.
     pub(super) fn selected(&self) -> Option<usize> {
         let locks = self.locks();
-        let named = locks
+        if locks.is_empty() {
+            return None;
+        }
+        let index = locks
             .iter()
             .position(|lock| Some(&lock.resource) == self.selected.as_ref());
-        named.or((!locks.is_empty()).then_some(0))
+        Some(index.unwrap_or(0))
     }
 
+    /// Moves the selection to the index that `change` computes from the current index, or to the last lock at most.
     fn select(&mut self, change: impl FnOnce(usize) -> usize) {
         let Some(selected) = self.selected() else { return };
         let locks = self.locks();
@@ -140,26 +154,26 @@ impl State {
         self.selected = Some(locks[to].resource.clone());
     }
 
-    pub(super) fn take(&mut self, event: &Event) -> Act {
+    pub(super) fn handle_event(&mut self, event: &Event) -> KeyAction {
         match event {
-            Event::Key(key) if key.kind == KeyEventKind::Press => self.key(*key),
-            _ => Act::Nothing,
+            Event::Key(key) if key.kind == KeyEventKind::Press => self.handle_key(*key),
+            _ => KeyAction::Nothing,
         }
     }
 
-    fn key(&mut self, key: KeyEvent) -> Act {
+    fn handle_key(&mut self, key: KeyEvent) -> KeyAction {
         self.message = None;
         if key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c') {
-            return Act::Quit;
+            return KeyAction::Quit;
         }
         if key
             .modifiers
             .intersects(KeyModifiers::CONTROL | KeyModifiers::ALT)
         {
-            return Act::Nothing;
+            return KeyAction::Nothing;
         }
         match std::mem::take(&mut self.mode) {
-            Mode::Browse => return self.browse(key.code),
+            Mode::Browse => return self.handle_browse_key(key.code),
             Mode::Filter => match key.code {
                 KeyCode::Enter => {}
                 KeyCode::Esc => self.filter.clear(),
@@ -173,57 +187,58 @@ impl State {
                 }
             },
             Mode::Confirm(lock, owner) => match key.code {
-                KeyCode::Char('y' | 'Y') => return Act::Break(lock, owner),
-                _ => self.say(format!("not broken: {lock}")),
+                KeyCode::Char('y' | 'Y') => return KeyAction::Break(lock, owner),
+                _ => self.set_message(format!("not broken: {lock}")),
             },
         }
-        Act::Nothing
+        KeyAction::Nothing
     }
 
-    fn browse(&mut self, code: KeyCode) -> Act {
+    fn handle_browse_key(&mut self, code: KeyCode) -> KeyAction {
         match code {
-            KeyCode::Char('q') | KeyCode::Esc => return Act::Quit,
+            KeyCode::Char('q') | KeyCode::Esc => return KeyAction::Quit,
             KeyCode::Char('s') => self.sort = self.sort.next(),
             KeyCode::Char('/') => self.mode = Mode::Filter,
-            KeyCode::Char('b') => self.ask(),
-            KeyCode::Up | KeyCode::Char('k') => self.select(|place| place.saturating_sub(1)),
-            KeyCode::Down | KeyCode::Char('j') => self.select(|place| place + 1),
-            KeyCode::PageUp => self.select(|place| place.saturating_sub(10)),
-            KeyCode::PageDown => self.select(|place| place + 10),
+            KeyCode::Char('b') => self.confirm_break(),
+            KeyCode::Up | KeyCode::Char('k') => self.select(|index| index.saturating_sub(1)),
+            KeyCode::Down | KeyCode::Char('j') => self.select(|index| index + 1),
+            KeyCode::PageUp => self.select(|index| index.saturating_sub(10)),
+            KeyCode::PageDown => self.select(|index| index + 10),
             KeyCode::Home => self.select(|_| 0),
             KeyCode::End => self.select(|_| usize::MAX),
             _ => {}
         }
-        Act::Nothing
+        KeyAction::Nothing
     }
 
-    /// Asks whether to break the selected lock. Only the owner that is shown now can lose it.
-    fn ask(&mut self) {
+    /// Asks the user to confirm breaking the selected lock. The current owner is recorded, so that a client that
+    /// acquires the lock while the prompt is open is not affected.
+    fn confirm_break(&mut self) {
         let locks = self.locks();
-        let Some(lock) = self.selected().and_then(|place| locks.get(place)) else {
+        let Some(lock) = self.selected().and_then(|index| locks.get(index)) else {
             return;
         };
         match (lock.resource.clone(), sole_owner(lock)) {
-            (lock, Some(_)) if fit::width(&question(&lock)) > self.room => {
-                self.say("enlarge the window first: the lock's name does not fit".to_owned());
+            (lock, Some(_)) if fit::width(&break_prompt(&lock)) > self.footer_capacity => {
+                self.set_message("enlarge the window first: the lock's name does not fit".to_owned());
             }
             (lock, Some(owner)) => self.mode = Mode::Confirm(lock, owner),
             (name, None) if !lock.sharers.is_empty() => {
-                self.say(format!(
+                self.set_message(format!(
                     "{name} has several owners: choose one with `quorlock break --owner`"
                 ));
             }
-            (lock, None) => self.say(format!("{lock} holds no owner token, so it is not deleted")),
+            (lock, None) => self.set_message(format!("{lock} holds no owner token, so it is not deleted")),
         }
     }
 }
 
-pub(super) fn question(lock: &str) -> String {
+pub(super) fn break_prompt(lock: &str) -> String {
     format!("[y/N] break {}?", escape_control_characters(lock))
 }
 
-/// Holds of unknown age come last.
-fn since(lock: &Inspection) -> (bool, Option<SystemTime>) {
+/// Returns a sort key that puts the longest-held lock first, and locks with an unknown acquire time last.
+fn held_since_key(lock: &Inspection) -> (bool, Option<SystemTime>) {
     let since = holder::oldest(lock).map(|holder| holder.since);
     (since.is_none(), since)
 }

@@ -1,4 +1,5 @@
-//! Draws the screen of `quorlock top`.
+//! Draws the screen of `quorlock top`. From top to bottom: the quorum status, a table of nodes, a summary of the locks,
+//! a table of locks, and a footer with key bindings or a prompt.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -8,10 +9,11 @@ use quorlock::Inspection;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect, Size};
 use ratatui::style::{Color, Modifier, Style};
+use ratatui::text::Line;
 use ratatui::widgets::{Cell, Paragraph, Row, Table, TableState};
 
 use super::fit;
-use super::state::{HISTORY, Mode, State, question};
+use super::state::{LATENCY_HISTORY_LEN, Mode, State, break_prompt};
 use crate::output::format::{counted, tenths};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
@@ -22,12 +24,13 @@ const GOOD: Style = Style::new().fg(Color::Green);
 const BAD: Style = Style::new().fg(Color::Red);
 const HEADING: Style = Style::new().add_modifier(Modifier::BOLD);
 const SELECTED: Style = Style::new().add_modifier(Modifier::REVERSED);
-/// How many writes have bars, if the screen is wide enough, and if it is not.
-const MOST_BARS: u16 = HISTORY as u16;
-const FEWEST_BARS: u16 = 8;
-/// How many lines say why nodes were not read.
-const MOST_REASONS: usize = 3;
-/// From the shortest to the longest.
+/// The number of latency bars for each node on a wide screen.
+const MAX_BARS: u16 = LATENCY_HISTORY_LEN as u16;
+/// The number of latency bars that a narrow screen keeps, even if the node's state is then cut off.
+const MIN_BARS: u16 = 8;
+/// The maximum number of lines that explain why some nodes' locks could not be read.
+const MAX_UNREAD_NODE_LINES: usize = 3;
+/// The characters of the latency chart, from the lowest bar to the highest.
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
@@ -39,33 +42,35 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
         return;
     };
     let nodes = u16::try_from(survey.nodes.len()).unwrap_or(u16::MAX);
-    let (area, columns) = (frame.area(), usize::from(frame.area().width));
-    let foot_words = foot_words(state);
-    let foot_lines = fit::wrap(&foot_words, columns);
-    let most = foot_most_rows(area.as_size());
-    let foot_rows = u16::try_from(foot_lines.len().min(most)).unwrap_or(u16::MAX);
-    // The footer comes first: its question must fit on the smallest screen.
-    let [body, foot] =
-        Layout::vertical([Constraint::Min(0), Constraint::Length(foot_rows)]).areas(frame.area());
-    let asks = matches!(state.mode, Mode::Confirm(..));
-    let foot_style = if asks { BAD } else { Style::new() };
-    frame.render_widget(Paragraph::new(foot_lines).style(foot_style), foot);
+    let area = frame.area();
+    let columns = usize::from(area.width);
+    let footer_text = footer_text(state);
+    let footer_lines = fit::wrap(&footer_text, columns);
+    let max_rows = max_footer_rows(area.as_size());
+    let footer_rows = u16::try_from(footer_lines.len().min(max_rows)).unwrap_or(u16::MAX);
+    // Allocate the footer's rows first, because its confirmation prompt must be visible even on a very small screen.
+    let [body, footer] =
+        Layout::vertical([Constraint::Min(0), Constraint::Length(footer_rows)]).areas(frame.area());
+    let is_confirming = matches!(state.mode, Mode::Confirm(..));
+    let footer_style = if is_confirming { BAD } else { Style::new() };
+    frame.render_widget(Paragraph::new(footer_lines).style(footer_style), footer);
 
     let verdict = Verdict::of(&survey.nodes);
-    let (count, needed) = (counted(survey.nodes.len(), "node"), verdict.needed());
-    let words = format!("quorlock: {} ({count}, {needed})", verdict.words());
-    let head_lines = fit::wrap(&words, columns);
+    let count = counted(survey.nodes.len(), "node");
+    let needed = verdict.needed();
+    let headline = format!("quorlock: {} ({count}, {needed})", verdict.words());
+    let head_lines = fit::wrap(&headline, columns);
     let unread = escape_control_characters(&survey.unread_in_words());
     let mut lock_lines = fit::wrap(&unread, columns);
-    lock_lines.truncate(MOST_REASONS);
+    lock_lines.truncate(MAX_UNREAD_NODE_LINES);
     let locks = state.locks();
-    let lock_words = lock_words(survey, state, locks.len());
-    lock_lines.extend(fit::wrap(&lock_words, columns));
-    let length = |lines: &Vec<_>| Constraint::Length(u16::try_from(lines.len()).unwrap_or(u16::MAX));
+    let lock_summary = lock_summary(survey, state, locks.len());
+    lock_lines.extend(fit::wrap(&lock_summary, columns));
+
     let [head, node_area, lock_head, lock_area] = Layout::vertical([
-        length(&head_lines),
+        height_of(&head_lines),
         Constraint::Length(nodes.saturating_add(1)),
-        length(&lock_lines),
+        height_of(&lock_lines),
         Constraint::Min(2),
     ])
     .areas(body);
@@ -73,66 +78,75 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
     frame.render_widget(Paragraph::new(head_lines).style(head_style), head);
     draw_nodes(frame, node_area, survey, state);
     let rows = usize::from(lock_area.height.saturating_sub(1));
-    if let (true, Some(last)) = (locks.len() > rows, lock_lines.last_mut()) {
+    if locks.len() > rows
+        && let Some(last) = lock_lines.last_mut()
+    {
         last.push_span(format!(", {rows} on the screen"));
     }
     frame.render_widget(Paragraph::new(lock_lines), lock_head);
     draw_locks(frame, lock_area, state, &locks, survey.at.elapsed());
 }
 
+fn height_of(lines: &[Line<'_>]) -> Constraint {
+    Constraint::Length(u16::try_from(lines.len()).unwrap_or(u16::MAX))
+}
+
 fn draw_nodes(frame: &mut Frame<'_>, area: Rect, survey: &Survey, state: &State) {
-    let slowest = state.writes.values().flatten().flatten().max();
+    let slowest = state.write_latencies.values().flatten().flatten().max();
     let slowest = slowest.copied().unwrap_or_default();
     let names: Vec<&str> = survey.nodes.iter().map(|node| node.node.as_str()).collect();
-    let words: Vec<String> = survey.nodes.iter().map(node_words).collect();
-    let name_width = longest(&names).min(area.width / 2);
-    // Between the columns is a blank.
-    let room = area.width.saturating_sub(name_width + 9 + 3);
-    let word_width = longest(&words).min(room.saturating_sub(FEWEST_BARS));
-    let bar_width = (room - word_width).min(MOST_BARS);
-    let row = |(node, words): (&node_states::Line, &String)| {
-        let writes = state.writes.get(&node.node);
+    let states: Vec<String> = survey.nodes.iter().map(node_state_text).collect();
+    let name_width = column_width(&names).min(area.width / 2);
+    // Subtract the name column, the WRITE column (9), and one space between each pair of columns (3).
+    let available = area.width.saturating_sub(name_width + 9 + 3);
+    let state_width = column_width(&states).min(available.saturating_sub(MIN_BARS));
+    let bar_width = (available - state_width).min(MAX_BARS);
+    let rows = survey.nodes.iter().zip(&states).map(|(node, state_text)| {
+        let write_latencies = state.write_latencies.get(&node.node);
         Row::new([
             Cell::new(fit::shorten(
                 &escape_control_characters(&node.node),
                 name_width.into(),
             )),
             Cell::new(node.write.map_or_else(String::new, tenths)),
-            Cell::new(writes.map_or_else(String::new, |writes| bars(writes, slowest, bar_width.into()))),
-            Cell::new(words.clone()).style(style(node.is_good())),
+            Cell::new(write_latencies.map_or_else(String::new, |write_latencies| {
+                bars(write_latencies, slowest, bar_width.into())
+            })),
+            Cell::new(state_text.clone()).style(style(node.is_good())),
         ])
-    };
-    let widths = [name_width, 9, bar_width, room - bar_width].map(Constraint::Length);
+    });
+    let widths = [name_width, 9, bar_width, available - bar_width].map(Constraint::Length);
     let heading = Row::new(["NODE", "WRITE", "", "STATE"]).style(HEADING);
-    let rows = survey.nodes.iter().zip(&words).map(row);
+
     frame.render_widget(Table::new(rows, widths).header(heading), area);
 }
 
-/// Returns what is listed, in words.
-fn lock_words(survey: &Survey, state: &State, count: usize) -> String {
-    let mut words = survey.locks_in_words();
+/// Returns the line above the lock table, with the number of locks, the filter and the sort order. `count` locks match
+/// the filter.
+fn lock_summary(survey: &Survey, state: &State, count: usize) -> String {
+    let mut text = survey.locks_in_words();
     let _ = match state.filter.as_str() {
         "" => Ok(()),
-        filter if count == 0 => write!(words, ", none with: {filter}"),
-        filter => write!(words, ", with: {filter}"),
+        filter if count == 0 => write!(text, ", none with: {filter}"),
+        filter => write!(text, ", with: {filter}"),
     };
-    let _ = write!(words, ", by {}", state.sort.name());
+    let _ = write!(text, ", by {}", state.sort.name());
     if survey.locks.has_more {
-        let _ = write!(words, ", the first {MOST_SHOWN} with keys");
+        let _ = write!(text, ", the first {MOST_SHOWN} with keys");
     }
-    escape_control_characters(&words)
+    escape_control_characters(&text)
 }
 
-/// `ago`: the time since the locks were read.
-fn draw_locks(frame: &mut Frame<'_>, area: Rect, state: &State, locks: &[&Inspection], ago: Duration) {
+/// Draws the table of locks. `age` is the time since the locks were read from the nodes.
+fn draw_locks(frame: &mut Frame<'_>, area: Rect, state: &State, locks: &[&Inspection], age: Duration) {
     let names: Vec<String> = locks
         .iter()
         .map(|lock| escape_control_characters(&lock.resource))
         .collect();
-    let holders: Vec<String> = locks.iter().map(|lock| holder_words(lock)).collect();
-    // Between the columns is a blank.
-    let room = area.width.saturating_sub(9 + 9 + 5 + 4);
-    let (name_width, holder_width) = share(room, longest(&names), longest(&holders));
+    let holders: Vec<String> = locks.iter().map(|lock| holder_text(lock)).collect();
+    // Subtract the columns HELD FOR (9), EXPIRES (9) and NODES (5), and one space between each pair of columns (4).
+    let available = area.width.saturating_sub(9 + 9 + 5 + 4);
+    let (name_width, holder_width) = split_width(available, column_width(&names), column_width(&holders));
     let widths = [name_width, 9, 9, 5, holder_width].map(Constraint::Length);
     let rows = locks
         .iter()
@@ -141,8 +155,8 @@ fn draw_locks(frame: &mut Frame<'_>, area: Rect, state: &State, locks: &[&Inspec
             let held_for = holder::oldest(lock).and_then(holder::age);
             Row::new([
                 fit::shorten(name, name_width.into()),
-                held_for.map_or_else(String::new, whole),
-                expiry(lock, ago),
+                held_for.map_or_else(String::new, whole_seconds),
+                expiry(lock, age),
                 format!("{}/{}", lock.keys(), lock.nodes.len()),
                 fit::shorten(holder, holder_width.into()),
             ])
@@ -151,28 +165,29 @@ fn draw_locks(frame: &mut Frame<'_>, area: Rect, state: &State, locks: &[&Inspec
     let table = Table::new(rows, widths)
         .header(heading)
         .row_highlight_style(SELECTED);
-    let mut place = TableState::new().with_selected(state.selected());
-    frame.render_stateful_widget(table, area, &mut place);
+    let mut table_state = TableState::new().with_selected(state.selected());
+    frame.render_stateful_widget(table, area, &mut table_state);
 }
 
-/// Shares the room between two columns of these widths. If both do not fit, a column is cut to no less than half of the room.
-fn share(room: u16, first: u16, second: u16) -> (u16, u16) {
-    let first = first.min(room.saturating_sub(second).max(room / 2));
-    (first, room - first)
+/// Divides `available` between two columns that need the widths `first` and `second`. If they do not both fit, neither
+/// column is cut to less than half of `available`.
+fn split_width(available: u16, first: u16, second: u16) -> (u16, u16) {
+    let first = first.min(available.saturating_sub(second).max(available / 2));
+    (first, available - first)
 }
 
-/// Returns how many columns the footer has in all.
-pub(super) fn foot_room(size: Size) -> usize {
-    usize::from(size.width) * foot_most_rows(size)
+/// Returns how much text the footer can hold: its width in columns times its maximum number of rows.
+pub(super) fn footer_capacity(size: Size) -> usize {
+    usize::from(size.width) * max_footer_rows(size)
 }
 
-fn foot_most_rows(size: Size) -> usize {
+fn max_footer_rows(size: Size) -> usize {
     usize::from(size.height / 2).max(1)
 }
 
-/// Returns the footer's text. The most important words come first: on a small screen, the end is cut off.
-fn foot_words(state: &State) -> String {
-    let words = match (&state.message, &state.mode) {
+/// Returns the footer's text. The most important part comes first, because a small screen cuts off the end.
+fn footer_text(state: &State) -> String {
+    let text = match (&state.message, &state.mode) {
         (Some(message), _) => message.clone(),
         (None, Mode::Browse) => "q quit   ↑↓ select   s sort   / filter   b break".to_owned(),
         (None, Mode::Filter) => format!(
@@ -181,58 +196,66 @@ fn foot_words(state: &State) -> String {
         ),
         (None, Mode::Confirm(lock, _)) => {
             let consequence = " Its holder's work ends, or goes on without the lock if it hangs";
-            question(lock) + consequence
+            break_prompt(lock) + consequence
         }
     };
-    escape_control_characters(&words)
+    escape_control_characters(&text)
 }
 
 fn style(is_good: bool) -> Style {
     if is_good { GOOD } else { BAD }
 }
 
-fn longest(texts: &[impl AsRef<str>]) -> u16 {
-    let longest = texts.iter().map(|text| fit::width(text.as_ref())).max();
-    u16::try_from(longest.unwrap_or_default().max(5)).unwrap_or(u16::MAX)
+/// Returns the width of the widest text, and at least 5.
+fn column_width(texts: &[impl AsRef<str>]) -> u16 {
+    let widest = texts.iter().map(|text| fit::width(text.as_ref())).max();
+    u16::try_from(widest.unwrap_or_default().max(5)).unwrap_or(u16::MAX)
 }
 
-fn node_words(node: &node_states::Line) -> String {
-    let mut words = node.words();
+fn node_state_text(node: &node_states::Line) -> String {
+    let mut text = node.words();
     if node.is_good() {
         for warning in &node.warnings {
-            let _ = write!(words, "; {warning}");
+            let _ = write!(text, "; {warning}");
         }
     }
-    words
+    text
 }
 
-/// A bar for each of the last writes, the longest as high as `slowest`; a mark for one that failed.
-fn bars(writes: &VecDeque<Option<Duration>>, slowest: Duration, most: usize) -> String {
-    let bar = |write: &Option<Duration>| match write {
-        None => '!',
-        Some(time) => {
-            let share = time.as_secs_f64() / slowest.as_secs_f64().max(f64::MIN_POSITIVE);
-            BARS[((share * 8.0) as usize).min(BARS.len() - 1)]
-        }
+/// Returns a chart of the last `max_bars` write latencies, scaled so that `slowest` has the highest bar. A failed write
+/// is shown as `!`.
+fn bars(latencies: &VecDeque<Option<Duration>>, slowest: Duration, max_bars: usize) -> String {
+    let first = latencies.len().saturating_sub(max_bars);
+    latencies
+        .iter()
+        .skip(first)
+        .map(|latency| bar(*latency, slowest))
+        .collect()
+}
+
+fn bar(latency: Option<Duration>, slowest: Duration) -> char {
+    let Some(latency) = latency else {
+        return '!';
     };
-    let first = writes.len().saturating_sub(most);
-    writes.iter().skip(first).map(bar).collect()
+    let fraction = latency.as_secs_f64() / slowest.as_secs_f64().max(f64::MIN_POSITIVE);
+    BARS[((fraction * 8.0) as usize).min(BARS.len() - 1)]
 }
 
-/// To the second: clocks of machines differ, and locks change faster than they are read.
-fn whole(time: Duration) -> String {
+/// Formats a duration in whole seconds. More precision would mislead, because the machines' clocks differ and locks
+/// change between refreshes.
+fn whole_seconds(time: Duration) -> String {
     humantime::format_duration(Duration::from_secs(time.as_secs())).to_string()
 }
 
-/// `ago`: the time since the lock was read.
-fn expiry(lock: &Inspection, ago: Duration) -> String {
+/// Formats the time until the lock expires. `age` is the time since the lock was read from the nodes.
+fn expiry(lock: &Inspection, age: Duration) -> String {
     match lock.remaining() {
-        Some(left) => whole(left.saturating_sub(ago)),
+        Some(left) => whole_seconds(left.saturating_sub(age)),
         None => "never".to_owned(),
     }
 }
 
-fn holder_words(lock: &Inspection) -> String {
+fn holder_text(lock: &Inspection) -> String {
     match &lock.holder {
         Some(holder) => escape_control_characters(&holder.name().to_string()),
         None if lock.holding_sharers().next().is_some() => holder::sharers(lock),
@@ -245,17 +268,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bars_show_how_long_writes_took() {
+    fn bars_scale_with_latency() {
         let ms = |ms| Some(Duration::from_millis(ms));
-        let writes = VecDeque::from([ms(0), ms(4), None, ms(8)]);
-        assert_eq!(bars(&writes, Duration::from_millis(8), 40), "▁▅!█");
-        assert_eq!(bars(&writes, Duration::from_millis(8), 2), "!█");
+        let write_latencies = VecDeque::from([ms(0), ms(4), None, ms(8)]);
+        assert_eq!(bars(&write_latencies, Duration::from_millis(8), 40), "▁▅!█");
+        assert_eq!(bars(&write_latencies, Duration::from_millis(8), 2), "!█");
         assert_eq!(bars(&VecDeque::from([ms(0)]), Duration::ZERO, 40), "▁");
     }
 
     #[test]
-    fn times_are_short() {
-        assert_eq!(whole(Duration::from_millis(61_900)), "1m 1s");
-        assert_eq!(whole(Duration::from_millis(900)), "0s");
+    fn times_round_down_to_seconds() {
+        assert_eq!(whole_seconds(Duration::from_millis(61_900)), "1m 1s");
+        assert_eq!(whole_seconds(Duration::from_millis(900)), "0s");
     }
 }

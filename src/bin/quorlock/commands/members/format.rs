@@ -1,4 +1,4 @@
-//! The state of the set, and the plan of a change, for people and for programs.
+//! Formats the state of the node set, and the plan for changing it, as text and as JSON.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -7,18 +7,18 @@ use quorlock::change::{Plan, Survey, SurveyedNode, WayOut};
 use quorlock::node::Fault;
 use serde_json::{Value, json};
 
-use super::{faults, words};
+use super::{as_strs, fault_documents};
 use crate::connect::nodes::quorum;
 use crate::output::format::{counted, millis, short};
 use crate::output::report::escape_control_characters;
 
-/// What `--force` gives up.
-pub(super) const FORCED: &str = "\
+/// The warning that lists the safety guarantees that `--force` gives up.
+pub(super) const FORCE_WARNING: &str = "\
 --force goes on without a quorum of the old nodes, or with tokens ahead of the new nodes' clocks, and takes nodes that have left \
 another set. If missing nodes, old or new, still serve a client or return with their data, a lock can have two holders. \
 Tokens rise only if the remaining nodes' clocks are right, and the work of a period may be done twice.";
 
-/// Returns a sentence with the command for a way out.
+/// Returns a sentence that names the command for recovering from an unfinished change or a lost quorum.
 pub(super) fn advice(way_out: WayOut) -> &'static str {
     match way_out {
         WayOut::Undo => {
@@ -43,22 +43,25 @@ pub(super) fn advice(way_out: WayOut) -> &'static str {
 
 pub(super) fn document(survey: &Survey) -> Value {
     let view = survey.view();
-    let node = |node: &SurveyedNode| {
-        let fault = node.fault.as_ref();
-        json!({"node": &*node.address, "version": node.version, "reason": fault.map(Fault::kind), "trouble": fault.map(Fault::to_string)})
-    };
+
     json!({
-        "version": view.version(), "members": words(&view.members()), "target": view.target().as_deref().map(words),
+        "version": view.version(), "members": as_strs(&view.members()), "target": view.target().as_deref().map(as_strs),
         "pinned": view.is_pinned(), "has_proposal": survey.proposed().is_some(),
-        "nodes": survey.nodes().iter().map(node).collect::<Vec<_>>(),
+        "nodes": survey.nodes().iter().map(node_document).collect::<Vec<_>>(),
     })
 }
 
+fn node_document(node: &SurveyedNode) -> Value {
+    let fault = node.fault.as_ref();
+    json!({"node": &*node.address, "version": node.version, "reason": fault.map(Fault::kind), "trouble": fault.map(Fault::to_string)})
+}
+
+/// Formats the current node list (the view), the state of each node, and advice if a change is unfinished.
 pub(super) fn text(survey: &Survey) -> String {
     let view = survey.view();
     let pinned = if view.is_pinned() { ", pinned" } else { "" };
     let mut text = format!("the set, version {}{pinned}: {view}\n", view.version());
-    text += &nodes(survey, view.target().as_deref());
+    text += &node_lines(survey, view.target().as_deref());
     if let Some(proposed) = survey.proposed() {
         let _ = writeln!(text, "proposed, and perhaps decided: {proposed}");
     }
@@ -74,28 +77,25 @@ pub(super) fn text(survey: &Survey) -> String {
 }
 
 pub(super) fn plan_document(plan: &Plan) -> Value {
-    let (old, new) = survived_failures(plan);
+    let (old, new) = tolerated_failures(plan);
     json!({
-        "target": words(&plan.target), "pinned": plan.is_pinned, "needs_force": plan.needs_force,
+        "target": as_strs(&plan.target), "pinned": plan.is_pinned, "needs_force": plan.needs_force,
         "guard_wait_ms": millis(plan.guard_wait), "leftover_wait_ms": millis(plan.leftover_wait),
         "lease_wait_ms": millis(plan.lease_wait), "survives": new, "survived_before": old,
-        "other_prefixes": words(&plan.other_prefixes), "unsearched": faults(&plan.unsearched),
+        "other_prefixes": as_strs(&plan.other_prefixes), "unsearched": fault_documents(&plan.unsearched),
     })
 }
 
 pub(super) fn plan_text(plan: &Plan) -> String {
-    let (members, pinned) = (
-        plan.survey.view().members(),
-        if plan.is_pinned { ", pinned" } else { "" },
-    );
-    let size = |nodes: usize| format!("{} (quorum {})", counted(nodes, "node"), quorum(nodes));
+    let members = plan.survey.view().members();
+    let pinned = if plan.is_pinned { ", pinned" } else { "" };
     let mut text = format!(
         "from {} to {}{pinned}:\n",
-        size(members.len()),
-        size(plan.target.len())
+        size_with_quorum(members.len()),
+        size_with_quorum(plan.target.len())
     );
-    text += &nodes(&plan.survey, Some(&plan.target));
-    let (old, new) = survived_failures(plan);
+    text += &node_lines(&plan.survey, Some(&plan.target));
+    let (old, new) = tolerated_failures(plan);
     let _ = writeln!(
         text,
         "the new set survives {}, the old one {old}",
@@ -113,42 +113,60 @@ pub(super) fn plan_text(plan: &Plan) -> String {
     text
 }
 
-/// Returns how many failed nodes the old list survives, and how many the new one does.
-fn survived_failures(plan: &Plan) -> (usize, usize) {
-    let survived = |nodes: usize| nodes - quorum(nodes);
-    (
-        survived(plan.survey.view().members().len()),
-        survived(plan.target.len()),
-    )
+fn size_with_quorum(nodes: usize) -> String {
+    format!("{} (quorum {})", counted(nodes, "node"), quorum(nodes))
+}
+
+/// Returns how many nodes may fail without losing the quorum, before and after the change.
+fn tolerated_failures(plan: &Plan) -> (usize, usize) {
+    let old = plan.survey.view().members().len();
+    let new = plan.target.len();
+    (old - quorum(old), new - quorum(new))
 }
 
 pub(super) fn warnings(plan: &Plan) -> Vec<String> {
-    let (old, new) = survived_failures(plan);
-    let fewer =
-        (new < old).then(|| format!("the new set survives fewer failed nodes: {new} instead of {old}"));
-    fewer.into_iter().chain(prefix_warnings(plan)).collect()
+    let (old, new) = tolerated_failures(plan);
+    let mut warnings = Vec::new();
+    if new < old {
+        warnings.push(format!(
+            "the new set survives fewer failed nodes: {new} instead of {old}"
+        ));
+    }
+    warnings.extend(prefix_warnings(plan));
+    warnings
 }
 
+/// Returns warnings about other key prefixes on the same nodes. A change applies to one prefix only, so each of the
+/// other prefixes needs a change of its own.
 pub(super) fn prefix_warnings(plan: &Plan) -> Vec<String> {
-    let quoted = Vec::from_iter(plan.other_prefixes.iter().map(|prefix| format!("{prefix:?}")));
-    let found = (!quoted.is_empty()).then(|| {
-        format!(
+    let mut warnings = Vec::new();
+    let quoted: Vec<String> = plan
+        .other_prefixes
+        .iter()
+        .map(|prefix| format!("{prefix:?}"))
+        .collect();
+    if !quoted.is_empty() {
+        warnings.push(format!(
             "other key prefixes are on these nodes, and this change does not move them: {}. Each needs its own change, with \
              --key-prefix, before its clients get the new list: otherwise a lock can have two holders",
-            quoted.join(", ")
-        )
-    });
-    let hidden = plan.unsearched.iter().map(|(node, fault)| {
-        format!("{node} may have other key prefixes, each of which needs its own change. It cannot be searched: {fault}")
-    });
-    let warnings = found.into_iter().chain(hidden);
-    warnings.map(|text| escape_control_characters(&text)).collect()
+            quoted.join(", ")));
+    }
+    for (node, fault) in &plan.unsearched {
+        warnings.push(format!("{node} may have other key prefixes, each of which needs its own change. It cannot be searched: {fault}"));
+    }
+    warnings
+        .iter()
+        .map(|text| escape_control_characters(text))
+        .collect()
 }
 
-/// Returns a line for each node.
-fn nodes(survey: &Survey, target: Option<&[Arc<str>]>) -> String {
-    let (members, version) = (survey.view().members(), survey.view().version());
-    let line = |node: SurveyedNode| {
+/// Returns one line for each node, with its state. Given a `target` list, each line also shows whether the node leaves,
+/// stays or joins.
+fn node_lines(survey: &Survey, target: Option<&[Arc<str>]>) -> String {
+    let members = survey.view().members();
+    let version = survey.view().version();
+    let mut lines = Vec::new();
+    for node in survey.nodes() {
         let is_member = members.contains(&node.address);
         let role = match target {
             None => "",
@@ -161,9 +179,8 @@ fn nodes(survey: &Survey, target: Option<&[Arc<str>]>) -> String {
             (None, Some(stored)) if is_member && stored != version => format!("up, has version {stored}"),
             (None, _) => "up".to_owned(),
         };
-        escape_control_characters(&format!("  {role}{}: {state}", node.address)) + "\n"
-    };
-    let mut lines: Vec<String> = survey.nodes().into_iter().map(line).collect();
+        lines.push(escape_control_characters(&format!("  {role}{}: {state}", node.address)) + "\n");
+    }
     lines.sort_unstable();
     lines.concat()
 }

@@ -1,0 +1,128 @@
+//! Warnings about options and environment variables that are accepted, but are probably mistakes.
+
+use std::ffi::OsStr;
+
+use clap::{Arg, ArgMatches, Command};
+use quorlock::typed;
+
+use super::setting::{PASSWORD_OPTIONS, VARIABLE_PREFIX, all_options};
+use crate::args::variables;
+use crate::connect::nodes;
+use crate::output::event::{Event, Weight};
+use crate::output::report::Report;
+
+/// Known `QUORLOCK_*` variables that set no option: those that the CLI sets for a child process, the log filter, and the
+/// testbed's server executable.
+const NON_OPTION_VARIABLES: [&str; 7] = [
+    variables::RESOURCE,
+    variables::READ_TOKEN,
+    variables::PERMIT,
+    variables::FENCING_TOKEN,
+    variables::PERIOD,
+    variables::LOG,
+    variables::REDIS_SERVER,
+];
+/// Arguments that become part of a lock's Redis key. They are used verbatim, without trimming spaces or quotes.
+const KEY_ARGUMENTS: [&str; 3] = ["key_prefix", "resource", "election"];
+
+/// Warns about `QUORLOCK_*` environment variables that the CLI does not recognise, such as misspelled ones.
+pub(super) fn warn_of_unknown_variables(cli: &Command, report: &Report) {
+    let known: Vec<&OsStr> = all_options(cli)
+        .chain(cli.get_arguments())
+        .filter_map(Arg::get_env)
+        .chain(NON_OPTION_VARIABLES.map(OsStr::new))
+        .collect();
+    let mut unknown: Vec<String> = std::env::vars_os()
+        .filter(|(name, value)| !value.is_empty() && !known.contains(&&**name))
+        .map(|(name, _)| name.to_string_lossy().into_owned())
+        .filter(|name| typed::bare(name).starts_with(VARIABLE_PREFIX))
+        .collect();
+    unknown.sort_unstable();
+    if !unknown.is_empty() {
+        report.event(&Event::Log {
+            weight: Weight::Warning,
+            text: &format!("unknown variables, which have no effect: {}", unknown.join(", ")),
+        });
+    }
+}
+
+/// Warns if the password setting from `origin` was discarded, and the nodes are left without any password. A password
+/// is discarded when a source with higher precedence sets the node URLs.
+pub(super) fn warn_if_password_unused(origin: &str, matches: &ArgMatches, report: &Report) {
+    if has_nodes_without_password(matches) {
+        report.event(&Event::Log {
+            weight: Weight::Warning,
+            text: &format!(
+                "{origin} is not used, because the nodes are named elsewhere. If they need this password, add --password-file or --credentials-command"
+            ),
+        });
+    }
+}
+
+/// Returns whether the subcommand has node URLs, but neither the URLs nor an option supply a password.
+fn has_nodes_without_password(matches: &ArgMatches) -> bool {
+    let Some((_, command)) = matches.subcommand() else {
+        return false;
+    };
+    let Ok(Some(mut lists)) = command.try_get_many::<String>("node") else {
+        return false;
+    };
+    let has_password_option = PASSWORD_OPTIONS
+        .iter()
+        .any(|id| command.try_contains_id(id).unwrap_or(false));
+    !has_password_option && !lists.any(|list| nodes::have_passwords(list))
+}
+
+/// Warns about values that are valid, but probably mistakes. `--quiet` does not suppress these warnings, because such a
+/// mistake can give a lock two holders, or block a lock for months.
+pub(super) fn warn_of_likely_mistakes(command: &Command, matches: &ArgMatches, report: &Report) {
+    for option in command.get_arguments() {
+        let Ok(Some(values)) = matches.try_get_raw(option.get_id().as_str()) else {
+            continue;
+        };
+        for value in values.filter_map(OsStr::to_str) {
+            if let Some(text) = likely_mistake(option, value) {
+                report.print(&Event::Log {
+                    weight: Weight::Warning,
+                    text: &text,
+                });
+            }
+        }
+    }
+}
+
+/// Returns a warning if `value` is probably a mistake, such as a lock name with a trailing space, or `5M` (months)
+/// instead of `5m` (minutes).
+fn likely_mistake(option: &Arg, value: &str) -> Option<String> {
+    let id = option.get_id().as_str();
+    if id == "handle" {
+        // The message omits the handle itself, because anyone who has the handle can release the lock.
+        let problem = typed::stray(value)?;
+        return Some(format!(
+            "the handle {problem}: unless the lock's name does, too, give the handle exactly as it was printed"
+        ));
+    }
+    if KEY_ARGUMENTS.contains(&id) {
+        let is_prefix = id == "key_prefix";
+        let problem = match typed::stray(value) {
+            Some(problem) => problem,
+            None if is_prefix && value.contains(" #") => "contains a comment",
+            None if is_prefix && value.contains("${") => "contains a variable that was not expanded",
+            None => return None,
+        };
+        let what = if is_prefix { "key prefix" } else { "name" };
+        return Some(format!(
+            "the {what} {value:?} {problem}. It is used as it stands, so clients that write it differently do not share its locks"
+        ));
+    }
+    let is_duration = option
+        .get_value_names()
+        .is_some_and(|names| names == ["DURATION"]);
+    if is_duration && typed::has_capital_m(value) {
+        let option = option.get_long().unwrap_or(id);
+        return Some(format!(
+            "--{option}: M in {value:?} is months; write m for minutes, or months if that is meant"
+        ));
+    }
+    None
+}
