@@ -1,4 +1,4 @@
-//! One error for callers that use several operations, and treat their failures alike.
+//! [`Error`], the catch-all error type for callers that use several operations and handle their failures in one place.
 
 use std::fmt;
 
@@ -22,8 +22,9 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Any error of this library. Each converts into it with `?`.
 ///
-/// The errors of connecting, acquiring, running, extending and attaching are unwrapped: an invalid setting is [`Config`](Error::Config),
-/// a lost lease is [`Lost`](Error::Lost), and a lock that was not acquired is [`Acquire`](Error::Acquire). `Debug` writes the message, so `main` can return this error.
+/// Nested errors are flattened: whichever operation failed, an invalid setting is [`Config`](Error::Config), a lost
+/// lease is [`Lost`](Error::Lost), and a lock that was not acquired is [`Acquire`](Error::Acquire). `Debug` writes the
+/// message, so `main` can return this error.
 ///
 /// ```no_run
 /// async fn charge(url: &str) -> quorlock::Result<()> {
@@ -40,10 +41,10 @@ pub enum Error {
     /// A setting, a URL or a name is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// No client was made.
+    /// Connecting to the nodes failed.
     #[error(transparent)]
     Connect(ConnectError),
-    /// The nodes give no locks yet.
+    /// The nodes do not grant locks yet.
     #[error(transparent)]
     NotReady(#[from] NotReady),
     /// A lock was not acquired.
@@ -58,25 +59,25 @@ pub enum Error {
     /// A detached lease was not attached.
     #[error(transparent)]
     Attach(AttachError),
-    /// The nodes did not tell or store whether work is done.
+    /// The nodes could not report or record whether scheduled work is done.
     #[error(transparent)]
     Period(#[from] PeriodError),
-    /// Work that is done once was not started, or not marked.
+    /// Run-once work was not started, or its completion was not recorded.
     #[error(transparent)]
     Run(RunError),
-    /// A key, a period or a time zone is invalid.
+    /// The key, period or time zone of scheduled work is invalid.
     #[error(transparent)]
     Occurrence(#[from] OccurrenceError),
     /// A write was refused, because a newer holder has written.
     #[error(transparent)]
     StaleToken(#[from] StaleToken),
-    /// A text or a number is no fencing token.
+    /// A string or number is not a valid fencing token.
     #[error(transparent)]
     NotAToken(#[from] NotAToken),
-    /// A text is no handle of a detached lease.
+    /// A string is not a valid handle of a detached lease.
     #[error(transparent)]
     NotAHandle(#[from] NotAHandle),
-    /// The nodes were not declared new.
+    /// The nodes could not be declared new, so their restart guard was not ended.
     #[error(transparent)]
     Init(#[from] InitError),
     /// The guard window was not stored.
@@ -96,12 +97,12 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns whether another holder has the lock. That is no outage.
+    /// Returns whether another holder has the lock: ordinary contention, as opposed to an outage.
     pub fn is_held(&self) -> bool {
         matches!(self, Error::Acquire(error) if error.is_held())
     }
 
-    /// Returns whether a later try may succeed: the lock was held or lost, or too few nodes voted.
+    /// Returns whether a retry may succeed: the lock was held or lost, or too few nodes voted.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Acquire(error) => error.is_retryable(),

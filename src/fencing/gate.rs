@@ -1,4 +1,5 @@
-//! The check of fencing tokens, for data in the process.
+//! [`FenceGate`]: checks fencing tokens for data that a process keeps itself. It remembers the highest token, and
+//! rejects lower ones.
 
 use crate::protocol::token::FencingToken;
 use crate::sys::metrics;
@@ -69,12 +70,13 @@ pub struct StaleToken {
 }
 
 impl FenceGate {
-    /// Returns a gate that admits any first token: for data that was never written under the lock.
+    /// Returns a gate that has seen no token yet. Use it only for data that was never written under the lock.
     pub const fn new() -> FenceGate {
         FenceGate { highest: None }
     }
 
-    /// Admits a token that is at least as large as every one before. Equal tokens belong to one lease, which may write often.
+    /// Admits a token that is at least as large as every earlier one. An equal token is admitted because one lease may
+    /// write several times.
     ///
     /// # Errors
     ///
@@ -107,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn admits_what_is_not_older() {
+    fn admits_equal_and_newer_tokens() {
         let mut gate = FenceGate::new();
         assert_eq!(gate.highest(), None);
         assert_eq!(gate, FenceGate::default());
@@ -133,8 +135,8 @@ mod tests {
     }
 
     #[test]
-    fn in_any_order_exactly_those_below_the_largest_before_are_refused() {
-        // Every sequence of five tokens out of four.
+    fn rejects_exactly_the_stale_tokens() {
+        // Try every sequence of five tokens with the values 1 to 4. `number` encodes the sequence in base 4.
         for number in 0..4usize.pow(5) {
             let mut gate = FenceGate::new();
             let mut highest = 0;
@@ -149,7 +151,7 @@ mod tests {
 
     #[cfg(feature = "serde")]
     #[test]
-    fn is_kept_as_the_largest_token() {
+    fn serializes_as_highest_token() {
         for (json, highest) in [
             ("null", None),
             ("7", Some(token(7))),
@@ -163,7 +165,7 @@ mod tests {
                 gate.admit(token(6)).unwrap_err();
             }
         }
-        // Damaged text does not become a gate that admits every token.
+        // Corrupt input must fail to parse, rather than yield an empty gate that admits any token.
         for json in ["0", "-1", "1.5", "9007199254740992", "\"7\"", "{}", "[]"] {
             assert!(serde_json::from_str::<FenceGate>(json).is_err(), "{json}");
         }

@@ -1,4 +1,5 @@
-//! Fencing tokens as `BIGINT` parameters and columns. A number that is no token, such as 0, is an error when it is read.
+//! Maps fencing tokens to SQL `BIGINT` for `postgres` and `sqlx`. Decoding fails for a number that is not a valid
+//! token, such as 0.
 
 #[cfg(feature = "postgres")]
 mod for_postgres {

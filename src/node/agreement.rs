@@ -1,4 +1,8 @@
-//! The data that a change of the set reads from a node, and writes to it (N).
+//! The data that is read from and written to a node while the node set is being changed (rules N in
+//! `docs/design/changes.md`).
+//!
+//! The nodes agree on the new list through compare-and-set on one key ([`Agreement`], [`Swap`]). Fencing counters and
+//! completion marks are then copied to the new nodes ([`Export`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,58 +11,60 @@ use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
 use crate::schedule::period::DoneMark;
 
-/// A node's part in the agreement on the set of nodes.
+/// What one node stores about the membership of the node set, with the facts needed to change that membership safely.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Agreement {
-    /// The node's incarnation.
+    /// The node's incarnation: a random ID that changes whenever the server may have lost its keys.
     pub memory: IncarnationId,
-    /// The text that was stored last. Empty if none was.
+    /// The node's serialized state in the agreement protocol. Empty if no change has ever stored one.
     pub state: String,
-    /// How long ago the incarnation began, or moved to its present process.
+    /// The time since the incarnation began, or since the server last restarted with its data intact.
     pub age: Duration,
     /// The node's clock, in microseconds since 1970.
     pub clock: u64,
-    /// An upper bound for the counters of the node's earlier incarnations.
+    /// An upper bound for the fencing counters that the node had before it last lost its data.
     pub oldest_counter: u64,
-    /// How long until all present registrations have ended. No lease that the node has confirmed so far lasts longer.
+    /// The time until all current client registrations on the node expire. No lease that the node has confirmed so far
+    /// can last longer.
     pub registered_for: Duration,
-    /// The addresses in each registered list whose clients know of no agreed view.
+    /// The node lists of the registered clients that still use their configured list, rather than one agreed in a
+    /// change.
     pub own_lists: Vec<Vec<Arc<str>>>,
-    /// The guard window that the node stores (M8).
+    /// The guard window stored on the node: the longest TTL allowed, and how long a restarted node must wait (M8).
     pub window: Option<Window>,
-    /// The addresses in each list that clients have used on the node, at any time (M8).
+    /// Every node list with which clients have ever used this node (M8).
     pub used_lists: Vec<Vec<Arc<str>>>,
 }
 
 /// A compare-and-set of [`Agreement::state`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Swap {
-    /// The incarnation that was read.
+    /// The incarnation that was read. The swap fails if the node has lost its data since.
     pub memory: IncarnationId,
-    /// The text that was read.
+    /// The state that was read. The swap fails if the node has another state by now.
     pub expected: String,
-    /// The text to store.
+    /// The state to store.
     pub new: String,
 }
 
-/// One page of the data that outlives leases.
+/// One page of the data that outlives leases, and so must be carried over to new nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Export {
-    /// The values of counters.
+    /// The values of the fencing counters.
     pub counters: Vec<u64>,
-    /// The marks of periods that are plausible by the node's clock.
+    /// The completion marks of scheduled work, except those that are implausibly far ahead of the node's clock.
     pub marks: Vec<StoredMark>,
-    /// Where the next page begins. `None` after the last one.
+    /// The cursor of the next page. `None` after the last page.
     pub next: Option<u64>,
 }
 
-/// The mark of a period, as a node keeps it.
+/// A completion mark, which records that scheduled work is done, with its key and TTL on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredMark {
-    /// The mark's own key.
+    /// The Redis key of the mark.
     pub key: Arc<str>,
-    /// The mark.
+    /// The mark's value.
     pub mark: DoneMark,
-    /// How long until it expires. For a mark without an expiry, the TTL that it would get now.
+    /// How long until the mark expires. For a mark without an expiry, the TTL that it would get if it were written now.
     pub ttl: Duration,
 }

@@ -1,22 +1,25 @@
-//! Clients: their numbers and descriptions (H1, H2).
+//! The identity of a client: its random ID, and the description that it stores on the nodes (H1, H2).
+//!
+//! The ID is part of each owner token, so the value of a lock's key is enough to look up who holds the lock.
 
 use std::fmt;
 use std::panic::Location;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// The number of a client: of one [`Redlock`](crate::Redlock) and its clones. It is random, and part of each of its owner tokens.
+/// The random ID of one [`Redlock`](crate::Redlock) and its clones. It is part of each owner token that the client
+/// creates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(u64);
 
 impl ClientId {
-    /// Reads the number that a text ends in, as `Display` writes it.
+    /// Parses the last 10 characters of `text` as a client ID, in the format of `Display`.
     pub(crate) fn at_end_of(text: &str) -> Option<ClientId> {
         let digits = text.get(text.len().checked_sub(10)?..)?;
         u64::from_str_radix(digits, 16).ok().map(ClientId::new)
     }
 
-    /// Returns a client's number from its 40 low bits.
+    /// Creates an ID from the low 40 bits of `number`. An owner token has room for no more.
     pub(crate) fn new(number: u64) -> ClientId {
         ClientId(number & 0xff_ffff_ffff)
     }
@@ -37,21 +40,21 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// How a client describes itself on the nodes.
+/// The description that a client stores on the nodes, so that others can see who holds a lock.
 ///
 /// `Display` writes one line: `billing on db1 (pid 77)`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClientInfo {
-    /// The name that was given to it ([`RedlockBuilder::name`](crate::RedlockBuilder::name)), or its executable's.
+    /// The client's [`name`](crate::RedlockBuilder::name), which defaults to the name of its executable.
     pub name: String,
-    /// The name of its machine.
+    /// The host name of the client's machine.
     pub host: String,
-    /// Its process id on that machine, or in its container.
+    /// The client's process ID on that machine, or in its container.
     pub pid: u32,
-    /// Its version of quorlock.
+    /// The version of quorlock that the client uses.
     pub version: String,
-    /// How many leases it held when it last registered, normally some seconds ago.
+    /// How many leases the client held at its last heartbeat, normally a few seconds ago.
     pub locks: usize,
 }
 
@@ -61,29 +64,33 @@ impl fmt::Display for ClientInfo {
     }
 }
 
-/// The holder of a lock, as far as its keys and the nodes tell.
+/// The holder of a lock, as identified by the lock's owner token and the client's description on the nodes.
 ///
 /// `Display` writes one line: `billing on db1 (pid 77), since 2026-11-29T21:40:03Z`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Holder {
-    /// The client's number.
+    /// The ID of the holder's client.
     pub client: ClientId,
-    /// When its attempt for the lock began, by its own clock.
+    /// When the holder began the attempt that acquired the lock, by the holder's clock.
     pub since: SystemTime,
-    /// Whether it is the client that asks: the same [`Redlock`](crate::Redlock), or a clone.
+    /// Whether the holder is this [`Redlock`](crate::Redlock), or a clone of it.
     pub is_this_client: bool,
-    /// Its description. `None` if it has not been read from a node yet, or the client is anonymous.
+    /// The description of the holder's client. `None` if it has not been read from a node yet, or the client is
+    /// anonymous.
     pub info: Option<Arc<ClientInfo>>,
     /// The place in the source where this client requested the lock. Only in the errors of debug builds; otherwise `None`.
     pub taken_at: Option<&'static Location<'static>>,
 }
 
 impl Holder {
-    /// Returns the client in words: `billing on db1 (pid 77)`, `client 00000000ab` if no description is known, or `this process`.
+    /// Returns a readable name for the holder: `billing on db1 (pid 77)`, `client 00000000ab` if no description is
+    /// known, or `this process`.
     pub fn name(&self) -> String {
+        if self.is_this_client {
+            return "this process".to_owned();
+        }
         match &self.info {
-            _ if self.is_this_client => "this process".to_owned(),
             Some(info) => info.to_string(),
             None => format!("client {}", self.client),
         }
@@ -98,16 +105,18 @@ impl fmt::Display for Holder {
             self.name(),
             humantime::format_rfc3339_seconds(self.since)
         )?;
-        self.taken_at
-            .map_or(Ok(()), |place| write!(f, ", taken at {place}"))
+        if let Some(place) = self.taken_at {
+            write!(f, ", taken at {place}")?;
+        }
+        Ok(())
     }
 }
 
-/// This client, as other clients see it.
+/// The ID and the description that this client publishes on the nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalClient {
     pub(crate) id: ClientId,
-    /// `None` if it is anonymous.
+    /// `None` if the client is anonymous.
     pub(crate) info: Option<ClientInfo>,
 }
 
@@ -118,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_holder_is_named_as_well_as_it_is_known() {
+    fn holder_display() {
         let info = ClientInfo {
             name: "billing".into(),
             host: "db1".into(),

@@ -1,4 +1,4 @@
-//! A lock's key and counter on one node, read without taking the lock (H4).
+//! What a read-only inspection returns from one node: the state of a lock's keys, and pages of scanned keys (H4).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -7,7 +7,7 @@ use super::owner::OwnerToken;
 use crate::protocol::group::Share;
 use crate::protocol::token::FencingToken;
 
-/// A lock's key and counter on one node.
+/// The state of a lock's key and its auxiliary keys on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyState {
@@ -15,15 +15,16 @@ pub struct KeyState {
     pub value: KeyValue,
     /// How long until the key expires. `None` if it never does, or if there is no key.
     pub remaining: Option<Duration>,
-    /// The counter of fencing tokens. `None` if there is none.
+    /// The counter from which the lock's fencing tokens are issued. `None` if the node has no counter for this lock.
     pub counter: Option<Counter>,
-    /// The end of the last [`Period`](crate::Period) in which the resource's work was done. `None` if none is marked. Also `None` if the
-    /// mark is implausibly far ahead of this machine's clock: clients ignore such a mark.
+    /// The end of the last [`Period`](crate::Period) in which the resource's work was done, according to the node's
+    /// completion mark. `None` if there is no mark. Also `None` if the mark is implausibly far ahead of this machine's
+    /// clock: clients ignore such a mark.
     pub done_until: Option<SystemTime>,
     /// The term of the holder, if it is the leader of an [`Election`](crate::Election). Otherwise `None`.
     pub term: Option<FencingToken>,
-    /// The keys of the counter, the mark or the term that hold data of an [unknown format](super::Fault::UnknownFormat). The
-    /// fields above say nothing of these.
+    /// The auxiliary keys (counter, completion mark or term) that hold data of an [unknown
+    /// format](super::Fault::UnknownFormat). The fields above do not reflect the content of these keys.
     pub unknown_format: Vec<Arc<str>>,
 }
 
@@ -35,12 +36,13 @@ pub enum KeyValue {
     Free,
     /// An owner token of this library, or of another one that uses UUIDs.
     Owner(OwnerToken),
-    /// Another text: another library's lock, or data. At most its first 64 bytes, lossily decoded. A key of another type that has
-    /// an expiry, such as a lock that is kept as a hash, has the text `(not a string)`.
+    /// A string that is not an owner token: another library's lock, or application data. At most its first 64 bytes,
+    /// lossily decoded. A key of another Redis type that has an expiry, such as a lock that is stored as a hash, has
+    /// the text `(not a string)`.
     Other(Arc<str>),
-    /// Data that is no string and has no expiry: no lock can be taken here.
+    /// A key of a Redis type other than string, without an expiry. The lock cannot be acquired on this node.
     WrongType,
-    /// Readers, or holders of permits, in the order in which they came.
+    /// The readers of a shared lock, or the permit holders of a semaphore, in order of arrival.
     Group(Arc<[GroupEntry]>),
 }
 
@@ -50,19 +52,19 @@ pub enum KeyValue {
 pub struct GroupEntry {
     /// The lease's owner token.
     pub owner: OwnerToken,
-    /// What it holds.
+    /// Whether the owner is a reader, a permit holder or a waiting writer.
     pub share: Share,
     /// How long until the entry expires.
     pub remaining: Duration,
 }
 
-/// A node's counter of a resource's grants.
+/// A node's fencing counter for one resource. It increases each time the node grants the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counter {
-    /// The last token that it counted. `None` if it is no number.
+    /// The counter's value: the latest fencing token on this node. `None` if the key does not hold a number.
     pub value: Option<u64>,
-    /// How long until it expires. `None` if it never does.
+    /// How long until the counter expires. `None` if it has no expiry.
     pub remaining: Option<Duration>,
 }
 
@@ -90,13 +92,13 @@ impl Counter {
     }
 }
 
-/// One page of a node's keys.
+/// One page of a `SCAN` over a node's keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyPage {
     /// Keys, in no order. A key may occur on two pages.
     pub keys: Vec<Arc<str>>,
-    /// Where the next page begins. `None` after the last one.
+    /// The cursor of the next page. `None` after the last page.
     pub next: Option<u64>,
 }
 
@@ -106,25 +108,27 @@ impl KeyPage {
     }
 }
 
-/// What a node remembers of one period or key of a lock's scheduled work.
+/// A completion mark on one node: the record of whether a lock's scheduled work is done for one period or key, or how
+/// often it was attempted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MarkState {
-    /// The name by which the mark can be [deleted](crate::Redlock::break_mark): `period`, or such as `day:3` or `for:monday`.
+    /// The name to pass to [`break_mark`](crate::Redlock::break_mark), such as `period`, `day:3` or `for:monday`.
     pub name: Arc<str>,
-    /// The key or the period that the mark is about, as text for people.
+    /// A readable description of the key or period that the mark is for.
     pub occurrence: Arc<str>,
     /// How many attempts have begun. `None` if the work is done.
     pub attempts: Option<u8>,
-    /// How long until the mark expires. `None` if it has no expiry, as version 0.2.1 leaves it on a node that may evict.
+    /// How long until the mark expires. `None` if it has no expiry: version 0.2.1 writes such marks on nodes that may
+    /// evict keys.
     pub remaining: Option<Duration>,
 }
 
-/// One page of a lock's marks on a node.
+/// One page of a scan over a lock's completion marks on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MarkPage {
     /// Marks, in no order. A mark may occur on two pages.
     pub marks: Vec<MarkState>,
-    /// Where the next page begins. `None` after the last one.
+    /// The cursor of the next page. `None` after the last page.
     pub next: Option<u64>,
 }

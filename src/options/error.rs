@@ -1,4 +1,4 @@
-//! The error for an invalid setting.
+//! [`ConfigError`]: an invalid setting, name or URL, detected before a request is sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use super::suffixes::reserved_for;
 use crate::protocol::group::MAX_PERMITS;
 use crate::protocol::set::restart_guard::heartbeat_period;
 
-/// Says what a guard window of this length costs.
-fn price(window: Duration) -> String {
+/// Describes the downside of a guard window of this length, for the messages that advise raising the window.
+fn cost_of_window(window: Duration) -> String {
     let guard = window.saturating_add(heartbeat_period(window));
-    format!("With that window, a node gives no locks for {guard:?} after each restart")
+    format!("With that window, a node grants no locks for {guard:?} after each restart")
 }
 
 /// An invalid setting. The message names the value and its bounds.
@@ -30,7 +30,8 @@ pub enum ConfigError {
         /// The given length.
         bytes: usize,
     },
-    /// The resource's key has a reserved end: `#fence`, `#done`, `#term`, `#node`, `#views`, `#client`, `#probe` or `#memory`.
+    /// The resource's key ends in a reserved suffix: `#fence`, `#done`, `#term`, `#node`, `#views`, `#client`, `#probe`
+    /// or `#memory`.
     #[error(
         "the key {key:?} ends in {suffix:?}, which is reserved for {}: use another resource name",
         reserved_for(suffix)
@@ -38,18 +39,19 @@ pub enum ConfigError {
     ReservedName {
         /// The prefix and the name.
         key: Arc<str>,
-        /// The reserved end.
+        /// The reserved suffix.
         suffix: &'static str,
     },
     /// `lock_all` got no resources, or too many.
-    #[error("{resources} different resources are named: lock 1 to {MAX_RESOURCES} together")]
+    #[error("{resources} different resources were given: lock 1 to {MAX_RESOURCES} together")]
     ResourceCount {
-        /// Their number, without duplicates.
+        /// The number of resources, without duplicates.
         resources: usize,
     },
     /// A nested request wants a fencing token, but its [`Scope`](crate::Scope) holds the lock without one.
     #[error(
-        "this scope holds {resource:?} without a fencing token, so a nested lease has none: use the same fencing for both"
+        "this scope holds {resource:?} without a fencing token, so a nested request cannot get one: use the same \
+         fencing setting for the outer and the nested request"
     )]
     NestedWithoutToken {
         /// The requested resource.
@@ -75,9 +77,10 @@ pub enum ConfigError {
     },
     /// The TTL is longer than both the manager's guard window and its default TTL.
     #[error(
-        "a TTL of {ttl:?} is longer than the guard window of {window:?}, so a restarted node could give the lock to a second holder: \
-         let the watchdog renew the lease, or give all clients of these nodes a guard_window of {ttl:?}. {}",
-        price(*ttl)
+        "a TTL of {ttl:?} is longer than the guard window of {window:?} (how long a restarted node waits before it \
+         grants locks), so a restarted node could give the lock to a second holder: let the watchdog renew the lease, \
+         or give all clients of these nodes a guard_window of {ttl:?}. {}",
+        cost_of_window(*ttl)
     )]
     TtlBeyondGuard {
         /// The given value.
@@ -87,9 +90,10 @@ pub enum ConfigError {
     },
     /// The TTL is longer than the guard window that the nodes store.
     #[error(
-        "a TTL of {ttl:?} is longer than the set's guard window of {window:?}: use a shorter TTL, which is renewed while the holder \
-         lives, or have the window changed (quorlock window). {}",
-        price(*ttl)
+        "a TTL of {ttl:?} is longer than the set's guard window of {window:?} (how long a restarted node waits before \
+         it grants locks): use a shorter TTL, which is renewed while the holder lives, or raise the window (quorlock \
+         window). {}",
+        cost_of_window(*ttl)
     )]
     #[non_exhaustive]
     TtlBeyondSet {
@@ -100,9 +104,10 @@ pub enum ConfigError {
     },
     /// The guard window has shortened a request's TTL, and the call would rely on the longer one.
     #[error(
-        "{relying} relies on the TTL of {ttl:?}, which the guard window has shortened to {window:?}: set a window of {ttl:?} for all \
+        "{relying} relies on the TTL of {ttl:?}, which was shortened to {window:?}, because no TTL may exceed the \
+         guard window (how long a restarted node waits before it grants locks): set a window of {ttl:?} for all \
          clients of these nodes (quorlock window). {}",
-        price(*ttl)
+        cost_of_window(*ttl)
     )]
     #[non_exhaustive]
     ShortenedTtl {
@@ -110,10 +115,10 @@ pub enum ConfigError {
         ttl: Duration,
         /// The longest TTL that the window allows.
         window: Duration,
-        /// What was refused, in words.
+        /// The feature that needs the full TTL, such as "a detached lease".
         relying: &'static str,
     },
-    /// No TTL that is allowed covers the expected hold.
+    /// Even the longest allowed TTL leaves too little margin for the expected hold.
     #[error(
         "an expected_hold of {hold:?} takes 80 % or more of the longest TTL allowed, {ttl:?}: use the watchdog instead, or give \
          all clients of these nodes a longer guard_window"
@@ -124,7 +129,7 @@ pub enum ConfigError {
         /// The longest TTL that the guard window and the counter retention allow.
         ttl: Duration,
     },
-    /// The drift is as long as the TTL.
+    /// The allowance for clock drift is at least as long as the TTL, so a lease would never be valid.
     #[error(
         "a TTL of {ttl:?} leaves no validity, because the drift is {drift:?}: use a longer TTL, or less drift"
     )]
@@ -134,9 +139,10 @@ pub enum ConfigError {
         /// The drift over that TTL.
         drift: Duration,
     },
-    /// The per-node budget is out of bounds.
+    /// The request timeout ([`node_budget`](crate::LockRequest::node_budget)) is out of bounds.
     #[error(
-        "a node budget of {budget:?} is out of bounds: use more than zero, and less than the TTL of {ttl:?}"
+        "a node budget of {budget:?} is out of bounds: this timeout for each request to a node must be more than \
+         zero, and less than the TTL of {ttl:?}"
     )]
     NodeBudget {
         /// The given value.
@@ -149,8 +155,8 @@ pub enum ConfigError {
     MaxHold,
     /// The minimum hold is longer than the TTL.
     #[error(
-        "a min_hold of {min_hold:?} is longer than the TTL of {ttl:?}, so a crash would end the lock earlier: use a TTL of at \
-         least {min_hold:?}"
+        "a min_hold of {min_hold:?} is longer than the TTL of {ttl:?}, so the lock would expire too early if its \
+         holder crashed: use a TTL of at least {min_hold:?}"
     )]
     MinHold {
         /// The given value.
@@ -166,8 +172,8 @@ pub enum ConfigError {
     },
     /// The counter retention is out of bounds.
     #[error(
-        "a counter retention of {retention:?} is out of bounds: use at least {least:?} (ten TTLs of this length, \
-         or 5 s if that is more), and at most 3,650 days, or for ever"
+        "a counter retention of {retention:?} is out of bounds: keep fencing counters for at least {least:?} (ten \
+         times the TTL, or 5 s if that is more), and at most 3,650 days, or for ever"
     )]
     Retention {
         /// The given value.
@@ -177,7 +183,7 @@ pub enum ConfigError {
     },
     /// The restart guard's window is out of bounds.
     #[error(
-        "a guard window of {window:?} is out of bounds: use at most 365 days, also if the restart guard is off"
+        "a guard window of {window:?} is out of bounds: use at most 365 days, even if the restart guard is off"
     )]
     GuardWindow {
         /// The given value.
@@ -193,7 +199,8 @@ pub enum ConfigError {
     },
     /// The acknowledgement by replicas is out of bounds.
     #[error(
-        "acknowledged_by({replicas}, {within:?}) is out of bounds: use one replica or more, and 1 ms to an hour"
+        "acknowledged_by({replicas}, {within:?}) is out of bounds: use one replica or more, and a timeout of 1 ms to \
+         an hour"
     )]
     Acknowledgement {
         /// The given number.
@@ -202,12 +209,14 @@ pub enum ConfigError {
         within: Duration,
     },
     /// There are no nodes.
-    #[error("no nodes are named: use three or five (one is enough for a test)")]
+    #[error(
+        "no nodes are configured: give the URLs of three or five independent servers (one is enough for a test)"
+    )]
     NoNodes,
     /// There are too many nodes.
-    #[error("{nodes} nodes are named: use at most {MAX_NODES}")]
+    #[error("{nodes} nodes are configured: use at most {MAX_NODES}")]
     TooManyNodes {
-        /// Their number.
+        /// The number of nodes.
         nodes: usize,
     },
     /// The same address is listed twice.
@@ -221,14 +230,14 @@ pub enum ConfigError {
     Url {
         /// The URL without its credentials, or as much of it as could be understood.
         shown: Arc<str>,
-        /// Why it cannot be used.
+        /// Why the URL cannot be used.
         reason: Arc<str>,
     },
     /// A list of URLs cannot be split into its URLs.
     #[error("{reason}")]
     #[non_exhaustive]
     UrlList {
-        /// What is wrong, and what to write. It has no part of the list, which may contain passwords.
+        /// What is wrong, and what to write instead. The text does not quote the list, which may contain passwords.
         reason: &'static str,
     },
     /// An environment variable that [`from_env`](crate::RedlockBuilder::from_env) reads is missing or invalid.
@@ -250,22 +259,24 @@ pub enum ConfigError {
     /// A request for a permit was made [`shared`](crate::LockRequest::shared).
     #[error("a permit cannot be shared: use a semaphore or a shared lock, not both")]
     SharedPermit,
-    /// A request for a permit or a shared lock was to run work once.
+    /// [`run_once`](crate::LockRequest::run_once) or `run_once_per` was called on a request for a permit or a shared
+    /// lock.
     #[error(
-        "readers and holders of permits run together, so each would do the work: run it once under an exclusive lock"
+        "run_once needs an exclusive lock: readers and holders of permits run together, so each of them would do the \
+         work"
     )]
     OnceTogether,
-    /// A [`Scope`](crate::Scope) that reads asks for the lock as a writer.
+    /// A [`Scope`](crate::Scope) that holds the lock as a reader has requested it as a writer.
     #[error(
-        "this scope holds {resource:?} as a reader, so a writer would wait for itself: release it first, or lock it exclusively from \
-         the start"
+        "this scope holds {resource:?} as a reader, so its request for the exclusive lock would wait for itself: \
+         release the shared lock first, or lock it exclusively from the start"
     )]
     #[non_exhaustive]
     Upgrade {
         /// The requested resource.
         resource: Arc<str>,
     },
-    /// A call of the blocking client was made within a task of tokio.
+    /// The blocking client was called from within a tokio task.
     #[error(
         "a blocking call would stall this task's runtime: use the async Redlock, or call it within spawn_blocking"
     )]

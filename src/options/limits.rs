@@ -1,4 +1,4 @@
-//! The bounds of settings.
+//! The upper and lower limits of settings. A value outside them is a `ConfigError`.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ pub const MAX_RESOURCE_BYTES: usize = 1_024;
 pub const MAX_RESOURCES: usize = 64;
 /// Longest key prefix, in bytes of UTF-8.
 pub const MAX_PREFIX_BYTES: usize = 256;
-/// Shortest TTL. A large drift needs a longer one.
+/// Shortest TTL. The TTL must also exceed the allowance for clock [`Drift`](crate::Drift).
 pub const MIN_TTL: Duration = Duration::from_millis(10);
 /// Longest TTL: 365 days.
 pub const MAX_TTL: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -20,7 +20,9 @@ pub const MAX_RETENTION: Duration = Duration::from_secs(3_650 * 24 * 3_600);
 pub const MAX_NAME_BYTES: usize = 200;
 /// Most nodes in a set.
 pub const MAX_NODES: usize = crate::protocol::quorum::MOST_NODES;
-/// Shortest retention in TTLs: a counter must outlive the leases that it has counted by far (F5).
+/// Shortest retention of a fencing counter, as a multiple of the TTL. The counter must outlive the leases that got
+/// their tokens from it by a wide margin (F5).
 pub(super) const RETENTION_IN_TTLS: u32 = 10;
-/// Shortest retention: it must exceed the skew of the nodes' clocks, which counters follow.
+/// Shortest retention of a fencing counter. An expired counter restarts from the nodes' clocks, so tokens keep
+/// increasing only if the retention exceeds the skew between those clocks.
 pub(super) const MIN_RETENTION: Duration = Duration::from_secs(5);

@@ -1,24 +1,28 @@
-//! The ends of keys that are not locks.
+//! The suffixes of the auxiliary keys that quorlock stores beside locks. A lock's key must not end in one of them.
 
-/// The end of a counter's key (`src/redis/scripts/lock.lua`).
+/// Suffix of a lock's fencing counter. `src/redis/scripts/lock.lua` has the same text.
 pub(crate) const COUNTER_SUFFIX: &str = "#fence";
-/// The end of the key of a node's record, after the prefix.
+/// Follows the key prefix to name a node's incarnation record, whose random ID changes whenever the node may have lost
+/// its keys.
 pub(crate) const RECORD_SUFFIX: &str = "#node";
-/// The end of the key of the lists of nodes in use, after the prefix.
+/// Follows the key prefix to name the key in which clients register their node lists.
 pub(crate) const VIEWS_SUFFIX: &str = "#views";
-/// The end of the key of a node's set record, after the prefix. It ends in `#views`, so earlier versions do not list it as a lock.
+/// Follows the key prefix to name a node's membership record: its node lists, evictions and guard window. The suffix
+/// ends in `#views`, which older versions reserve, so that they do not list the key as a lock.
 pub(crate) const SET_SUFFIX: &str = "#set#views";
-/// The end of the key of a cluster's number of partitions, after the prefix and a home slot's tag.
+/// Suffix of the keys that store a cluster's number of partitions. It follows the key prefix and the hash tag of a
+/// metadata slot.
 pub(crate) const PARTITIONS_SUFFIX: &str = "#partitions#views";
-/// The end of the keys that describe clients.
+/// Suffix of the key with a client's description: its name, host and process ID.
 pub(crate) const CLIENT_SUFFIX: &str = "#client";
-/// The end of the key that tells until when a resource's work counts as done (`lock.lua`).
+/// Suffix of a completion mark, the key that records until when a resource's scheduled work is done. `lock.lua` has the
+/// same text.
 pub(crate) const DONE_SUFFIX: &str = "#done";
-/// The end of the key of a leader's term (`lock.lua`).
+/// Suffix of the key with an election leader's term. `lock.lua` has the same text.
 pub(crate) const TERM_SUFFIX: &str = "#term";
-/// The end of the keys that are written to see whether a node accepts writes.
+/// Suffix of the temporary keys that test whether a node accepts writes.
 pub(crate) const PROBE_SUFFIX: &str = "#probe";
-/// Ends that a lock's key must not have. Version 0.1 uses the last one.
+/// Suffixes that a lock's key must not have. `#memory` is reserved because version 0.1 uses it.
 pub(super) const RESERVED: [&str; 8] = [
     TERM_SUFFIX,
     COUNTER_SUFFIX,
@@ -30,12 +34,12 @@ pub(super) const RESERVED: [&str; 8] = [
     "#memory",
 ];
 
-/// Returns what the keys with this end are for.
+/// Describes what the keys with this suffix are used for, for an error message.
 pub(super) fn reserved_for(suffix: &str) -> &'static str {
     match suffix {
         COUNTER_SUFFIX => "fencing counters",
         TERM_SUFFIX => "the terms of leaders",
-        DONE_SUFFIX => "periods that are done",
-        _ => "records and checks of nodes and clients",
+        DONE_SUFFIX => "records of completed work",
+        _ => "metadata about nodes and clients",
     }
 }

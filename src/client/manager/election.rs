@@ -1,4 +1,7 @@
-//! One leader among several processes (V).
+//! Leader election among processes (rules V in `docs/design/composite.md`).
+//!
+//! The leader is the holder of an ordinary lock, and its term is the lease's fencing token. A candidate campaigns by
+//! waiting for that lock.
 
 use std::time::Duration;
 
@@ -63,7 +66,8 @@ impl Election {
         }
     }
 
-    /// Waits until this candidate leads, however long that takes. In an outage it goes on with a back-off, and logs a warning once.
+    /// Waits until this candidate leads, however long that takes. During an outage it keeps retrying with a back-off,
+    /// and logs one warning.
     ///
     /// # Errors
     /// Only permanent ones: [`AcquireError::Config`], [`AcquireError::OtherKind`], [`AcquireError::ShutDown`], [`AcquireError::RuntimeEnded`].
@@ -89,13 +93,16 @@ impl Election {
                     }
                 }
                 Err(error) if !error.is_retryable() => return Err(error),
-                Err(error) if !std::mem::replace(&mut has_warned, true) => {
-                    let resource = &*self.request.resources.0;
-                    tracing::warn!(target: "quorlock::acquire", resource, cause = %error, "campaign goes on");
+                Err(error) => {
+                    if !has_warned {
+                        has_warned = true;
+                        let resource = &*self.request.resources.0;
+                        tracing::warn!(target: "quorlock::acquire", resource, cause = %error, "leadership could not be acquired yet; the campaign goes on, and keeps retrying");
+                    }
                 }
-                Err(_) => {}
             }
-            // Pause here: the next acquire may inherit another waiter's outage, and fail at once.
+            // Back off before retrying. Waiters in one process share the result of a failed attempt, so the next
+            // acquire may fail at once, and this loop would spin.
             let pause = self.request.options.backoff.delay(u32::MAX, fastrand::u32(..));
             sleep_until(&self.request.redlock.context.runtime, Instant::now() + pause).await;
         }
@@ -105,8 +112,9 @@ impl Election {
     /// *before* the deadline, and campaigns again. When `work` completes, resigns and returns its output. Completed work is not
     /// repeated, even if the resignation finds the lock [taken over](crate::LeaseHandle::taken_over): keep a handle to find that out.
     ///
-    /// The term goes on if `work` drops its [`Leadership`]. If `work` resigns, it is not cancelled, and should return.
-    /// [`Redlock::shutdown`] ends a campaign, but no term: use [`lead_until`](Self::lead_until) to stop a leader.
+    /// The term continues if `work` drops its [`Leadership`]. If `work` resigns, it is not cancelled, and should
+    /// return. [`Redlock::shutdown`] ends a campaign, but not a running term: use [`lead_until`](Self::lead_until) to
+    /// stop a leader.
     ///
     /// # Errors
     /// As [`campaign`](Self::campaign).
@@ -118,16 +126,17 @@ impl Election {
         F: FnMut(Leadership) -> W,
         W: Future,
     {
-        self.clone().serve(work)
+        self.clone().lead_until_done(work)
     }
 
-    async fn serve<W: Future>(
+    async fn lead_until_done<W: Future>(
         self,
         mut work: impl FnMut(Leadership) -> W,
     ) -> Result<W::Output, AcquireError> {
         loop {
             let leadership = self.campaign().await?;
-            // A loss is logged and counted by the lease.
+            // If the term is lost, campaign again. The lease has already logged the loss, and counted it in the
+            // metrics.
             if let Ok(output) = run_under(&[leadership.handle()], || work(leadership.view())).await {
                 if leadership.is_leader() {
                     let _ = leadership.resign().await;
@@ -181,11 +190,13 @@ impl Election {
         Ok(self.observer()?.read().await)
     }
 
-    /// Returns a receiver of who leads. It needs no campaign. The value is [`Unknown`](ElectionState::Unknown) until the first
-    /// read, which always notifies.
+    /// Returns a watch channel with the current leader. The caller does not have to campaign. The value is
+    /// [`Unknown`](ElectionState::Unknown) until the nodes have been read once. That first read always notifies the
+    /// receiver.
     ///
-    /// The nodes announce changes, and are also polled every second. A renewal updates the value without a notification. A term of a few
-    /// round trips may pass unseen. The channel closes when the manager is shut down, or dropped with its elections.
+    /// The nodes publish changes over pub/sub, and are also polled every second. A renewal updates the value without
+    /// notifying the receiver. A term that lasts only a few round trips may be missed. The channel closes when the
+    /// manager is shut down, or dropped with its elections.
     ///
     /// Each call starts a task that ends with the last receiver: call it once, and clone the receiver.
     ///

@@ -1,4 +1,4 @@
-//! The state that a manager, its clones and its requests share.
+//! The state behind a `Redlock`, shared by its clones and requests, and the task-local stack of entered scopes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,21 +15,24 @@ use crate::options::LockOptions;
 use crate::sys::running_calls::{End, RunningCalls};
 
 tokio::task_local! {
-    /// The scopes that are installed for the future that is being polled, with their managers. The innermost is last.
+    /// The scopes that the current future has entered with `Scope::enter`, each with its manager. The innermost scope
+    /// is last.
     static INSTALLED: Vec<(Arc<Inner>, ScopeLeases)>;
 }
 
 pub(super) struct Inner {
     pub(super) prefix: String,
     defaults: LockOptions,
-    /// Of the partition that was connected first. It stands for the manager where no resource is named.
+    /// The context of the partition that was connected first. Used for whatever does not depend on a resource, such as
+    /// the runtime, the clock and the shutdown signal.
     pub(super) context: Context,
     pub(super) partitions: Partitions,
     pub(super) acquires: Arc<Acquires>,
-    _open: DropGuard,
+    /// Cancels `context.closed` when the last clone of the manager is dropped, which stops the background tasks.
+    _close_on_drop: DropGuard,
 }
 
-/// The acquires under way.
+/// The acquires in progress, tracked so that a shutdown can end them even if their futures are not being polled.
 pub(super) struct Acquires {
     pub(super) of_one: RunningCalls<Result<Lease, AcquireError>>,
     pub(super) of_several: RunningCalls<Result<Vec<Lease>, AcquireError>>,
@@ -53,6 +56,7 @@ impl Inner {
             of_one: RunningCalls::new(),
             of_several: RunningCalls::new(),
         });
+        // Fail the running acquires if the runtime ends: callers on other runtimes would otherwise wait forever.
         context.runtime.watch(context.clock.watch_for_suspension(), {
             let acquires = Arc::downgrade(&acquires);
             move || {
@@ -64,19 +68,20 @@ impl Inner {
         Inner {
             prefix,
             defaults,
-            _open: context.closed.clone().drop_guard(),
+            _close_on_drop: context.closed.clone().drop_guard(),
             context,
             partitions,
             acquires,
         }
     }
 
-    /// Returns the defaults of a request, without the guard window of its partition.
+    /// Returns the default options for a request. The caller must still apply the guard window of the resource's
+    /// partition.
     pub(super) fn defaults(&self) -> LockOptions {
         self.defaults.clone()
     }
 
-    /// Returns the inspector of a resource's partition, once that is connected.
+    /// Waits until the resource's partition is connected, and returns an inspector for its nodes.
     pub(super) async fn inspector_of(&self, resource: &str) -> Inspector {
         self.inspector(self.partitions.connected(resource).await)
     }
@@ -90,14 +95,14 @@ impl Inner {
         }
     }
 
-    /// Awaits `work` with a scope of this manager installed.
+    /// Awaits `work`. Lock requests that `work` makes through this manager use `scope`.
     pub(super) async fn install_scope<W: Future>(self: Arc<Self>, scope: ScopeLeases, work: W) -> W::Output {
         let mut installed = INSTALLED.try_with(Vec::clone).unwrap_or_default();
         installed.push((self, scope));
         INSTALLED.scope(installed, work).await
     }
 
-    /// Returns the innermost installed scope of this manager.
+    /// Returns the innermost scope of this manager that the current future has entered, if any.
     pub(super) fn installed_scope(self: &Arc<Self>) -> Option<ScopeLeases> {
         let innermost = INSTALLED.try_with(|installed| {
             let (_, scope) = installed

@@ -1,8 +1,16 @@
-//! The manager, [`Redlock`]: the library's entry point for one set of nodes.
+//! The manager, [`Redlock`]: the library's entry point. It owns the connections to one node set, and creates lock
+//! requests.
 //!
-//! `builder/` makes a manager. `request/` has the settings of an acquire, and starts it. `scope.rs` makes locks re-entrant, and
-//! `election.rs` chooses a leader. `ready.rs` waits out the restart guard. `operate.rs`, `init.rs` and `window.rs` are for operators.
-//! `inner.rs` is the state that all of these share, and `partitions.rs` has its sets of nodes.
+//! * `builder/`: configures a manager, and connects it.
+//! * `request/`: [`LockRequest`], which holds the settings of one acquire and starts it.
+//! * `scope.rs`: re-entrant locks.
+//! * `election.rs`: leader election on top of a lock.
+//! * `ready.rs`: waits until the nodes grant locks.
+//! * `operate.rs`: inspects, lists and breaks locks, and attaches detached leases.
+//! * `init.rs`: declares the nodes new, so that they grant locks without waiting for the restart guard.
+//! * `window.rs`: reads and stores the guard window, the time that a restarted node must wait.
+//! * `inner.rs`: the state that a manager's clones and requests share.
+//! * `partitions.rs`: the manager's node sets, one for each partition of a cluster.
 
 pub(crate) mod builder;
 pub(crate) mod election;
@@ -34,8 +42,9 @@ pub use request::{LockRequest, One, Several};
 
 /// A set of independent Redis or Valkey masters that hold locks.
 ///
-/// Create one per process and clone it freely. Clones share one connection per node. A second one carries notifications: for instance
-/// while a task waits for another process, or a lease [listens for a break](Self::break_lock).
+/// Create one per process and clone it freely. Clones share one connection per node. A second connection per node
+/// carries pub/sub notifications when they are needed: for instance while a task waits for another process, or a lease
+/// [listens for a break](Self::break_lock).
 ///
 /// The manager runs on the tokio runtime that it was connected on. Locks may be taken from other runtimes, and without one. Once the
 /// manager's runtime ends, leases cannot be extended, and calls return an error.
@@ -49,9 +58,10 @@ pub struct Redlock {
 pub struct NodeStatus {
     /// The node's name: an address without credentials.
     pub name: Arc<str>,
-    /// Whether it is connected and may vote.
+    /// Whether the node is connected and may vote.
     pub state: NodeState,
-    /// Why the node gives no new locks although it is up, with this manager's TTL and guard window. `None` if it gives locks.
+    /// Why the node grants no new locks although it is up, given this manager's TTL and guard window. `None` if it
+    /// grants locks.
     ///
     /// The cause is the restart guard ([`Fault::Restarted`](crate::node::Fault::Restarted),
     /// [`Fault::Evicted`](crate::node::Fault::Evicted)), or a disagreement with other clients
@@ -90,8 +100,9 @@ impl Redlock {
     /// # }
     /// ```
     ///
-    /// Give all clients the same limit. Otherwise the largest one holds, and a client that meets another limit logs a warning. While a
-    /// name is held as a semaphore, a lock on it fails with [`OtherKind`](crate::AcquireError::OtherKind), and the reverse.
+    /// Give all clients the same limit. Otherwise the largest limit applies, and a client that sees a different limit
+    /// logs a warning. While a name is held as a semaphore, a lock on it fails with
+    /// [`OtherKind`](crate::AcquireError::OtherKind), and the reverse.
     #[track_caller]
     pub fn semaphore(&self, name: impl AsRef<str>, permits: usize) -> LockRequest {
         let mut request = self.lock(name);
@@ -135,19 +146,28 @@ impl Redlock {
     fn nodes_of(&self, partition: &Partition) -> Vec<NodeStatus> {
         let guard = partition.under_window(self.inner.defaults()).guard();
         let nodes = partition.context.nodes();
-        let status = |number: usize| NodeStatus {
-            name: nodes[number].name().clone(),
-            state: nodes[number].status(),
-            left_out: nodes
-                .excludes(number)
-                .then_some(Fault::NoMember)
-                .or(nodes[number].left_out(guard)),
-        };
-        nodes.lists().members().map(status).collect()
+        let mut statuses = Vec::new();
+        for number in nodes.lists().members() {
+            let node = &nodes[number];
+            let state = node.status();
+            let is_excluded = nodes.excludes(number);
+            let left_out = node.left_out(guard);
+            statuses.push(NodeStatus {
+                name: node.name().clone(),
+                state,
+                left_out: if is_excluded {
+                    Some(Fault::NoMember)
+                } else {
+                    left_out
+                },
+            });
+        }
+        statuses
     }
 
-    /// Returns a receiver of the set of nodes that this manager uses. The manager learns of a [change](crate::change) with its next
-    /// request, and within five seconds if it is idle. On a cluster, the set never changes, and is that of one partition.
+    /// Returns a watch channel with the node set that this manager uses. The manager detects a [change](crate::change)
+    /// with its next request, or within five seconds if it is idle. On a cluster, the channel has the nodes of one
+    /// partition, and never changes.
     pub fn watch_nodes(&self) -> watch::Receiver<Arc<AgreedView>> {
         self.inner.context.set.watch()
     }
@@ -159,14 +179,15 @@ impl Redlock {
     /// are deleted or expire. The wait is at most the longest TTL in use, plus two node budgets and a second. In an outage,
     /// that is longer than most service managers allow: use [`shutdown_within`](Self::shutdown_within).
     ///
-    /// Leases that are held stay held; release them first. Call this before the runtime ends: deletions end with it.
+    /// Leases that are held stay held; release them first. Call this before the runtime ends, because the background
+    /// deletions stop with the runtime.
     ///
     /// # Cancel safety
     /// Cancel safe; the deletions go on.
     pub async fn shutdown(&self) {
         self.inner.acquires.end(End::ShutDown);
         self.inner.context.closed.cancel();
-        let partitions = Vec::from_iter(self.inner.partitions.started());
+        let partitions: Vec<_> = self.inner.partitions.started().collect();
         join_all(partitions.into_iter().map(Partition::shut_down)).await;
     }
 

@@ -1,4 +1,6 @@
-//! Calls for operators: inspect, list and break locks; attach leases that outlive a process.
+//! The methods of [`Redlock`] for operators: inspect, list and break locks, and attach or release detached leases.
+//!
+//! Most of them validate the resource name, wait for its partition to connect, and delegate to `lock::inspect`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +20,12 @@ use crate::schedule::occurrence::Occurrence;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::timer::timeout;
 
-/// How long a node may take to answer an operator.
-const BUDGET: Duration = Duration::from_secs(5);
+/// How long a node may take to answer an administrative request, such as storing the guard window.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Redlock {
-    /// Returns the answers of all nodes, or the name and the fault of one that gave none.
+    /// Sends a request to every node of every partition. Returns all answers, or the name and fault of the first node
+    /// in the list that failed.
     pub(super) async fn ask_all_nodes<T>(
         &self,
         ask: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<T, Fault>>,
@@ -33,19 +36,23 @@ impl Redlock {
             partition.context.connected().await;
             nodes.extend_from_slice(&partition.context.nodes());
         }
-        let asked = nodes
+        let requests: Vec<_> = nodes
             .iter()
-            .map(|node| timeout(&context.runtime, BUDGET, ask(node)));
-        let answers = join_all(Vec::from_iter(asked)).await;
-        let named = |(node, answer): (&Arc<dyn Node>, Option<Result<T, Fault>>)| {
-            let answer = answer.unwrap_or(Err(Fault::Timeout { after: BUDGET }));
-            answer.map_err(|fault| (node.name().clone(), fault))
-        };
-        nodes.iter().zip(answers).map(named).collect()
+            .map(|node| timeout(&context.runtime, ADMIN_TIMEOUT, ask(node)))
+            .collect();
+        let answers = join_all(requests).await;
+        let mut values = Vec::with_capacity(nodes.len());
+        for (node, answer) in nodes.iter().zip(answers) {
+            match answer.unwrap_or(Err(Fault::Timeout { after: ADMIN_TIMEOUT })) {
+                Ok(value) => values.push(value),
+                Err(fault) => return Err((node.name().clone(), fault)),
+            }
+        }
+        Ok(values)
     }
 
-    /// Reads from all nodes who has a lock, without taking it. Takes three seconds at most: a node that does not answer within two
-    /// is a fault.
+    /// Reads from all nodes who holds a lock, without acquiring it. Takes three seconds at most. A node that does not
+    /// answer within two seconds is reported with a timeout.
     ///
     /// The answer may be out of date when it arrives: do not use it to justify a write.
     ///
@@ -65,8 +72,8 @@ impl Redlock {
             .await)
     }
 
-    /// Lists the locks under the prefix whose names match a pattern of Redis (`*` for all), from all nodes, without taking them.
-    /// Needs the right `+scan`.
+    /// Lists the locks under the key prefix whose names match a Redis glob pattern (`*` for all), from all nodes,
+    /// without acquiring them. Needs the ACL permission `+scan`.
     ///
     /// Memory does not grow with the number of locks. Each node is busy for less than a millisecond at a time.
     ///
@@ -95,18 +102,18 @@ impl Redlock {
             .map(|partition| self.inner.inspector(partition))
     }
 
-    /// Asks the holder `owner` to stop its work and release the lock, so that the next holder does not work beside it. Follow it with
-    /// [`break_lock`](Self::break_lock). Returns whether the holder has released the lock.
+    /// Asks the holder `owner` to stop its work and release the lock, so that its work does not overlap with the next
+    /// holder's. Follow it with [`break_lock`](Self::break_lock). Returns whether the holder has released the lock.
     ///
-    /// `quorlock run`, `lead` and `hold` answer, and so does a lease that awaits [`asked_to_stop`](crate::LeaseHandle::asked_to_stop).
-    /// A holder listens from one second after its acquire, and has `patience` to answer. One that answers also gets the time that its
-    /// lock had left.
+    /// `quorlock run`, `lead` and `hold` acknowledge the request, and so does a lease that awaits
+    /// [`asked_to_stop`](crate::LeaseHandle::asked_to_stop). A holder listens from one second after its acquire, and
+    /// has `patience` to acknowledge. A holder that does so also gets its lock's remaining TTL to stop.
     ///
     /// # Errors
     /// [`ConfigError`] if the name is invalid.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the request back.
+    /// Dropping the future does not withdraw the stop request.
     pub async fn ask_to_stop(
         &self,
         resource: impl AsRef<str>,
@@ -119,23 +126,24 @@ impl Redlock {
         Ok(inspector.ask_to_stop(resource, key, owner, patience).await)
     }
 
-    /// Takes a lock away from its holder: deletes its keys where they hold `owner`, which [`inspect`](Self::inspect) has shown.
-    /// Another holder's keys stay.
+    /// Takes a lock away from its holder: deletes the key on each node where it holds the token `owner`, as returned by
+    /// [`inspect`](Self::inspect). The keys of any other holder are not touched.
     ///
     /// A lease with a watchdog ends as [`Gone`](crate::LossReason::Gone). If its TTL exceeds 3 s and its client may subscribe, it
     /// listens for a break from one second after its acquire. Any other lease learns of the break with its next renewal. A holder that
     /// hangs does not notice, and may write when it wakes up: only a store that checks fencing tokens refuses that.
     ///
-    /// Returns each node's answer, after two seconds at most: [`Released`](crate::node::Reply::Released) if it deleted the key,
-    /// [`Missing`](crate::node::Reply::Missing), or [`Foreign`](crate::node::Reply::Foreign) for another owner's key. If less than
-    /// a quorum deleted it, the lease goes on, and sets the key again. While the set is [changing](crate::change), the answers are those
-    /// of the old nodes. If no quorum of the new nodes has answered, they are those of the new nodes.
+    /// Returns each node's answer, after two seconds at most: [`Released`](crate::node::Reply::Released) if it deleted
+    /// the key, [`Missing`](crate::node::Reply::Missing), or [`Foreign`](crate::node::Reply::Foreign) for another
+    /// owner's key. If fewer than a quorum of nodes deleted the key, the lease stays valid, and sets the key again.
+    /// While the node set is [changing](crate::change), the old nodes' answers are returned, or the new nodes' answers
+    /// if those lack a quorum.
     ///
     /// # Errors
     /// [`ConfigError`] if the name is invalid.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the deletions back.
+    /// Dropping the future does not undo the deletions.
     pub async fn break_lock(
         &self,
         resource: impl AsRef<str>,
@@ -146,9 +154,9 @@ impl Redlock {
         Ok(inspector.break_lock(key, owner).await)
     }
 
-    /// Deletes a lock's counters of fencing tokens where they are ten years or more ahead of the nodes' clocks. No client takes a token
-    /// from such a counter, so a quorum of them blocks the lock. The next grant starts from the clock. Other counters, and the lock's
-    /// keys, stay.
+    /// Deletes a lock's fencing counter on each node where it is ten years or more ahead of the nodes' clocks. Clients
+    /// treat such a counter as corrupt and take no token from it, so a quorum of them blocks the lock. The next grant
+    /// restarts the counter from the clock. Other counters, and the lock's keys, are not touched.
     ///
     /// Returns each node's answer, after two seconds at most: [`Released`](crate::node::Reply::Released) if it deleted the counter,
     /// [`Missing`](crate::node::Reply::Missing) if it has no such counter.
@@ -157,15 +165,16 @@ impl Redlock {
     /// [`ConfigError`] if the name is invalid.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the deletions back.
+    /// Dropping the future does not undo the deletions.
     pub async fn break_counter(&self, resource: impl AsRef<str>) -> Result<Votes, ConfigError> {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
         let inspector = self.inner.inspector_of(resource.as_ref()).await;
         Ok(inspector.break_counter(key).await)
     }
 
-    /// Lists what each node remembers of a lock's [scheduled work](crate::LockRequest::run_once): the periods and keys that are done,
-    /// or have had attempts. Changes nothing. Needs the right `+scan`, and scans all keys of each node.
+    /// Lists each node's completion marks for a lock's [scheduled work](crate::LockRequest::run_once): the periods and
+    /// keys that are done, or have been attempted. Changes nothing. Needs the ACL permission `+scan`, and scans all
+    /// keys of each node.
     ///
     /// # Errors
     /// [`ConfigError`] if the name is invalid.
@@ -201,22 +210,25 @@ impl Redlock {
     /// [`ConfigError`] if the lock's name is invalid.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the deletions back.
+    /// Dropping the future does not undo the deletions.
     pub async fn break_mark(&self, resource: impl AsRef<str>, mark: &str) -> Result<Votes, ConfigError> {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
         let inspector = self.inner.inspector_of(resource.as_ref()).await;
         Ok(inspector.break_mark(key, mark.into()).await)
     }
 
-    /// Writes a key that expires to each node, and deletes it. Returns how long the write took, or why the node refuses writes now,
-    /// in the order of [`nodes`](Self::nodes). A node that does not answer within two seconds is a fault.
+    /// Tests whether each node accepts writes, by writing and deleting a temporary key. Returns the latency or the
+    /// fault of each write, in the order of [`nodes`](Self::nodes). A node that does not answer within two seconds is
+    /// reported with a timeout.
     ///
     /// # Cancel safety
-    /// Cancel safe: what was written expires within ten seconds.
+    /// Cancel safe: the temporary key expires within ten seconds.
     #[doc(hidden)]
     pub async fn check_writes(&self) -> Vec<Result<Duration, Fault>> {
         let partitions = self.inner.partitions.started();
-        let inspectors = Vec::from_iter(partitions.map(|partition| self.inner.inspector(partition)));
+        let inspectors: Vec<_> = partitions
+            .map(|partition| self.inner.inspector(partition))
+            .collect();
         join_all(inspectors.iter().map(Inspector::check_writes))
             .await
             .concat()
@@ -225,7 +237,8 @@ impl Redlock {
     /// Resumes a lease that was [detached](Lease::detach), here or in another process: asks the nodes to keep the lock for its TTL from
     /// now. The lease has the same fencing token, and the same [limits](DetachedLease#limits).
     ///
-    /// Nodes that have lost the key have it again when this returns. A node that hangs delays that by about half a second.
+    /// Before this call returns, the key is set again on any node that has lost it. A node that hangs delays the call
+    /// by about half a second.
     ///
     /// Attach a lease in one process at a time. If two processes attach it, both hold the lock.
     ///
@@ -235,7 +248,7 @@ impl Redlock {
     /// [allows](crate::LockRequest::ttl); [`AttachError::Observer`] if this manager only observes.
     ///
     /// # Cancel safety
-    /// Cancel safe: nodes may keep the lock for longer.
+    /// Cancel safe, but the nodes may already have extended the lock.
     pub async fn attach(&self, detached: &DetachedLease) -> Result<Lease, AttachError> {
         if self.inner.defaults().only_observes {
             return Err(AttachError::Observer);
@@ -245,7 +258,7 @@ impl Redlock {
             fencing: detached.token.is_some(),
             ..self.inner.defaults()
         };
-        self.detached(detached, &options).await?.attach().await
+        self.prepare_attach(detached, &options).await?.attach().await
     }
 
     /// Releases a lease that was [detached](Lease::detach), here or in another process. The handle's TTL and fencing token are ignored.
@@ -260,7 +273,7 @@ impl Redlock {
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
     pub async fn release_detached(&self, detached: &DetachedLease) -> Result<ReleaseOutcome, ConfigError> {
-        let release = self.detached(detached, &self.inner.defaults()).await?;
+        let release = self.prepare_attach(detached, &self.inner.defaults()).await?;
         let pending = OutcomeGuard::release(None);
         let outcome = release.release().await;
         pending.ended(outcome.kind());
@@ -268,7 +281,8 @@ impl Redlock {
         Ok(outcome)
     }
 
-    async fn detached<'a>(
+    /// Validates a detached lease's name and options, and waits until its partition is connected.
+    async fn prepare_attach<'a>(
         &'a self,
         detached: &'a DetachedLease,
         options: &LockOptions,
@@ -291,16 +305,18 @@ impl Redlock {
         })
     }
 
-    /// Returns the holder with its description, if a node has it. Takes a second at most. The nodes are not asked again for five
-    /// seconds.
+    /// Returns the holder with its client's description, if a node has one. Takes a second at most. The result is
+    /// cached for five seconds.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn identify(&self, holder: Holder) -> Holder {
-        // A client describes itself only in the partitions that it uses.
+        // A client stores its description only in the partitions that it uses, so query every connected partition.
         let partitions = self.inner.partitions.started();
-        let asked = Vec::from_iter(partitions.map(|partition| partition.clients.identify(holder.clone())));
-        let info = join_all(asked).await.into_iter().find_map(|found| found.info);
+        let lookups: Vec<_> = partitions
+            .map(|partition| partition.clients.identify(holder.clone()))
+            .collect();
+        let info = join_all(lookups).await.into_iter().find_map(|found| found.info);
         Holder { info, ..holder }
     }
 }

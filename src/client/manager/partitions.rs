@@ -1,4 +1,7 @@
-//! The sets of nodes of one manager: one for each partition of a cluster (G7), and otherwise one.
+//! The node sets of one manager.
+//!
+//! On a Redis Cluster, locks can be spread over several partitions by a hash of the resource name. Each partition is an
+//! independent node set with its own quorum (G7). Any other deployment has exactly one partition.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,7 +13,8 @@ use crate::lock::waiting::Queues;
 use crate::options::LockOptions;
 use crate::redis::partition_of;
 
-/// One set of nodes, with all that a manager keeps for it.
+/// One node set, with the manager's state for it: pending key deletions, queues of waiters, and cached client
+/// descriptions.
 pub(super) struct Partition {
     pub(super) context: Context,
     pub(super) cleanup: Cleanup,
@@ -28,30 +32,32 @@ impl Partition {
         }
     }
 
-    /// Returns `options` under the guard window that these nodes store.
+    /// Applies the guard window stored on these nodes to `options`. That window is the longest TTL allowed.
     pub(super) fn under_window(&self, options: LockOptions) -> LockOptions {
         options.under(self.context.set.connector.window())
     }
 
-    /// Waits until leftover keys are gone, and withdraws the registration.
+    /// Waits until leftover keys are deleted, and then withdraws this client's registration from the nodes.
     pub(super) async fn shut_down(&self) {
         self.cleanup.finished().await;
         self.context.set.connector.leave().await;
     }
 }
 
-/// Begins to connect to the partition of this number.
-pub(super) type Start = Box<dyn Fn(usize) -> Context + Send + Sync>;
+/// Starts connecting to the partition with the given index, and returns its context without waiting.
+pub(super) type StartPartition = Box<dyn Fn(usize) -> Context + Send + Sync>;
 
 pub(super) struct Partitions {
-    /// A partition sends heartbeats, so it may be started only when it is first used.
+    /// A connected partition costs periodic heartbeats, so a partition that was not needed at startup is connected on
+    /// first use.
     all: Box<[OnceLock<Partition>]>,
-    start: Start,
+    start: StartPartition,
 }
 
 impl Partitions {
-    /// Takes the partitions that are connected already, with their numbers.
-    pub(super) fn new(count: usize, connected: Vec<(usize, Context)>, start: Start) -> Partitions {
+    /// Creates `count` partitions. `connected` has the index and context of those that are already started; `start`
+    /// starts the others on demand.
+    pub(super) fn new(count: usize, connected: Vec<(usize, Context)>, start: StartPartition) -> Partitions {
         let mut all: Box<[_]> = (0..count).map(|_| OnceLock::new()).collect();
         for (number, context) in connected {
             all[number] = Partition::new(context).into();
@@ -75,12 +81,13 @@ impl Partitions {
         partition
     }
 
-    /// Returns all partitions. They may still be [connecting](Context::connected).
+    /// Returns all partitions, and starts those that were not in use yet. They may still be
+    /// [connecting](Context::connected).
     pub(super) fn all(&self) -> Vec<&Partition> {
         (0..self.all.len()).map(|number| self.get(number)).collect()
     }
 
-    /// Returns the partitions that are in use.
+    /// Returns the partitions that have been started, without starting any others.
     pub(super) fn started(&self) -> impl Iterator<Item = &Partition> {
         self.all.iter().filter_map(OnceLock::get)
     }

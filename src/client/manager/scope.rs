@@ -1,4 +1,5 @@
-//! Re-entrant locks.
+//! [`Scope`]: re-entrant locks. A scope tracks the leases that it holds, so that a second request for the same resource
+//! gets a nested lease instead of waiting.
 
 use super::Redlock;
 use super::request::{LockRequest, Several};
@@ -9,12 +10,14 @@ use crate::lock::acquire::reentry::ScopeLeases;
 /// If the scope holds a resource, a request for it gets a *nested* lease at once. The lock is released when the last of its leases
 /// ends, in any order. So tasks that share a scope do not exclude each other; different scopes do, also in one process.
 ///
-/// Nested leases share their fencing token and deadline, and are lost together. While a lost lease exists, requests for its resource
-/// fail with [`ScopeLost`](crate::AcquireError::ScopeLost). The longest TTL of any nested lease, and a watchdog of any, apply until the
-/// release. A request with a longer TTL or a minimum hold takes a round trip; other nested requests leave the deadline as it is. The
-/// label and `max_hold` stay those of the first lease.
+/// Nested leases share their fencing token and deadline, and are lost together. While a lost lease exists, requests for
+/// its resource fail with [`ScopeLost`](crate::AcquireError::ScopeLost). Until the lock is released, it has the longest
+/// TTL that any nested lease requested, and a watchdog if any of them requested one. A request with a longer TTL or a
+/// minimum hold takes a round trip; other nested requests do not change the deadline. The label and `max_hold` are
+/// those of the first lease.
 ///
-/// If two tasks of a scope ask for a free lock at the same moment, both get it; but one `try_acquire` may find it held.
+/// If two tasks of a scope request a free lock at the same moment, both get it. With `try_acquire`, however, one of
+/// them may find the lock held.
 ///
 /// ```no_run
 /// # use quorlock::{Redlock, RunError, Scope};
@@ -55,13 +58,13 @@ impl Scope {
     /// Returns a request to lock `resource` for this scope: see [`Redlock::lock`].
     #[track_caller]
     pub fn lock(&self, resource: impl AsRef<str>) -> LockRequest {
-        self.adopt(self.redlock.lock(resource))
+        self.bind(self.redlock.lock(resource))
     }
 
     /// Returns a request for a permit for this scope: see [`Redlock::semaphore`]. Nested requests share the scope's one permit.
     #[track_caller]
     pub fn semaphore(&self, name: impl AsRef<str>, permits: usize) -> LockRequest {
-        self.adopt(self.redlock.semaphore(name, permits))
+        self.bind(self.redlock.semaphore(name, permits))
     }
 
     /// Returns a request to lock several resources for this scope: see [`Redlock::lock_all`].
@@ -70,7 +73,7 @@ impl Scope {
     /// ends. To avoid that, name all resources in the outermost request.
     #[track_caller]
     pub fn lock_all(&self, resources: impl IntoIterator<Item: AsRef<str>>) -> LockRequest<Several> {
-        self.adopt(self.redlock.lock_all(resources))
+        self.bind(self.redlock.lock_all(resources))
     }
 
     /// Installs this scope for `work`: within it, [`Redlock::lock`] and [`Redlock::lock_all`] of the same manager use this scope.
@@ -78,7 +81,7 @@ impl Scope {
     /// A spawned task does not inherit the scope. Pass it on: `tokio::spawn(scope.enter(work))`.
     ///
     /// # Cancel safety
-    /// As `work`.
+    /// Cancel safe if `work` is.
     pub fn enter<W: Future>(&self, work: W) -> impl Future<Output = W::Output> + use<W> {
         self.redlock
             .inner
@@ -86,7 +89,7 @@ impl Scope {
             .install_scope(self.leases.clone(), work)
     }
 
-    fn adopt<R>(&self, request: LockRequest<R>) -> LockRequest<R> {
+    fn bind<R>(&self, request: LockRequest<R>) -> LockRequest<R> {
         LockRequest {
             scope: Some(self.leases.clone()),
             ..request

@@ -271,9 +271,13 @@ pub enum Leak {
 impl fmt::Display for Leak {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Leak::Endless => "a key has no expiry: it never ends by itself",
-            Leak::WrongType => "a key holds data that is no lock",
-            Leak::Partial => "keys on too few nodes: an attempt under way, or a dead client's",
+            Leak::Endless => "a key has no expiry: the lock stays held until the key is deleted",
+            Leak::WrongType => {
+                "a key holds other data than a lock, so the lock cannot be acquired on that node"
+            }
+            Leak::Partial => {
+                "keys on too few nodes for a quorum: an acquire is in progress, or its client has crashed"
+            }
             Leak::EndlessCounter => "a counter of fencing tokens has no expiry",
         })
     }

@@ -1,4 +1,7 @@
-//! Connects: turns the builder into a manager, or into a proposer.
+//! Turns a builder into a manager, or into a `Proposer`, which changes the node set.
+//!
+//! Every way to connect goes through `start`, which validates the settings and opens the connections in the background.
+//! The public methods differ only in how they wait for a quorum. Simulations pass their own nodes instead.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -28,10 +31,12 @@ use crate::sys::clock::Clock;
 use crate::sys::metrics;
 use crate::sys::runtime::Runtime;
 
+/// Resolves once every partition that is connected at startup has a quorum, or has failed to get one.
 type QuorumWait = BoxFuture<'static, Result<(), ConnectError>>;
 
 impl RedlockBuilder {
-    /// Asks the nodes which clients use them, and with which lists of nodes. Registers nothing itself.
+    /// Reads from the nodes which clients use them, and with which lists of nodes. This client does not register
+    /// itself.
     ///
     /// # Errors
     /// [`ConfigError`] if a setting or URL is invalid. Nodes that cannot be asked are in [`Registrations::faults`].
@@ -41,27 +46,29 @@ impl RedlockBuilder {
     pub async fn registrations(self) -> Result<Registrations, ConfigError> {
         options::check_prefix(&self.prefix)?;
         let book = AddressBook {
-            own: checked(self.nodes)?,
+            own: check_nodes(self.nodes)?,
             spare: Vec::new(),
             follows: false,
         };
         let books = book.partitions(&self.prefix)?;
         if let Err(unfit) = Runtime::current_with_io() {
             let reason: Arc<str> = ConnectError::from(unfit).to_string().into();
-            let mut none = Registrations::default();
+            let mut unreachable = Registrations::default();
             for config in books.iter().flat_map(|book| &book.own) {
                 let reason = reason.clone();
-                none.faults
+                unreachable
+                    .faults
                     .push((config.name().clone(), Fault::Disconnected { reason }));
             }
-            return Ok(none);
+            return Ok(unreachable);
         }
         Ok(registrations(&books, &self.prefix, self.connect_timeout).await)
     }
 
-    /// Connects to all nodes. Returns when a quorum is up and every node has answered, or [250 ms](Self::connect_grace) after the quorum. Nodes that are down
-    /// join when they come up. If no client has used this list before, slow nodes get 2.5 s to report a conflicting list, within the
-    /// timeout. On a cluster, [each partition](Self::for_resources) needs a quorum.
+    /// Connects to all nodes. Returns when a quorum is up and every node has answered, or [250 ms](Self::connect_grace)
+    /// after the quorum. Nodes that are down join when they come up. If no client has used this list before, slow nodes
+    /// get 2.5 s to report a conflicting list, within the timeout. On a cluster, [each partition](Self::for_resources)
+    /// needs a quorum.
     ///
     /// # Errors
     /// * [`ConnectError::Config`]: a setting or URL is invalid.
@@ -97,9 +104,10 @@ impl RedlockBuilder {
     /// Returns a manager at once, and connects in the background: for a service that must start while Redis is down. Call it within a
     /// tokio runtime.
     ///
-    /// The first calls wait until a quorum is up, or its ports have refused the connection. If nodes are silent, that adds up to the
-    /// [`connect_timeout`](Self::connect_timeout) to those calls' own limits. If no quorum comes up, the log has a warning.
-    /// Acquires then fail with [`AcquireError::NoQuorum`] until the nodes are there.
+    /// The first calls wait until a quorum is up, or until so many nodes have refused the connection that no quorum is
+    /// possible. If nodes do not answer at all, that adds up to the [`connect_timeout`](Self::connect_timeout) to those
+    /// calls' own limits. If no quorum comes up, a warning is logged. Acquires then fail with
+    /// [`AcquireError::NoQuorum`] until enough nodes are reachable.
     ///
     /// A request that is made before any node has answered cannot know the guard window that the nodes
     /// [store](Redlock::set_guard_window). If they store one, give the builder the same [`guard_window`](Self::guard_window).
@@ -114,7 +122,8 @@ impl RedlockBuilder {
         let context = &redlock.inner.context;
         let report = async move {
             if let Err(error) = quorum.await {
-                tracing::warn!(target: "quorlock::connect", "no locks yet, still connecting: {error}");
+                tracing::warn!(target: "quorlock::connect", "no locks yet: acquires will fail until enough nodes are reachable; still connecting in the background: \
+             {error}");
             }
         };
         context
@@ -123,7 +132,8 @@ impl RedlockBuilder {
         Ok(redlock)
     }
 
-    /// Begins to connect. Returns the manager, and the wait for its quorums. The manager's calls wait until that has ended or is dropped.
+    /// Validates the settings, and starts connecting in the background. Returns the manager, and a future that waits
+    /// for a quorum. The manager's calls are blocked until that future has completed or is dropped.
     fn start(mut self) -> Result<(Redlock, QuorumWait), ConnectError> {
         metrics::describe(&LossReason::KINDS, &AcquireError::OF_NODES);
         if let Some(in_memory) = self.in_memory.take() {
@@ -141,11 +151,13 @@ impl RedlockBuilder {
         if self.prefix.is_empty() && books[0].own.iter().any(NodeConfig::is_on_cluster) {
             tracing::warn!(
                 target: "quorlock::prefix",
-                "on a cluster, an empty key prefix shares no lock with other libraries, because each key has a slot's tag: both can hold \
-                 one name at once. Share locks on independent masters, or set a key prefix if no other library uses these names"
+                "on a cluster, an empty key prefix shares no lock with other libraries, because each key has a slot's hash \
+             tag in its name: quorlock and another library can hold one name at once. To share locks, use independent \
+             masters. If no other library uses these names, set a key prefix"
             );
         }
-        let (count, client) = (books.len(), settings.client.id);
+        let count = books.len();
+        let client = settings.client.id;
         let dialler = Dialler {
             shared: SharedBySlots::new(&books[0], &settings),
             books,
@@ -154,12 +166,27 @@ impl RedlockBuilder {
             clock: Clock::new(self.slept),
             closed: CancellationToken::new(),
         };
-        let named = BTreeSet::from_iter(self.first_resources.iter().map(|name| partition_of(name, count)));
-        let numbers = Vec::from_iter((0..count).filter(|number| named.is_empty() || named.contains(number)));
+        // Connect now to the partitions of the resources given to `for_resources`, or to all if none were given.
+        let named: BTreeSet<_> = self
+            .first_resources
+            .iter()
+            .map(|name| partition_of(name, count))
+            .collect();
+        let numbers: Vec<_> = (0..count)
+            .filter(|number| named.is_empty() || named.contains(number))
+            .collect();
         let (sets, quorums): (Vec<_>, Vec<_>) = numbers.iter().map(|number| dialler.dial(*number)).unzip();
         let connecting = Connecting::default();
-        let (clock, closed) = (dialler.clock.clone(), dialler.closed.clone());
-        let first = Context::new(runtime, clock, closed, sets[0].clone(), client, owners(client));
+        let clock = dialler.clock.clone();
+        let closed = dialler.closed.clone();
+        let first = Context::new(
+            runtime,
+            clock,
+            closed,
+            sets[0].clone(),
+            client,
+            owner_token_source(client),
+        );
         let contexts = sets.into_iter().map(|set| first.with_set(set, &connecting));
         let partitions = Partitions::new(count, numbers.into_iter().zip(contexts).collect(), {
             let first = first.clone();
@@ -169,7 +196,7 @@ impl RedlockBuilder {
         let quorum = async move {
             let errors = join_all(quorums).await.into_iter().filter_map(Result::err);
             drop(connecting);
-            // Prefer a configuration error to an outage.
+            // If several partitions failed, prefer a configuration error to `NoQuorum`: waiting will not fix it.
             let error = errors.min_by_key(|error| matches!(error, ConnectError::NoQuorum { .. }));
             error.map_or(Ok(()), Err)
         };
@@ -181,12 +208,15 @@ impl RedlockBuilder {
     /// # Errors
     /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
     pub fn proposer(self) -> Result<Proposer, ConnectError> {
-        let (builder, runtime) = (self.observe(), Runtime::current_with_io()?);
+        let builder = self.observe();
+        let runtime = Runtime::current_with_io()?;
         let (mut books, settings) = builder.node_settings()?;
-        // No partition can be changed, so one stands for all.
+        // Only clusters have several partitions, and a cluster's node set cannot be changed. So the first partition is
+        // enough.
         let book = books.swap_remove(0);
         let shared = SharedBySlots::new(&book, &settings);
-        let (own_list, clock) = (book.own_list(), Clock::new(builder.slept.clone()));
+        let own_list = book.own_list();
+        let clock = Clock::new(builder.slept.clone());
         let connector = Arc::new(RedisConnector::new(
             book,
             settings,
@@ -222,7 +252,8 @@ impl RedlockBuilder {
         ))
     }
 
-    /// Checks all settings. Returns the nodes of each partition, and their settings.
+    /// Validates all settings. Returns the node addresses of each partition, and the connection settings that they
+    /// share.
     pub(crate) fn node_settings(&self) -> Result<(Vec<AddressBook>, Settings), ConfigError> {
         let timeout = self.connect_timeout;
         if timeout.is_zero() || timeout > MAX_CONNECT_TIMEOUT {
@@ -233,15 +264,15 @@ impl RedlockBuilder {
         options::check_prefix(&self.prefix)?;
         let client = self.client()?;
         let book = AddressBook {
-            own: checked(self.nodes.clone())?,
+            own: check_nodes(self.nodes.clone())?,
             spare: self.spare_nodes.iter().cloned().collect::<Result<_, _>>()?,
             follows: self.follows_changes,
         };
         self.check_guard_choice()?;
         let books = book.partitions(&self.prefix)?;
-        books
-            .iter()
-            .try_for_each(|book| options::check_addresses(&book.own_list()))?;
+        for book in &books {
+            options::check_addresses(&book.own_list())?;
+        }
         let settings = Settings {
             prefix: (*self.prefix).into(),
             timeout,
@@ -261,6 +292,7 @@ impl RedlockBuilder {
         Ok((books, settings))
     }
 
+    /// Creates this client's identity: a new random ID and, unless the client is anonymous, its description.
     fn client(&self) -> Result<LocalClient, ConfigError> {
         options::check_name(self.name.as_deref())?;
         Ok(LocalClient {
@@ -305,7 +337,7 @@ impl RedlockBuilder {
         defaults.settings()?;
         options::check_prefix(&self.prefix)?;
         check_count(nodes.len())?;
-        let owners = self.owners.unwrap_or_else(|| owners(client));
+        let owners = self.owners.unwrap_or_else(|| owner_token_source(client));
         let set = Arc::new(NodeSet::new(Nodes::initial(nodes), connector));
         let context = Context::new(runtime, clock, CancellationToken::new(), set, client, owners);
         Ok(Redlock::from_parts(
@@ -331,13 +363,13 @@ impl RedlockBuilder {
 }
 
 /// Returns the source of a client's owner tokens.
-fn owners(client: ClientId) -> crate::lock::context::Owners {
+fn owner_token_source(client: ClientId) -> crate::lock::context::Owners {
     let tokens = OwnerTokens::new(client);
     Arc::new(move || tokens.next())
 }
 
 /// Returns the nodes, if all are valid and their number is within bounds.
-fn checked(nodes: Vec<Result<NodeConfig, ConfigError>>) -> Result<Vec<NodeConfig>, ConfigError> {
+fn check_nodes(nodes: Vec<Result<NodeConfig, ConfigError>>) -> Result<Vec<NodeConfig>, ConfigError> {
     let configs = nodes.into_iter().collect::<Result<Vec<_>, _>>()?;
     check_count(configs.len())?;
     Ok(configs)

@@ -1,4 +1,5 @@
-//! Connects to the nodes of one partition: when a manager connects, or when it first uses the partition.
+//! Opens the connections to one partition's nodes, either when the manager connects or when it first uses that
+//! partition.
 
 use std::sync::Arc;
 
@@ -14,8 +15,9 @@ use crate::redis::{AddressBook, RedisConnector, Settings, SharedBySlots};
 use crate::sys::clock::Clock;
 use crate::sys::runtime::Runtime;
 
-/// All that a manager needs to connect to any of its partitions.
+/// The addresses and settings that a manager keeps in order to connect to any of its partitions.
 pub(super) struct Dialler {
+    /// The node addresses of each partition.
     pub(super) books: Vec<AddressBook>,
     pub(super) settings: Settings,
     pub(super) shared: SharedBySlots,
@@ -25,7 +27,8 @@ pub(super) struct Dialler {
 }
 
 impl Dialler {
-    /// Begins to connect. Returns the partition's nodes, and the wait for their quorum.
+    /// Starts connecting to a partition's nodes in the background. Returns the node set, and a future that waits until
+    /// a quorum is connected.
     pub(super) fn dial(
         &self,
         partition: usize,
@@ -33,10 +36,12 @@ impl Dialler {
         Arc<NodeSet>,
         impl Future<Output = Result<(), ConnectError>> + Send + use<>,
     ) {
-        let (book, settings) = (self.books[partition].clone(), self.settings.clone());
+        let book = self.books[partition].clone();
+        let settings = self.settings.clone();
         let runtime = self.runtime.clone();
         let view = Arc::new(AgreedView::initial(book.own_list().into_iter()));
-        let (shared, closed) = (self.shared.clone(), self.closed.clone());
+        let shared = self.shared.clone();
+        let closed = self.closed.clone();
         let connector = Arc::new(RedisConnector::new(
             book,
             settings.clone(),
@@ -63,7 +68,9 @@ impl Dialler {
         (set, quorum)
     }
 
-    /// Begins to connect to a further partition of the manager that has `first`. Its calls report what goes wrong.
+    /// Starts connecting to a partition on its first use. `first` is the context of the manager's first partition.
+    ///
+    /// A failure to connect is not reported here: the requests to that partition fail with the nodes' faults.
     pub(super) fn dial_later(&self, partition: usize, first: &Context) -> Context {
         let _entered = self.runtime.enter();
         let (set, quorum) = self.dial(partition);

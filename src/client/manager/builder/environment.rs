@@ -1,4 +1,5 @@
-//! Configures a builder from the tool's environment variables, so that a service and the tool use the same locks.
+//! Configures a builder from the same `QUORLOCK_*` environment variables that the CLI reads, so that a service and the
+//! CLI use the same locks.
 
 use std::ffi::OsString;
 use std::num::NonZeroU32;
@@ -15,12 +16,12 @@ const LOG_TARGET: &str = "quorlock::manager::builder::environment";
 const NODES: &str = "QUORLOCK_NODES";
 const CREDENTIALS_COMMAND: &str = "QUORLOCK_CREDENTIALS_COMMAND";
 const ACKNOWLEDGED_BY: &str = "QUORLOCK_ACKNOWLEDGED_BY";
-/// The tool's default for `QUORLOCK_ACKNOWLEDGED_WITHIN`.
-const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(1);
+/// The default for `QUORLOCK_ACKNOWLEDGED_WITHIN`. It must match the CLI's default.
+const DEFAULT_ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(1);
 
 impl RedlockBuilder {
-    /// Returns a builder with the settings in the tool's environment variables. Later calls of the builder's methods override them, except that
-    /// further nodes are added to those of the variable.
+    /// Returns a builder with the settings in the CLI's environment variables. Later calls of the builder's methods
+    /// override them, except that further nodes are added to those of `QUORLOCK_NODES`.
     ///
     /// | variable | sets |
     /// |---|---|
@@ -35,10 +36,10 @@ impl RedlockBuilder {
     /// | `QUORLOCK_ACKNOWLEDGED_BY`, `QUORLOCK_ACKNOWLEDGED_WITHIN` (default 1 s) | [`NodeConfig::acknowledged_by`] for each node |
     /// | `QUORLOCK_TLS_CA`, `QUORLOCK_TLS_CERT`, `QUORLOCK_TLS_KEY`, `QUORLOCK_TLS_SERVER_NAME` | `TlsOptions` for each encrypted node (feature `tls`) |
     ///
-    /// Values are written as for the tool: a switch is `1`, `true`, `yes` or `on`, or the opposite, and a duration is `30s` or `2m`.
+    /// Values are written as for the CLI: a switch is `1`, `true`, `yes` or `on`, or the opposite, and a duration is `30s` or `2m`.
     /// An empty variable counts as not set. TLS files are read now, which blocks.
     ///
-    /// Nothing else is read: neither the tool's configuration file, nor the options of a request, such as `QUORLOCK_TTL` and
+    /// Nothing else is read: neither the CLI's configuration file, nor the options of a request, such as `QUORLOCK_TTL` and
     /// `QUORLOCK_WAIT`. **If the file sets a key prefix or a guard window, set its variable, too.** `QUORLOCK_CREDENTIALS_COMMAND` is
     /// refused, because the library starts no programs.
     ///
@@ -54,10 +55,13 @@ impl RedlockBuilder {
     }
 }
 
-/// Returns a variable's value by its name. Tests pass their own function.
+/// The source of environment variables: a function from a name to its value. Tests replace the process's environment
+/// with their own function.
 struct Environment<'a>(&'a dyn Fn(&str) -> Option<OsString>);
 
 impl Environment<'_> {
+    /// Returns the configured builder. An invalid variable is stored as a failed node, so that `connect` reports the
+    /// error.
     fn builder(&self) -> RedlockBuilder {
         self.read().unwrap_or_else(|error| RedlockBuilder {
             nodes: vec![Err(error)],
@@ -81,7 +85,7 @@ impl Environment<'_> {
         if let Some(timeout) = self.duration("QUORLOCK_CONNECT_TIMEOUT")? {
             builder = builder.connect_timeout(timeout);
         }
-        // A switch that is off leaves the choice to the URLs.
+        // If the variable is off, do not call `restart_guard(true)`: the URLs may still turn the guard off.
         if self.is_on("QUORLOCK_NO_RESTART_GUARD")? {
             builder = builder.restart_guard(false);
         }
@@ -100,7 +104,8 @@ impl Environment<'_> {
         if self.text(CREDENTIALS_COMMAND)?.is_some() {
             return Err(invalid(
                 CREDENTIALS_COMMAND,
-                "is for the tool only: set QUORLOCK_PASSWORD_FILE instead, or give the nodes a CredentialsProvider",
+                "works only with the quorlock command, not with the library: set QUORLOCK_PASSWORD_FILE instead, or give the \
+             nodes a CredentialsProvider",
             ));
         }
         let credentials = self.path("QUORLOCK_PASSWORD_FILE").map(CredentialsProvider::file);
@@ -126,7 +131,8 @@ impl Environment<'_> {
         if self.tls()?.is_some() && !nodes.iter().any(NodeConfig::uses_tls) {
             tracing::warn!(
                 target: LOG_TARGET,
-                "certificates are given, but nothing is encrypted: write rediss:// in the nodes' URLs"
+                "TLS variables are set, but nothing is encrypted, because no node's URL uses TLS: write rediss:// in the \
+             nodes' URLs"
             );
         }
         Ok(nodes)
@@ -138,7 +144,7 @@ impl Environment<'_> {
             return Ok(None);
         };
         match typed::bare(&text).parse() {
-            Ok(replicas) => Ok(Some((replicas, within.unwrap_or(ACKNOWLEDGED_WITHIN)))),
+            Ok(replicas) => Ok(Some((replicas, within.unwrap_or(DEFAULT_ACKNOWLEDGED_WITHIN)))),
             Err(_) => Err(invalid(
                 ACKNOWLEDGED_BY,
                 "is not a number of replicas: write 1 or more",
@@ -169,14 +175,15 @@ impl Environment<'_> {
         Ok(options)
     }
 
-    /// Returns the value as it stands. `None` if it is empty.
+    /// Returns the variable's value without stripping anything. `None` if the variable is unset or empty.
     fn verbatim(&self, name: &'static str) -> Result<Option<String>, ConfigError> {
         let value = (self.0)(name).filter(|value| !value.is_empty());
         let text = value.map(OsString::into_string).transpose();
         text.map_err(|_| invalid(name, "is not UTF-8"))
     }
 
-    /// As `verbatim`, but what an env file leaves of an empty value, such as a pair of quotes, is `None`, too.
+    /// Like `verbatim`, but also returns `None` for a value that consists only of whitespace or a pair of quotes, as
+    /// env files often produce.
     fn text(&self, name: &'static str) -> Result<Option<String>, ConfigError> {
         Ok(self.verbatim(name)?.filter(|text| !typed::bare(text).is_empty()))
     }
@@ -193,7 +200,7 @@ impl Environment<'_> {
         let Some(text) = self.text(name)? else {
             return Ok(false);
         };
-        typed::boolean(&text).ok_or_else(|| invalid(name, "is a switch: write 1 or 0, true or false"))
+        typed::boolean(&text).ok_or_else(|| invalid(name, "is not a boolean: write 1 or 0, true or false"))
     }
 
     fn duration(&self, name: &'static str) -> Result<Option<Duration>, ConfigError> {
@@ -217,14 +224,14 @@ fn unusable(name: &'static str, error: impl std::fmt::Display) -> ConfigError {
 mod tests {
     use super::*;
 
-    /// Returns the builder for these variables. The first entry for a name counts.
+    /// Returns the builder for these variables. If a name occurs twice, its first value is used.
     fn builder(variables: &[(&str, &str)]) -> RedlockBuilder {
         let value = |name: &str| Some(variables.iter().find(|(known, _)| *known == name)?.1.into());
         Environment(&value).builder()
     }
 
     #[test]
-    fn variables_are_read_as_env_files_leave_them() {
+    fn accepts_quotes_and_carriage_returns() {
         let builder = builder(&[
             (NODES, "\"redis://locker@a, redis://locker@b\"\r"),
             ("QUORLOCK_KEY_PREFIX", "app: "),
@@ -255,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_that_are_empty_or_off_change_nothing() {
+    fn empty_or_off_variables_are_ignored() {
         for (url, is_guarded) in [("redis://a", true), ("redis://a?restart_guard=off", false)] {
             let builder = builder(&[
                 (NODES, url),

@@ -1,7 +1,9 @@
-//! Decides whether a client has the restart guard, from `RedlockBuilder::restart_guard` and the URLs' parameter `restart_guard`.
+//! Decides whether the restart guard is on, from `RedlockBuilder::restart_guard` and the URLs' `restart_guard`
+//! parameter.
 //!
-//! The guard is one setting for the whole client, because a single unguarded node can complete a second quorum. So URLs turn the guard
-//! off only together, and a contradiction is an error.
+//! The guard keeps a node that may have lost its keys from granting locks until those locks have expired. It is one
+//! setting for the whole client, because a single unguarded node can complete a quorum for a second holder. So URLs
+//! turn the guard off only if all of them do, and a contradiction is an error.
 
 use super::RedlockBuilder;
 use crate::options::ConfigError;
@@ -13,34 +15,36 @@ impl RedlockBuilder {
         self.defaults.restart_guard
     }
 
-    /// Updates the defaults after a change of the nodes or of the setting.
+    /// Recomputes whether the guard is on. Call it whenever a node is added or the setting changes.
     pub(super) fn with_guard_decided(mut self) -> Self {
         let mut nodes = self.nodes.iter().flatten().peekable();
         // A mock ignores URLs.
         let has_urls = nodes.peek().is_some() && self.in_memory.is_none();
-        let are_disposable = has_urls && nodes.all(|node| node.is_disposable());
-        self.defaults.restart_guard = self.chosen_guard.unwrap_or(!are_disposable);
+        let is_off_in_all_urls = has_urls && nodes.all(|node| node.is_disposable());
+        self.defaults.restart_guard = self.chosen_guard.unwrap_or(!is_off_in_all_urls);
         self
     }
 
     /// Fails if a URL contradicts the setting or another URL. Spare nodes count, because they can become members.
     pub(super) fn check_guard_choice(&self) -> Result<(), ConfigError> {
-        // A measurement takes locks that no other client wants, on any nodes.
+        // A benchmark client uses lock names of its own, so it is safe with or without the guard, whatever the URLs
+        // specify.
         if self.participation == Participation::Alone {
             return Ok(());
         }
-        let nodes = Vec::from_iter(self.nodes.iter().chain(&self.spare_nodes).flatten());
-        let disposable = nodes.iter().find(|node| node.is_disposable());
+        let nodes: Vec<_> = self.nodes.iter().chain(&self.spare_nodes).flatten().collect();
+        let unguarded = nodes.iter().find(|node| node.is_disposable());
         for node in &nodes {
-            let reason = match (self.chosen_guard, node.restart_guard, disposable) {
+            let reason = match (self.chosen_guard, node.restart_guard, unguarded) {
                 (Some(true), Some(false), _) => {
-                    "it says restart_guard=off, but the program demands the guard with restart_guard(true); remove one of the two".into()
+                    "the URL has restart_guard=off, but the program calls restart_guard(true); remove one of the two".into()
                 }
-                (Some(false), Some(true), _) => "it says restart_guard=on, but the guard is turned off (restart_guard(false), \
-                                                 --no-restart-guard or QUORLOCK_NO_RESTART_GUARD); remove one of the two"
+                (Some(false), Some(true), _) => "the URL has restart_guard=on, but the guard is turned off (restart_guard(false), --no-restart-guard or \
+             QUORLOCK_NO_RESTART_GUARD); remove one of the two"
                     .into(),
                 (None, None | Some(true), Some(other)) => format!(
-                    "it keeps the restart guard on, but the URL of {} says restart_guard=off; write that in every URL, or in none",
+                    "this URL leaves the restart guard on, but the URL of {} has restart_guard=off; write that parameter in every \
+             URL, or in none",
                     other.name()
                 ),
                 _ => continue,
@@ -53,7 +57,8 @@ impl RedlockBuilder {
         Ok(())
     }
 
-    /// Logs that the guard is off, if this client takes locks that other clients may want.
+    /// Logs a warning if the guard is off. Observers and benchmark clients are exempt, because they compete for no
+    /// locks.
     pub(super) fn warn_if_unguarded(&self) {
         if !self.has_restart_guard() && self.participation == Participation::Full {
             tracing::warn!(
@@ -77,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_of_url_has_restart_guard() {
+    fn every_url_scheme_accepts_parameter() {
         for start in [
             "redis://a?",
             "redis://:p@a/1?db=1&",
@@ -96,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn mistyped_restart_guard_is_refused() {
+    fn mistyped_parameter_is_rejected() {
         for (url, advice) in [
             ("redis://a?restart_guard", "on or off"),
             ("redis://a?restart_guard=of", "on or off"),
@@ -112,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_about_restart_guard_are_refused() {
+    fn contradictions_are_rejected() {
         let with = |url: &str| Redlock::builder().url(url);
         let node = |url: &str| NodeConfig::from_url(url).unwrap();
         for (builder, advice) in [

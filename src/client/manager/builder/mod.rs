@@ -1,5 +1,12 @@
-//! Builds a manager: its nodes and defaults. `connect.rs` connects, and `quorum_wait.rs` waits for a quorum. `environment.rs` reads
-//! the tool's variables, and `guard_choice.rs` decides whether the restart guard is on.
+//! [`RedlockBuilder`]: collects the nodes and the default settings of a manager.
+//!
+//! * `connect.rs`: validates the settings, and creates the manager.
+//! * `dialler.rs`: opens the connections to one partition's nodes.
+//! * `quorum_wait.rs`: waits until a quorum of them is connected.
+//! * `guard_choice.rs`: decides from the builder and the URLs whether the restart guard is on.
+//! * `environment.rs`: reads the `QUORLOCK_*` environment variables.
+//! * `url_list.rs`: splits a string into URLs.
+//! * `typed.rs`: parses booleans, durations and paths as users type them.
 
 mod connect;
 mod dialler;
@@ -39,10 +46,11 @@ pub struct RedlockBuilder {
     nodes: Vec<Result<NodeConfig, ConfigError>>,
     spare_nodes: Vec<Result<NodeConfig, ConfigError>>,
     follows_changes: bool,
-    /// The resources whose partitions are connected at once. Empty: all partitions.
+    /// The resources whose partitions are connected at startup. If empty, all partitions are.
     pub(crate) first_resources: Vec<String>,
     accepts_eviction: bool,
-    /// The argument of `restart_guard`, if that was called. `defaults` has the outcome of this and the URLs.
+    /// The argument of `restart_guard`, if it was called. `defaults.restart_guard` has the effective value, which also
+    /// depends on the URLs.
     chosen_guard: Option<bool>,
     pub(crate) prefix: String,
     pub(crate) connect_timeout: Duration,
@@ -55,17 +63,17 @@ pub struct RedlockBuilder {
     name: Option<String>,
     is_anonymous: bool,
     owners: Option<crate::lock::context::Owners>,
-    /// Gives a client the nodes of a mock, instead of `nodes`.
+    /// If set, the manager uses the in-memory nodes of a mock, and `nodes` is ignored.
     pub(crate) in_memory: Option<InMemory>,
 }
 
-/// What a mock gives its clients.
+/// The in-memory nodes and the wall clock of a mock, which replace Redis and the system clock.
 pub(crate) struct InMemory {
     pub(crate) nodes: Box<NodesForClient>,
     pub(crate) wall_clock: clock::WallClock,
 }
 
-/// Takes a client and its heartbeat period.
+/// Creates a mock's nodes for one client, given the client's identity and its heartbeat period.
 type NodesForClient = dyn Fn(LocalClient, Duration) -> Vec<Arc<dyn Node>> + Send + Sync;
 
 impl Redlock {
@@ -151,8 +159,10 @@ impl RedlockBuilder {
 
     /// Adds nodes by their URLs.
     pub fn urls<U: AsRef<str>>(mut self, urls: impl IntoIterator<Item = U>) -> Self {
-        let read = |url: U| NodeConfig::from_url(url.as_ref()).and_then(NodeConfig::check);
-        self.nodes.extend(urls.into_iter().map(read));
+        for url in urls {
+            let node = NodeConfig::from_url(url.as_ref()).and_then(NodeConfig::check);
+            self.nodes.push(node);
+        }
         self.with_guard_decided()
     }
 
@@ -170,7 +180,8 @@ impl RedlockBuilder {
         self.with_guard_decided()
     }
 
-    /// Adds a node that is not in the list. The client connects to it if a [change](crate::change) of the set names its address.
+    /// Adds a node that is not a member of the node set yet. The client connects to it only if a
+    /// [change](crate::change) adds its address to the set.
     pub fn spare_node(mut self, node: NodeConfig) -> Self {
         self.spare_nodes.push(node.check());
         self
@@ -179,27 +190,31 @@ impl RedlockBuilder {
     /// Sets whether the client connects to any address that a [change](crate::change) of the set names. It then uses the credentials and
     /// TLS settings of its first node. Off by default, because anyone who may write to a node could then obtain the credentials.
     ///
-    /// A client that lacks some of the new nodes renews its leases as long as the others are a quorum. Once the change is finished,
-    /// its acquires fail with [`AcquireError::OtherNodes`](crate::AcquireError::OtherNodes).
+    /// A client that cannot connect to some of the new nodes renews its leases as long as the remaining nodes are a
+    /// quorum. Once the change is finished, its acquires fail with
+    /// [`AcquireError::OtherNodes`](crate::AcquireError::OtherNodes).
     pub fn follow_changes(mut self, on: bool) -> Self {
         self.follows_changes = on;
         self
     }
 
-    /// Sets how long [`connect`](Self::connect) waits for the other nodes once a quorum is there. Default 250 ms. A grace of 100 ms or
-    /// less ends 100 ms after the first node at the latest, and grows on a slow network. With the restart guard, the first client of a
-    /// list of nodes waits longer.
+    /// Sets the grace period for which [`connect`](Self::connect) waits for the remaining nodes once a quorum is
+    /// connected. Default 250 ms. A grace period of 100 ms or less ends at the latest 100 ms after the first node has
+    /// connected, and is extended on a slow network. With the restart guard, the first client to use a list of nodes
+    /// waits longer.
     ///
-    /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. That node then counts as down for
-    /// the first calls. So `connect` does not report a mistake there, [`run_once`](crate::LockRequest::run_once) does not see its
-    /// marks, and a lock is on it only from its first [renewal](crate::LeaseHandle::extend).
+    /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. That node then
+    /// counts as down for the first calls. So `connect` does not report if that node is misconfigured,
+    /// [`run_once`](crate::LockRequest::run_once) does not see its completion marks, and it gets a lock's key only with
+    /// the first [renewal](crate::LeaseHandle::extend).
     pub fn connect_grace(mut self, grace: Duration) -> Self {
         self.connect_grace = grace;
         self
     }
 
-    /// Names the resources that this manager is for. On a cluster with [partitions](crate::docs::deployments#partitions), it then
-    /// connects to their partitions only, instead of all. That spares a short-lived client most of its start.
+    /// Names the resources that this manager will lock. On a cluster with
+    /// [partitions](crate::docs::deployments#partitions), it then connects to their partitions only, instead of all.
+    /// That saves a short-lived client most of its startup time.
     ///
     /// Other resources work, too: the first call for another partition connects to it, which may add the
     /// [`connect_timeout`](Self::connect_timeout) to that call's time. Without partitions, this changes nothing.
@@ -212,16 +227,16 @@ impl RedlockBuilder {
     /// Sets the prefix of all keys on the nodes. Default `quorlock:`; at most [`MAX_PREFIX_BYTES`](crate::MAX_PREFIX_BYTES)
     /// bytes.
     ///
-    /// With an empty prefix, locks are shared with other Redlock clients that use the resource's name as the key. As in those clients, a
-    /// lock's value is a plain string, and a release is a compare-and-delete. **On a cluster, no lock is shared**, because each key has
-    /// a slot's tag. An empty prefix gets a warning in the log there.
+    /// With an empty prefix, locks are shared with other Redlock clients that use the resource's name as the key. As in
+    /// those clients, a lock's value is a plain string, and a release is a compare-and-delete. **On a cluster, no lock
+    /// is shared**, because each key contains a hash tag. An empty prefix on a cluster logs a warning.
     pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
         self.prefix = prefix.into();
         self
     }
 
-    /// Sets the name by which operators and other clients know this one, instead of the executable's: at most
-    /// [`MAX_NAME_BYTES`](crate::MAX_NAME_BYTES) bytes.
+    /// Sets the name that operators and other clients see for this client. Defaults to the name of the executable; at
+    /// most [`MAX_NAME_BYTES`](crate::MAX_NAME_BYTES) bytes.
     ///
     /// The name, the host's name and the process id are kept on the nodes while this client is connected, and for as long as
     /// its locks may live. They are in the errors of clients that find a lock held ([`AcquireError::Held`](crate::AcquireError)).
@@ -230,8 +245,8 @@ impl RedlockBuilder {
         self
     }
 
-    /// Does not tell the nodes who this client is: neither name, host nor process id. Owner tokens still contain the time, and a
-    /// random number for each client.
+    /// Stores no description of this client on the nodes: no name, host or process id. Owner tokens still contain the
+    /// time, and a random ID for each client.
     pub fn anonymous(mut self) -> Self {
         self.is_anonymous = true;
         self
@@ -240,7 +255,8 @@ impl RedlockBuilder {
     /// Sets how long [`connect`](Self::connect) waits for a quorum, and how long one attempt to connect to a node may take.
     /// Default 5 s. An attempt gives up earlier on a node that has connected quickly before.
     ///
-    /// `connect` fails earlier if every node has answered, and wrong passwords, rights or TLS settings rule a quorum out.
+    /// `connect` fails earlier if every node has answered, and wrong passwords, permissions or TLS settings make a
+    /// quorum impossible.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
@@ -253,7 +269,8 @@ impl RedlockBuilder {
         self
     }
 
-    /// Lets [`connect`](Self::connect) fail before its timeout if so many nodes refuse the connection that the others are no quorum.
+    /// Lets [`connect`](Self::connect) fail before its timeout if so many nodes refuse the TCP connection that the
+    /// remaining nodes cannot form a quorum.
     #[doc(hidden)]
     pub fn fail_when_refused(mut self, fails: bool) -> Self {
         self.fails_when_refused = fails;
@@ -315,14 +332,16 @@ impl RedlockBuilder {
         self
     }
 
-    /// Sets whether nodes that may have forgotten locks are left out: new, restarted, emptied or replaced ones. On by default.
+    /// Sets whether nodes that may have lost their keys are temporarily excluded from granting locks: nodes that are
+    /// new, restarted, flushed or replaced. On by default.
     ///
-    /// Such a node could grant a lock that is still held. So it gives no locks ([`Fault::Restarted`](crate::node::Fault::Restarted))
-    /// until all forgotten locks have expired: for the [`guard_window`](Self::guard_window) and up to 5 s more, so 35 s by default. A
-    /// new set of nodes gives its first locks that long after the first client has connected.
+    /// Such a node could grant a lock that is still held. So it grants no locks
+    /// ([`Fault::Restarted`](crate::node::Fault::Restarted)) until all locks that it may have lost have expired: for
+    /// the [`guard_window`](Self::guard_window) and up to 5 s more, so 35 s by default. A new set of nodes grants its
+    /// first locks that long after the first client has connected.
     ///
-    /// The guard also follows a restart with data, because the data may be an old image. With `appendonly yes` and `appendfsync always`,
-    /// such a node confirms renewals at once.
+    /// The guard also applies after a restart with persisted data, because that data may be an old snapshot. With
+    /// `appendonly yes` and `appendfsync always`, such a node confirms renewals at once.
     ///
     /// With the guard off, every node votes at once, even while other clients use the previous server at its address. That is safe only
     /// if no lock is held while nodes restart or move. The client logs a warning when it connects (target `quorlock::guard_off`).
@@ -335,8 +354,9 @@ impl RedlockBuilder {
         self.with_guard_decided()
     }
 
-    /// Sets how long the [restart guard](Self::restart_guard) leaves a node out; a sixth of it (0.5 to 5 s) is added. Default 30 s. The
-    /// manager widens the window to its default [`ttl`](Self::ttl), if that is longer.
+    /// Sets how long the [restart guard](Self::restart_guard) excludes a node. One heartbeat period is added to that
+    /// time: a sixth of the window, from 0.5 to 5 s. Default 30 s. The manager widens the window to its default
+    /// [`ttl`](Self::ttl), if that is longer.
     ///
     /// The window must cover the longest TTL that *any* client uses on these nodes. A request's TTL beyond the widened window is
     /// [shortened or refused](crate::LockRequest::ttl), even if the guard is off.
@@ -348,8 +368,9 @@ impl RedlockBuilder {
         self
     }
 
-    /// Sets whether nodes give locks although they evict keys. Off by default: an evicted lock can have two holders. While off, the
-    /// restart guard leaves a node out after each eviction ([`Fault::Evicted`](crate::node::Fault::Evicted)). Tokens rise either way.
+    /// Sets whether nodes may grant locks although they evict keys. Off by default, because a lock whose keys were
+    /// evicted can get a second holder. While off, the restart guard excludes a node after each eviction
+    /// ([`Fault::Evicted`](crate::node::Fault::Evicted)). Fencing tokens keep increasing either way.
     pub fn accept_eviction(mut self, on: bool) -> Self {
         self.accepts_eviction = on;
         self
@@ -357,8 +378,9 @@ impl RedlockBuilder {
 
     /// Sets a function that returns how long this machine has been suspended since some fixed point. The value must never fall.
     ///
-    /// Leases end by a clock that goes on while the machine is suspended. On Linux, the library reads that clock itself. On
-    /// other systems (macOS, for instance) it cannot. Tests simulate a suspension with this function.
+    /// A lease must expire by a clock that keeps running while the machine is suspended. On Linux, the library reads
+    /// such a clock itself. On other systems (macOS, for instance) it cannot. Tests simulate a suspension with this
+    /// function.
     pub fn suspended_time(mut self, slept: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
         self.slept = Arc::new(slept);
         self
@@ -374,15 +396,17 @@ impl RedlockBuilder {
         self
     }
 
-    /// Connects only to inspect nodes and locks, and to break locks. The manager takes no locks. Its list of nodes is not registered, so
-    /// it cannot conflict with other lists. A node that no client has met gets its record, which starts its restart guard.
+    /// Connects only to inspect nodes and locks, and to break locks. The manager acquires no locks. Its list of nodes
+    /// is not registered, so it cannot conflict with other clients' lists. If it is the first client to connect to a
+    /// node, it still writes that node's identity record, which starts the node's restart guard.
     pub fn observe(mut self) -> Self {
         self.participation = Participation::Observer;
         self.defaults.only_observes = true;
         self
     }
 
-    /// Ignores the lists of nodes that other clients use: for measurements. Locks that other clients may want are not safe.
+    /// Skips the check for conflicts with other clients' lists of nodes. For benchmarks only: this is unsafe for any
+    /// lock that another client may request.
     #[doc(hidden)]
     pub fn unregistered(mut self) -> Self {
         self.participation = Participation::Alone;

@@ -1,7 +1,8 @@
-//! Values as people type them, and as editors and env files leave them.
+//! Lenient parsing of values that users type into options, environment variables and configuration files.
 //!
-//! Only a value that would be refused as it stands is cleaned. A prefix, a name or a password is never cleaned: other clients use it
-//! as it stands.
+//! Editors and env files often leave quotes, whitespace or a byte-order mark around a value. These are stripped only
+//! from values that would otherwise be invalid, such as durations. A key prefix, a name or a password is never
+//! stripped, because it must match what other clients use, byte for byte.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -10,30 +11,44 @@ use std::time::Duration;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 const QUOTES: [char; 2] = ['"', '\''];
 
-/// Returns the text without the blanks, byte-order mark and pair of quotes around it.
+/// Strips a byte-order mark, surrounding whitespace and one pair of surrounding quotes.
 pub fn bare(text: &str) -> &str {
     let text = text.trim_start_matches(BYTE_ORDER_MARK).trim();
-    let within = |quote| {
-        let within = text.strip_prefix(quote)?.strip_suffix(quote)?;
-        (!within.contains(quote)).then(|| within.trim())
-    };
-    QUOTES.into_iter().find_map(within).unwrap_or(text)
+    QUOTES
+        .into_iter()
+        .find_map(|quote| unquote(text, quote))
+        .unwrap_or(text)
+}
+
+/// Returns the trimmed text between a pair of `quote`s. `None` unless the whole text is a single quoted string.
+fn unquote(text: &str, quote: char) -> Option<&str> {
+    let inner = text.strip_prefix(quote)?.strip_suffix(quote)?;
+    if inner.contains(quote) {
+        return None;
+    }
+    Some(inner.trim())
 }
 
 /// Describes what [`bare`] would remove, such as "ends with a blank". `None` if nothing.
 pub fn stray(text: &str) -> Option<&'static str> {
-    Some(match text {
-        _ if text.starts_with(BYTE_ORDER_MARK) => "begins with a byte-order mark",
-        _ if text.ends_with('\r') => "ends with a carriage return",
-        _ if text.ends_with('\n') => "ends with a line break",
-        _ if text.ends_with(char::is_whitespace) => "ends with a blank",
-        _ if text.starts_with(char::is_whitespace) => "begins with a blank",
-        _ if bare(text) != text => "is in quotes",
-        _ => return None,
-    })
+    if text.starts_with(BYTE_ORDER_MARK) {
+        Some("begins with a byte-order mark")
+    } else if text.ends_with('\r') {
+        Some("ends with a carriage return")
+    } else if text.ends_with('\n') {
+        Some("ends with a line break")
+    } else if text.ends_with(char::is_whitespace) {
+        Some("ends with a blank")
+    } else if text.starts_with(char::is_whitespace) {
+        Some("begins with a blank")
+    } else if bare(text) != text {
+        Some("is in quotes")
+    } else {
+        None
+    }
 }
 
-/// Reads the value of a flag's variable.
+/// Parses a boolean, such as `1`, `yes` or `off`, in any case. `None` if the text is not a boolean.
 pub fn boolean(text: &str) -> Option<bool> {
     match &*bare(text).to_lowercase() {
         "true" | "yes" | "y" | "on" | "1" => Some(true),
@@ -42,19 +57,22 @@ pub fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// Returns the path that is meant. A relative one begins at `folder`.
+/// Resolves a path that a user has typed. A relative path is relative to `folder`.
 ///
-/// A path that exists is taken as it stands. Otherwise it is made [`bare`], and `~` is the home folder: no shell has expanded it in
-/// a file, or behind `--option=`.
+/// A path that exists is used verbatim. Otherwise it is stripped with [`bare`], and a leading `~` is expanded to the
+/// home directory. A shell does not expand `~` in a configuration file, or after `--option=`.
 pub fn path(folder: &Path, given: &Path) -> PathBuf {
-    let as_it_stands = folder.join(given);
-    let Some(text) = given.to_str().filter(|_| !as_it_stands.exists()) else {
-        return as_it_stands;
+    let verbatim = folder.join(given);
+    let Some(text) = given.to_str() else {
+        return verbatim;
     };
-    let meant = Path::new(bare(text));
-    match (meant.strip_prefix("~"), env::home_dir()) {
+    if verbatim.exists() {
+        return verbatim;
+    }
+    let stripped = Path::new(bare(text));
+    match (stripped.strip_prefix("~"), env::home_dir()) {
         (Ok(rest), Some(home)) => home.join(rest),
-        _ => folder.join(meant),
+        _ => folder.join(stripped),
     }
 }
 
@@ -65,29 +83,46 @@ pub fn has_capital_m(duration: &str) -> bool {
     !duration.starts_with(['P', 'p']) && units.any(|unit| unit == "M")
 }
 
-/// Rewrites a duration in capitals (`24H`), or one of ISO 8601 (`PT30S`), in the usual units. `None` if minutes and months might be
-/// confused, and for months and years of ISO 8601, which have no fixed length.
-fn usual_units(duration: &str) -> Option<String> {
+/// Rewrites an upper-case duration (`24H`) or an ISO 8601 duration (`PT30S`) into the syntax of `humantime`. `None` if
+/// `M` could mean minutes or months, and for ISO 8601 months and years, which have no fixed length.
+fn to_humantime(duration: &str) -> Option<String> {
     let lower = bare(duration).to_lowercase();
     let Some(iso) = lower.strip_prefix('p') else {
-        return (!has_capital_m(duration)).then_some(lower);
+        return if has_capital_m(duration) {
+            None
+        } else {
+            Some(lower)
+        };
     };
     let (date, time) = iso.split_once('t').unwrap_or((iso, ""));
-    let only = |part: &str, units: &str| part.chars().all(|c| c.is_ascii_digit() || units.contains(c));
-    let is_complete = !date.ends_with(|c: char| c.is_ascii_digit());
-    (is_complete && only(date, ".wd") && only(time, ".hms")).then(|| format!("{date}{time}"))
+    let date_has_unit = !date.ends_with(|c: char| c.is_ascii_digit());
+    if date_has_unit && has_only_digits_and(date, ".wd") && has_only_digits_and(time, ".hms") {
+        Some(format!("{date}{time}"))
+    } else {
+        None
+    }
 }
 
-/// Reads a duration. The error says what to write.
+fn has_only_digits_and(text: &str, allowed: &str) -> bool {
+    text.chars().all(|c| c.is_ascii_digit() || allowed.contains(c))
+}
+
+/// Parses a duration such as `30s`, `24H` or `PT30S`. The error is a message for the user, with examples.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let respelled = |error| match usual_units(text) {
-        Some(usual) => humantime::parse_duration(&usual).map_err(|_| format!("{error}")),
-        None if has_capital_m(text) => Err("M is months, and m is minutes".to_owned()),
-        None => Err("ISO 8601 is understood with weeks, days, hours, minutes and seconds".to_owned()),
+    let error = match humantime::parse_duration(bare(text)) {
+        Ok(duration) => return Ok(duration),
+        Err(error) => error,
     };
-    humantime::parse_duration(bare(text))
-        .or_else(respelled)
-        .map_err(|error| format!("{error}: write 30s, 500ms or 1h 30m, for example"))
+    let reason = match to_humantime(text) {
+        Some(rewritten) => match humantime::parse_duration(&rewritten) {
+            Ok(duration) => return Ok(duration),
+            // Report the first error, which refers to the text that the user has typed.
+            Err(_) => error.to_string(),
+        },
+        None if has_capital_m(text) => "M is months, and m is minutes".to_owned(),
+        None => "an ISO 8601 duration may have only weeks, days, hours, minutes and seconds".to_owned(),
+    };
+    Err(format!("{reason}: write 30s, 500ms or 1h 30m, for example"))
 }
 
 #[cfg(test)]
@@ -95,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_env_files_leave_is_named_and_nothing_else() {
+    fn stray_characters_are_described() {
         for (text, named) in [
             ("app:\r", "carriage return"),
             ("\"app:\"\r", "carriage return"),

@@ -1,19 +1,21 @@
-//! Reads a list of URLs in one string, such as the value of `QUORLOCK_NODES`.
+//! Splits a string that contains several URLs, such as the value of `QUORLOCK_NODES`, and detects common typing
+//! mistakes.
 
 use super::typed::bare;
 use crate::options::ConfigError;
 
-/// Returns the URLs of a list, which commas or blanks separate. Does not read the URLs themselves. An empty list is no error.
+/// Splits a list of URLs at commas and whitespace. The URLs themselves are not parsed, and an empty list is accepted.
 ///
 /// # Errors
 /// [`ConfigError::UrlList`] if a blank has split a URL, or an address contains a comma.
 pub fn split_urls(list: &str) -> Result<Vec<String>, ConfigError> {
     let urls = split(list);
-    refuse_slips(&urls).map_err(|reason| ConfigError::UrlList { reason })?;
+    check_split(&urls).map_err(|reason| ConfigError::UrlList { reason })?;
     Ok(urls)
 }
 
-/// Splits a list of URLs at commas and blanks. A comma without a URL behind it is part of a password.
+/// Splits a list of URLs at commas and whitespace. A comma that is not followed by a URL with a scheme is kept, because
+/// it may be part of a password.
 ///
 /// The list may be in quotes or brackets, and each URL in quotes.
 fn split(list: &str) -> Vec<String> {
@@ -22,40 +24,42 @@ fn split(list: &str) -> Vec<String> {
     let list = within_brackets.unwrap_or(list);
     let mut urls: Vec<String> = Vec::new();
     for word in list.split_whitespace() {
-        let mut within = false;
+        let mut follows_comma = false;
         for piece in word.split(',').filter(|piece| !piece.is_empty()) {
             match urls.last_mut() {
-                Some(url) if within && !piece.contains("://") => {
+                Some(url) if follows_comma && !piece.contains("://") => {
                     url.push(',');
                     url.push_str(piece);
                 }
                 _ => urls.push(piece.to_owned()),
             }
-            within = true;
+            follows_comma = true;
         }
     }
     urls.iter().map(|url| bare(url).to_owned()).collect()
 }
 
 /// Fails if a blank has split a URL, or an address contains a comma. The message omits the URL, which may hold a password.
-fn refuse_slips(urls: &[String]) -> Result<(), &'static str> {
-    let is_second_half = |url: &String| url.contains('@') && !url.contains("://");
-    if urls.iter().skip(1).any(is_second_half) {
+fn check_split(urls: &[String]) -> Result<(), &'static str> {
+    // The second half of a URL whose password contains a blank has the '@', but no scheme.
+    if urls
+        .iter()
+        .skip(1)
+        .any(|url| url.contains('@') && !url.contains("://"))
+    {
         return Err(
             "a node's URL has an '@' but no scheme: write %20 for a blank in a password, and redis:// in front of every node",
         );
     }
-    let is_split = |pair: &[String]| pair[0].contains("sentinelPassword=") && !pair[1].contains("://");
-    if urls.windows(2).any(is_split) {
+    if urls
+        .windows(2)
+        .any(|pair| pair[0].contains("sentinelPassword=") && !pair[1].contains("://"))
+    {
         return Err(
             "a node's URL has no scheme: write %20 for a blank in sentinelPassword, and redis:// in front of every node",
         );
     }
-    let has_comma = |url: &String| {
-        let mut parts = url.rsplit('@').next().unwrap_or_default().split(['?', '&']);
-        parts.any(|part| part.contains(',') && !part.starts_with("sentinelPassword="))
-    };
-    if !urls.iter().any(has_comma) {
+    if !urls.iter().any(|url| has_comma_outside_password(url)) {
         return Ok(());
     }
     if urls
@@ -69,12 +73,19 @@ fn refuse_slips(urls: &[String]) -> Result<(), &'static str> {
     Err("a node's address contains a comma: write redis:// in front of every node")
 }
 
+fn has_comma_outside_password(url: &str) -> bool {
+    let after_credentials = url.rsplit('@').next().unwrap_or_default();
+    after_credentials
+        .split(['?', '&'])
+        .any(|part| part.contains(',') && !part.starts_with("sentinelPassword="))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_separated_by_commas_and_blanks_but_not_in_passwords() {
+    fn split_keeps_commas_in_passwords() {
         for (list, urls) in [
             ("redis://a", &["redis://a"][..]),
             ("redis://a,redis://b", &["redis://a", "redis://b"]),

@@ -1,4 +1,7 @@
-//! A request for locks, and its settings. `one.rs` carries it out for one resource, `several.rs` for a set of them.
+//! [`LockRequest`]: a builder for one acquire, whose settings override the manager's defaults.
+//!
+//! This file has the settings. `one.rs` acquires a single lock, and `several.rs` a multi-lock (several resources, all
+//! or none).
 
 pub(crate) mod one;
 pub(crate) mod several;
@@ -26,7 +29,8 @@ pub struct LockRequest<R = One> {
     pub(super) redlock: Arc<Inner>,
     pub(super) resources: R,
     pub(super) options: LockOptions,
-    /// `None`: the scope that is installed when the request is carried out, if there is one.
+    /// The scope that created this request. If `None`, the acquire uses the scope that the calling future has entered,
+    /// if any.
     pub(super) scope: Option<ScopeLeases>,
 }
 
@@ -55,12 +59,13 @@ impl<R> LockRequest<R> {
 
     /// Sets how long the lock lives on the nodes if it is not renewed. Default 30 s; 10 ms to 365 days, rounded down to milliseconds.
     ///
-    /// A crashed holder blocks the resource for this long. A shorter TTL needs more renewals, and bridges shorter pauses of
-    /// this process or the network.
+    /// A crashed holder blocks the resource for this long. A shorter TTL needs more renewals, and tolerates only
+    /// shorter pauses of this process or the network.
     ///
-    /// A TTL beyond the [`guard_window`](crate::RedlockBuilder::guard_window) is shortened to that window, with one warning in the log.
-    /// The watchdog keeps the lease for as long as the work takes all the same. Whatever would rely on the longer TTL is refused:
-    /// [`watchdog(false)`](Self::watchdog), a [`min_hold`](Self::min_hold) beyond the window, and [`detach`](crate::Lease::detach).
+    /// A TTL beyond the [`guard_window`](crate::RedlockBuilder::guard_window) is shortened to that window, with one
+    /// warning in the log. The watchdog still renews the lease for as long as the work takes. Anything that would rely
+    /// on the longer TTL is rejected: [`watchdog(false)`](Self::watchdog), a [`min_hold`](Self::min_hold) beyond the
+    /// window, and [`detach`](crate::Lease::detach).
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.options.ttl = Some(ttl);
         self.options.may_shorten_ttl = true;
@@ -90,7 +95,7 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Sets how long one node may take to answer. Default a tenth of the TTL.
+    /// Sets the node budget: the timeout of each request to a node. Default a tenth of the TTL.
     ///
     /// While nodes are [joining](crate::change), an attempt makes two round trips, and may take two budgets. A wait may then
     /// end up to three budgets after its limit.
@@ -111,7 +116,8 @@ impl<R> LockRequest<R> {
     /// Keeps trying as long as a quorum of nodes answers. An outage of more than a TTL (and more than 10 s) ends it with
     /// [`AcquireError::NoQuorum`](crate::AcquireError::NoQuorum).
     ///
-    /// Nodes that the [`restart_guard`](crate::RedlockBuilder::restart_guard) leaves out are no outage.
+    /// Nodes that are waiting out the [`restart_guard`](crate::RedlockBuilder::restart_guard) do not count as an
+    /// outage.
     pub fn forever(mut self) -> Self {
         self.options.wait = Wait::Forever;
         self
@@ -139,14 +145,15 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Adds a label to this request's metrics and log spans, such as `invoices` for the locks of all invoices. The label is a constant,
-    /// because one for each resource would make too many.
+    /// Adds a label to this request's metrics and log spans, such as `invoices` for the locks of all invoices. The
+    /// label is a constant, because a label for each resource would create too many time series.
     pub fn label(mut self, label: &'static str) -> Self {
         self.options.label = Some(label);
         self
     }
 
-    /// Sets whether the lease gets a [fencing token](crate::LeaseHandle::fencing_token). On by default; `false` counts nothing.
+    /// Sets whether the lease gets a [fencing token](crate::LeaseHandle::fencing_token). On by default. With `false`,
+    /// the acquire does not touch the resource's fencing counter.
     ///
     /// All users of a resource should agree: a lease without a token is not ordered with the others.
     pub fn fencing(mut self, on: bool) -> Self {
@@ -154,9 +161,9 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Sets how long each node keeps a resource's counter after its last grant. Default 24 hours, or ten TTLs if that is
-    /// longer; at least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it for ever: one small key for each resource that was
-    /// ever locked.
+    /// Sets how long each node keeps a resource's fencing counter after its last grant. Default 24 hours, or ten TTLs
+    /// if that is longer; at least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it forever: one small key for each
+    /// resource that was ever locked.
     ///
     /// After a counter has expired, the next token comes from the nodes' clocks. Tokens then rise only if those clocks agree to within
     /// this time.
@@ -171,6 +178,8 @@ impl<R> LockRequest<R> {
         self
     }
 
+    /// Validates the request's options against the partition's guard window. Logs a warning, once for each label, if
+    /// that shortens the TTL.
     pub(super) fn settings(&self, partition: &Partition) -> Result<LockSettings, ConfigError> {
         let mut options = self.options.clone();
         if options.uses_history {
@@ -183,18 +192,20 @@ impl<R> LockRequest<R> {
             tracing::warn!(
                 target: "quorlock::acquire",
                 label = settings.label,
-                "a TTL of {requested:?} is shortened to the guard window of {:?}; the lease is renewed for as long as it is held",
+                "a TTL of {requested:?} is shortened to the guard window of {:?}, the longest TTL that is safe if a node \
+             restarts; the lease is renewed for as long as it is held",
                 settings.ttl
             );
         }
         Ok(settings)
     }
 
+    /// Returns the scope that this request belongs to, if any.
     pub(super) fn scope(&self) -> Option<ScopeLeases> {
         self.scope.clone().or_else(|| self.redlock.installed_scope())
     }
 
-    /// Returns the acquire of one resource.
+    /// Validates the name of `resource`, and builds the acquire for it. Sends nothing.
     pub(super) fn prepare(
         &self,
         resource: &Arc<str>,

@@ -1,6 +1,6 @@
-//! Carries out a request for one lock.
+//! The ways to execute a request for a single lock: acquire it, run work under it, or run work once per period.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
@@ -17,8 +17,9 @@ use crate::schedule::period::Period;
 const LOG_TARGET: &str = "quorlock::manager::request::one";
 
 impl LockRequest<One> {
-    /// Asks for the lock as a reader: up to [`MAX_READERS`](crate::MAX_READERS) readers hold it together, or one writer alone. A writer
-    /// is any other request for the lock. Readers wait behind a writer that waits, and take turns with writers, so neither side starves.
+    /// Requests the lock as a reader: up to [`MAX_READERS`](crate::MAX_READERS) readers hold it together, or one writer
+    /// alone. Any request that is not shared is a writer. Readers queue behind a waiting writer, and take turns with
+    /// writers, so neither side starves.
     ///
     /// ```no_run
     /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
@@ -26,14 +27,16 @@ impl LockRequest<One> {
     /// # }
     /// ```
     ///
-    /// A reader has a [`read_token`](LeaseHandle::read_token), and no fencing token. Take nested locks through a [`Scope`](crate::Scope):
-    /// it lets a reader in again, and refuses a writer with [`ConfigError::Upgrade`]. Without one, both may wait for their own caller.
+    /// A reader has a [`read_token`](LeaseHandle::read_token), and no fencing token. Take nested locks through a
+    /// [`Scope`](crate::Scope): it grants a nested read lock at once, and rejects a nested write lock with
+    /// [`ConfigError::Upgrade`]. Without a scope, either request may end up waiting for its own caller.
     pub fn shared(mut self) -> Self {
         self.options.is_shared = true;
         self
     }
 
-    /// Lets a reader pass waiting writers. For the tool, if an enclosing command is a reader already.
+    /// Lets a reader acquire the lock although writers are waiting. The CLI uses this if an enclosing command already
+    /// holds the lock as a reader, because waiting behind a writer would then deadlock.
     #[doc(hidden)]
     pub fn overtaking(mut self) -> Self {
         self.options.overtakes = true;
@@ -53,8 +56,9 @@ impl LockRequest<One> {
     /// # Cancel safety
     /// Cancel safe at any point: keys that were set on nodes are deleted in the background.
     ///
-    /// A waiting acquire has a place in the queue of this process, and the tasks behind it wait for it. So poll it, spawn it,
-    /// or drop it. A future that is kept and not polled, as after `select!` on `&mut future`, holds all of them up.
+    /// A waiting acquire has a place in this process's queue, and the tasks behind it wait for it. So poll it, spawn
+    /// it, or drop it. A future that is kept but not polled, as after `select!` on `&mut future`, blocks all of those
+    /// tasks.
     pub async fn acquire(self) -> Result<Lease, AcquireError> {
         let Some(scope) = self.scope() else {
             return self.acquire_unscoped().await;
@@ -65,11 +69,13 @@ impl LockRequest<One> {
         Ok(leases.remove(0))
     }
 
+    /// Waits until the resource's partition is connected, and builds the acquire.
     async fn prepared(&self) -> Result<Acquire, ConfigError> {
         let partition = self.redlock.partitions.connected(&self.resources.0).await;
         self.prepare(&self.resources.0, partition, self.settings(partition)?)
     }
 
+    /// Acquires the lock, ignoring any scope: the lease is never nested in another lease.
     pub(crate) async fn acquire_unscoped(&self) -> Result<Lease, AcquireError> {
         let acquire = self.prepared().await?;
         let acquiring = acquire.run(self.options.wait != Wait::Try);
@@ -176,9 +182,11 @@ impl LockRequest<One> {
         W: Future<Output = Result<T, E>>,
         E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
-        // Only the current period can be in doubt: a caller names any other on purpose.
-        let is_current = |now: &SystemTime| occurrence.start() <= Some(*now) && Some(*now) < occurrence.end();
-        let started = Some(self.redlock.context.clock.wall_time()).filter(is_current);
+        // If the occurrence is the current period, a wrong clock may have chosen it, and that is checked below. A
+        // caller that names any other period does so on purpose.
+        let now = self.redlock.context.clock.wall_time();
+        let is_current = occurrence.start() <= Some(now) && Some(now) < occurrence.end();
+        let started = is_current.then_some(now);
         let partition = self.redlock.partitions.connected(&self.resources.0).await;
         let settings = self
             .settings(partition)
@@ -187,10 +195,11 @@ impl LockRequest<One> {
         if settings.kind != Kind::Exclusive {
             return Err(RunError::Acquire(ConfigError::OnceTogether.into()).into());
         }
-        // Fix the TTL before `min_hold` is taken out: the TTL may depend on it.
+        // Pin the TTL before removing `min_hold` below, because a TTL derived from hold times depends on `min_hold`.
         self.options.uses_history = false;
         self = self.ttl(settings.requested_ttl.unwrap_or(settings.ttl));
-        // The minimum hold is set later, and only if the work runs.
+        // Apply the minimum hold only once the work is known to run. If the work is already done, the lock is released
+        // at once.
         let min_hold = std::mem::take(&mut self.options.min_hold);
         let lease = self.acquire_unscoped().await.map_err(RunError::Acquire)?;
         let once = async {
@@ -200,7 +209,7 @@ impl LockRequest<One> {
                 None => Vec::new(),
             };
             for doubt in doubts {
-                tracing::warn!(target: LOG_TARGET, resource = lease.resource(), %occurrence, "the period is in doubt: {doubt}");
+                tracing::warn!(target: LOG_TARGET, resource = lease.resource(), %occurrence, "the period is in doubt, so this run may be counted for the wrong period: {doubt}");
             }
             match standing {
                 Standing::Open { .. } => {}
@@ -225,7 +234,8 @@ impl LockRequest<One> {
         let _ = lease.release().await;
         match outcome? {
             None => Ok(None),
-            // The nodes that set the mark still had the lease's key after the work.
+            // Storing the completion mark succeeds only on nodes that still have the lease's key, so the lock was held
+            // throughout the work.
             Some((output, _, Ok(()))) => Ok(Some(output)),
             Some((_, ended, Err(not_marked))) => match ended.or_else(|| handle.taken_over()) {
                 Some(lost) => Err(RunError::Lost(lost).into()),

@@ -1,4 +1,4 @@
-//! Carries out a request for the locks of several resources.
+//! The ways to execute a request for a multi-lock, which locks several resources, all or none.
 
 use futures_util::future::BoxFuture;
 
@@ -12,17 +12,17 @@ use crate::options::{ConfigError, MAX_RESOURCES};
 impl LockRequest<Several> {
     /// Acquires all locks, or none. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///
-    /// If all locks are free, this takes one round trip. Otherwise the call waits for a held lock, and holds no other meanwhile. If that
-    /// does not get all locks, it acquires them in the order of their names, and keeps them while it waits. So overlapping requests
-    /// neither deadlock nor starve.
+    /// If all locks are free, this takes one round trip. Otherwise the call waits for one of the held locks, and holds
+    /// no other lock meanwhile. If it then still cannot get all locks, it acquires them in the order of their names,
+    /// and keeps each while it waits for the next. So overlapping requests neither deadlock nor starve.
     ///
     /// # Errors
     /// As for one lock; the error names a resource that was not acquired. [`ConfigError::ResourceCount`] for no resources, or more than
     /// [`MAX_RESOURCES`].
     ///
     /// # Cancel safety
-    /// Cancel safe at any point: the locks so far are released in the background. A future that is kept and not polled blocks
-    /// them for a TTL, and holds up the queue in which it waits.
+    /// Cancel safe at any point: the locks acquired so far are released in the background. A future that is kept but
+    /// not polled keeps those locks for a TTL, and blocks the tasks that are queued behind it.
     pub async fn acquire(self) -> Result<MultiLease, AcquireError> {
         let Several(names) = &self.resources;
         if !(1..=MAX_RESOURCES).contains(&names.len()) {
@@ -31,7 +31,10 @@ impl LockRequest<Several> {
             }
             .into());
         }
-        let partitions = Vec::from_iter(names.iter().map(|name| self.redlock.partitions.of(name)));
+        let partitions: Vec<_> = names
+            .iter()
+            .map(|name| self.redlock.partitions.of(name))
+            .collect();
         partitions[0].context.connected().await;
         let mut settings = self.settings(partitions[0])?;
         for partition in partitions
@@ -39,11 +42,15 @@ impl LockRequest<Several> {
             .filter(|other| !std::ptr::eq(**other, partitions[0]))
         {
             partition.context.connected().await;
-            // Each partition stores a guard window of its own, which limits the TTL.
+            // Each partition stores its own guard window, which limits the TTL. All locks use the same settings, so
+            // take those with the shortest TTL.
             settings = std::cmp::min_by_key(settings, self.settings(partition)?, |settings| settings.ttl);
         }
-        let prepare = |(name, partition)| self.prepare(name, partition, settings);
-        let parts: Result<_, _> = names.iter().zip(partitions).map(prepare).collect();
+        let parts: Result<_, _> = names
+            .iter()
+            .zip(partitions)
+            .map(|(name, partition)| self.prepare(name, partition, settings))
+            .collect();
         let acquiring = match self.scope() {
             Some(scope) => Box::pin(scope.acquire(parts?)),
             None => AcquireAll::new(parts?).run(),

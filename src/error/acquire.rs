@@ -1,0 +1,225 @@
+//! The error of acquiring a lock. It separates contention (`Held`) from outages (`NoQuorum`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::lease::Lost;
+use crate::node::votes::{Votes, short};
+use crate::node::{Fault, Holder, ListConflict, way_out_of_guard};
+use crate::options::{ConfigError, MAX_READERS};
+use crate::sys::running_calls::End;
+
+/// A lock was not acquired.
+///
+/// Keys that the attempts may have left on nodes are deleted in the background, until the nodes confirm or the TTL has passed.
+/// [`Redlock::shutdown`](crate::Redlock::shutdown) waits for that.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AcquireError {
+    /// A setting or the resource's name is invalid. Nothing was sent.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// A quorum of nodes answered, and the lock is held. Also returned if several clients competed for the lock, and
+    /// none won a quorum in this attempt.
+    #[error("{resource:?} is already held{} ({}): {votes}", by_holder(.holder), describe_attempts(*.attempts, *.waited))]
+    Held {
+        /// The requested resource.
+        resource: Arc<str>,
+        /// The number of attempts.
+        attempts: u32,
+        /// The total duration of the attempts.
+        waited: Duration,
+        /// The holder. `None` if no quorum of nodes has the same owner token, or if that token comes from quorlock 0.1 or another
+        /// library. The holder's description is looked up in the background. After a single attempt, it may not be known yet: see
+        /// [`Redlock::identify`](crate::Redlock::identify).
+        holder: Option<Holder>,
+        /// The nodes' answers to the last attempt.
+        votes: Votes,
+    },
+    /// Too few nodes voted, because of an outage or the [restart guard](crate::RedlockBuilder::restart_guard). The lock
+    /// may be free or held. This is never reported as `Held`.
+    #[error("{resource:?} was not locked, because too few nodes voted ({}){}: {votes}", describe_attempts(*.attempts, *.waited), restart_guard_advice(.votes))]
+    NoQuorum {
+        /// The requested resource.
+        resource: Arc<str>,
+        /// The number of attempts.
+        attempts: u32,
+        /// The total duration of the attempts.
+        waited: Duration,
+        /// The nodes' answers to the last attempt.
+        votes: Votes,
+    },
+    /// Other clients use some of these nodes with a different list of nodes. This client acquires no locks as long as
+    /// they do.
+    #[error("{resource:?} was not locked ({}): {conflict}", describe_attempts(*.attempts, *.waited))]
+    OtherNodes {
+        /// The requested resource.
+        resource: Arc<str>,
+        /// The number of attempts.
+        attempts: u32,
+        /// The total duration of the attempts.
+        waited: Duration,
+        /// This client's list and the other clients' list.
+        conflict: Arc<ListConflict>,
+    },
+    /// A quorum granted the lock, but too late. The lease had expired by this machine's clock, or because node clocks jumped forward. Or
+    /// its `max_hold` had passed, or an earlier lease of the same `lock_all` had ended. Use a longer TTL, or find out what delays this
+    /// process.
+    #[error(
+        "{resource:?} was granted too late to be valid: the lease had already run out, so the lock was released again \
+         ({}); use a longer TTL or max_hold, or find out what delays this process: {votes}",
+        describe_attempts(*.attempts, *.waited)
+    )]
+    TooLate {
+        /// The requested resource.
+        resource: Arc<str>,
+        /// The number of attempts.
+        attempts: u32,
+        /// The total duration of the attempts.
+        waited: Duration,
+        /// The nodes' answers to the last attempt.
+        votes: Votes,
+    },
+    /// The request's [`Scope`](crate::Scope) still has a lease on the resource, and that lease is lost. A new lease would let the
+    /// old work write under a new fencing token.
+    #[error(
+        "{0}; stop the work that the lease protected, and drop all of this Scope's leases on the resource before \
+         locking it again"
+    )]
+    ScopeLost(Lost),
+    /// A lock was requested for a name that is held as a semaphore, or a permit for a name that is held as a lock.
+    #[error(
+        "{resource:?} is in use as a {}: give semaphores and locks different names",
+        if *.is_semaphore { "semaphore, and cannot be a lock, too" } else { "lock, and cannot be a semaphore, too" }
+    )]
+    #[non_exhaustive]
+    OtherKind {
+        /// The requested resource.
+        resource: Arc<str>,
+        /// Whether the current holders use the name as a semaphore.
+        is_semaphore: bool,
+    },
+    /// The shared lock has [`MAX_READERS`] readers already.
+    #[error(
+        "{resource:?} has {MAX_READERS} readers, which is the limit: try again after a reader has released it"
+    )]
+    #[non_exhaustive]
+    TooManyReaders {
+        /// The requested resource.
+        resource: Arc<str>,
+    },
+    /// [`Redlock::shutdown`](crate::Redlock::shutdown) was called.
+    #[error("this Redlock was shut down and takes no more locks: connect a new one")]
+    ShutDown,
+    /// The tokio runtime that the manager was connected on has ended.
+    #[error(
+        "the tokio runtime that this Redlock was connected on has ended, and the connections with it: connect on a runtime \
+         that lives as long as locks are taken"
+    )]
+    RuntimeEnded,
+}
+
+impl From<End> for AcquireError {
+    fn from(end: End) -> AcquireError {
+        match end {
+            End::ShutDown => AcquireError::ShutDown,
+            End::RuntimeEnded => AcquireError::RuntimeEnded,
+        }
+    }
+}
+
+impl AcquireError {
+    /// The [`kind`](Self::kind)s of the errors that are neither contention nor the caller's mistake. Metrics declare
+    /// these as label values.
+    pub(crate) const OF_NODES: [&str; 3] = ["no_quorum", "other_nodes", "too_late"];
+
+    /// Returns the error's name, for logs and programs: `held`, `no_quorum`, `other_nodes`, `too_late`, `config`, `scope_lost`,
+    /// `other_kind`, `too_many_readers`, `shut_down` or `runtime_ended`.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            AcquireError::Config(_) => "config",
+            AcquireError::Held { .. } => "held",
+            AcquireError::NoQuorum { .. } => "no_quorum",
+            AcquireError::OtherNodes { .. } => "other_nodes",
+            AcquireError::TooLate { .. } => "too_late",
+            AcquireError::ScopeLost(_) => "scope_lost",
+            AcquireError::OtherKind { .. } => "other_kind",
+            AcquireError::TooManyReaders { .. } => "too_many_readers",
+            AcquireError::ShutDown => "shut_down",
+            AcquireError::RuntimeEnded => "runtime_ended",
+        }
+    }
+
+    /// Returns whether the error is [`AcquireError::Held`]: ordinary contention, as opposed to an outage.
+    pub fn is_held(&self) -> bool {
+        matches!(self, AcquireError::Held { .. })
+    }
+
+    /// Returns whether the same call may succeed later. `false` if a setting is invalid, the name is used as both a
+    /// lock and a semaphore, the manager has ended, or the scope's lease is lost.
+    pub fn is_retryable(&self) -> bool {
+        !matches!(
+            self,
+            AcquireError::Config(_)
+                | AcquireError::OtherKind { .. }
+                | AcquireError::ScopeLost(_)
+                | AcquireError::ShutDown
+                | AcquireError::RuntimeEnded
+        )
+    }
+
+    /// Returns how many attempts were made, and how long they took together. `None` if none was made.
+    pub(crate) fn took(&self) -> Option<(u32, Duration)> {
+        match self {
+            AcquireError::Held { attempts, waited, .. }
+            | AcquireError::NoQuorum { attempts, waited, .. }
+            | AcquireError::OtherNodes { attempts, waited, .. }
+            | AcquireError::TooLate { attempts, waited, .. } => Some((*attempts, *waited)),
+            AcquireError::Config(_)
+            | AcquireError::OtherKind { .. }
+            | AcquireError::TooManyReaders { .. }
+            | AcquireError::ScopeLost(_)
+            | AcquireError::ShutDown
+            | AcquireError::RuntimeEnded => None,
+        }
+    }
+
+    /// Returns the nodes' answers to the last attempt; `None` unless the error is `Held`, `NoQuorum` or `TooLate`.
+    pub fn votes(&self) -> Option<&Votes> {
+        match self {
+            AcquireError::Held { votes, .. }
+            | AcquireError::NoQuorum { votes, .. }
+            | AcquireError::TooLate { votes, .. } => Some(votes),
+            AcquireError::Config(_)
+            | AcquireError::OtherNodes { .. }
+            | AcquireError::OtherKind { .. }
+            | AcquireError::TooManyReaders { .. }
+            | AcquireError::ScopeLost(_)
+            | AcquireError::ShutDown
+            | AcquireError::RuntimeEnded => None,
+        }
+    }
+}
+
+fn describe_attempts(attempts: u32, waited: Duration) -> String {
+    let plural = if attempts == 1 { "" } else { "s" };
+    format!("{attempts} attempt{plural} in {}", short(waited))
+}
+
+/// Returns advice to append to the message if the restart guard, rather than an outage, prevents a quorum.
+fn restart_guard_advice(votes: &Votes) -> String {
+    if votes.out_of_reach() || !votes.any_fault(Fault::is_restart_guard) {
+        return String::new();
+    }
+    let was_used = votes.any_fault(|fault| matches!(fault, Fault::Replaced { .. }));
+    format!(
+        "; {} (Redlock::ready waits until locks are granted)",
+        way_out_of_guard(was_used)
+    )
+}
+
+fn by_holder(holder: &Option<Holder>) -> String {
+    holder
+        .as_ref()
+        .map_or_else(String::new, |holder| format!(" by {holder}"))
+}

@@ -1,0 +1,204 @@
+//! The errors of a lease after its acquire: extending, attaching and losing it, and the outcome of releasing it.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::node::votes::{Votes, short};
+use crate::options::ConfigError;
+use crate::protocol::token::FencingToken;
+
+/// A lease was not extended.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ExtendError {
+    /// No quorum of nodes confirmed the extension. The lease is still valid until its previous deadline, and the call
+    /// can be retried until then.
+    #[error(
+        "the lease was not extended, because too few nodes confirmed the extension; it stays valid until its previous \
+         deadline, so retry before then: {votes}"
+    )]
+    NoQuorum {
+        /// The nodes' answers.
+        votes: Votes,
+    },
+    /// The lease is lost.
+    #[error(transparent)]
+    Lost(#[from] Lost),
+    /// The lease was released, or dropped.
+    #[error("the lease was released or dropped, so it was not extended: acquire the lock again")]
+    Released,
+    /// A lease of the blocking client was extended from within a tokio task, where blocking is not allowed.
+    #[error("{}", ConfigError::InAsyncCode)]
+    InAsyncCode,
+}
+
+/// A detached lease was not attached.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AttachError {
+    /// The lock's name or TTL is invalid for this manager. Nothing was sent.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// No quorum of nodes confirmed that the lease still holds the lock. The call can be retried until the TTL has
+    /// passed.
+    #[error("no quorum confirmed that the lock is still held; try again until its TTL is over: {votes}")]
+    NoQuorum {
+        /// The nodes' answers.
+        votes: Votes,
+    },
+    /// The lease is lost: it expired, was released, has reached its maximum hold, or another client holds the lock.
+    #[error(transparent)]
+    Lost(#[from] Lost),
+    /// The lease still holds the lock, but the fencing token in its handle is larger than any that the nodes have
+    /// issued, so the handle was altered. The lease can still be released.
+    #[error(
+        "the nodes have not issued the handle's fencing token {token}, so the handle was mistyped or altered: pass \
+         the handle exactly as it was printed, or release the lock"
+    )]
+    NotIssued {
+        /// The handle's token.
+        token: FencingToken,
+    },
+    /// The manager was connected to [`observe`](crate::RedlockBuilder::observe). Nothing was sent.
+    #[error(
+        "this client is connected only to observe, and holds no locks: attach with a client that is built without observe()"
+    )]
+    Observer,
+}
+
+/// A lease is lost: stop the work that it protects.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("lease on {resource:?} lost: {reason}")]
+#[non_exhaustive]
+pub struct Lost {
+    /// The locked resource.
+    pub resource: Arc<str>,
+    /// Why the lease was lost.
+    pub reason: LossReason,
+}
+
+/// Why a lease was lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LossReason {
+    /// The deadline passed before a renewal was confirmed.
+    Expired {
+        /// The nodes' answers to the last renewal, if it failed.
+        last_failure: Option<Votes>,
+    },
+    /// So many nodes lack the key, or have another client's key, that the lease cannot have a quorum. The key was
+    /// deleted by an operator, evicted, or lost with the nodes' data.
+    Gone(Votes),
+    /// [`max_hold`](crate::LockRequest::max_hold) was reached.
+    MaxHold,
+    /// The machine was suspended, and the lease expired meanwhile.
+    Suspended {
+        /// How long the machine was suspended since the last renewal.
+        slept: Duration,
+    },
+    /// The clocks of some nodes jumped forward. Keys expire by those clocks, so the key may expire on a quorum of nodes
+    /// before the lease's deadline. If any time was left, a renewal was tried at once and failed.
+    ClockPutForward {
+        /// The names of the nodes whose clocks jumped.
+        nodes: Vec<Arc<str>>,
+    },
+}
+
+impl LossReason {
+    /// All names that [`kind`](Self::kind) returns.
+    pub(crate) const KINDS: [&'static str; 5] = [
+        "not_renewed",
+        "gone",
+        "max_hold",
+        "suspended",
+        "clock_put_forward",
+    ];
+
+    /// Returns the reason's name, for logs and programs: `not_renewed`, `gone`, `max_hold`, `suspended` or `clock_put_forward`.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            LossReason::Expired { .. } => "not_renewed",
+            LossReason::Gone(_) => "gone",
+            LossReason::MaxHold => "max_hold",
+            LossReason::Suspended { .. } => "suspended",
+            LossReason::ClockPutForward { .. } => "clock_put_forward",
+        }
+    }
+}
+
+impl fmt::Display for LossReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LossReason::Expired { last_failure: None } => f.write_str("it was not renewed before it expired"),
+            LossReason::Expired {
+                last_failure: Some(votes),
+            } => {
+                write!(f, "it expired; the last renewal failed: {votes}")
+            }
+            LossReason::Gone(votes) => write!(f, "a quorum no longer knows it: {votes}"),
+            LossReason::Suspended { slept } => {
+                write!(
+                    f,
+                    "it expired while this machine was suspended for {}",
+                    short(*slept)
+                )
+            }
+            LossReason::ClockPutForward { nodes } => {
+                write!(
+                    f,
+                    "it expired early, because the clock jumped forward on {}",
+                    nodes.join(", ")
+                )
+            }
+            LossReason::MaxHold => f.write_str("it was held for the longest time allowed (max_hold)"),
+        }
+    }
+}
+
+/// The outcome of a release. This is not a `Result`, because the lease has ended whatever the outcome.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "the lease may have been lost before it was released"]
+#[non_exhaustive]
+pub enum ReleaseOutcome {
+    /// A quorum of nodes still had the key, and has deleted it. If the minimum hold is not over yet, the key expires at
+    /// its end instead.
+    Released,
+    /// The lease had already ended: the deadline had passed, or a quorum lacked its key.
+    AlreadyGone,
+    /// Too few nodes answered to confirm the release. While the node set is [changing](crate::change), both the old and
+    /// the new nodes must confirm it. The client retries the remaining nodes in the background until the TTL has
+    /// passed.
+    Uncertain(Votes),
+    /// Another lease of the same [`Scope`](crate::Scope) still has the lock. Nothing was sent.
+    StillHeld,
+}
+
+impl ReleaseOutcome {
+    /// Returns the outcome's name, for logs and programs: `released`, `already_gone`, `uncertain` or `still_held`.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            ReleaseOutcome::Released => "released",
+            ReleaseOutcome::AlreadyGone => "already_gone",
+            ReleaseOutcome::Uncertain(_) => "uncertain",
+            ReleaseOutcome::StillHeld => "still_held",
+        }
+    }
+}
+
+impl fmt::Display for ReleaseOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ReleaseOutcome::Released => f.write_str("released"),
+            ReleaseOutcome::StillHeld => f.write_str("not released yet: the lock is still held by another lease of the same Scope"),
+            ReleaseOutcome::AlreadyGone => f.write_str("already gone: the lease had ended before the release, and another client may hold the lock now"),
+            ReleaseOutcome::Uncertain(votes) => match votes.conflict() {
+                Some(conflict) => write!(
+                    f,
+                    "release not confirmed by a quorum: {conflict}; then release it again"
+                ),
+                None => write!(f, "release not confirmed by a quorum: {votes}"),
+            },
+        }
+    }
+}

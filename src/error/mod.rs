@@ -1,0 +1,18 @@
+//! The errors of lock operations: one type for each operation, so that a caller matches only the cases that can occur.
+//!
+//! An error that the nodes cause includes each node's answer.
+//!
+//! * `connect.rs`: connecting to the nodes.
+//! * `acquire.rs`: acquiring a lock.
+//! * `lease.rs`: extending, attaching, losing and releasing a lease.
+//! * `run.rs`: running work under a lock.
+
+mod acquire;
+mod connect;
+mod lease;
+mod run;
+
+pub use acquire::AcquireError;
+pub use connect::ConnectError;
+pub use lease::{AttachError, ExtendError, LossReason, Lost, ReleaseOutcome};
+pub use run::{PeriodError, RunError};

@@ -1,0 +1,78 @@
+//! The error for two clients that use different lists of nodes, and so could both acquire the same lock (M4).
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::duration::seconds;
+use crate::protocol::set::agreed_view::AgreedView;
+
+/// Two clients use overlapping but different lists of nodes. Each could reach a quorum of its own list for the same
+/// lock, so the client that came later acquires no locks.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub struct ListConflict {
+    /// The addresses of this client's nodes.
+    pub ours: Vec<Arc<str>>,
+    /// The addresses of the other client's nodes.
+    pub theirs: Vec<Arc<str>>,
+    /// The client that used the other list last: executable, host, process id.
+    pub user: Arc<str>,
+    /// The time until the other list's registration expires, unless a client renews it.
+    pub remaining: Duration,
+    /// The node set that the nodes have agreed on in a [change](crate::change), if it has nodes that this client is not
+    /// configured with. `user` is then empty, and `remaining` is zero. `None` if the other list is just another
+    /// client's configuration.
+    pub agreed: Option<Arc<AgreedView>>,
+}
+
+impl ListConflict {
+    pub(crate) fn with_agreed(ours: &[Arc<str>], view: &Arc<AgreedView>) -> Arc<ListConflict> {
+        Arc::new(ListConflict {
+            ours: ours.to_vec(),
+            theirs: view.addresses(),
+            user: "".into(),
+            remaining: Duration::ZERO,
+            agreed: Some(view.clone()),
+        })
+    }
+
+    /// Returns whether the node set is being changed to nodes that this client is configured with, so that the conflict
+    /// will end by itself.
+    pub(crate) fn ends_with_change(&self) -> bool {
+        let target = self.agreed.as_ref().and_then(|view| view.target());
+        target.is_some_and(|target| target.iter().all(|address| self.ours.contains(address)))
+    }
+}
+
+impl fmt::Display for ListConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "this client's list of nodes is [{}], but ",
+            self.ours.join(", ")
+        )?;
+        match &self.agreed {
+            Some(view) if self.ends_with_change() => {
+                write!(
+                    f,
+                    "the set is still {view}. Wait until that change is finished; `quorlock members` shows its progress"
+                )
+            }
+            Some(view) => write!(
+                f,
+                "the set is now {view}. Configure this client with these nodes, or let it follow changes (follow_changes, \
+             --follow-changes)"
+            ),
+            None => write!(
+                f,
+                "another list of nodes is in use: [{}], last by {}. With two different lists, two clients could hold the same \
+             lock. Stop all clients of one of the lists, and try again in {}; `quorlock members` shows which client uses \
+             which list",
+                self.theirs.join(", "),
+                self.user,
+                seconds(self.remaining)
+            ),
+        }
+    }
+}

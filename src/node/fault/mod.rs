@@ -1,0 +1,369 @@
+//! The reasons why a node gave no vote on a request, and their messages.
+//!
+//! [`Fault`] covers failed connections, error replies, and the safety rules that exclude a node for a while. `unfit.rs`
+//! lists why a server cannot be used as a node at all. `list_conflict.rs` describes two clients that use different
+//! lists of nodes. `duration.rs` formats the times in messages.
+//!
+//! A fault is usually displayed after its node's address, so some messages begin with a verb.
+
+mod duration;
+mod list_conflict;
+mod unfit;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::protocol::set::agreed_view::AgreedView;
+use duration::seconds;
+pub use list_conflict::ListConflict;
+pub use unfit::Unfit;
+
+/// Advice for a node in the restart guard that may be new. A flushed server looks the same as a new one, so only the
+/// user can decide which advice applies.
+const ADVICE_IF_NEW: &str = "after a restart, a flush or a fail-over, wait; on new servers, run `quorlock init`; for development \
+                                 and tests, add ?restart_guard=off to each URL";
+/// Advice for a node in the restart guard that clients have used before. `quorlock init` would be unsafe, because the
+/// locks of those clients may still be held.
+const ADVICE_IF_USED: &str = "wait, because earlier locks may still be held; for development and tests, add ?restart_guard=off \
+                                  to each URL";
+
+/// Why a node gave no vote on a request. A held lock or a missing key is a regular "no" vote, and not a fault.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Fault {
+    /// There was no connection, so nothing was sent.
+    #[error("not connected: {reason}")]
+    Disconnected {
+        /// Why the last connection attempt failed.
+        reason: Arc<str>,
+    },
+    /// The TLS handshake failed: a certificate was rejected, or the port does not use TLS. Nothing was sent.
+    #[error("TLS: {reason}")]
+    Tls {
+        /// The cause, and what to do about it.
+        reason: Arc<str>,
+    },
+    /// The server is reachable, but cannot be used as a lock node. Nothing was sent.
+    #[error("may not vote on locks: {0}")]
+    Unfit(Unfit),
+    /// The node did not answer within the request timeout ([`node_budget`](crate::LockRequest::node_budget)). The
+    /// request may have been executed, or may still be executed later.
+    #[error("no answer within {}", humantime::format_duration(*after))]
+    Timeout {
+        /// The timeout.
+        after: Duration,
+    },
+    /// The connection ended before the answer. The request may have been executed.
+    #[error("connection lost: {reason}")]
+    ConnectionLost {
+        /// The transport's error.
+        reason: Arc<str>,
+    },
+    /// The node was recently started, emptied or added to this list of nodes. It may lack the keys of locks that are
+    /// still held, so it grants no locks until those have expired: see
+    /// [`restart_guard`](crate::RedlockBuilder::restart_guard).
+    #[error(
+        "was started, emptied or added to this list of nodes {} ago, so it may have forgotten locks: \
+         the node grants no locks for another {} (restart guard)",
+        seconds(*ago),
+        seconds(*remaining)
+    )]
+    Restarted {
+        /// How long ago a client first detected the restart, flush or addition.
+        ago: Duration,
+        /// The time until all forgotten locks have expired.
+        remaining: Duration,
+    },
+    /// The server has evicted keys, and held locks may have been among them. See
+    /// [`accept_eviction`](crate::RedlockBuilder::accept_eviction).
+    #[error(
+        "has evicted keys, so it may have forgotten locks: the node grants no locks for another {}, and each further \
+         eviction restarts that wait. Give the server more memory, or set maxmemory-policy noeviction. Or accept the \
+         risk that a lock has two holders (accept_eviction, --accept-eviction)",
+        seconds(*remaining)
+    )]
+    Evicted {
+        /// The time until all forgotten locks have expired, unless the node evicts again.
+        remaining: Duration,
+    },
+    /// The TTL is longer than the guard window that the nodes store, so the lock could outlive the wait that follows a
+    /// restart. The vote does not count.
+    #[error("the set's guard window is {} (how long a restarted node waits before it grants locks), and no TTL may be \
+         longer: use a shorter TTL, or raise the window with `quorlock window`", seconds(*window))]
+    BeyondWindow {
+        /// The window.
+        window: Duration,
+    },
+    /// The node was flushed, replaced or rolled back since this client last checked it. The node did not execute the
+    /// request, and the client probes it again.
+    #[error(
+        "was emptied, or is another server by now, so it did not execute the request; the client is probing the node again"
+    )]
+    OtherMemory,
+    /// The server at this address was restarted, flushed or replaced, and another client may still rely on its previous
+    /// data. Until that client's registration on the nodes expires, this node neither grants nor renews locks.
+    #[error("another client may rely on what was stored here before the server was restarted, emptied or swapped for \
+         another server: the node grants no locks for another {} at least{}", seconds(*remaining), long_wait_advice(*remaining))]
+    Replaced {
+        /// The time until the other client's registration ends, unless it is renewed.
+        remaining: Duration,
+    },
+    /// No client has used this list of nodes before, and some of its nodes have not answered yet. They may report a
+    /// conflicting list, so this node grants no locks for a few seconds.
+    #[error("this client is new, and is still checking that no other client uses these servers with another list of \
+         nodes: the node will not grant it locks for another {}", seconds(*remaining))]
+    Unsettled {
+        /// The time until the node grants locks.
+        remaining: Duration,
+    },
+    /// Each client registers its list of nodes on every node with a periodic heartbeat, so that conflicting lists are
+    /// detected. This node has not confirmed the registration yet, or not recently enough, so its vote does not count.
+    /// Nothing was sent, or only a request that needs no vote.
+    #[error(
+        "this client's list of nodes is not registered there yet, so the node's vote does not count until the next \
+         heartbeat succeeds; if this persists, check the network and the client's load"
+    )]
+    Unregistered,
+    /// Other clients use another list of nodes, so this client takes no locks.
+    #[error("{}", if .0.agreed.is_some() {
+        "the node set was changed, and includes nodes that this client is not configured with"
+    } else {
+        "another list of nodes is in use"
+    })]
+    OtherNodes(Arc<ListConflict>),
+    /// The request was made for a different version of the node set than the node stores, so the node did not execute
+    /// it. The client switches to the node's version if that is newer.
+    #[error(
+        "knows the set of nodes as {0}, which differs from the version that this request used, so it did not execute the request"
+    )]
+    OtherView(Arc<AgreedView>),
+    /// The node was removed from the node set, or has lost its data since it was added. Its keys do not count towards a
+    /// quorum.
+    #[error(
+        "has left the set, or has lost the data that it had when it joined, so its vote does not count; `quorlock \
+         members` shows the current nodes"
+    )]
+    NoMember,
+    /// The request reached the node after its deadline, so the node did not execute it.
+    #[error("the request reached the node too late (after its deadline), and was not executed")]
+    TooLate,
+    /// The key is left over from an earlier attempt or lease of this client. The client has sent the node another
+    /// request to delete it.
+    #[error(
+        "still holds what an earlier attempt or lease of this client has left there; the client is deleting that key \
+         again"
+    )]
+    OwnLeftover,
+    /// The lock's key has a Redis type other than string and has no expiry, so the lock's name collides with
+    /// application data. If such a key has an expiry, it is treated as another library's lock instead.
+    #[error(
+        "the key holds other data than a lock (WRONGTYPE), and has no expiry: find out which program wrote it. If \
+         that program uses the key as its lock, keep the lock name, or the two programs will stop excluding each \
+         other. Otherwise give all clients another lock name or key prefix"
+    )]
+    WrongType,
+    /// One of the lock's auxiliary keys, such as its fencing counter, holds data that this version cannot read. The key
+    /// was not changed.
+    #[error(
+        "the key {key:?} holds data of an unknown format, from a later version of quorlock or from another program: upgrade \
+         this client, or give all clients another lock name or key prefix"
+    )]
+    UnknownFormat {
+        /// The unreadable key.
+        key: Arc<str>,
+    },
+    /// The server is at its memory limit.
+    #[error("server out of memory (OOM)")]
+    OutOfMemory,
+    /// The server has become a replica.
+    #[error("server is read-only (READONLY): it is a replica now")]
+    ReadOnly,
+    /// The server has become a replica, is disconnected from its master, and rejects all commands meanwhile
+    /// (`replica-serve-stale-data no`).
+    #[error(
+        "server refuses all commands (MASTERDOWN): it has become a replica, and its master is unreachable; bring that \
+         master back. Promote the replica only if no client can use its master for these locks"
+    )]
+    MasterDown,
+    /// The server has fewer replicas than `min-replicas-to-write`.
+    #[error(
+        "server refuses writes (NOREPLICAS): it has fewer replicas than its min-replicas-to-write; bring its replicas \
+         back. Set min-replicas-to-write to 0 only if no replica can be promoted"
+    )]
+    NoReplicas,
+    /// The node executed the request, but too few of its replicas have acknowledged the write: see
+    /// [`acknowledged_by`](crate::NodeConfig::acknowledged_by).
+    #[error(
+        "the node executed the write, but its replicas have not acknowledged it, so its vote does not count: {reason}"
+    )]
+    NotReplicated {
+        /// How many replicas have acknowledged the write, or why that is unknown.
+        reason: Arc<str>,
+    },
+    /// The server is still loading its data.
+    #[error("server is loading its data (LOADING)")]
+    Loading,
+    /// The server refuses writes, because it cannot persist them.
+    #[error("server cannot persist its data to disk, and refuses writes (MISCONF)")]
+    CannotPersist,
+    /// The server is blocked by a script that runs for too long.
+    #[error("server is busy with a script (BUSY)")]
+    Busy,
+    /// Authentication is missing or wrong.
+    #[error("authentication failed ({code})")]
+    Auth {
+        /// `NOAUTH` or `WRONGPASS`; for a sentinel, a hint at its credentials.
+        code: &'static str,
+    },
+    /// The user lacks a permission (ACL).
+    #[error("no permission (NOPERM): the user needs {needs}")]
+    NoPermission {
+        /// The permissions that the operation needs.
+        needs: &'static str,
+    },
+    /// The server is a cluster node, and its cluster is down.
+    #[error("the server's Redis Cluster is down (CLUSTERDOWN)")]
+    ClusterDown,
+    /// A cluster stores its number of [partitions](crate::docs::deployments#partitions) in three fixed hash slots, the
+    /// metadata slots. Fewer than two of them have confirmed this client's number.
+    #[error(
+        "no locks are granted until two of the three home slots (the hash slots that store the number of partitions) \
+         confirm that number ({reason})"
+    )]
+    #[non_exhaustive]
+    HomeSlots {
+        /// The fault of each slot that did not confirm the number.
+        reason: Arc<str>,
+    },
+    /// The server replied `NOSCRIPT`, although the client has sent it the script's text.
+    #[error("server does not keep the lock script in its script cache (NOSCRIPT)")]
+    NoScript,
+    /// Any other error reply.
+    #[error("server error: {message}")]
+    Server {
+        /// The server's error reply, truncated, and with the owner token removed.
+        message: Arc<str>,
+    },
+    /// A reply that violates the Redis protocol, or does not have the expected format.
+    #[error("unexpected reply from the server: {detail}")]
+    Protocol {
+        /// What is wrong with the reply.
+        detail: Arc<str>,
+    },
+}
+
+impl Fault {
+    /// Returns the fault's stable, machine-readable name.
+    #[doc(hidden)]
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Fault::Disconnected { .. } => "not_connected",
+            Fault::Tls { .. } => "tls",
+            Fault::Unfit(_) => "may_not_vote",
+            Fault::Timeout { .. } => "timeout",
+            Fault::ConnectionLost { .. } => "connection_lost",
+            Fault::Restarted { .. } => "restart_guard",
+            Fault::Evicted { .. } => "evicted",
+            Fault::BeyondWindow { .. } => "beyond_window",
+            Fault::OtherMemory => "other_memory",
+            Fault::Replaced { .. } => "replaced",
+            Fault::Unsettled { .. } => "unsettled",
+            Fault::Unregistered => "unregistered",
+            Fault::OtherNodes(_) => "other_list_of_nodes",
+            Fault::OtherView(_) => "other_view",
+            Fault::NoMember => "no_member",
+            Fault::TooLate => "too_late",
+            Fault::WrongType => "wrong_type",
+            Fault::UnknownFormat { .. } => "unknown_format",
+            Fault::OutOfMemory => "out_of_memory",
+            Fault::ReadOnly => "read_only",
+            Fault::MasterDown => "master_down",
+            Fault::NoReplicas => "no_replicas",
+            Fault::NotReplicated { .. } => "not_replicated",
+            Fault::Loading => "loading",
+            Fault::CannotPersist => "cannot_persist",
+            Fault::Busy => "busy",
+            Fault::Auth { .. } => "auth",
+            Fault::NoPermission { .. } => "no_permission",
+            Fault::ClusterDown => "cluster_down",
+            Fault::HomeSlots { .. } => "home_slots",
+            Fault::NoScript => "no_script",
+            Fault::Server { .. } => "server_error",
+            Fault::Protocol { .. } => "protocol",
+            Fault::OwnLeftover => "other",
+        }
+    }
+
+    /// Returns the time until the node grants locks again. `None` if waiting alone will not help.
+    #[doc(hidden)]
+    pub fn gives_locks_in(&self) -> Option<Duration> {
+        match self {
+            Fault::Restarted { remaining, .. }
+            | Fault::Evicted { remaining }
+            | Fault::Replaced { remaining }
+            | Fault::Unsettled { remaining } => Some(*remaining),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the node grants no locks because it is new, or was restarted or flushed. In that case the fault
+    /// is `Replaced` if a client was using the node just before, and `Restarted` otherwise.
+    #[doc(hidden)]
+    pub fn is_restart_guard(&self) -> bool {
+        matches!(self, Fault::Restarted { .. } | Fault::Replaced { .. })
+    }
+
+    /// Returns what to do about a node in the restart guard, as a clause to follow the fault's message. `None` for other faults, and
+    /// for [`Evicted`](Self::Evicted), whose message has its own advice.
+    #[doc(hidden)]
+    pub fn guard_advice(&self) -> Option<&'static str> {
+        match self {
+            Fault::Restarted { .. } => Some(ADVICE_IF_NEW),
+            Fault::Replaced { .. } => Some(ADVICE_IF_USED),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the request failed because the connection was down, or was lost during the request.
+    pub(crate) fn is_of_closed_connection(&self) -> bool {
+        matches!(self, Fault::Disconnected { .. } | Fault::ConnectionLost { .. })
+    }
+
+    /// Returns whether the node is reachable, and the fault will end without intervention.
+    pub(crate) fn is_temporary(&self) -> bool {
+        match self {
+            Fault::OwnLeftover => true,
+            Fault::OtherNodes(conflict) => conflict.ends_with_change(),
+            _ => self.gives_locks_in().is_some(),
+        }
+    }
+
+    /// Returns whether the request may have been executed in spite of the fault, or may yet be. `false` is certain: the request was
+    /// not sent, or the node refused it.
+    pub fn may_have_executed(&self) -> bool {
+        matches!(
+            self,
+            Fault::Timeout { .. }
+                | Fault::ConnectionLost { .. }
+                | Fault::NotReplicated { .. }
+                | Fault::Server { .. }
+                | Fault::Protocol { .. }
+        )
+    }
+}
+
+/// Returns the advice for nodes in the restart guard. `was_used` is true if a client has used any of those nodes
+/// before, which rules out `quorlock init`.
+pub(crate) fn way_out_of_guard(was_used: bool) -> &'static str {
+    if was_used { ADVICE_IF_USED } else { ADVICE_IF_NEW }
+}
+
+/// Returns extra advice if the other client's registration lasts for more than five minutes. Its lifetime follows that
+/// client's TTL, which may have been set by mistake.
+fn long_wait_advice(remaining: Duration) -> &'static str {
+    if remaining > Duration::from_secs(300) {
+        " (if that client's long TTL was a mistake, and no lock is held for that long, run `quorlock window --force 30s`)"
+    } else {
+        ""
+    }
+}

@@ -1,0 +1,119 @@
+//! The reasons why a server cannot be used as a lock node: its role, its version or its configuration.
+
+use std::sync::Arc;
+
+/// Why a reachable server cannot be used as a lock node.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Unfit {
+    /// The server is a replica. A replica can lag behind its master, so it cannot vote.
+    #[error("it is a replica, not a master")]
+    Replica,
+    /// The server is part of a Redis Cluster, which needs a `redis-cluster://` URL.
+    #[error("it is a member of a cluster: write redis-cluster://HOST:PORT as the only URL")]
+    ClusterMember,
+    /// The server is a sentinel. Sentinels store no keys, and need a `redis-sentinel://` URL.
+    #[error("it is a sentinel: write redis-sentinel://HOST:PORT?sentinelServiceName=NAME")]
+    Sentinel,
+    /// A `redis-sentinel://` URL points to a server that is not a sentinel.
+    #[error(
+        "the URL is for Redis Sentinel, but this server is not a sentinel: use a sentinel's port (26379 by default). \
+         Use redis:// only for a master that no sentinel monitors"
+    )]
+    NoSentinel,
+    /// A `redis-cluster://` URL points to a server that is not in cluster mode.
+    #[error(
+        "the URL is for Redis Cluster, but this server is not part of a cluster: use the address of a cluster member. \
+         Use redis:// only if the other clients of these locks do not use a cluster either"
+    )]
+    NoCluster,
+    /// No master of the cluster serves the node's hash slot.
+    #[error(
+        "no master of the cluster serves this hash slot: check that the addresses in the URL belong to the cluster \
+         that the other clients use, and that all its masters are reachable. Only then repair the cluster (redis-cli \
+         --cluster fix)"
+    )]
+    UncoveredSlot,
+    /// A seed (a server named in the URL) lists no master that serves hash slots. The seed has left its cluster, or the
+    /// cluster has not been created yet.
+    #[error(
+        "the seed {seed} knows no cluster: that server was removed from its cluster or reset, or the cluster is not \
+         created yet. Put a member of the cluster that the other clients use into the URL. Hash slots on this server \
+         would form a second cluster, with separate locks"
+    )]
+    #[non_exhaustive]
+    SeedWithoutCluster {
+        /// The seed's address.
+        seed: Arc<str>,
+    },
+    /// The cluster's locks are spread over another number of [partitions](crate::docs::deployments#partitions).
+    #[error(
+        "this key prefix has partitions={stored} on the cluster, and the URL means partitions={own}: write partitions={stored} in \
+         the URL"
+    )]
+    #[non_exhaustive]
+    OtherPartitions {
+        /// The number in this client's URL; one by default.
+        own: usize,
+        /// The number that the cluster stores.
+        stored: usize,
+    },
+    /// The sentinels watch no master of this name.
+    #[error(
+        "the sentinels monitor no master called {name:?}: set sentinelServiceName in the URL to a name that SENTINEL \
+         MASTERS lists"
+    )]
+    UnknownService {
+        /// The URL's `sentinelServiceName`.
+        name: Arc<str>,
+    },
+    /// The same server is already in the set under another address: it would vote twice.
+    #[error("it is the same server as {other} (same run id), and would vote twice: list it once")]
+    Duplicate {
+        /// The address under which the server is already in the set.
+        other: Arc<str>,
+    },
+    /// The server is older than Redis 6.2, the first version with ACLs for pub/sub channels, and the oldest that is
+    /// tested.
+    #[error("its version {version} is too old; Redis 6.2 or later, or Valkey, is needed")]
+    TooOld {
+        /// The version that the server reports.
+        version: Arc<str>,
+    },
+    /// The key in which clients store the node's incarnation record (a random ID by which they detect data loss) holds
+    /// other data.
+    #[error(
+        "the key {key:?} holds other data than the record of a node: it is from a later version of quorlock or from another program; \
+         upgrade this client, or give all clients another key prefix"
+    )]
+    OtherRecord {
+        /// The record's key.
+        key: Arc<str>,
+    },
+    /// The server does not run Lua scripts, which every lock request needs.
+    #[error(
+        "it runs no scripts ({reply}), but every lock request is a Lua script: do not rename or disable EVAL and \
+         EVALSHA"
+    )]
+    NoScripts {
+        /// The server's answer to a script.
+        reply: Arc<str>,
+    },
+    /// The server's reply to `INFO` could not be parsed.
+    #[error("its INFO could not be read: {detail}")]
+    Unreadable {
+        /// The missing part.
+        detail: Arc<str>,
+    },
+}
+
+impl Unfit {
+    /// Returns whether the problem may go away without a change of the client's settings. The client then keeps working
+    /// with the other nodes.
+    pub fn is_passing(&self) -> bool {
+        matches!(
+            self,
+            Unfit::Replica | Unfit::UncoveredSlot | Unfit::SeedWithoutCluster { .. }
+        )
+    }
+}

@@ -1,0 +1,361 @@
+//! The options of a lock request as the user sets them, and their validation into [`LockSettings`].
+
+use std::panic::Location;
+use std::time::Duration;
+
+use super::error::ConfigError;
+use super::limits::{MAX_RETENTION, MAX_TTL, MIN_RETENTION, MIN_TTL, RETENTION_IN_TTLS};
+use super::lock_settings::LockSettings;
+use crate::protocol::backoff::Backoff;
+use crate::protocol::group::{Kind, MAX_PERMITS};
+use crate::protocol::set::restart_guard::Window;
+use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
+use crate::protocol::validity::{Drift, validity};
+use crate::sys::metrics::Label;
+
+const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
+const DEFAULT_TTL: Duration = Duration::from_secs(30);
+/// The default guard window: how long a restarted node waits before it grants locks (R2). A longer default TTL widens
+/// it.
+pub(crate) const DEFAULT_GUARD_WINDOW: Duration = DEFAULT_TTL;
+
+/// How long an acquire keeps trying.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wait {
+    /// Makes a single attempt.
+    Try,
+    /// Retries until the lock is acquired, or this time has passed.
+    Within(Duration),
+    /// Retries for as long as a quorum of nodes is reachable.
+    Forever,
+}
+
+/// The unvalidated options of one request, or a manager's defaults for its requests.
+#[derive(Clone, Debug)]
+pub(crate) struct LockOptions {
+    /// The requested TTL. `None` means [`DEFAULT_TTL`], or the guard window if that is shorter.
+    pub(crate) ttl: Option<Duration>,
+    /// Whether a `ttl` beyond the guard window is shortened instead of rejected, provided that the watchdog is on.
+    /// False for a manager's default TTL, and for the TTL of a detached lease.
+    pub(crate) may_shorten_ttl: bool,
+    /// How long the caller expects to hold the lock. A TTL is derived from it, and replaces `ttl`.
+    pub(crate) expected_hold: Option<Duration>,
+    /// The TTL derived from recent hold times. It replaces `ttl`, unless `expected_hold` yields a longer TTL.
+    pub(crate) learned_ttl: Option<Duration>,
+    /// Whether `learned_ttl` is filled in from the manager's statistics before each acquire.
+    pub(crate) uses_history: bool,
+    /// The timeout of each request to a node. `None` means a tenth of the TTL.
+    pub(crate) node_budget: Option<Duration>,
+    pub(crate) drift: Drift,
+    pub(crate) wait: Wait,
+    pub(crate) watchdog: bool,
+    pub(crate) max_hold: Option<Duration>,
+    pub(crate) min_hold: Duration,
+    pub(crate) is_shared: bool,
+    pub(crate) overtakes: bool,
+    /// The semaphore's number of permits. `None` for a lock.
+    pub(crate) permits: Option<usize>,
+    pub(crate) fencing: bool,
+    pub(crate) retention: Option<Duration>,
+    pub(crate) restart_guard: bool,
+    /// The guard window that the user has set. `None` means the window stored on the nodes, or else
+    /// [`DEFAULT_GUARD_WINDOW`].
+    pub(crate) guard_window: Option<Duration>,
+    /// The longest TTL allowed, which is the effective guard window. A node that may have lost its keys grants no locks
+    /// for at least this long, so that every lock that it lost has expired.
+    pub(crate) longest_ttl: Duration,
+    /// Whether `longest_ttl` is the window that the nodes store (M8).
+    pub(crate) is_window_stored: bool,
+    pub(crate) backoff: Backoff,
+    /// Whether the manager is an observer. An observer does not register its node list on the nodes, so it must not
+    /// hold locks.
+    pub(crate) only_observes: bool,
+    /// The label for metrics and log events.
+    pub(crate) label: Label,
+    /// The place in the source where the request was made.
+    pub(crate) location: Option<&'static Location<'static>>,
+}
+
+impl Default for LockOptions {
+    fn default() -> Self {
+        LockOptions {
+            ttl: None,
+            may_shorten_ttl: false,
+            expected_hold: None,
+            learned_ttl: None,
+            uses_history: false,
+            node_budget: None,
+            drift: Drift::default(),
+            wait: Wait::Within(Duration::from_secs(10)),
+            watchdog: true,
+            max_hold: None,
+            min_hold: Duration::ZERO,
+            is_shared: false,
+            overtakes: false,
+            permits: None,
+            fencing: true,
+            retention: None,
+            restart_guard: true,
+            guard_window: None,
+            longest_ttl: MAX_TTL,
+            is_window_stored: false,
+            backoff: Backoff::default(),
+            only_observes: false,
+            label: None,
+            location: None,
+        }
+    }
+}
+
+impl LockOptions {
+    /// Returns these options as a manager's defaults. A default TTL beyond the guard window widens the window for all requests, because
+    /// the manager's other locks may live that long.
+    pub(crate) fn of_manager(self) -> LockOptions {
+        LockOptions {
+            longest_ttl: self.own_window().max(self.ttl()),
+            ..self
+        }
+    }
+
+    /// Applies the guard window that is stored on the nodes, if there is one. A stored window limits every TTL,
+    /// including a longer default TTL.
+    pub(crate) fn under(self, stored: Option<Window>) -> LockOptions {
+        LockOptions {
+            longest_ttl: stored.map_or(self.longest_ttl, |stored| stored.shortest),
+            is_window_stored: stored.is_some(),
+            ..self
+        }
+    }
+
+    /// Returns the guard window configured on this client, ignoring its default TTL and any window stored on the nodes.
+    pub(crate) fn own_window(&self) -> Duration {
+        self.guard_window.unwrap_or(DEFAULT_GUARD_WINDOW)
+    }
+
+    /// Returns how long a node that may have lost its keys must wait before it grants locks. `None` if the restart
+    /// guard is off.
+    pub(crate) fn guard(&self) -> Option<Duration> {
+        let window = self.longest_ttl.max(self.guard_window.unwrap_or_default());
+        self.restart_guard.then_some(window)
+    }
+
+    /// Returns the TTL before validation. A TTL derived from hold times is clamped to what the other options allow.
+    fn ttl(&self) -> Duration {
+        if let Some(advised) = self.expected_hold.map(ttl_for_hold).max(self.learned_ttl) {
+            let least = self
+                .min_hold
+                .max(self.node_budget.unwrap_or_default().saturating_mul(2));
+            let retained = self.retention.unwrap_or(Duration::MAX) / RETENTION_IN_TTLS;
+            return advised
+                .max(whole_seconds(least))
+                .min(self.longest_ttl)
+                .min(retained);
+        }
+        match self.ttl {
+            Some(ttl) => ttl,
+            None => DEFAULT_TTL
+                .min(self.own_window())
+                .min(self.longest_ttl)
+                .max(MIN_TTL),
+        }
+    }
+
+    /// Validates the options, and computes the settings for an acquire.
+    pub(crate) fn settings(&self) -> Result<LockSettings, ConfigError> {
+        let mut ttl = self.ttl();
+        if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
+            return Err(ConfigError::Ttl { ttl });
+        }
+        if self.own_window() > MAX_TTL {
+            return Err(ConfigError::GuardWindow {
+                window: self.own_window(),
+            });
+        }
+        let mut requested_ttl = None;
+        if ttl > self.longest_ttl && self.may_shorten_ttl && self.watchdog {
+            requested_ttl = Some(ttl);
+            ttl = self.longest_ttl;
+        }
+        if ttl > self.longest_ttl {
+            let window = self.longest_ttl;
+            return Err(if self.is_window_stored {
+                ConfigError::TtlBeyondSet { ttl, window }
+            } else {
+                ConfigError::TtlBeyondGuard { ttl, window }
+            });
+        }
+        if let Some(hold) = self.expected_hold.filter(|hold| is_tight(*hold, ttl)) {
+            return Err(ConfigError::ExpectedHold { hold, ttl });
+        }
+        // Redis TTLs are whole milliseconds. Round down before computing the validity, so that the lease cannot outlast
+        // its keys.
+        let ttl = Duration::from_millis(ttl.as_millis() as u64);
+        let validity = validity(ttl, self.drift).ok_or_else(|| ConfigError::NoValidity {
+            ttl,
+            drift: self.drift.over(ttl),
+        })?;
+        let node_budget = self.node_budget.unwrap_or(ttl / 10);
+        if node_budget.is_zero() || node_budget >= ttl {
+            return Err(ConfigError::NodeBudget {
+                budget: node_budget,
+                ttl,
+            });
+        }
+        if self.max_hold.is_some_and(|limit| limit.is_zero()) {
+            return Err(ConfigError::MaxHold);
+        }
+        let settings = LockSettings {
+            ttl,
+            requested_ttl,
+            validity,
+            node_budget,
+            watchdog: self.watchdog,
+            max_hold: self.max_hold,
+            min_hold: self.min_hold,
+            kind: self.kind()?,
+            overtakes: self.overtakes,
+            fencing: self.fencing,
+            retention: self.retention(ttl)?,
+            held_from: Some(Duration::ZERO),
+            guard: self.guard(),
+            label: self.label,
+            location: self.location,
+        };
+        settings.check_min_hold(self.min_hold)?;
+        Ok(settings)
+    }
+
+    fn kind(&self) -> Result<Kind, ConfigError> {
+        match (self.permits, self.is_shared) {
+            (None, false) => Ok(Kind::Exclusive),
+            (None, true) => Ok(Kind::Reader),
+            (Some(permits @ 1..=MAX_PERMITS), false) => Ok(Kind::Permit(permits as u16)),
+            (Some(permits), false) => Err(ConfigError::Permits { permits }),
+            (Some(_), true) => Err(ConfigError::SharedPermit),
+        }
+    }
+
+    fn retention(&self, ttl: Duration) -> Result<Option<Duration>, ConfigError> {
+        let least = MIN_RETENTION.max(ttl * RETENTION_IN_TTLS);
+        let retention = self.retention.unwrap_or(DEFAULT_RETENTION.max(least));
+        if retention == Duration::MAX {
+            return Ok(None);
+        }
+        if retention < least || retention > MAX_RETENTION {
+            return Err(ConfigError::Retention { retention, least });
+        }
+        Ok(Some(Duration::from_millis(retention.as_millis() as u64)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(change: impl FnOnce(&mut LockOptions)) -> Result<LockSettings, ConfigError> {
+        let mut options = LockOptions::default();
+        change(&mut options);
+        options.of_manager().settings()
+    }
+
+    #[test]
+    fn default_settings() {
+        let settings = settings(|_| ()).unwrap();
+        assert_eq!(settings.ttl, Duration::from_secs(30));
+        assert_eq!(settings.node_budget, Duration::from_secs(3));
+        assert_eq!(settings.validity, Duration::from_millis(30_000 - 300 - 2));
+        assert!(settings.watchdog && settings.fencing);
+    }
+
+    #[test]
+    fn accepted_ttl_leaves_validity() {
+        for millis in 0..2_000 {
+            match settings(|o| o.ttl = Some(Duration::from_millis(millis))) {
+                Ok(settings) => assert!(!settings.validity.is_zero() && settings.validity < settings.ttl),
+                Err(error) => assert!(matches!(error, ConfigError::Ttl { .. }), "{millis}: {error}"),
+            }
+        }
+        let (nano, too_long) = (Duration::from_nanos(1), MAX_TTL + Duration::from_millis(1));
+        for ttl in [Duration::ZERO, nano, MIN_TTL - nano, too_long, Duration::MAX] {
+            let error = settings(|o| o.ttl = Some(ttl)).unwrap_err();
+            assert_eq!(error, ConfigError::Ttl { ttl });
+            assert!(error.to_string().contains(&format!("{ttl:?}")), "{error}");
+        }
+        let eaten = settings(|o| o.drift = Drift::from_ppm(2_000_000, Duration::ZERO)).unwrap_err();
+        assert_eq!(
+            eaten.to_string(),
+            "a TTL of 30s leaves no validity, because the drift is 60s: use a longer TTL, or less drift"
+        );
+    }
+
+    #[test]
+    fn ttl_rounds_down_to_milliseconds() {
+        let settings = settings(|o| o.ttl = Some(Duration::from_micros(50_900))).unwrap();
+        assert_eq!(settings.ttl, Duration::from_millis(50));
+    }
+
+    #[test]
+    fn guard_window_limits_ttl() {
+        let (second, minute) = (Duration::from_secs(1), Duration::from_secs(60));
+        let with = |manager: LockOptions, ttl| {
+            LockOptions {
+                ttl: Some(ttl),
+                ..manager
+            }
+            .settings()
+        };
+        let manager = LockOptions::default().of_manager();
+        assert!(with(manager.clone(), DEFAULT_GUARD_WINDOW).is_ok());
+        let refused = ConfigError::TtlBeyondGuard {
+            ttl: minute,
+            window: DEFAULT_GUARD_WINDOW,
+        };
+        assert_eq!(with(manager, minute).unwrap_err(), refused);
+        let options = LockOptions {
+            ttl: Some(minute),
+            ..LockOptions::default()
+        };
+        let manager = options.of_manager();
+        for ttl in [minute, second] {
+            assert_eq!(with(manager.clone(), ttl).unwrap().guard, Some(minute));
+        }
+        let options = LockOptions {
+            guard_window: Some(second),
+            ..LockOptions::default()
+        };
+        let settings = options.of_manager().settings().unwrap();
+        assert_eq!((settings.ttl, settings.guard), (second, Some(second)));
+        assert!(with(manager, minute + second).is_err());
+    }
+
+    #[test]
+    fn timeout_and_hold_bounds() {
+        for budget in [Duration::ZERO, Duration::from_secs(30), Duration::MAX] {
+            let error = settings(|o| o.node_budget = Some(budget)).unwrap_err();
+            let ttl = Duration::from_secs(30);
+            assert_eq!(error, ConfigError::NodeBudget { budget, ttl });
+            assert!(error.to_string().contains(&format!("{budget:?}")), "{error}");
+        }
+        assert_eq!(
+            settings(|o| o.max_hold = Some(Duration::ZERO)).unwrap_err(),
+            ConfigError::MaxHold
+        );
+        let ttl = Duration::from_secs(30);
+        assert_eq!(settings(|o| o.min_hold = ttl).unwrap().min_hold, ttl);
+        let min_hold = ttl + Duration::from_nanos(1);
+        assert_eq!(
+            settings(|o| o.min_hold = min_hold).unwrap_err(),
+            ConfigError::MinHold { min_hold, ttl }
+        );
+    }
+
+    #[test]
+    fn retention_bounds() {
+        let least = Duration::from_secs(300);
+        for seconds in [0, 299, 3_650 * 24 * 3_600 + 1] {
+            let retention = Duration::from_secs(seconds);
+            let error = settings(|o| o.retention = Some(retention)).unwrap_err();
+            assert_eq!(error, ConfigError::Retention { retention, least });
+        }
+    }
+}

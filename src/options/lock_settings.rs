@@ -1,0 +1,90 @@
+//! The validated settings that an acquire and its lease run with.
+
+use std::panic::Location;
+use std::time::Duration;
+
+use super::error::ConfigError;
+use crate::protocol::group::Kind;
+use crate::sys::metrics::Label;
+
+/// Validated [`LockOptions`](super::LockOptions), with defaults applied and derived values computed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LockSettings {
+    /// The TTL that is set on the nodes, in whole milliseconds.
+    pub(crate) ttl: Duration,
+    /// The longer TTL that the request asked for, if the guard window has shortened it.
+    pub(crate) requested_ttl: Option<Duration>,
+    /// The TTL minus the allowance for clock drift. A lease's deadline is this long after the start of the attempt that
+    /// acquired or renewed it (A5).
+    pub(crate) validity: Duration,
+    /// The timeout of each request to a node (A3).
+    pub(crate) node_budget: Duration,
+    pub(crate) watchdog: bool,
+    pub(crate) max_hold: Option<Duration>,
+    /// How long the lock stays held after the start of the successful attempt, even if it is released earlier (L4).
+    pub(crate) min_hold: Duration,
+    pub(crate) kind: Kind,
+    /// Whether a reader may acquire the lock although a writer is waiting for it (B7).
+    pub(crate) overtakes: bool,
+    pub(crate) fencing: bool,
+    /// How long the fencing counter is kept after a grant, in whole milliseconds. `None` means forever (F5).
+    pub(crate) retention: Option<Duration>,
+    /// How long a node that may have lost its keys must wait before it grants locks (R2). `None` if the restart guard
+    /// is off.
+    pub(crate) guard: Option<Duration>,
+    /// When the caller got the lease, as an offset from the start of the successful attempt. Hold times are measured
+    /// from then. `None` if the hold time is not recorded: the lease is provisional, unused or detached.
+    pub(crate) held_from: Option<Duration>,
+    pub(crate) label: Label,
+    /// The place in the source where the request was made.
+    pub(crate) location: Option<&'static Location<'static>>,
+}
+
+impl LockSettings {
+    /// Returns the settings for a lock that `lock_all` holds while it still waits for the others. Renewal by the
+    /// watchdog and the hold limits start only when all locks are acquired (C5).
+    pub(crate) fn provisional(self) -> LockSettings {
+        LockSettings {
+            held_from: None,
+            watchdog: false,
+            max_hold: None,
+            min_hold: Duration::ZERO,
+            ..self
+        }
+    }
+
+    /// Fails if the TTL was shortened to the guard window. `relying` names the feature that needs the full TTL, for the
+    /// error message.
+    pub(crate) fn check_full_ttl(&self, relying: &'static str) -> Result<(), ConfigError> {
+        match self.requested_ttl {
+            Some(ttl) => Err(ConfigError::ShortenedTtl {
+                ttl,
+                window: self.ttl,
+                relying,
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the keys would expire before the end of this minimum hold.
+    pub(crate) fn check_min_hold(&self, min_hold: Duration) -> Result<(), ConfigError> {
+        if min_hold <= self.ttl {
+            return Ok(());
+        }
+        self.check_full_ttl("a min_hold beyond the window")?;
+        Err(ConfigError::MinHold {
+            min_hold,
+            ttl: self.ttl,
+        })
+    }
+
+    /// Returns how long after the start of the successful attempt a lease ends if it is not renewed.
+    pub(crate) fn first_validity(&self) -> Duration {
+        self.cap_at_max_hold(self.validity)
+    }
+
+    /// Returns `time`, or `max_hold` if that is shorter (E5).
+    pub(crate) fn cap_at_max_hold(&self, time: Duration) -> Duration {
+        self.max_hold.map_or(time, |limit| time.min(limit))
+    }
+}
