@@ -70,7 +70,8 @@ impl Election {
     /// and logs one warning.
     ///
     /// # Errors
-    /// Only permanent ones: [`AcquireError::Config`], [`AcquireError::OtherKind`], [`AcquireError::ShutDown`], [`AcquireError::RuntimeEnded`].
+    /// Only permanent errors: [`AcquireError::Config`], [`AcquireError::OtherKind`], [`AcquireError::ShutDown`],
+    /// [`AcquireError::RuntimeEnded`].
     ///
     /// # Cancel safety
     /// As [`LockRequest::acquire`].
@@ -97,7 +98,12 @@ impl Election {
                     if !has_warned {
                         has_warned = true;
                         let resource = &*self.request.resources.0;
-                        tracing::warn!(target: "quorlock::acquire", resource, cause = %error, "leadership could not be acquired yet; the campaign goes on, and keeps retrying");
+                        tracing::warn!(
+                            target: "quorlock::acquire",
+                            resource,
+                            cause = %error,
+                            "could not get the election's lock; the campaign goes on, and keeps retrying"
+                        );
                     }
                 }
             }

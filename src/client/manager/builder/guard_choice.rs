@@ -39,8 +39,8 @@ impl RedlockBuilder {
                 (Some(true), Some(false), _) => {
                     "the URL has restart_guard=off, but the program calls restart_guard(true); remove one of the two".into()
                 }
-                (Some(false), Some(true), _) => "the URL has restart_guard=on, but the guard is turned off (restart_guard(false), --no-restart-guard or \
-             QUORLOCK_NO_RESTART_GUARD); remove one of the two"
+                (Some(false), Some(true), _) => "the URL has restart_guard=on, but the guard is turned off \
+                    (restart_guard(false), --no-restart-guard or QUORLOCK_NO_RESTART_GUARD); remove one of the two"
                     .into(),
                 (None, None | Some(true), Some(other)) => format!(
                     "this URL leaves the restart guard on, but the URL of {} has restart_guard=off; write that parameter in every \

@@ -209,7 +209,12 @@ impl LockRequest<One> {
                 None => Vec::new(),
             };
             for doubt in doubts {
-                tracing::warn!(target: LOG_TARGET, resource = lease.resource(), %occurrence, "the period is in doubt, so this run may be counted for the wrong period: {doubt}");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    resource = lease.resource(),
+                    %occurrence,
+                    "the period is in doubt, so this run may count for the wrong period: {doubt}"
+                );
             }
             match standing {
                 Standing::Open { .. } => {}
