@@ -243,7 +243,7 @@ impl Redlock {
     /// Attach a lease in one process at a time. If two processes attach it, both hold the lock.
     ///
     /// # Errors
-    /// [`AttachError::Lost`] if the lock is no longer this lease's; [`AttachError::NoQuorum`] if too few nodes answered.
+    /// [`AttachError::Lost`] if the lease has lost the lock; [`AttachError::NoQuorum`] if too few nodes answered.
     /// [`AttachError::NotIssued`] if the handle's token is too large; [`AttachError::Config`] if its TTL is longer than this manager
     /// [allows](crate::LockRequest::ttl); [`AttachError::Observer`] if this manager only observes.
     ///

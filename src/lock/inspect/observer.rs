@@ -97,6 +97,7 @@ impl Observer {
         let closed = context.closed.clone();
         context.runtime.spawn(async move {
             tokio::select! {
+                biased;
                 () = sender.closed() => {}
                 () = closed.cancelled() => {}
                 () = self.follow_views(&sender) => {}
@@ -152,6 +153,7 @@ impl Observer {
             let next_poll = began + MAX_READ_INTERVAL;
             let next_read = expiry.map_or(next_poll, |expiry| expiry.min(next_poll));
             tokio::select! {
+                biased;
                 () = changes.0.notified() => {}
                 () = sleep_until(next_read) => {}
             }

@@ -122,8 +122,10 @@ impl RedlockBuilder {
         let context = &redlock.inner.context;
         let report = async move {
             if let Err(error) = quorum.await {
-                tracing::warn!(target: "quorlock::connect", "no locks yet: acquires will fail until enough nodes are reachable; still connecting in the background: \
-             {error}");
+                tracing::warn!(
+                    target: "quorlock::connect",
+                    "no locks yet, because connecting to a quorum of nodes has failed; still trying in the background: {error}"
+                );
             }
         };
         context

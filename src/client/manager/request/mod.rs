@@ -97,8 +97,8 @@ impl<R> LockRequest<R> {
 
     /// Sets the node budget: the timeout of each request to a node. Default a tenth of the TTL.
     ///
-    /// While nodes are [joining](crate::change), an attempt makes two round trips, and may take two budgets. A wait may then
-    /// end up to three budgets after its limit.
+    /// While nodes are [joining](crate::change), an attempt makes two round trips, each with this timeout. A wait may
+    /// then overrun its limit by up to three such timeouts.
     pub fn node_budget(mut self, budget: Duration) -> Self {
         self.options.node_budget = Some(budget);
         self
@@ -106,8 +106,9 @@ impl<R> LockRequest<R> {
 
     /// Keeps trying for this time, with a last attempt at its end. Default 10 s.
     ///
-    /// The last attempt may exceed the limit by one node budget, or two if a fencing token needs a second round. Add two budgets if this
-    /// process was paused, and [while nodes join](Self::node_budget).
+    /// The last attempt may exceed the limit by one request timeout ([`node_budget`](Self::node_budget)), or by two if
+    /// the fencing token needs a second round trip. Add two more if this process was paused, or while nodes are
+    /// joining.
     pub fn within(mut self, limit: Duration) -> Self {
         self.options.wait = Wait::Within(limit);
         self

@@ -82,11 +82,12 @@ impl LockRequest<One> {
         self.redlock.acquires.of_one.run(acquiring).await?
     }
 
-    /// Acquires the lock in a single attempt. The answer normally comes after one round trip, and within a node budget.
+    /// Acquires the lock in a single attempt. The result normally arrives after one round trip, and within one request
+    /// timeout ([`node_budget`](Self::node_budget)).
     ///
-    /// Each of these may add a node budget: a second round for the fencing token; a node that fails during that round;
-    /// leftover keys of an earlier attempt, which are deleted first. If this process was paused, the client checks its nodes and repeats
-    /// the attempt, which may add two budgets.
+    /// Each of these may add one timeout: a second round trip for the fencing token; a node that fails during that
+    /// round trip; leftover keys of an earlier attempt, which are deleted first. If this process was paused, the client
+    /// checks its nodes and repeats the attempt, which may add two timeouts.
     ///
     /// # Errors
     /// As [`acquire`](Self::acquire).
