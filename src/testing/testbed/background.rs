@@ -1,7 +1,8 @@
-//! The testbed's own thread and runtime.
+//! The testbed's own thread and tokio runtime.
 //!
-//! All waiting happens there, so a caller's blocked thread, paused clock or dropped runtime changes nothing. An operation
-//! completes even if its future is dropped.
+//! All of the testbed's I/O and timers run on this thread, so they keep working if the caller blocks its
+//! thread, pauses its tokio clock or drops its runtime. An operation completes even if the caller drops its
+//! future.
 
 use std::{future::Future, io, sync::mpsc, thread, time::Duration};
 
@@ -9,7 +10,7 @@ use tokio::{runtime, sync::oneshot};
 
 use super::error::TestbedError;
 
-/// Owns the thread. Dropping this cancels all work there, and waits for the thread's end.
+/// Owns the background thread. Dropping this value cancels all tasks on the thread, and joins the thread.
 #[derive(Debug)]
 pub(crate) struct Background {
     handle: Handle,
@@ -17,6 +18,7 @@ pub(crate) struct Background {
     thread: Option<thread::JoinHandle<()>>,
 }
 
+/// A handle for running tasks on the background thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Handle(runtime::Handle);
 
@@ -58,13 +60,14 @@ impl Drop for Background {
     fn drop(&mut self) {
         self.stop = None;
         if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // a panic there has been printed already
+            let _ = thread.join(); // if the thread panicked, the panic hook has already printed the message
         }
     }
 }
 
 impl Handle {
-    /// Runs `work` on the background thread and waits for it. The work goes on if this future is dropped.
+    /// Runs `work` on the background thread, and waits for its result. `work` continues even if this future
+    /// is dropped.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, TestbedError>> + Send + 'static,
@@ -77,13 +80,15 @@ impl Handle {
         self.0.spawn(work);
     }
 
-    /// Enters the runtime, to create sockets outside async code.
+    /// Enters the background runtime, so that synchronous code can create tokio sockets that are registered
+    /// with it.
     pub(crate) fn enter(&self) -> runtime::EnterGuard<'_> {
         self.0.enter()
     }
 }
 
-/// Runs blocking `work` off the background thread. Call this on the background thread.
+/// Runs `work` on the blocking thread pool, so that it does not stall the background thread. Call this on the
+/// background thread.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, TestbedError> + Send + 'static,
 ) -> Result<T, TestbedError> {

@@ -1,37 +1,35 @@
-//! Makes a cluster of running servers.
+//! Configures running servers as a Redis Cluster.
 
 use super::error::TestbedError;
-use super::group::{tell, until};
+use super::group::{execute, wait_until, wait_until_replicating};
 use super::node::TestNode;
-use super::resp::Value;
 
-const SLOTS: usize = 16_384;
-/// The tags of the slots that clients use, as `docs/formats.md` has them.
+const HASH_SLOTS: usize = 16_384;
+/// The hash tags of the three slots that clients use as nodes in an unpartitioned cluster. See
+/// `docs/formats.md`.
 const TAGS: [&str; 3] = ["{21418}", "{8209}", "{16418}"];
 
-/// Gives the first `shards` servers equal ranges of slots, and makes the others their replicas. Call this on the background thread.
+/// Assigns equal ranges of hash slots to the first `shards` servers, makes the others their replicas, and
+/// waits until the cluster is ready. Call this on the background thread.
 pub(super) async fn form(servers: &[TestNode], shards: usize, is_durable: bool) -> Result<(), TestbedError> {
     let (masters, replicas) = servers.split_at(shards);
-    let has =
-        |words: String| move |answer: &Value| answer.as_str().is_some_and(|answer| answer.contains(&words));
     for (number, master) in masters.iter().enumerate() {
-        let slots = Vec::from_iter(
-            (number * SLOTS / shards..(number + 1) * SLOTS / shards).map(|slot| slot.to_string()),
-        );
-        let command = ["CLUSTER", "ADDSLOTS"]
-            .into_iter()
-            .chain(slots.iter().map(String::as_str));
-        tell(master, &Vec::from_iter(command)).await?;
-        tell(
+        let slots: Vec<String> = (number * HASH_SLOTS / shards..(number + 1) * HASH_SLOTS / shards)
+            .map(|slot| slot.to_string())
+            .collect();
+        let mut command = vec!["CLUSTER", "ADDSLOTS"];
+        command.extend(slots.iter().map(String::as_str));
+        execute(master, &command).await?;
+        execute(
             master,
             &["CLUSTER", "SET-CONFIG-EPOCH", &(number + 1).to_string()],
         )
         .await?;
     }
-    // Each meets each: by gossip, that takes seconds.
+    // Introduce every pair of servers explicitly, because discovery by gossip would take seconds.
     for (number, server) in servers.iter().enumerate() {
         for other in &servers[..number] {
-            tell(
+            execute(
                 server,
                 &[
                     "CLUSTER",
@@ -44,39 +42,38 @@ pub(super) async fn form(servers: &[TestNode], shards: usize, is_durable: bool) 
         }
     }
     for server in servers {
-        for words in [format!("cluster_slots_ok:{SLOTS}"), "cluster_state:ok".to_owned()] {
-            until(
+        for expected in [
+            format!("cluster_slots_ok:{HASH_SLOTS}"),
+            "cluster_state:ok".to_owned(),
+        ] {
+            wait_until(
                 server,
                 &["CLUSTER", "INFO"],
-                "it does not know its whole cluster",
-                has(words),
+                "the server has not discovered the whole cluster",
+                |info| info.contains_text(&expected),
             )
             .await?;
         }
     }
-    for master in masters.iter().filter(|_| is_durable) {
-        // A master refuses the records of the slots that it does not serve.
-        for tag in TAGS {
-            master.write_record(tag).await?;
+    if is_durable {
+        // Send every incarnation record to every master. A master rejects the records of slots that it does not
+        // serve, so each record ends up on the right master.
+        for master in masters {
+            for tag in TAGS {
+                master.write_incarnation_record(tag).await?;
+            }
         }
     }
     for (replica, master) in replicas.iter().zip(masters.iter().cycle()) {
-        let id = tell(master, &["CLUSTER", "MYID"]).await?;
-        tell(
+        let id = execute(master, &["CLUSTER", "MYID"]).await?;
+        execute(
             replica,
             &["CLUSTER", "REPLICATE", id.as_str().unwrap_or_default()],
         )
         .await?;
     }
     for replica in replicas {
-        let is_linked = has("master_link_status:up".to_owned());
-        until(
-            replica,
-            &["INFO", "replication"],
-            "no link to its master",
-            is_linked,
-        )
-        .await?;
+        wait_until_replicating(replica).await?;
     }
     Ok(())
 }
@@ -84,7 +81,10 @@ pub(super) async fn form(servers: &[TestNode], shards: usize, is_durable: bool) 
 /// Returns the cluster's URL, which lists all servers.
 pub(super) fn url(servers: &[TestNode]) -> Option<String> {
     let (first, others) = servers.split_first()?;
-    let seeds = Vec::from_iter(others.iter().map(|other| format!("node={}", other.direct_addr())));
+    let seeds: Vec<String> = others
+        .iter()
+        .map(|other| format!("node={}", other.direct_addr()))
+        .collect();
     let url = first.direct_url().replacen("redis://", "redis-cluster://", 1);
     Some(if seeds.is_empty() {
         url

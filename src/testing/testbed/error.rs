@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
 
 /// The environment variable that names the server binary, if the builder does not.
-pub(super) const VARIABLE: &str = "QUORLOCK_REDIS_SERVER";
+pub(super) const SERVER_VARIABLE: &str = "QUORLOCK_REDIS_SERVER";
 
 /// An error of a testbed or one of its nodes. `node` is a node's index, counted from 0.
 #[derive(Debug, thiserror::Error)]
@@ -13,13 +13,13 @@ pub enum TestbedError {
     #[error(
         "no Redis server found (looked for {looked_for}): install one (`apt-get install redis-server` or \
          `brew install redis`), or set {variable} to the path of a redis-server or valkey-server",
-        variable = VARIABLE
+        variable = SERVER_VARIABLE
     )]
     ServerMissing {
         /// The names or the path that were tried.
         looked_for: String,
     },
-    /// A testbed of no nodes was asked for.
+    /// The testbed was configured with no nodes, or with fewer nodes than cluster shards.
     #[error("a testbed needs at least one node")]
     NoNodes,
     /// A folder or file of the testbed could not be created or removed.
@@ -27,7 +27,7 @@ pub enum TestbedError {
     Folder {
         /// The operation that failed.
         doing: &'static str,
-        /// Its folder or file.
+        /// The folder or file concerned.
         path: PathBuf,
         /// Why it failed.
         source: io::Error,
@@ -55,12 +55,12 @@ pub enum TestbedError {
         node: usize,
         /// How long the testbed waited.
         waited: Duration,
-        /// The result of the last try.
+        /// Why the last readiness check failed.
         last: String,
         /// The end of the server's output and log.
         log: String,
     },
-    /// The node's server does not run: it was killed, or it exited.
+    /// The node's server is not running: it was killed, or it exited.
     #[error("node {node}: the server is not running")]
     NotRunning {
         /// The node.
@@ -94,7 +94,7 @@ pub enum TestbedError {
         /// The server's message.
         message: String,
     },
-    /// The testbed was ended during the call.
+    /// The testbed was shut down during the call.
     #[error("the testbed has ended")]
     Ended,
 }

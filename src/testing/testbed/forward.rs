@@ -1,4 +1,8 @@
-//! One proxied connection: two directions, each with a queue.
+//! Forwards one connection through the testbed's proxy.
+//!
+//! Each direction has a reader and a writer, joined by a bounded queue. The reader stamps each chunk with its
+//! delivery time, which simulates latency. The writer pauses while its direction is blocked, which simulates
+//! a network partition.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,20 +20,24 @@ use tokio::{
 
 const LOG_TARGET: &str = "quorlock::testbed::forward";
 
-/// The most bytes read at once, and the most such pieces in flight.
-const PIECE: usize = 16 * 1024;
-const PIECES: usize = 256;
+/// The maximum number of bytes read from a socket at once.
+const CHUNK_BYTES: usize = 16 * 1024;
+/// The maximum number of chunks in flight in each direction. Beyond this, the proxy stops reading.
+const MAX_QUEUED_CHUNKS: usize = 256;
 
-/// A client's connection, counted while it is open.
+/// A client's connection to the proxy. It counts towards the proxy's open connections until it is dropped.
 pub(super) struct Client {
     pub(super) stream: TcpStream,
-    open: Arc<AtomicUsize>,
+    open_connections: Arc<AtomicUsize>,
 }
 
 impl Client {
-    pub(super) fn new(stream: TcpStream, open: Arc<AtomicUsize>) -> Client {
-        open.fetch_add(1, Ordering::AcqRel);
-        Client { stream, open }
+    pub(super) fn new(stream: TcpStream, open_connections: Arc<AtomicUsize>) -> Client {
+        open_connections.fetch_add(1, Ordering::AcqRel);
+        Client {
+            stream,
+            open_connections,
+        }
     }
 }
 
@@ -41,21 +49,32 @@ impl AsRef<TcpStream> for Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.open.fetch_sub(1, Ordering::AcqRel);
+        self.open_connections.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-/// The state of the network between clients and server.
+/// The state of the simulated network between the clients and the server.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Path {
+pub(crate) struct NetworkState {
+    /// Whether bytes flow from the client to the server.
     pub(crate) to_server: bool,
+    /// Whether bytes flow from the server to the client.
     pub(crate) from_server: bool,
+    /// The added latency in each direction.
     pub(crate) delay: Duration,
 }
 
-impl Default for Path {
+impl NetworkState {
+    /// Opens or blocks both directions.
+    pub(crate) fn set_open(&mut self, is_open: bool) {
+        self.to_server = is_open;
+        self.from_server = is_open;
+    }
+}
+
+impl Default for NetworkState {
     fn default() -> Self {
-        Path {
+        NetworkState {
             to_server: true,
             from_server: true,
             delay: Duration::ZERO,
@@ -63,24 +82,30 @@ impl Default for Path {
     }
 }
 
-/// Forwards one connection until both sides have closed it, or one has reset it. Dropping the future resets both.
-pub(crate) fn carry(
+/// Forwards one connection until both sides have closed it, or one side has reset it. Dropping the future
+/// resets both sides.
+pub(crate) fn proxy_connection(
     client: Client,
     server: SocketAddr,
-    path: watch::Receiver<Path>,
+    network: watch::Receiver<NetworkState>,
 ) -> impl Future<Output = ()> + Send {
-    // Wrapped here, so that a future dropped before its first poll resets the connection, too.
-    let client = Resets {
+    // Wrap the client outside the async block, so that the connection is reset even if the future is never
+    // polled.
+    let client = ResetOnDrop {
         stream: client,
-        orderly: false,
+        is_closed_cleanly: false,
     };
-    async move { carry_client(client, server, path).await }
+    async move { connect_and_forward(client, server, network).await }
 }
 
-async fn carry_client(mut client: Resets<Client>, server: SocketAddr, mut path: watch::Receiver<Path>) {
-    // A handshake needs both directions.
-    if path
-        .wait_for(|path| path.to_server && path.from_server)
+async fn connect_and_forward(
+    mut client: ResetOnDrop<Client>,
+    server: SocketAddr,
+    mut network: watch::Receiver<NetworkState>,
+) {
+    // Connect to the server only when both directions are open, as a real TCP handshake would require.
+    if network
+        .wait_for(|network| network.to_server && network.from_server)
         .await
         .is_err()
     {
@@ -89,9 +114,9 @@ async fn carry_client(mut client: Resets<Client>, server: SocketAddr, mut path: 
     let Ok(server) = TcpStream::connect(server).await else {
         return;
     };
-    let mut server = Resets {
+    let mut server = ResetOnDrop {
         stream: server,
-        orderly: false,
+        is_closed_cleanly: false,
     };
     for stream in [&client.stream.stream, &server.stream] {
         if let Err(error) = stream.set_nodelay(true) {
@@ -100,57 +125,61 @@ async fn carry_client(mut client: Resets<Client>, server: SocketAddr, mut path: 
     }
     let (from_client, to_client) = client.stream.stream.split();
     let (from_server, to_server) = server.stream.split();
-    let there = forward(from_client, to_server, path.clone(), |path| path.to_server);
-    let back = forward(from_server, to_client, path, |path| path.from_server);
-    let orderly = tokio::try_join!(there, back).is_ok();
-    client.orderly = orderly;
-    server.orderly = orderly;
+    let upstream = forward(from_client, to_server, network.clone(), |network| {
+        network.to_server
+    });
+    let downstream = forward(from_server, to_client, network, |network| network.from_server);
+    let is_closed_cleanly = tokio::try_join!(upstream, downstream).is_ok();
+    client.is_closed_cleanly = is_closed_cleanly;
+    server.is_closed_cleanly = is_closed_cleanly;
 }
 
-enum Piece {
+enum Chunk {
     Bytes(Vec<u8>),
     End,
     Reset(io::Error),
 }
 
-/// Forwards the bytes of one direction. After an error, the connection is to be reset.
+/// Forwards the bytes of one direction. `is_open` returns whether that direction currently passes data. On an
+/// error, the caller must reset the connection.
 async fn forward(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
-    path: watch::Receiver<Path>,
-    open: fn(&Path) -> bool,
+    network: watch::Receiver<NetworkState>,
+    is_open: fn(&NetworkState) -> bool,
 ) -> io::Result<()> {
-    let (send, mut queue) = mpsc::channel(PIECES);
-    let mut seen = path.clone();
+    let (send, mut queue) = mpsc::channel(MAX_QUEUED_CHUNKS);
+    let mut writer_network = network.clone();
     let reading = async move {
         loop {
-            let mut bytes = Vec::with_capacity(PIECE);
-            let piece = match from.read_buf(&mut bytes).await {
-                Ok(0) => Piece::End,
-                Ok(_) => Piece::Bytes(bytes),
-                Err(error) => Piece::Reset(error),
+            let mut bytes = Vec::with_capacity(CHUNK_BYTES);
+            let chunk = match from.read_buf(&mut bytes).await {
+                Ok(0) => Chunk::End,
+                Ok(_) => Chunk::Bytes(bytes),
+                Err(error) => Chunk::Reset(error),
             };
-            let last = !matches!(piece, Piece::Bytes(_));
-            let due = Instant::now() + path.borrow().delay;
-            if send.send((due, piece)).await.is_err() || last {
+            let is_last = !matches!(chunk, Chunk::Bytes(_));
+            let due = Instant::now() + network.borrow().delay;
+            if send.send((due, chunk)).await.is_err() || is_last {
                 return Ok(());
             }
         }
     };
     let writing = async move {
-        while let Some((due, piece)) = queue.recv().await {
-            // A timer rounds up to its next tick, also for a piece that is due already.
+        while let Some((due, chunk)) = queue.recv().await {
+            // Skip the sleep if the chunk is already due, because tokio would round the sleep up to its next
+            // timer tick.
             if due > Instant::now() {
                 sleep_until(due).await;
             }
-            match piece {
-                Piece::Bytes(bytes) => write(&mut to, &bytes, &mut seen, open).await?,
-                Piece::End => {
-                    wait_until_open(&mut seen, open).await?;
+            match chunk {
+                Chunk::Bytes(bytes) => write(&mut to, &bytes, &mut writer_network, is_open).await?,
+                Chunk::End => {
+                    wait_until_open(&mut writer_network, is_open).await?;
                     to.shutdown().await?;
                 }
-                Piece::Reset(error) => {
-                    wait_until_open(&mut seen, open).await?;
+                Chunk::Reset(error) => {
+                    wait_until_open(&mut writer_network, is_open).await?;
                     return Err(error);
                 }
             }
@@ -160,17 +189,18 @@ async fn forward(
     tokio::try_join!(reading, writing).map(drop)
 }
 
+/// Writes all of `bytes`, pausing whenever the direction is blocked.
 async fn write(
     to: &mut WriteHalf<'_>,
     mut bytes: &[u8],
-    path: &mut watch::Receiver<Path>,
-    open: fn(&Path) -> bool,
+    network: &mut watch::Receiver<NetworkState>,
+    is_open: fn(&NetworkState) -> bool,
 ) -> io::Result<()> {
     while !bytes.is_empty() {
-        wait_until_open(path, open).await?;
+        wait_until_open(network, is_open).await?;
         tokio::select! {
             biased;
-            changed = path.changed() => changed.map_err(|_| aborted())?, // may be closed now
+            changed = network.changed() => changed.map_err(|_| proxy_stopped())?, // check again whether the direction is open
             written = to.write(bytes) => match written? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 written => bytes = &bytes[written..],
@@ -180,24 +210,31 @@ async fn write(
     Ok(())
 }
 
-async fn wait_until_open(path: &mut watch::Receiver<Path>, open: fn(&Path) -> bool) -> io::Result<()> {
-    path.wait_for(open).await.map(drop).map_err(|_| aborted())
+async fn wait_until_open(
+    network: &mut watch::Receiver<NetworkState>,
+    is_open: fn(&NetworkState) -> bool,
+) -> io::Result<()> {
+    network
+        .wait_for(is_open)
+        .await
+        .map(drop)
+        .map_err(|_| proxy_stopped())
 }
 
-/// Returns the error for a proxy that has ended.
-fn aborted() -> io::Error {
+/// Returns the error that ends a connection after its proxy has shut down.
+fn proxy_stopped() -> io::Error {
     io::ErrorKind::ConnectionAborted.into()
 }
 
-/// A connection that is reset if it is dropped before both sides have closed it.
-struct Resets<S: AsRef<TcpStream>> {
+/// A connection that sends a TCP reset when it is dropped, unless both sides have closed it cleanly.
+struct ResetOnDrop<S: AsRef<TcpStream>> {
     stream: S,
-    orderly: bool,
+    is_closed_cleanly: bool,
 }
 
-impl<S: AsRef<TcpStream>> Drop for Resets<S> {
+impl<S: AsRef<TcpStream>> Drop for ResetOnDrop<S> {
     fn drop(&mut self) {
-        if !self.orderly
+        if !self.is_closed_cleanly
             && let Err(error) = self.stream.as_ref().set_zero_linger()
         {
             tracing::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot reset a connection");

@@ -1,4 +1,5 @@
-//! Makes a Sentinel group of running servers: the first is the master, and the others are its replicas.
+//! Configures running servers as a Sentinel group: the first server is the master, and the others are its
+//! replicas.
 
 use std::time::Duration;
 
@@ -9,14 +10,18 @@ use super::error::TestbedError;
 use super::node::TestNode;
 use super::resp::Value;
 
-/// The name under which the sentinels of a testbed watch their master.
+/// The name under which the sentinels of a testbed monitor their master.
 pub const SERVICE_NAME: &str = "quorlock";
-/// In milliseconds: how long a master may be silent, and a fail-over may take. Far shorter than the defaults, to try fail-overs out.
-const TIMES: [(&str, &str); 2] = [("down-after-milliseconds", "3000"), ("failover-timeout", "5000")];
-/// Sentinels find each other by messages that come every two seconds.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+/// Sentinel settings, in milliseconds: how long a master may be unresponsive, and how long a fail-over may
+/// take. They are far shorter than the defaults, so that fail-overs in tests are quick.
+const FAILOVER_SETTINGS: [(&str, &str); 2] =
+    [("down-after-milliseconds", "3000"), ("failover-timeout", "5000")];
+/// How long each step of forming a group or cluster may take. This is generous because sentinels discover
+/// each other through hello messages, which are sent only every two seconds.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns once each sentinel knows all replicas and all other sentinels. Call this on the background thread.
+/// Sets up replication and monitoring, and waits until each sentinel has discovered all replicas and all
+/// other sentinels. Call this on the background thread.
 pub(super) async fn form(
     servers: &[TestNode],
     sentinels: &[TestNode],
@@ -26,32 +31,24 @@ pub(super) async fn form(
         return Err(TestbedError::NoNodes);
     };
     let address = master.group_addr();
-    let (host, port) = (address.ip().to_string(), address.port().to_string());
+    let host = address.ip().to_string();
+    let port = address.port().to_string();
     for replica in replicas {
-        tell(replica, &["REPLICAOF", &host, &port]).await?;
-        tell(replica, &["CONFIG", "REWRITE"]).await?;
-        // Before the sentinels start to watch: they ask for a master's replicas only every ten seconds.
-        let is_linked = |info: &Value| {
-            info.as_str()
-                .is_some_and(|info| info.contains("master_link_status:up"))
-        };
-        until(
-            replica,
-            &["INFO", "replication"],
-            "no link to its master",
-            is_linked,
-        )
-        .await?;
+        execute(replica, &["REPLICAOF", &host, &port]).await?;
+        execute(replica, &["CONFIG", "REWRITE"]).await?;
+        // Wait for replication before the sentinels start monitoring. A sentinel refreshes the master's list
+        // of replicas only every ten seconds, so a late replica would delay the start.
+        wait_until_replicating(replica).await?;
     }
     let quorum = (sentinels.len() / 2 + 1).to_string();
     for sentinel in sentinels {
-        tell(
+        execute(
             sentinel,
             &["SENTINEL", "MONITOR", SERVICE_NAME, &host, &port, &quorum],
         )
         .await?;
         if let Some(password) = password {
-            tell(
+            execute(
                 sentinel,
                 &["SENTINEL", "SET", SERVICE_NAME, "auth-pass", password],
             )
@@ -59,21 +56,21 @@ pub(super) async fn form(
         }
     }
     for sentinel in sentinels {
-        for (what, count) in [("SENTINELS", sentinels.len() - 1), ("REPLICAS", replicas.len())] {
-            let knows_all = |known: &Value| known.as_array().is_some_and(|known| known.len() == count);
-            until(
+        for (subcommand, count) in [("SENTINELS", sentinels.len() - 1), ("REPLICAS", replicas.len())] {
+            wait_until(
                 sentinel,
-                &["SENTINEL", what, SERVICE_NAME],
-                "it does not know its whole group",
-                knows_all,
+                &["SENTINEL", subcommand, SERVICE_NAME],
+                "the sentinel has not discovered all replicas and sentinels",
+                |listed| listed.as_array().is_some_and(|listed| listed.len() == count),
             )
             .await?;
         }
     }
-    // Last, so that no master is replaced while a slow machine forms the group.
+    // Shorten the timeouts last, so that a slow machine does not trigger a fail-over while the group is being
+    // formed.
     for sentinel in sentinels {
-        for (name, value) in TIMES {
-            tell(sentinel, &["SENTINEL", "SET", SERVICE_NAME, name, value]).await?;
+        for (name, value) in FAILOVER_SETTINGS {
+            execute(sentinel, &["SENTINEL", "SET", SERVICE_NAME, name, value]).await?;
         }
     }
     Ok(())
@@ -91,40 +88,52 @@ pub(super) fn url(sentinels: &[TestNode], password: Option<&str>) -> Option<Stri
     let (login, sentinel_login) = password
         .map(|password| (format!(":{password}@"), format!("&sentinelPassword={password}")))
         .unwrap_or_default();
-    let url = format!(
+    let mut url = format!(
         "{scheme}-sentinel://{login}{}?sentinelServiceName={SERVICE_NAME}{sentinel_login}",
         first.group_addr()
     );
-    Some(
-        others
-            .iter()
-            .fold(url, |url, other| format!("{url}&node={}", other.group_addr())),
-    )
+    for other in others {
+        url.push_str(&format!("&node={}", other.group_addr()));
+    }
+    Some(url)
 }
 
-pub(super) async fn tell(node: &TestNode, command: &[&str]) -> Result<Value, TestbedError> {
+/// Sends `command` to the node's server, and turns an error reply into an `Err`.
+pub(super) async fn execute(node: &TestNode, command: &[&str]) -> Result<Value, TestbedError> {
     match node.command(command).await? {
         Value::Error(message) => Err(TestbedError::Refused {
             node: node.number(),
             message,
         }),
-        answer => Ok(answer),
+        reply => Ok(reply),
     }
 }
 
-pub(super) async fn until(
+/// Waits until `replica` reports that its connection to its master is up.
+pub(super) async fn wait_until_replicating(replica: &TestNode) -> Result<(), TestbedError> {
+    wait_until(
+        replica,
+        &["INFO", "replication"],
+        "the replica is not connected to its master",
+        |info| info.contains_text("master_link_status:up"),
+    )
+    .await
+}
+
+/// Repeats `command` until `is_done` accepts the reply. Fails with `failure_reason` after [`READY_TIMEOUT`].
+pub(super) async fn wait_until(
     node: &TestNode,
     command: &[&str],
-    lack: &str,
+    failure_reason: &str,
     is_done: impl Fn(&Value) -> bool,
 ) -> Result<(), TestbedError> {
-    let end = Instant::now() + READY_WITHIN;
-    while !is_done(&tell(node, command).await?) {
-        if Instant::now() >= end {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    while !is_done(&execute(node, command).await?) {
+        if Instant::now() >= deadline {
             return Err(TestbedError::NotReady {
                 node: node.number(),
-                waited: READY_WITHIN,
-                last: lack.to_owned(),
+                waited: READY_TIMEOUT,
+                last: failure_reason.to_owned(),
                 log: String::new(),
             });
         }

@@ -30,6 +30,19 @@
 //! It needs Unix (`/bin/sh`) and a server binary: the one that the variable `QUORLOCK_REDIS_SERVER` names, otherwise
 //! `valkey-server` or `redis-server` on the `PATH`.
 
+// | file | job |
+// |---|---|
+// | `node.rs` | `TestNode`, the public handle to one node |
+// | `slot.rs` | a node's ports, folder and settings, which outlive restarts of its server |
+// | `server.rs` | starts one server process and waits until it is ready |
+// | `binary.rs` | finds the server executable |
+// | `port.rs` | reserves free loopback ports |
+// | `reaper.rs` | shell processes that kill the servers and remove the folder if this process dies |
+// | `group.rs`, `cluster.rs` | configure running servers as a Sentinel group, or as a Redis Cluster |
+// | `proxy.rs`, `forward.rs` | the fault-injecting TCP proxy, and one of its connections |
+// | `background.rs` | the thread and runtime on which all of this runs |
+// | `resp.rs` | a minimal Redis protocol client |
+// | `error.rs` | `TestbedError` |
 mod background;
 mod binary;
 mod cluster;
@@ -57,7 +70,7 @@ use tokio::sync::oneshot;
 use self::{
     background::Background,
     reaper::Reaper,
-    slot::{Plan, Role, TlsFiles},
+    slot::{NodeSettings, Role, TlsFiles},
 };
 pub use self::{
     error::TestbedError, group::SERVICE_NAME, node::TestNode, proxy::Proxy, resp::Value, slot::Data,
@@ -72,8 +85,10 @@ const LOG_TARGET: &str = "quorlock::testbed";
 pub struct Testbed {
     nodes: Vec<TestNode>,
     sentinels: Vec<TestNode>,
-    group_url: Option<String>,
+    /// The single URL of the Sentinel group or cluster. `None` for independent masters.
+    discovery_url: Option<String>,
     background: Option<Background>,
+    /// A shell process that removes the folder, even if this process is killed.
     folder_reaper: Option<Reaper>,
     folder: Option<TempDir>,
     path: PathBuf,
@@ -100,7 +115,7 @@ impl Testbed {
     /// [sentinels](TestbedBuilder::sentinels), returns the one URL of the group; likewise for a
     /// [cluster](TestbedBuilder::cluster).
     pub fn urls(&self) -> Vec<String> {
-        match &self.group_url {
+        match &self.discovery_url {
             Some(url) => vec![url.clone()],
             None => self.nodes.iter().map(TestNode::url).collect(),
         }
@@ -126,22 +141,20 @@ impl Testbed {
         &self.path
     }
 
-    /// Ends the testbed as a drop does, without blocking the runtime.
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, even before its first poll, the shutdown goes on in the background.
+    /// Shuts the testbed down as dropping it does, but without blocking the runtime.
     pub fn shutdown(self) -> impl Future<Output = ()> + Send {
         let (done, ended) = oneshot::channel::<()>();
         let end = move || {
             drop(self);
             drop(done);
         };
-        // If no thread can be started, the closure and so the testbed is dropped right here.
+        // If the thread cannot be spawned, the closure is dropped here, which shuts the testbed down on this
+        // thread.
         if let Err(error) = thread::Builder::new()
             .name("quorlock-testbed-end".into())
             .spawn(end)
         {
-            tracing::warn!(target: LOG_TARGET, %error, "no thread could be started to end a testbed, so the caller was blocked");
+            tracing::warn!(target: LOG_TARGET, %error, "no thread could be started to shut down a testbed, so the shutdown blocked the caller");
         }
         async move {
             let _ = ended.await; // resolves when the sender is dropped
@@ -156,14 +169,14 @@ impl Testbed {
             .filter_map(TestNode::close)
             .collect();
         for server in &mut servers {
-            server.reaper().release(); // so that all end at once
+            server.reaper().release(); // signal all reapers before waiting for any, so that the servers exit in parallel
         }
         for server in servers {
             if let Err(error) = server.end() {
                 tracing::warn!(target: LOG_TARGET, %error, "a testbed server could not be ended properly");
             }
         }
-        self.background = None; // ends proxies, and servers that are being started
+        self.background = None; // stops the proxies, and any server that is still starting
         self.folder_reaper = None; // removes the folder
         if let Some(folder) = self.folder.take()
             && folder.path().exists()
@@ -227,19 +240,24 @@ impl TestbedBuilder {
         self
     }
 
-    /// Makes the nodes one Sentinel group, watched by this many sentinels under [`SERVICE_NAME`]. The first node is the master, and the
-    /// others are its replicas. A master that is silent for 3 s is replaced. The group uses TLS if the nodes have it, and no proxies.
-    /// Default: 0, for independent masters.
+    /// Configures the nodes as one Sentinel group, monitored by this many sentinels under [`SERVICE_NAME`].
+    /// The first node is the master, and the others are its replicas. A master that does not respond for 3 s
+    /// is failed over. The group uses TLS if the nodes have it, and bypasses the proxies. Default: 0, for
+    /// independent masters.
     pub fn sentinels(mut self, sentinels: usize) -> Self {
-        (self.sentinels, self.shards) = (sentinels, 0);
+        self.sentinels = sentinels;
+        self.shards = 0;
         self
     }
 
-    /// Makes the nodes one cluster instead. The first `shards` nodes are masters with equal ranges of slots. Further nodes are their
-    /// replicas, in turn. A master that is silent for 3 s is replaced, and no shard depends on another
-    /// (`cluster-require-full-coverage no`). The cluster uses neither TLS nor proxies. Default: 0, for independent masters.
+    /// Configures the nodes as one Redis Cluster instead. The first `shards` nodes are masters with equal
+    /// ranges of hash slots. Further nodes become their replicas, assigned round-robin. A master that does
+    /// not respond for 3 s is failed over, and no shard depends on another
+    /// (`cluster-require-full-coverage no`). The cluster uses neither TLS nor proxies. Default: 0, for
+    /// independent masters.
     pub fn cluster(mut self, shards: usize) -> Self {
-        (self.sentinels, self.shards) = (0, shards);
+        self.sentinels = 0;
+        self.shards = shards;
         self
     }
 
@@ -281,8 +299,6 @@ impl TestbedBuilder {
     /// (valid for 127.0.0.1), the key, and the CA for client certificates. Clients need a certificate only with
     /// `.arg("tls-auth-clients", "yes")`. Default: no TLS.
     pub fn tls(mut self, cert: impl AsRef<Path>, key: impl AsRef<Path>, ca: impl AsRef<Path>) -> Self {
-        // Servers run in their own folders. An empty path stays as it is: the server reports it.
-        let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         self.tls = Some(TlsFiles {
             cert: absolute(cert.as_ref()),
             key: absolute(key.as_ref()),
@@ -319,14 +335,14 @@ impl TestbedBuilder {
         let mut testbed = Testbed {
             nodes: Vec::new(),
             sentinels: Vec::new(),
-            group_url: None,
+            discovery_url: None,
             background: Some(background),
             folder_reaper: Some(folder_reaper),
             folder: Some(folder),
             path,
         };
 
-        let plan = Plan {
+        let node_settings = NodeSettings {
             role: match (self.sentinels, self.shards) {
                 (0, 0) => Role::Master,
                 (0, _) => Role::InCluster,
@@ -342,33 +358,45 @@ impl TestbedBuilder {
         let starts = (0..self.nodes + self.sentinels).map(|node| {
             let folder = testbed.path.join(node.to_string());
             let role = if node < self.nodes {
-                plan.role
+                node_settings.role
             } else {
                 Role::Sentinel
             };
             handle.run(TestNode::start(
                 node,
-                Plan { role, ..plan.clone() },
+                NodeSettings {
+                    role,
+                    ..node_settings.clone()
+                },
                 folder,
                 handle.clone(),
             ))
         });
         testbed.nodes = try_join_all(starts).await?;
         testbed.sentinels = testbed.nodes.split_off(self.nodes);
-        testbed.group_url = group::url(&testbed.sentinels, plan.password.as_deref());
-        let share = |nodes: &[TestNode]| Vec::from_iter(nodes.iter().map(TestNode::share));
-        let (servers, sentinels) = (share(&testbed.nodes), share(&testbed.sentinels));
+        testbed.discovery_url = group::url(&testbed.sentinels, node_settings.password.as_deref());
+        let servers: Vec<_> = testbed.nodes.iter().map(TestNode::direct_handle).collect();
+        let sentinels: Vec<_> = testbed.sentinels.iter().map(TestNode::direct_handle).collect();
         if self.shards > 0 {
-            testbed.group_url = cluster::url(&servers);
-            let (shards, is_durable) = (self.shards, plan.remembers());
+            testbed.discovery_url = cluster::url(&servers);
+            let shards = self.shards;
+            let is_durable = node_settings.is_durable();
             handle
                 .run(async move { cluster::form(&servers, shards, is_durable).await })
                 .await?;
         } else if self.sentinels > 0 {
             handle
-                .run(async move { group::form(&servers, &sentinels, plan.password.as_deref()).await })
+                .run(
+                    async move { group::form(&servers, &sentinels, node_settings.password.as_deref()).await },
+                )
                 .await?;
         }
         Ok(testbed)
     }
+}
+
+/// Makes `path` absolute, because each server runs in its own folder. An empty path is returned unchanged, so
+/// that the server reports the error.
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }

@@ -1,4 +1,4 @@
-//! One node: its port, folder and proxy stay when its server is restarted.
+//! [`TestNode`], the handle through which a test kills, stops, restarts and queries one server.
 
 use std::{
     fmt,
@@ -16,11 +16,11 @@ use super::{
     proxy::Proxy,
     resp::{self, Value},
     server::{Server, connect},
-    slot::{Data, Plan, Slot},
+    slot::{Data, NodeSettings, Slot},
 };
 
-/// How long a command may take.
-const COMMAND_WITHIN: Duration = Duration::from_secs(2);
+/// How long [`TestNode::command`] waits for a reply, including the time to connect.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One Redis master of a [`Testbed`](super::Testbed). It keeps its address, folder and proxy when its server is restarted.
 pub struct TestNode {
@@ -33,12 +33,12 @@ impl TestNode {
     /// Starts a node on a free port. Call this on the background thread.
     pub(crate) async fn start(
         node: usize,
-        plan: Plan,
+        settings: NodeSettings,
         folder: PathBuf,
         background: Handle,
     ) -> Result<TestNode, TestbedError> {
-        let slot = Slot::open(node, &plan, folder).await?;
-        let proxy = if plan.proxies {
+        let slot = Slot::open(node, &settings, folder).await?;
+        let proxy = if settings.proxies {
             Some(Proxy::start(&background, slot.spec.addr)?)
         } else {
             None
@@ -55,18 +55,19 @@ impl TestNode {
         self.slot.url(self.addr())
     }
 
-    /// Returns the URL of the server itself, past the proxy.
+    /// Returns the URL of the server itself, bypassing the proxy.
     pub fn direct_url(&self) -> String {
         self.slot.url(self.direct_addr())
     }
 
-    /// Returns the URL of the server's Unix socket (`redis+unix:///path`), past the proxy. `None` without
-    /// [Unix sockets](super::TestbedBuilder::unix_sockets).
+    /// Returns the URL of the server's Unix socket (`redis+unix:///path`), bypassing the proxy. `None`
+    /// without [Unix sockets](super::TestbedBuilder::unix_sockets).
     pub fn unix_url(&self) -> Option<String> {
         self.slot.unix_url()
     }
 
-    /// Returns the URL of the server's TLS port (`rediss://…`), past the proxy. `None` without [TLS](super::TestbedBuilder::tls).
+    /// Returns the URL of the server's TLS port (`rediss://…`), bypassing the proxy. `None` without
+    /// [TLS](super::TestbedBuilder::tls).
     pub fn tls_url(&self) -> Option<String> {
         self.slot.tls_url()
     }
@@ -96,7 +97,8 @@ impl TestNode {
         self.proxy.as_ref()
     }
 
-    /// Kills the server (SIGKILL), also a stopped one. Returns when it is gone, and at once if there is none.
+    /// Kills the server (SIGKILL), even if it is stopped. Returns when the process has exited, or
+    /// immediately if no server is running.
     ///
     /// # Errors
     /// [`TestbedError::System`] if the process could not be ended.
@@ -147,29 +149,29 @@ impl TestNode {
     pub async fn command(&self, args: &[&str]) -> Result<Value, TestbedError> {
         let spec = self.slot.spec.clone();
         let args: Vec<String> = args.iter().map(|&arg| arg.to_owned()).collect();
-        let calling = async move {
-            let broken = |source| TestbedError::Connection {
+        let task = async move {
+            let connection_error = |source| TestbedError::Connection {
                 node: spec.node,
                 addr: spec.addr,
                 source,
             };
-            let asking = async {
+            let request = async {
                 resp::call(&mut connect(&spec).await?, &args)
                     .await
-                    .map_err(broken)
+                    .map_err(connection_error)
             };
-            let late = TestbedError::Timeout {
+            let timed_out = TestbedError::Timeout {
                 node: spec.node,
                 addr: spec.addr,
-                waited: COMMAND_WITHIN,
+                waited: COMMAND_TIMEOUT,
             };
-            timeout(COMMAND_WITHIN, asking).await.unwrap_or(Err(late))
+            timeout(COMMAND_TIMEOUT, request).await.unwrap_or(Err(timed_out))
         };
-        self.background.run(calling).await
+        self.background.run(task).await
     }
 
-    /// Returns another handle on the server, for a task. It has no proxy.
-    pub(super) fn share(&self) -> TestNode {
+    /// Returns another handle to the same server, without the proxy, that can be moved into a task.
+    pub(super) fn direct_handle(&self) -> TestNode {
         TestNode {
             slot: self.slot.clone(),
             background: self.background.clone(),
@@ -177,21 +179,25 @@ impl TestNode {
         }
     }
 
-    /// Writes the record of a new server for the cluster's slot with this tag.
-    pub(super) async fn write_record(&self, tag: &str) -> Result<(), TestbedError> {
-        super::slot::write_record(&self.slot.spec, tag, "").await
+    /// Writes the incarnation record for the cluster hash slot of `tag`, so that clients do not treat the new
+    /// server as having lost its data.
+    pub(super) async fn write_incarnation_record(&self, tag: &str) -> Result<(), TestbedError> {
+        super::slot::write_incarnation_record(&self.slot.spec, tag, "").await
     }
 
+    /// Returns the node's index in the testbed.
     pub(super) fn number(&self) -> usize {
         self.slot.spec.node
     }
 
-    /// Returns the address by which the servers of a Sentinel group know this one.
+    /// Returns the address that the other servers of a Sentinel group use for this server: its TLS address,
+    /// if it has one.
     pub(super) fn group_addr(&self) -> SocketAddr {
         self.slot.tls_addr().unwrap_or(self.direct_addr())
     }
 
-    /// Takes the server, for the end of the testbed. No server starts after this.
+    /// Takes the running server so that the testbed can shut it down. The node cannot be restarted
+    /// afterwards.
     pub(crate) fn close(&self) -> Option<Server> {
         self.slot.close()
     }

@@ -23,7 +23,7 @@ use tokio::{
 use super::{
     background::Handle,
     error::TestbedError,
-    forward::{self, Client, Path},
+    forward::{self, Client, NetworkState},
     port::Port,
 };
 
@@ -39,19 +39,20 @@ const LOG_TARGET: &str = "quorlock::testbed::proxy";
 #[derive(Debug)]
 pub struct Proxy {
     addr: SocketAddr,
-    orders: mpsc::UnboundedSender<(Order, sync_mpsc::Sender<()>)>,
-    open: Arc<AtomicUsize>,
+    commands: mpsc::UnboundedSender<(Command, sync_mpsc::Sender<()>)>,
+    open_connections: Arc<AtomicUsize>,
 }
 
+/// A request from a [`Proxy`] handle to its [`Acceptor`] task. The methods of [`Proxy`] describe the effects.
 #[derive(Debug)]
-enum Order {
+enum Command {
     Delay(Duration),
     HoldToServer,
     HoldFromServer,
     Hold,
     DropConnections,
     Strand,
-    LeadTo(SocketAddr),
+    Redirect(SocketAddr),
     Cut,
     Heal,
 }
@@ -63,21 +64,25 @@ impl Proxy {
         let listener = port
             .listen()
             .map_err(TestbedError::system("listen for a proxy"))?;
-        let (orders, inbox) = mpsc::unbounded_channel();
-        let open = Arc::new(AtomicUsize::new(0));
+        let (commands, inbox) = mpsc::unbounded_channel();
+        let open_connections = Arc::new(AtomicUsize::new(0));
         let addr = port.addr();
         let acceptor = Acceptor {
             port,
             listener: Some(listener),
-            cut: false,
+            is_cut: false,
             server,
-            path: watch::Sender::new(Path::default()),
+            network: watch::Sender::new(NetworkState::default()),
             stranded: Vec::new(),
             connections: JoinSet::new(),
-            open: open.clone(),
+            open_connections: open_connections.clone(),
         };
-        background.spawn(acceptor.work(inbox));
-        Ok(Proxy { addr, orders, open })
+        background.spawn(acceptor.run(inbox));
+        Ok(Proxy {
+            addr,
+            commands,
+            open_connections,
+        })
     }
 
     /// Returns the address where the proxy listens.
@@ -91,12 +96,12 @@ impl Proxy {
     /// about 2 ms each way. Without a delay, the proxy adds some tenths of a millisecond. Connecting is not delayed. Data in
     /// flight keeps the delay that it got.
     pub fn delay(&self, one_way: Duration) {
-        self.order(Order::Delay(one_way));
+        self.send_and_wait(Command::Delay(one_way));
     }
 
     /// Resets all connections and refuses new ones until [`heal`](Proxy::heal). Data in flight is lost.
     pub fn cut(&self) {
-        self.order(Order::Cut);
+        self.send_and_wait(Command::Cut);
     }
 
     /// Holds back all bytes in both directions until [`heal`](Proxy::heal). Connections stay open, new ones are accepted, and
@@ -106,79 +111,88 @@ impl Proxy {
     /// executed long after its sender timed out. To lose the bytes, call [`drop_connections`](Proxy::drop_connections) before
     /// `heal`. The end of a connection is held back in the same way.
     pub fn blackhole(&self) {
-        self.order(Order::Hold);
+        self.send_and_wait(Command::Hold);
     }
 
     /// As [`blackhole`](Proxy::blackhole), but only towards the server: answers still pass.
     pub fn blackhole_to_server(&self) {
-        self.order(Order::HoldToServer);
+        self.send_and_wait(Command::HoldToServer);
     }
 
     /// As [`blackhole`](Proxy::blackhole), but only from the server: requests are executed, and their answers are held back.
     pub fn blackhole_from_server(&self) {
-        self.order(Order::HoldFromServer);
+        self.send_and_wait(Command::HoldFromServer);
     }
 
-    /// Resets all open connections; data in flight is lost. New connections are treated as before.
+    /// Resets all open connections; data in flight is lost. New connections are not affected.
     pub fn drop_connections(&self) {
-        self.order(Order::DropConnections);
+        self.send_and_wait(Command::DropConnections);
     }
 
-    /// Holds back all bytes of the open connections, as if a router had forgotten them; neither end notices. New connections are
-    /// treated as before. Only [`drop_connections`](Proxy::drop_connections) ends this.
+    /// Holds back all bytes of the open connections, as if a router had dropped their state; neither end
+    /// notices. New connections are not affected. Only [`drop_connections`](Proxy::drop_connections) ends
+    /// this.
     pub fn strand(&self) {
-        self.order(Order::Strand);
+        self.send_and_wait(Command::Strand);
     }
 
-    /// Leads new connections to another server, as if it had taken over the address. Open connections keep their server. To undo
-    /// this, pass the node's own [`direct_addr`](super::TestNode::direct_addr).
+    /// Routes new connections to another server, as if that server had taken over the address. Open
+    /// connections keep their server. To undo this, pass the node's own
+    /// [`direct_addr`](super::TestNode::direct_addr).
     pub fn lead_to(&self, server: SocketAddr) {
-        self.order(Order::LeadTo(server));
+        self.send_and_wait(Command::Redirect(server));
     }
 
-    /// Undoes [`cut`](Proxy::cut) and the black holes. The [`delay`](Proxy::delay) stays.
+    /// Undoes [`cut`](Proxy::cut) and all variants of [`blackhole`](Proxy::blackhole). The
+    /// [`delay`](Proxy::delay) stays.
     pub fn heal(&self) {
-        self.order(Order::Heal);
+        self.send_and_wait(Command::Heal);
     }
 
-    /// Returns how many client connections are open, those in a black hole included.
+    /// Returns how many client connections are open, including connections whose bytes are being held back.
     pub fn connections(&self) -> usize {
-        self.open.load(Ordering::Acquire)
+        self.open_connections.load(Ordering::Acquire)
     }
 
-    fn order(&self, order: Order) {
+    /// Sends `command` to the proxy's task, and blocks until the task has applied it.
+    fn send_and_wait(&self, command: Command) {
         let (done, wait) = sync_mpsc::channel();
-        // Sending and receiving fail only after the testbed has ended.
-        if self.orders.send((order, done)).is_ok() {
+        // Sending and receiving fail only after the testbed has shut down, when there is nothing left to
+        // apply.
+        if self.commands.send((command, done)).is_ok() {
             let _ = wait.recv();
         }
     }
 }
 
+/// The proxy's task on the background thread: accepts connections, and applies commands.
 struct Acceptor {
     port: Port,
     listener: Option<TcpListener>,
-    cut: bool,
+    /// Whether new connections are refused.
+    is_cut: bool,
     server: SocketAddr,
-    path: watch::Sender<Path>,
-    /// The paths of stranded connections.
-    stranded: Vec<watch::Sender<Path>>,
+    /// The network state of all connections that are not stranded.
+    network: watch::Sender<NetworkState>,
+    /// The permanently blocked network states of connections frozen by [`Proxy::strand`]. The senders are
+    /// kept because dropping one would end its connections.
+    stranded: Vec<watch::Sender<NetworkState>>,
     connections: JoinSet<()>,
-    open: Arc<AtomicUsize>,
+    open_connections: Arc<AtomicUsize>,
 }
 
 impl Acceptor {
-    async fn work(mut self, mut inbox: mpsc::UnboundedReceiver<(Order, sync_mpsc::Sender<()>)>) {
+    async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<(Command, sync_mpsc::Sender<()>)>) {
         loop {
             tokio::select! {
                 biased;
-                order = inbox.recv() => {
-                    let Some((order, done)) = order else { return };
-                    self.carry_out(order).await;
+                command = inbox.recv() => {
+                    let Some((command, done)) = command else { return };
+                    self.apply(command).await;
                     let _ = done.send(());
                 }
                 Some(_) = self.connections.join_next() => {}
-                client = accept(self.listener.as_ref()), if !self.cut => match client {
+                client = accept(self.listener.as_ref()), if !self.is_cut => match client {
                     Ok(client) => self.connect(client),
                     Err(error) => {
                         tracing::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot accept connections");
@@ -190,64 +204,63 @@ impl Acceptor {
         }
     }
 
-    async fn carry_out(&mut self, order: Order) {
-        match order {
-            Order::Delay(delay) => {
-                // Lets the connections read what was sent under the old delay.
+    async fn apply(&mut self, command: Command) {
+        match command {
+            Command::Delay(delay) => {
+                // Yield first, so that the connections read data that was already sent and stamp it with the
+                // old delay.
                 tokio::task::yield_now().await;
-                self.path.send_modify(|path| path.delay = delay);
+                self.network.send_modify(|network| network.delay = delay);
             }
-            Order::HoldToServer => self.path.send_modify(|path| path.to_server = false),
-            Order::HoldFromServer => self.path.send_modify(|path| path.from_server = false),
-            Order::Hold => self
-                .path
-                .send_modify(|path| (path.to_server, path.from_server) = (false, false)),
-            Order::DropConnections => self.drop_connections().await,
-            Order::Strand => {
-                self.connect_waiting().await;
-                let path = *self.path.borrow();
-                let stranded = std::mem::replace(&mut self.path, watch::Sender::new(path));
-                stranded.send_modify(|path| (path.to_server, path.from_server) = (false, false));
+            Command::HoldToServer => self.network.send_modify(|network| network.to_server = false),
+            Command::HoldFromServer => self.network.send_modify(|network| network.from_server = false),
+            Command::Hold => self.network.send_modify(|network| network.set_open(false)),
+            Command::DropConnections => self.drop_connections().await,
+            Command::Strand => {
+                self.accept_backlog().await;
+                let network = *self.network.borrow();
+                let stranded = std::mem::replace(&mut self.network, watch::Sender::new(network));
+                stranded.send_modify(|network| network.set_open(false));
                 self.stranded.push(stranded);
             }
-            Order::LeadTo(server) => {
-                self.connect_waiting().await;
+            Command::Redirect(server) => {
+                self.accept_backlog().await;
                 self.server = server;
             }
-            Order::Cut => {
+            Command::Cut => {
                 self.drop_connections().await;
-                self.cut = true;
+                self.is_cut = true;
                 if let Some(listener) = self.listener.take()
                     && let Err(error) = stop_listening(listener)
                 {
                     tracing::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot stop listening");
                 }
             }
-            Order::Heal => {
-                self.path
-                    .send_modify(|path| (path.to_server, path.from_server) = (true, true));
-                self.cut = false;
+            Command::Heal => {
+                self.network.send_modify(|network| network.set_open(true));
+                self.is_cut = false;
                 self.listen();
             }
         }
     }
 
-    /// Resets all connections, also those still in the kernel's backlog.
+    /// Resets all connections, including those still in the kernel's listen backlog.
     async fn drop_connections(&mut self) {
-        self.connect_waiting().await;
+        self.accept_backlog().await;
         self.connections.shutdown().await;
         self.stranded.clear();
     }
 
-    /// Connects the clients that are still in the kernel's backlog.
-    async fn connect_waiting(&mut self) {
-        tokio::task::yield_now().await; // lets the runtime see them
+    /// Accepts the connections that are still in the kernel's listen backlog, so that they count as open
+    /// before a command is applied.
+    async fn accept_backlog(&mut self) {
+        tokio::task::yield_now().await; // lets the runtime poll the listener for readiness
         while let Some(Ok(client)) = accept(self.listener.as_ref()).now_or_never() {
             self.connect(client);
         }
     }
 
-    /// Listens, unless it does already. `work` retries after a failure.
+    /// Starts listening, unless the proxy already listens. After a failure, the accept loop in `run` retries.
     fn listen(&mut self) {
         if self.listener.is_none() {
             match self.port.listen() {
@@ -258,9 +271,12 @@ impl Acceptor {
     }
 
     fn connect(&mut self, client: TcpStream) {
-        let client = Client::new(client, self.open.clone());
-        self.connections
-            .spawn(forward::carry(client, self.server, self.path.subscribe()));
+        let client = Client::new(client, self.open_connections.clone());
+        self.connections.spawn(forward::proxy_connection(
+            client,
+            self.server,
+            self.network.subscribe(),
+        ));
     }
 }
 
@@ -269,11 +285,12 @@ async fn accept(listener: Option<&TcpListener>) -> io::Result<TcpStream> {
     listener.accept().await.map(|(client, _)| client)
 }
 
-/// Refuses connections from now on. Closing is not enough: a child process that is being started has a copy of the socket.
+/// Makes the kernel refuse further connections. Closing the listener is not enough, because a child process
+/// between `fork` and `exec` holds a copy of the socket.
 fn stop_listening(listener: TcpListener) -> io::Result<()> {
     let socket = std::net::TcpStream::from(OwnedFd::from(listener.into_std()?));
     match socket.shutdown(Shutdown::Both) {
-        Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()), // macOS: only closing helps
+        Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()), // macOS cannot shut down a listener, only close it
         done => done,
     }
 }

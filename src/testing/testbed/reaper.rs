@@ -1,16 +1,18 @@
-//! Reapers: small shell processes that clean up after this process.
+//! Reapers: small shell processes that kill a testbed's servers and remove its folder, even if this process
+//! crashes.
 //!
-//! A reaper reads a pipe, and this process has the only other end. If this process ends in any way (return, panic, `kill -9`), the
-//! kernel closes the pipe. The reaper then sees the end of its input and cleans up.
+//! A reaper reads a pipe whose only writer is this process. If this process exits for any reason (return,
+//! panic, `kill -9`), the kernel closes the pipe. The reaper then reads end of file and cleans up.
 //!
-//! Rules of the scripts:
-//! * Reaper and server share a process group of their own. Ctrl-C on the terminal does not reach them, and processes that the
-//!   server forked end with the group.
-//! * A reaper ignores signals that would end it before it has cleaned up. SIGHUP is one: the kernel sends it to the group if this
-//!   process dies while a process of the group is stopped.
-//! * A reaper signals only its child, the server. A zombie keeps its pid until it is reaped. dash reaps only on `wait`, bash at
-//!   once. So `mine` reads the pid's parent from `/proc`, if there is one, before each signal.
-//! * The server does not inherit the reaper's pipes, so a stopped server keeps none of them open.
+//! The scripts follow these rules:
+//! * A reaper and its server share a process group of their own. Ctrl-C on the terminal does not reach that
+//!   group, and killing the group also kills any process that the server forked.
+//! * A reaper ignores signals that would terminate it before it has cleaned up. That includes SIGHUP, which
+//!   the kernel sends to the group if this process dies while a process of the group is stopped.
+//! * A reaper signals only its own child, the server. The server's pid can be reused once it is reaped, which
+//!   dash does only on `wait` but bash does immediately. So before each signal, the shell function `mine`
+//!   checks in `/proc`, where available, that the pid's parent is the reaper.
+//! * The server does not inherit the reaper's pipes, so a stopped server cannot keep them open.
 
 use std::{
     ffi::OsStr,
@@ -26,8 +28,9 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 
 const LOG_TARGET: &str = "quorlock::testbed::reaper";
 
-/// Starts the server, prints its pid, sends it the signals that it reads, and kills the server at the pipe's end.
-const SERVER: &str = r#"
+/// Starts the server and prints its pid. Then sends the server each signal named on stdin, and kills the
+/// server when stdin is closed.
+const SERVER_SCRIPT: &str = r#"
 trap '' HUP INT QUIT TERM PIPE
 "$@" </dev/null >&2 &
 pid=$!
@@ -47,8 +50,9 @@ wait "$pid"
 kill -s KILL 0
 "#;
 
-/// Removes a folder at the pipe's end. Retries, because servers that are being killed may still write.
-const FOLDER: &str = r#"
+/// Removes a folder when stdin is closed. Retries, because servers that are being killed may still write to
+/// the folder.
+const FOLDER_SCRIPT: &str = r#"
 trap '' HUP INT QUIT TERM PIPE
 read -r _
 for _ in 1 2 3 4 5 6 7 8 9 10; do
@@ -58,40 +62,44 @@ done
 exit 1
 "#;
 
-/// How long a reaper may take to end before the whole process group is killed.
-const END_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a reaper may take to exit before its whole process group is killed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A running reaper. Dropping this ends the server or removes the folder, and returns when that is done.
+/// A running reaper process. Dropping this value makes the reaper kill its server or remove its folder, and
+/// blocks until that is done.
 #[derive(Debug)]
 pub(crate) struct Reaper {
     child: Child,
+    /// The reaper's stdin. Closing this pipe starts the clean-up.
     lifeline: Option<ChildStdin>,
-    answers: Option<BufReader<ChildStdout>>,
+    /// The reaper's stdout. `None` once [`Reaper::finish`] has run.
+    replies: Option<BufReader<ChildStdout>>,
 }
 
 impl Reaper {
-    /// Starts `server` with `arguments` in the folder `cwd`. Returns the reaper, the server's pid, and a pipe with the server's
-    /// output. The pipe ends when the server and all its forks have ended. Blocks for as long as a fork takes.
+    /// Starts `server` with `arguments` in the folder `cwd`, as the child of a new reaper. Returns the
+    /// reaper, the server's pid, and a pipe with the server's output. That pipe closes when the server and
+    /// all its forks have exited. Blocks until the reaper has forked the server.
     pub(crate) fn server(
         server: &Path,
         arguments: &[impl AsRef<OsStr>],
         cwd: &Path,
     ) -> io::Result<(Reaper, u32, ChildStderr)> {
-        let mut command = shell(SERVER);
+        let mut command = shell(SERVER_SCRIPT);
         command
             .arg(server)
             .args(arguments)
             .current_dir(cwd)
             .stderr(Stdio::piped());
         let mut reaper = Reaper::spawn(command)?;
-        let output = reaper.child.stderr.take().ok_or_else(lost)?;
-        let pid = reaper.answer()?.parse().map_err(|_| lost())?;
+        let output = reaper.child.stderr.take().ok_or_else(reaper_exited)?;
+        let pid = reaper.read_reply()?.parse().map_err(|_| reaper_exited())?;
         Ok((reaper, pid, output))
     }
 
-    /// Returns a reaper that removes `folder` at its end.
+    /// Starts a reaper that removes `folder` when the returned value is dropped or this process dies.
     pub(crate) fn folder(folder: &Path) -> io::Result<Reaper> {
-        let mut command = shell(FOLDER);
+        let mut command = shell(FOLDER_SCRIPT);
         command.arg(folder).stderr(Stdio::null());
         Reaper::spawn(command)
     }
@@ -103,55 +111,60 @@ impl Reaper {
             .stdout(Stdio::piped())
             .spawn()?;
         let lifeline = child.stdin.take();
-        let answers = child.stdout.take().map(BufReader::new);
+        let replies = child.stdout.take().map(BufReader::new);
         Ok(Reaper {
             child,
             lifeline,
-            answers,
+            replies,
         })
     }
 
-    /// Sends a signal (`STOP`, `CONT`) to the server. Returns `false` if the server has ended.
+    /// Sends a signal (`STOP`, `CONT`) to the server. Returns `false` if the server has exited.
     pub(crate) fn signal(&mut self, signal: &str) -> io::Result<bool> {
-        let lifeline = self.lifeline.as_mut().ok_or_else(lost)?;
+        let lifeline = self.lifeline.as_mut().ok_or_else(reaper_exited)?;
         lifeline.write_all(format!("{signal}\n").as_bytes())?;
-        Ok(self.answer()? == "done")
+        Ok(self.read_reply()? == "done")
     }
 
-    fn answer(&mut self) -> io::Result<String> {
+    fn read_reply(&mut self) -> io::Result<String> {
         let mut line = String::new();
-        self.answers.as_mut().ok_or_else(lost)?.read_line(&mut line)?;
+        self.replies
+            .as_mut()
+            .ok_or_else(reaper_exited)?
+            .read_line(&mut line)?;
         if line.is_empty() {
-            Err(lost())
+            Err(reaper_exited())
         } else {
             Ok(line.trim_end().to_owned())
         }
     }
 
-    /// Tells the reaper to clean up, without waiting for it.
+    /// Closes the reaper's stdin, which starts the clean-up, and returns without waiting.
     pub(crate) fn release(&mut self) {
         self.lifeline = None;
     }
 
-    /// Ends the server or removes the folder. Blocks for milliseconds, about two seconds at most.
+    /// Kills the server or removes the folder, and waits for the reaper to exit. Usually blocks for
+    /// milliseconds, and at most for about two seconds.
     pub(crate) fn end(mut self) -> io::Result<()> {
         self.finish()
     }
 
     fn finish(&mut self) -> io::Result<()> {
         self.release();
-        if self.answers.take().is_none() {
-            return Ok(()); // already ended
+        if self.replies.take().is_none() {
+            return Ok(()); // `end` has already run, and this call comes from `drop`
         }
         let pid = Pid::from_child(&self.child);
-        let give_up = Instant::now() + END_TIMEOUT;
-        // Not reaped before `wait` below: until then, neither pid nor group can belong to another process.
+        let deadline = Instant::now() + EXIT_TIMEOUT;
+        // Poll without reaping. Until `wait` below reaps the reaper, its pid and process group ID cannot be
+        // reused, so killing the group is safe.
         let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        while waitid(WaitId::Pid(pid), peek)?.is_none() && Instant::now() < give_up {
+        while waitid(WaitId::Pid(pid), peek)?.is_none() && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(1));
         }
         match kill_process_group(pid, Signal::KILL) {
-            Ok(()) | Err(rustix::io::Errno::SRCH | rustix::io::Errno::PERM) => {} // PERM: macOS, only zombies left
+            Ok(()) | Err(rustix::io::Errno::SRCH | rustix::io::Errno::PERM) => {} // macOS returns EPERM if only zombies are left
             Err(error) => return Err(error.into()),
         }
         self.child.wait().map(drop)
@@ -172,6 +185,6 @@ fn shell(script: &str) -> Command {
     command
 }
 
-fn lost() -> io::Error {
+fn reaper_exited() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the reaper process has ended")
 }

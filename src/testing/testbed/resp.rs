@@ -1,10 +1,12 @@
-//! The part of the Redis protocol (RESP2) that a testbed needs: one command, one answer.
+//! A minimal client for the Redis protocol (RESP2): sends one command and reads one reply.
+//!
+//! The testbed has its own client so that it does not depend on the code under test.
 
 use std::io;
 
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// A server's answer to a raw command.
+/// A server's reply to a raw command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Value {
@@ -47,17 +49,23 @@ impl Value {
         }
     }
 
-    /// Returns whether the answer is nil.
+    /// Returns whether the reply is nil.
     pub fn is_nil(&self) -> bool {
         matches!(self, Value::Bulk(None) | Value::Array(None))
     }
 
-    /// Returns whether the answer is an error.
+    /// Returns whether the reply is an error.
     pub fn is_error(&self) -> bool {
         matches!(self, Value::Error(_))
     }
+
+    /// Returns whether the reply is text that contains `needle`.
+    pub(super) fn contains_text(&self, needle: &str) -> bool {
+        self.as_str().is_some_and(|text| text.contains(needle))
+    }
 }
 
+/// Sends one command, and reads its reply.
 pub(crate) async fn call<S>(stream: &mut S, args: &[impl AsRef<[u8]>]) -> io::Result<Value>
 where
     S: AsyncBufRead + AsyncWrite + Unpin + Send,
@@ -74,6 +82,7 @@ where
     read(stream, 0).await
 }
 
+/// Reads one value. `depth` is the current nesting of arrays, which is limited to bound the recursion.
 async fn read<S: AsyncBufRead + Unpin + Send>(stream: &mut S, depth: usize) -> io::Result<Value> {
     if depth > 32 {
         return Err(not_resp("nested too deeply"));
@@ -90,9 +99,9 @@ async fn read<S: AsyncBufRead + Unpin + Send>(stream: &mut S, depth: usize) -> i
     match kind {
         '+' => Ok(Value::Simple(rest.to_owned())),
         '-' => Ok(Value::Error(rest.to_owned())),
-        ':' => Ok(Value::Int(number(rest)?)),
+        ':' => Ok(Value::Int(parse_integer(rest)?)),
         '$' => {
-            let Ok(length) = usize::try_from(number(rest)?) else {
+            let Ok(length) = usize::try_from(parse_integer(rest)?) else {
                 return Ok(Value::Bulk(None));
             };
             let mut bytes = Vec::new();
@@ -102,7 +111,7 @@ async fn read<S: AsyncBufRead + Unpin + Send>(stream: &mut S, depth: usize) -> i
             Ok(Value::Bulk(Some(bytes)))
         }
         '*' => {
-            let Ok(length) = usize::try_from(number(rest)?) else {
+            let Ok(length) = usize::try_from(parse_integer(rest)?) else {
                 return Ok(Value::Array(None));
             };
             let mut items = Vec::new();
@@ -115,7 +124,7 @@ async fn read<S: AsyncBufRead + Unpin + Send>(stream: &mut S, depth: usize) -> i
     }
 }
 
-fn number(text: &str) -> io::Result<i64> {
+fn parse_integer(text: &str) -> io::Result<i64> {
     text.parse().map_err(|_| not_resp(text))
 }
 
@@ -153,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refuses_what_is_not_resp_or_ends_early() {
+    async fn rejects_invalid_or_truncated_input() {
         for bytes in [
             &b"HTTP/1.1 200\r\n"[..],
             b"",

@@ -1,4 +1,4 @@
-//! Starts one server process, and waits until it is ready and known to be ours.
+//! Starts one server process, and waits until that process answers on its port.
 
 use std::{
     io::{self, Read, Seek, SeekFrom},
@@ -23,14 +23,16 @@ use super::{
     resp::{self, Value},
 };
 
-/// How long a server may take to answer its first PING.
-const READY_WITHIN: Duration = Duration::from_secs(20);
-/// How many bytes of a server's output go into an error.
-const TAIL: usize = 4096;
+/// How long a starting server may take to answer its first PING.
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
+/// How many bytes from the end of a server's output, and of its log file, are quoted in an error.
+const LOG_TAIL_BYTES: usize = 4096;
 
-/// More bytes than a server writes at its start.
-const ROOM: usize = 64 * 1024;
+/// The size of the test file that checks for free disk space. This is more than a server writes while
+/// starting.
+const SPACE_PROBE_BYTES: usize = 64 * 1024;
 
+/// Everything needed to start a node's server, and to connect to it.
 #[derive(Clone, Debug)]
 pub(crate) struct Spec {
     pub(crate) node: usize,
@@ -41,44 +43,49 @@ pub(crate) struct Spec {
     pub(crate) password: Option<String>,
 }
 
-/// A server that has answered PING. Dropping it ends the process.
+/// A running server that has answered PING. Dropping this value kills the process.
 #[derive(Debug)]
 pub(crate) struct Server {
     reaper: Reaper,
     pid: u32,
-    ended: watch::Receiver<bool>,
+    has_exited: watch::Receiver<bool>,
 }
 
-pub(crate) enum Failure {
-    /// Another process has the port.
+/// Why a server did not start.
+pub(crate) enum LaunchError {
+    /// Another process is using the port, so a retry may succeed.
     PortTaken(TestbedError),
     Other(TestbedError),
 }
 
-impl From<TestbedError> for Failure {
+impl From<TestbedError> for LaunchError {
     fn from(error: TestbedError) -> Self {
-        Failure::Other(error)
+        LaunchError::Other(error)
     }
 }
 
 impl Server {
     /// Starts the server and waits until it answers. Call this on the background thread.
-    pub(crate) async fn launch(spec: Arc<Spec>) -> Result<Server, Failure> {
+    pub(crate) async fn launch(spec: Arc<Spec>) -> Result<Server, LaunchError> {
         let mut log = Log::of(&spec);
-        let to_start = spec.clone();
+        let spec_for_task = spec.clone();
         let (reaper, pid, output) = blocking(move || {
-            Reaper::server(&to_start.server, &to_start.arguments, &to_start.folder)
-                .map_err(TestbedError::system("start a server under /bin/sh"))
+            Reaper::server(
+                &spec_for_task.server,
+                &spec_for_task.arguments,
+                &spec_for_task.folder,
+            )
+            .map_err(TestbedError::system("start a server under /bin/sh"))
         })
         .await?;
-        let mut ended = log.follow(output)?;
+        let mut has_exited = log.follow(output)?;
         let server = Server {
             reaper,
             pid,
-            ended: ended.clone(),
+            has_exited: has_exited.clone(),
         };
 
-        let mut last = "not asked".to_owned();
+        let mut last = "the first probe did not finish".to_owned();
         let ready = async {
             while let Err(why) = probe(&spec, pid).await {
                 last = why;
@@ -86,68 +93,72 @@ impl Server {
             }
         };
         let outcome = tokio::select! {
-            _ = ended.wait_for(|ended| *ended) => None,
-            outcome = timeout(READY_WITHIN, ready) => Some(outcome),
+            _ = has_exited.wait_for(|has_exited| *has_exited) => None,
+            outcome = timeout(READY_TIMEOUT, ready) => Some(outcome),
         };
         let node = spec.node;
         match outcome {
             Some(Ok(())) => Ok(server),
             Some(Err(_)) => Err(TestbedError::NotReady {
                 node,
-                waited: READY_WITHIN,
+                waited: READY_TIMEOUT,
                 last,
                 log: log.tail(),
             }
             .into()),
             None => {
                 let folder = spec.folder.clone();
-                blocking(move || has_room(folder)).await?;
+                blocking(move || check_writable(folder)).await?;
                 let log = log.tail();
-                let taken = log.contains("Address already in use") || log.contains("Address in use");
+                let is_port_taken = log.contains("Address already in use") || log.contains("Address in use");
                 let error = TestbedError::Exited { node, log };
-                Err(if taken {
-                    Failure::PortTaken(error)
+                Err(if is_port_taken {
+                    LaunchError::PortTaken(error)
                 } else {
-                    Failure::Other(error)
+                    LaunchError::Other(error)
                 })
             }
         }
     }
 
-    /// Returns the server's pid. `None` if it has ended.
+    /// Returns the server's pid. `None` if the server has exited.
     pub(crate) fn pid(&self) -> Option<u32> {
-        (!*self.ended.borrow()).then_some(self.pid)
+        (!*self.has_exited.borrow()).then_some(self.pid)
     }
 
     pub(crate) fn reaper(&mut self) -> &mut Reaper {
         &mut self.reaper
     }
 
-    /// Kills the server and returns when it is gone. Blocks for milliseconds.
+    /// Kills the server, and blocks until it has exited, which usually takes milliseconds.
     pub(crate) fn end(self) -> Result<(), TestbedError> {
         self.reaper.end().map_err(TestbedError::system("end a server"))
     }
 }
 
-/// Checks that a server can write to the folder: it exits without a message if it cannot write its log.
-fn has_room(folder: PathBuf) -> Result<(), TestbedError> {
+/// Checks that the folder is writable and has free space. A server that cannot write its log exits without
+/// any message, so this check supplies the real error.
+fn check_writable(folder: PathBuf) -> Result<(), TestbedError> {
     let file = folder.join("room");
-    let written = std::fs::write(&file, [0; ROOM]);
-    let _ = std::fs::remove_file(&file); // if it fails, it goes with the folder
+    let written = std::fs::write(&file, [0; SPACE_PROBE_BYTES]);
+    let _ = std::fs::remove_file(&file); // if this fails, the file is removed later with the folder
     written.map_err(TestbedError::folder("write to", folder))
 }
 
 /// Checks that the server on the port is the process `pid`, and answers PING.
 async fn probe(spec: &Spec, pid: u32) -> Result<(), String> {
-    let asking = async {
+    let check = async {
         let mut stream = connect(spec).await.map_err(|error| error.to_string())?;
         let info = resp::call(&mut stream, &["INFO", "server"])
             .await
             .map_err(|error| error.to_string())?;
         let info = info.as_str().unwrap_or_default();
-        let theirs = info.lines().find_map(|line| line.strip_prefix("process_id:"));
-        if theirs.and_then(|theirs| theirs.trim().parse().ok()) != Some(pid) {
-            return Err(format!("{} is not our process {pid}: {info:?}", spec.addr));
+        let reported_pid = info.lines().find_map(|line| line.strip_prefix("process_id:"));
+        if reported_pid.and_then(|reported_pid| reported_pid.trim().parse().ok()) != Some(pid) {
+            return Err(format!(
+                "{} is not served by the started process {pid}: {info:?}",
+                spec.addr
+            ));
         }
         match resp::call(&mut stream, &["PING"]).await {
             Ok(Value::Simple(pong)) if pong == "PONG" => Ok(()),
@@ -155,25 +166,25 @@ async fn probe(spec: &Spec, pid: u32) -> Result<(), String> {
             Err(error) => Err(error.to_string()),
         }
     };
-    timeout(Duration::from_secs(1), asking)
+    timeout(Duration::from_secs(1), check)
         .await
         .unwrap_or_else(|_| Err("no answer within 1s".into()))
 }
 
 /// Returns a new, authenticated connection to the server itself.
 pub(crate) async fn connect(spec: &Spec) -> Result<BufStream<TcpStream>, TestbedError> {
-    let broken = |source| TestbedError::Connection {
+    let connection_error = |source| TestbedError::Connection {
         node: spec.node,
         addr: spec.addr,
         source,
     };
-    let stream = TcpStream::connect(spec.addr).await.map_err(broken)?;
-    stream.set_nodelay(true).map_err(broken)?;
+    let stream = TcpStream::connect(spec.addr).await.map_err(connection_error)?;
+    stream.set_nodelay(true).map_err(connection_error)?;
     let mut stream = BufStream::new(stream);
     if let Some(password) = &spec.password
         && let Value::Error(message) = resp::call(&mut stream, &["AUTH", password.as_str()])
             .await
-            .map_err(broken)?
+            .map_err(connection_error)?
     {
         return Err(TestbedError::Refused {
             node: spec.node,
@@ -183,10 +194,12 @@ pub(crate) async fn connect(spec: &Spec) -> Result<BufStream<TcpStream>, Testbed
     Ok(stream)
 }
 
-/// A server's log file and output, from this start on.
+/// Collects what a server prints and logs after one start, for use in error messages.
 struct Log {
     file: PathBuf,
+    /// The length of the log file before this start. Earlier content belongs to previous runs.
     from: u64,
+    /// The last [`LOG_TAIL_BYTES`] of the server's stdout and stderr.
     printed: Arc<Mutex<Vec<u8>>>,
 }
 
@@ -201,32 +214,34 @@ impl Log {
         }
     }
 
-    /// Reads the server's output. The channel becomes `true` when the server and all its forks have ended.
+    /// Spawns a task that collects the server's output. The returned channel becomes `true` when the server
+    /// and all its forks have exited.
     fn follow(&mut self, output: ChildStderr) -> Result<watch::Receiver<bool>, TestbedError> {
         let mut output = pipe::Receiver::from_owned_fd(output.into())
-            .map_err(TestbedError::system("read what a server prints"))?;
-        let (end_sender, ended) = watch::channel(false);
+            .map_err(TestbedError::system("read a server's output"))?;
+        let (exit_sender, has_exited) = watch::channel(false);
         let printed = self.printed.clone();
         tokio::spawn(async move {
             let mut buffer = [0; 1024];
             while let Ok(read @ 1..) = output.read(&mut buffer).await {
                 let mut printed = printed.lock().unwrap_or_else(PoisonError::into_inner);
                 printed.extend_from_slice(&buffer[..read]);
-                let surplus = printed.len().saturating_sub(TAIL);
-                printed.drain(..surplus);
+                let excess = printed.len().saturating_sub(LOG_TAIL_BYTES);
+                printed.drain(..excess);
             }
-            end_sender.send_replace(true);
+            exit_sender.send_replace(true);
         });
-        Ok(ended)
+        Ok(has_exited)
     }
 
+    /// Returns the end of the server's output, followed by the end of its log file.
     fn tail(&self) -> String {
         let mut bytes = self
             .printed
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        match self.logged() {
+        match self.read_log_file() {
             Ok(logged) => bytes.extend(logged),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {} // the server did not get that far
             Err(error) => bytes.extend(format!("(cannot read {}: {error})", self.file.display()).bytes()),
@@ -234,9 +249,11 @@ impl Log {
         String::from_utf8_lossy(&bytes).trim_end().to_owned()
     }
 
-    fn logged(&self) -> io::Result<Vec<u8>> {
+    fn read_log_file(&self) -> io::Result<Vec<u8>> {
         let mut file = std::fs::File::open(&self.file)?;
-        let from = self.from.max(file.metadata()?.len().saturating_sub(TAIL as u64));
+        let from = self
+            .from
+            .max(file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES as u64));
         file.seek(SeekFrom::Start(from))?;
         let mut logged = Vec::new();
         file.read_to_end(&mut logged)?;

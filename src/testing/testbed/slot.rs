@@ -1,4 +1,7 @@
-//! The lasting part of a node: ports, folder, settings, and a lock for changes of its server.
+//! The part of a test node that outlives restarts: its ports, folder and server command line.
+//!
+//! A [`Slot`] holds at most one running server process, and serialises kills and restarts. It is unrelated to
+//! the hash slots of Redis Cluster.
 
 use std::{
     fs, io,
@@ -16,24 +19,25 @@ use super::{
     error::TestbedError,
     port::Port,
     resp,
-    server::{Failure, Server, Spec, connect},
+    server::{LaunchError, Server, Spec, connect},
 };
 
-/// The data that a restarted server finds.
+/// Whether a restarted server keeps its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Data {
-    /// Everything: each write was on disk before it was acknowledged.
+    /// Keep all data. Each write was on disk before it was acknowledged.
     Keep,
-    /// Nothing, as after the loss of the disk.
+    /// Delete all data, as if the disk had been lost.
     Wipe,
 }
 
-/// How many ports are tried for a new node.
-const PORTS: usize = 10;
-/// How long a restart is retried while another process has the port.
-const PORT_WITHIN: Duration = Duration::from_secs(10);
+/// How many ports a new node tries, in case another process takes a port before the server binds it.
+const MAX_PORT_ATTEMPTS: usize = 10;
+/// How long a restart is retried while another process is using the node's port.
+const PORT_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// In a node's folder, for the servers of a group: they write their roles into it.
+/// The configuration file in a node's folder. Sentinels and the servers that they monitor need such a file to
+/// persist their roles.
 const CONFIG_FILE: &str = "server.conf";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,14 +46,17 @@ pub(crate) enum Role {
     Master,
     /// The master or a replica of a Sentinel group.
     InGroup,
+    /// A master or replica of a Redis Cluster.
     InCluster,
     Sentinel,
 }
 
+/// The builder's settings for one node.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct NodeSettings {
     pub(crate) role: Role,
     pub(crate) server: PathBuf,
+    /// Extra `redis.conf` settings from the user.
     pub(crate) settings: Vec<(String, String)>,
     pub(crate) password: Option<String>,
     pub(crate) tls: Option<TlsFiles>,
@@ -64,79 +71,89 @@ pub(crate) struct TlsFiles {
     pub(crate) ca: PathBuf,
 }
 
+/// A node's ports and folder, and the server process that currently uses them.
 pub(crate) struct Slot {
     pub(crate) spec: Arc<Spec>,
     unix_socket: Option<PathBuf>,
     state: Mutex<SlotState>,
-    /// Locked while the server is ended or started.
-    turn: tokio::sync::Mutex<()>,
-    /// Kept, so that a restarted server gets the same ports.
+    /// Held while the server is being killed or started, so that these operations do not overlap.
+    lifecycle_lock: tokio::sync::Mutex<()>,
+    /// Reserved for the node's lifetime, so that a restarted server gets the same ports.
     ports: Ports,
 }
 
 struct SlotState {
     server: Option<Server>,
-    /// The testbed has ended: no server may start any more.
-    closed: bool,
+    /// Set when the testbed shuts down. A server that finishes starting after that is killed again.
+    is_closed: bool,
 }
 
-impl Plan {
-    /// Returns whether servers are durable: no setting replaces the testbed's own.
-    pub(super) fn remembers(&self) -> bool {
-        let changed = |setting: &(String, String)| matches!(setting.0.as_str(), "appendonly" | "appendfsync");
-        !self.settings.iter().any(changed)
+impl NodeSettings {
+    /// Returns whether the server syncs every write to disk. That is assumed unless the user has overridden
+    /// `appendonly` or `appendfsync`.
+    pub(super) fn is_durable(&self) -> bool {
+        !self
+            .settings
+            .iter()
+            .any(|(name, _)| matches!(name.as_str(), "appendonly" | "appendfsync"))
     }
 }
 
 struct Ports {
     plain: Port,
     tls: Option<Port>,
-    /// The port of a cluster's bus.
+    /// Reserves the Redis Cluster bus port, on which the servers talk to each other.
     _bus: Option<Port>,
 }
 
 impl Slot {
-    /// Finds free ports and starts a server there. Call this on the background thread.
-    pub(crate) async fn open(node: usize, plan: &Plan, folder: PathBuf) -> Result<Slot, TestbedError> {
+    /// Picks free ports and starts a server on them. Call this on the background thread.
+    pub(crate) async fn open(
+        index: usize,
+        node: &NodeSettings,
+        folder: PathBuf,
+    ) -> Result<Slot, TestbedError> {
         let data = folder.join("data");
         fs::create_dir_all(&data).map_err(TestbedError::folder("create", &data))?;
-        if matches!(plan.role, Role::InGroup | Role::Sentinel) {
+        if matches!(node.role, Role::InGroup | Role::Sentinel) {
             fs::write(folder.join(CONFIG_FILE), "").map_err(TestbedError::folder("write to", &folder))?;
         }
-        let unix_socket = plan.unix_sockets.then(|| folder.join("redis.sock"));
-        let mut tries = 0;
+        let unix_socket = node.unix_sockets.then(|| folder.join("redis.sock"));
+        let mut attempts = 0;
         loop {
-            tries += 1;
-            let ports = Ports::pick(plan).map_err(TestbedError::system("find a free port"))?;
+            attempts += 1;
+            let ports = Ports::pick(node).map_err(TestbedError::system("find a free port"))?;
             let spec = Arc::new(Spec {
-                node,
-                server: plan.server.clone(),
-                arguments: arguments(plan, &ports, &folder, unix_socket.as_deref()),
+                node: index,
+                server: node.server.clone(),
+                arguments: arguments(node, &ports, &folder, unix_socket.as_deref()),
                 addr: ports.plain.addr(),
                 folder: folder.clone(),
-                password: plan.password.clone(),
+                password: node.password.clone(),
             });
             match Server::launch(spec.clone()).await {
                 Ok(server) => {
-                    match plan.role {
-                        Role::Master if plan.remembers() => write_record(&spec, "", "").await?,
-                        Role::InGroup if plan.remembers() => write_record(&spec, "", "/0").await?,
+                    match node.role {
+                        Role::Master if node.is_durable() => write_incarnation_record(&spec, "", "").await?,
+                        Role::InGroup if node.is_durable() => {
+                            write_incarnation_record(&spec, "", "/0").await?
+                        }
                         _ => {}
                     }
                     let state = Mutex::new(SlotState {
                         server: Some(server),
-                        closed: false,
+                        is_closed: false,
                     });
                     return Ok(Slot {
                         spec,
                         unix_socket,
                         state,
-                        turn: tokio::sync::Mutex::new(()),
+                        lifecycle_lock: tokio::sync::Mutex::new(()),
                         ports,
                     });
                 }
-                Err(Failure::PortTaken(_)) if tries < PORTS => {}
-                Err(Failure::PortTaken(error) | Failure::Other(error)) => return Err(error),
+                Err(LaunchError::PortTaken(_)) if attempts < MAX_PORT_ATTEMPTS => {}
+                Err(LaunchError::PortTaken(error) | LaunchError::Other(error)) => return Err(error),
             }
         }
     }
@@ -155,7 +172,7 @@ impl Slot {
 
     pub(crate) fn unix_url(&self) -> Option<String> {
         let path = self.unix_socket.as_deref()?.display();
-        // With a password, URL parsers require a host. It has no meaning.
+        // URL parsers accept a password only together with a host. The host is ignored for a Unix socket.
         Some(match &self.spec.password {
             None => format!("redis+unix://{path}"),
             Some(_) => self.with_password(&format!("redis+unix://localhost{path}")),
@@ -167,42 +184,44 @@ impl Slot {
         self.state().server.as_ref().and_then(Server::pid)
     }
 
+    /// Sends the signal with this name, such as `STOP`, to the server.
     pub(crate) fn signal(&self, signal: &str) -> Result<(), TestbedError> {
-        let gone = TestbedError::NotRunning { node: self.spec.node };
+        let not_running = TestbedError::NotRunning { node: self.spec.node };
         let mut state = self.state();
         let Some(server) = state.server.as_mut() else {
-            return Err(gone);
+            return Err(not_running);
         };
-        let done = server
+        let is_delivered = server
             .reaper()
             .signal(signal)
             .map_err(TestbedError::system("signal a server"))?;
-        if done { Ok(()) } else { Err(gone) }
+        if is_delivered { Ok(()) } else { Err(not_running) }
     }
 
     pub(crate) async fn kill(&self) -> Result<(), TestbedError> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.lifecycle_lock.lock().await;
         self.end().await
     }
 
     pub(crate) async fn restart(&self, data: Data) -> Result<(), TestbedError> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.lifecycle_lock.lock().await;
         self.end().await?;
         if data == Data::Wipe {
             self.wipe().await?;
         }
         let server = self.launch().await?;
         let mut state = self.state();
-        if state.closed {
+        if state.is_closed {
             return Err(TestbedError::Ended);
         }
         state.server = Some(server);
         Ok(())
     }
 
+    /// Takes the running server, if any, and prevents further servers from being installed.
     pub(crate) fn close(&self) -> Option<Server> {
         let mut state = self.state();
-        state.closed = true;
+        state.is_closed = true;
         state.server.take()
     }
 
@@ -230,15 +249,16 @@ impl Slot {
         .await
     }
 
+    /// Starts the server again on its original ports, retrying while another process is using them.
     async fn launch(&self) -> Result<Server, TestbedError> {
-        let give_up = Instant::now() + PORT_WITHIN;
+        let deadline = Instant::now() + PORT_RETRY_TIMEOUT;
         loop {
             match Server::launch(self.spec.clone()).await {
                 Ok(server) => return Ok(server),
-                Err(Failure::PortTaken(_)) if Instant::now() < give_up => {
+                Err(LaunchError::PortTaken(_)) if Instant::now() < deadline => {
                     sleep(Duration::from_millis(50)).await;
                 }
-                Err(Failure::PortTaken(error) | Failure::Other(error)) => return Err(error),
+                Err(LaunchError::PortTaken(error) | LaunchError::Other(error)) => return Err(error),
             }
         }
     }
@@ -252,9 +272,18 @@ impl Slot {
     }
 }
 
-/// Writes the record of a new server, which has forgotten nothing. Without it, clients would leave the server out for half a
-/// minute, as one that has lost its data. A wipe deletes the record, too.
-pub(super) async fn write_record(spec: &Spec, tag: &str, first_epoch: &str) -> Result<(), TestbedError> {
+/// Writes the incarnation record, the key by which clients detect that a server has lost its data, for a
+/// brand-new server. Without the record, clients would assume data loss and exclude the server for the guard
+/// window (30 s by default). [`Data::Wipe`] deletes the record too, so a wiped server is excluded as in
+/// production.
+///
+/// `tag` is the hash tag for a cluster, and `epoch_suffix` is the `/EPOCH` of a Sentinel group. Both are
+/// empty otherwise. `docs/formats.md` describes the format.
+pub(super) async fn write_incarnation_record(
+    spec: &Spec,
+    tag: &str,
+    epoch_suffix: &str,
+) -> Result<(), TestbedError> {
     let failed = |source| TestbedError::Connection {
         node: spec.node,
         addr: spec.addr,
@@ -269,8 +298,9 @@ pub(super) async fn write_record(spec: &Spec, tag: &str, first_epoch: &str) -> R
         return Ok(());
     };
     let id = uuid::Uuid::new_v4().simple();
-    let record = format!("1 {id} {0:016} {0:016} + {run_id}{first_epoch} -", 0);
-    // A server whose settings refuse writes gets no record.
+    let record = format!("1 {id} {0:016} {0:016} + {run_id}{epoch_suffix} -", 0);
+    // Ignore an error reply: the user's settings may make the server reject writes, and a cluster master
+    // rejects keys of slots that it does not serve.
     let _refused = resp::call(
         &mut stream,
         &["SET", &format!("quorlock:{tag}#node"), &record, "NX"],
@@ -281,9 +311,13 @@ pub(super) async fn write_record(spec: &Spec, tag: &str, first_epoch: &str) -> R
 }
 
 impl Ports {
-    fn pick(plan: &Plan) -> io::Result<Ports> {
-        let tls = plan.tls.as_ref().map(|_| Port::pick()).transpose()?;
-        let (plain, _bus) = match plan.role {
+    fn pick(node: &NodeSettings) -> io::Result<Ports> {
+        let tls = if node.tls.is_some() {
+            Some(Port::pick()?)
+        } else {
+            None
+        };
+        let (plain, _bus) = match node.role {
             Role::InCluster => Port::pick_with_bus().map(|(plain, bus)| (plain, Some(bus)))?,
             _ => (Port::pick()?, None),
         };
@@ -291,72 +325,74 @@ impl Ports {
     }
 }
 
-/// Returns the server's command line. The plan's settings come last, so that they override the testbed's own.
-fn arguments(plan: &Plan, ports: &Ports, folder: &Path, unix_socket: Option<&Path>) -> Vec<String> {
-    let path = |path: &Path| path.to_string_lossy().into_owned();
-    let text = |text: &str| text.to_owned();
+/// Returns the server's command-line arguments. The user's settings come last, so that they override the
+/// testbed's defaults.
+fn arguments(node: &NodeSettings, ports: &Ports, folder: &Path, unix_socket: Option<&Path>) -> Vec<String> {
     let mut settings = vec![
         ("bind", ports.plain.addr().ip().to_string()),
         ("port", ports.plain.addr().port().to_string()),
-        ("protected-mode", text("no")),
-        ("daemonize", text("no")),
-        ("dir", path(&folder.join("data"))),
-        ("loglevel", text("notice")),
-        ("logfile", path(&folder.join("server.log"))),
+        ("protected-mode", "no".to_owned()),
+        ("daemonize", "no".to_owned()),
+        ("dir", path_string(&folder.join("data"))),
+        ("loglevel", "notice".to_owned()),
+        ("logfile", path_string(&folder.join("server.log"))),
     ];
-    settings.extend(
-        plan.password
-            .iter()
-            .map(|password| ("requirepass", text(password))),
-    );
-    settings.extend(unix_socket.map(|socket| ("unixsocket", path(socket))));
-    if let (Some(files), Some(port)) = (&plan.tls, &ports.tls) {
+    if let Some(password) = &node.password {
+        settings.push(("requirepass", password.clone()));
+    }
+    if let Some(socket) = unix_socket {
+        settings.push(("unixsocket", path_string(socket)));
+    }
+    if let (Some(files), Some(port)) = (&node.tls, &ports.tls) {
         settings.extend([
             ("tls-port", port.addr().port().to_string()),
-            ("tls-cert-file", path(&files.cert)),
-            ("tls-key-file", path(&files.key)),
-            ("tls-ca-cert-file", path(&files.ca)),
-            ("tls-auth-clients", text("no")),
+            ("tls-cert-file", path_string(&files.cert)),
+            ("tls-key-file", path_string(&files.key)),
+            ("tls-ca-cert-file", path_string(&files.ca)),
+            ("tls-auth-clients", "no".to_owned()),
         ]);
     }
-    let mut first = Vec::new();
-    if matches!(plan.role, Role::InGroup | Role::Sentinel) {
-        first.push(path(&folder.join(CONFIG_FILE)));
-        settings.extend(plan.tls.as_ref().map(|_| ("tls-replication", text("yes"))));
+    // The configuration file and `--sentinel` come before the settings.
+    let mut leading = Vec::new();
+    if matches!(node.role, Role::InGroup | Role::Sentinel) {
+        leading.push(path_string(&folder.join(CONFIG_FILE)));
+        if node.tls.is_some() {
+            settings.push(("tls-replication", "yes".to_owned()));
+        }
     }
-    if plan.role == Role::InCluster {
+    if node.role == Role::InCluster {
         settings.extend([
-            ("cluster-enabled", text("yes")),
-            ("cluster-config-file", path(&folder.join("nodes.conf"))),
-            ("cluster-node-timeout", text("3000")),
-            ("cluster-require-full-coverage", text("no")),
+            ("cluster-enabled", "yes".to_owned()),
+            ("cluster-config-file", path_string(&folder.join("nodes.conf"))),
+            ("cluster-node-timeout", "3000".to_owned()),
+            ("cluster-require-full-coverage", "no".to_owned()),
         ]);
     }
-    if matches!(plan.role, Role::InGroup | Role::InCluster) {
-        settings.push(("repl-diskless-sync-delay", text("0")));
-        settings.extend(
-            plan.password
-                .as_deref()
-                .map(|password| ("masterauth", text(password))),
-        );
+    if matches!(node.role, Role::InGroup | Role::InCluster) {
+        settings.push(("repl-diskless-sync-delay", "0".to_owned()));
+        if let Some(password) = &node.password {
+            settings.push(("masterauth", password.clone()));
+        }
     }
-    if plan.role == Role::Sentinel {
-        first.push(text("--sentinel"));
+    if node.role == Role::Sentinel {
+        leading.push("--sentinel".to_owned());
     } else {
         settings.extend([
-            ("appendonly", text("yes")),
-            ("appendfsync", text("always")),
-            ("maxmemory-policy", text("noeviction")),
-            ("save", text("")),
+            ("appendonly", "yes".to_owned()),
+            ("appendfsync", "always".to_owned()),
+            ("maxmemory-policy", "noeviction".to_owned()),
+            ("save", String::new()),
         ]);
-        settings.extend(
-            plan.settings
-                .iter()
-                .map(|(name, value)| (name.as_str(), value.clone())),
-        );
+        for (name, value) in &node.settings {
+            settings.push((name.as_str(), value.clone()));
+        }
     }
     let options = settings
         .into_iter()
         .flat_map(|(name, value)| [format!("--{name}"), value]);
-    first.into_iter().chain(options).collect()
+    leading.into_iter().chain(options).collect()
+}
+
+fn path_string(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
 }
