@@ -1,4 +1,7 @@
-//! Whether the restart guard is off, and what to do about nodes that it leaves out.
+//! Warnings and advice about the restart guard.
+//!
+//! A node that has restarted or been flushed may have lost lock keys. The restart guard excludes such a node
+//! from voting until those locks would have expired.
 
 use quorlock::node::Fault;
 use quorlock::{NodeConfig, Redlock, split_urls};
@@ -7,20 +10,23 @@ use crate::args::{Command, Nodes};
 use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 
-/// Returns whether the option or the URLs turn the guard off. Wrong URLs are reported when the command connects.
+/// Returns whether `--no-restart-guard` or a node URL disables the restart guard. Invalid URLs are ignored
+/// here; they are reported when the client connects.
 pub(crate) fn is_off(nodes: &Nodes) -> bool {
     let mut urls = nodes
         .node
         .iter()
         .flat_map(|list| split_urls(list).unwrap_or_default());
-    // One URL is enough: URLs that disagree are refused.
+    // One URL is enough, because connecting fails if the URLs disagree on this setting.
     nodes.no_restart_guard
         || urls.any(|url| NodeConfig::from_url(&url).is_ok_and(|node| node.is_disposable()))
 }
 
-/// Says that the guard is off, once for the whole command.
+/// Prints a warning if the restart guard is disabled. Called once per process, however many clients the
+/// subcommand creates.
 pub(crate) fn warn_if_off(command: &Command, report: &Report) {
-    // That is one of the doctor's findings, which `-q` does not hide.
+    // `doctor` reports a disabled restart guard among its findings, even with `-q`, so it needs no extra
+    // warning.
     if matches!(command, Command::Doctor(_)) || !command.guarded_nodes().is_some_and(is_off) {
         return;
     }
@@ -30,18 +36,20 @@ pub(crate) fn warn_if_off(command: &Command, report: &Report) {
     });
 }
 
-/// Returns the way out of the restart guard, as a clause that follows a message. Empty if no fault is the guard's.
+/// Returns advice on what to do about nodes in the restart guard, as a clause to append to a message. Empty
+/// if none of the faults is caused by the restart guard.
 pub(crate) fn advice<'a>(faults: impl IntoIterator<Item = &'a Fault>) -> String {
-    // One node that clients have used shows that the set is not new, which rules out `quorlock init`.
+    // Prefer the advice for a `Replaced` node. Clients have used such a node before, so the node set is not
+    // new and `quorlock init` must not be suggested.
     let guarded = faults.into_iter().filter(|fault| fault.is_restart_guard());
-    let telling = guarded.max_by_key(|fault| matches!(fault, Fault::Replaced { .. }));
-    match telling.and_then(Fault::guard_advice) {
+    let most_relevant = guarded.max_by_key(|fault| matches!(fault, Fault::Replaced { .. }));
+    match most_relevant.and_then(Fault::guard_advice) {
         Some(advice) => format!("; {advice}"),
         None => String::new(),
     }
 }
 
-/// As [`advice`], for the nodes that are left out now.
+/// As [`advice`], for the nodes that `redlock` currently excludes from voting.
 pub(crate) fn current_advice(redlock: &Redlock) -> String {
     let nodes = redlock.nodes();
     advice(nodes.iter().filter_map(|node| node.left_out.as_ref()))

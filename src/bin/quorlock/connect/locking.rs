@@ -1,7 +1,8 @@
-//! Applies the options for acquiring a lock: times, waits and names.
+//! Applies the command-line options for acquiring a lock: TTL, wait limits, client name and key prefix.
 
 use std::time::Duration;
 
+use humantime::format_duration;
 use quorlock::{LockRequest, Redlock, RedlockBuilder};
 
 use super::nodes;
@@ -10,22 +11,25 @@ use crate::exit::{self, Failure};
 use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 
-/// The guard window of clients that set none.
+/// The library's default guard window: how long a node that may have lost its keys is excluded from voting.
 pub(crate) const USUAL_WINDOW: Duration = Duration::from_secs(30);
 
-/// `--wait forever` outlasts an outage of a TTL, and of this time at least, as the library's acquire does.
-const SHORTEST_OUTAGE: Duration = Duration::from_secs(10);
+/// With `--wait forever`, connecting waits for unreachable nodes for one TTL, but for at least this long. The
+/// library's acquire tolerates outages of the same length.
+const MIN_TOLERATED_OUTAGE: Duration = Duration::from_secs(10);
 
-/// How long a command waits.
+/// How long a subcommand may wait before it gives up on the lock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Patience {
-    /// For the lock. `None`: a single attempt.
+    /// How long to wait for the lock. `None` means a single attempt.
     pub(crate) wait: Option<Wait>,
-    /// For the restart guard, before `wait` begins. `None`: the guard counts as a part of `wait`.
+    /// How long to wait for restarted nodes to vote again (the restart guard), before `wait` begins. With
+    /// `None`, that time is deducted from `wait`.
     pub(crate) guard: Option<Wait>,
 }
 
-/// Returns a builder for a client that acquires `resource`. `name` is its default name.
+/// Returns a builder for a client that acquires `resource`. `name` is the client's name unless `--name` is
+/// given.
 pub(crate) fn builder(
     nodes: &Nodes,
     urls: &[String],
@@ -33,14 +37,14 @@ pub(crate) fn builder(
     lock: &Locking,
     name: String,
 ) -> Result<RedlockBuilder, Failure> {
-    let outage = match lock.wait {
+    let tolerated_outage = match lock.wait {
         _ if lock.no_wait || !lock.is_wait_given => Duration::ZERO,
         Wait::Within(limit) => limit,
-        Wait::Forever => lock.times.ttl.max(SHORTEST_OUTAGE),
+        Wait::Forever => lock.times.ttl.max(MIN_TOLERATED_OUTAGE),
     };
     let builder = nodes::builder(nodes, urls)?
         .for_resources([resource])
-        .connect_within(outage)
+        .connect_within(tolerated_outage)
         .fail_when_refused(fails_when_refused(lock))
         .name(lock.name.clone().unwrap_or(name))
         .fencing(!lock.no_fencing)
@@ -48,11 +52,13 @@ pub(crate) fn builder(
     Ok(with_times(builder, &lock.times))
 }
 
-/// Returns whether the user has asked for a single attempt, and has allowed no time for nodes that are restarting.
+/// Returns whether connecting should fail immediately if too many nodes refuse the connection. This is the
+/// case if the user asked for a single attempt and gave neither `--connect-timeout` nor `--guard-wait`.
 fn fails_when_refused(lock: &Locking) -> bool {
     wait(lock).wait.is_none() && !lock.is_connect_timeout_given && lock.guard_wait.is_none()
 }
 
+/// Applies the TTL, guard window, counter retention and eviction options to `builder`.
 pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> RedlockBuilder {
     builder = builder.accept_eviction(times.accept_eviction);
     if times.is_ttl_fixed() {
@@ -67,7 +73,8 @@ pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> Redl
     builder
 }
 
-/// Returns the request for the lock, a reader's part of it, or a permit.
+/// Returns the request that the options ask for: a semaphore permit, a shared (read) lock, or an exclusive
+/// lock.
 pub(crate) fn request(redlock: &Redlock, resource: &str, lock: &Locking) -> LockRequest {
     match lock.permits {
         Some(permits) => redlock.semaphore(resource, permits),
@@ -76,30 +83,33 @@ pub(crate) fn request(redlock: &Redlock, resource: &str, lock: &Locking) -> Lock
     }
 }
 
-/// Checks what can be checked before connecting.
+/// Validates the lock's name and the key prefix, so that a usage error is reported without connecting.
 pub(crate) fn check(resource: &str, lock: &Locking) -> Result<(), Failure> {
     let builder = Redlock::builder().key_prefix(&lock.key_prefix);
     builder.check_resource(resource).map_err(Failure::usage)
 }
 
-/// Warns of a guard window that has no effect, or is too short for other clients. A `stored` window applies to all clients.
+/// Warns if the TTL exceeds the guard window, which is how long a node that may have lost its keys is
+/// excluded from voting. Another client could then acquire a lock that is still held.
+///
+/// `stored` is the guard window stored on the nodes. That window applies to all clients, so it makes the
+/// warning unnecessary.
 pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guarded: bool, report: &Report) {
     if stored.is_some() {
         return;
     }
-    let shown = humantime::format_duration;
-    let ttl = shown(times.ttl);
+    let ttl = format_duration(times.ttl);
     let text = match times.guard_window {
         None if is_guarded && times.ttl > USUAL_WINDOW => format!(
             "--ttl {ttl} is rarely needed: the default TTL is renewed for as long as the command runs. \
-             It is longer than the usual guard window of {}: when a node has lost its data, other clients would use it \
+             It is longer than the usual guard window of {}: if a node loses its data, other clients would use that node \
              again while this lock is held. Give all clients of these nodes --guard-window {ttl}, this one too, unless \
-             `quorlock window` has stored one for all",
-            shown(USUAL_WINDOW)
+             `quorlock window` has stored a guard window for all clients",
+            format_duration(USUAL_WINDOW)
         ),
         Some(window) if window < times.ttl => format!(
             "--guard-window {} is shorter than --ttl {ttl}, so the TTL is used: set it to the longest TTL that any client uses",
-            shown(window)
+            format_duration(window)
         ),
         _ => return,
     };
@@ -109,7 +119,8 @@ pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guard
     });
 }
 
-/// Returns how long to wait from now on. A limit that the user gave includes connecting.
+/// Returns the wait limits, counted from now. The time already spent connecting is deducted from an explicit
+/// `--wait`.
 pub(crate) fn wait(lock: &Locking) -> Patience {
     let wait = match lock.wait {
         _ if lock.no_wait => None,
@@ -120,11 +131,15 @@ pub(crate) fn wait(lock: &Locking) -> Patience {
         wait => Some(wait),
     };
     let has_limit = lock.is_wait_given || lock.no_wait;
-    let guard = lock.guard_wait.or((!has_limit).then_some(Wait::Forever));
+    let guard = match lock.guard_wait {
+        // The user has set no limit at all, so wait for restarted nodes for as long as it takes.
+        None if !has_limit => Some(Wait::Forever),
+        guard_wait => guard_wait,
+    };
     Patience { wait, guard }
 }
 
-/// Returns the failure with the code that was chosen for a lock that is held.
+/// Applies `--conflict-exit-code` to a failure that means the lock is held. Other failures are unchanged.
 pub(crate) fn not_acquired(failure: Failure, lock: &Locking) -> Failure {
     match failure.code {
         exit::HELD => Failure {

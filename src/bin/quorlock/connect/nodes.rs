@@ -1,4 +1,6 @@
-//! The nodes, and how to connect to them.
+//! Parses the node URLs, applies the password and TLS options, and connects to the nodes.
+//!
+//! Also has helpers for reporting node states, and for running a subcommand against a local testbed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,13 +22,15 @@ use crate::output::event::{Event, Weight};
 use crate::output::report::Report;
 use crate::process::signals::Signals;
 
-/// How long a report waits for the other nodes once a quorum is up. A node in another region needs most of a second.
+/// How long subcommands that report on nodes (`status`, `top`, ...) wait for the remaining nodes once a
+/// quorum is connected. Connecting to a node in another region can take almost a second.
 pub(crate) const GRACE_OF_REPORTS: Duration = Duration::from_secs(2);
 
-/// How long the tool waits at its end for slow nodes to delete keys. The keys expire by themselves, too.
+/// How long the CLI waits before exiting for slow nodes to delete lock keys. Keys that remain expire with
+/// their TTL.
 pub(crate) const CLEAN_UP: Duration = Duration::from_secs(2);
 
-/// Returns the nodes' URLs.
+/// Returns the URLs of the configured nodes. Fails if there are none.
 pub(crate) fn urls(nodes: &Nodes) -> Result<Vec<String>, Failure> {
     let urls = split(&nodes.node)?;
     if urls.is_empty() {
@@ -37,18 +41,18 @@ pub(crate) fn urls(nodes: &Nodes) -> Result<Vec<String>, Failure> {
     Ok(urls)
 }
 
-/// Returns the URLs of several lists.
+/// Splits each `--node` value, which may list several URLs, and returns all URLs.
 pub(crate) fn split(lists: &[String]) -> Result<Vec<String>, Failure> {
     let mut urls = Vec::new();
     for list in lists {
         urls.extend(split_urls(list).map_err(Failure::usage)?);
     }
-    // The halves of one URL may stand in two lists.
+    // Validate the lists together as well, to detect a single URL that was split across two arguments.
     split_urls(&urls.join(" ")).map_err(Failure::usage)?;
     Ok(urls)
 }
 
-/// Checks the URLs of a list.
+/// Checks that every URL in `list` is a valid node URL.
 pub(crate) fn check(list: &str) -> Result<(), ConfigError> {
     for url in split_urls(list)? {
         NodeConfig::from_url(&url)?;
@@ -58,91 +62,99 @@ pub(crate) fn check(list: &str) -> Result<(), ConfigError> {
 
 /// Returns whether a list of URLs contains a password.
 pub(crate) fn have_passwords(list: &str) -> bool {
-    let has_one = |url: url::Url| {
-        url.password().is_some()
-            || url
-                .query_pairs()
-                .any(|(name, _)| matches!(&*name, "password" | "pass" | "sentinelPassword"))
-    };
     let Ok(urls) = split_urls(list) else {
-        // A malformed list can contain a password, too.
+        // A malformed list can contain a password too, so fall back to a conservative guess.
         return list.contains('@') || list.to_lowercase().contains("pass");
     };
-    urls.iter().flat_map(|url| url::Url::parse(url)).any(has_one)
+    urls.iter()
+        .flat_map(|url| url::Url::parse(url))
+        .any(|url| has_password(&url))
 }
 
-/// Returns how many of `nodes` have to grant a lock.
+fn has_password(url: &url::Url) -> bool {
+    url.password().is_some()
+        || url
+            .query_pairs()
+            .any(|(name, _)| matches!(&*name, "password" | "pass" | "sentinelPassword"))
+}
+
+/// Returns the quorum for this number of nodes: the majority that must grant a lock.
 pub(crate) fn quorum(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// Returns whether the nodes that `count` are a quorum in each partition.
-pub(crate) fn have_quorums(partitions: &[Vec<NodeStatus>], count: impl Fn(&NodeStatus) -> bool) -> bool {
-    let has_quorum =
-        |nodes: &Vec<NodeStatus>| nodes.iter().filter(|node| count(node)).count() >= quorum(nodes.len());
-    partitions.iter().all(has_quorum)
+/// Returns whether the nodes that satisfy `is_counted` form a quorum in every partition. A partition is an
+/// independent node set that serves a share of the lock names.
+pub(crate) fn have_quorums(partitions: &[Vec<NodeStatus>], is_counted: impl Fn(&NodeStatus) -> bool) -> bool {
+    partitions
+        .iter()
+        .all(|nodes| nodes.iter().filter(|node| is_counted(node)).count() >= quorum(nodes.len()))
 }
 
-/// Returns a builder with the nodes and the options to connect.
+/// Returns a client builder for the nodes at `urls`, with the connection options applied.
 pub(crate) fn builder(nodes: &Nodes, urls: &[String]) -> Result<RedlockBuilder, Failure> {
     Ok(builder_of(nodes, configs(nodes, urls)?))
 }
 
-/// Returns each node of the set. A cluster's URL stands for three in each partition.
+/// Returns one configuration per node. A Redis Cluster URL expands to three nodes (hash slots) per partition.
 pub(crate) fn each(nodes: &Nodes, urls: &[String]) -> Result<Vec<NodeConfig>, Failure> {
     Ok(configs(nodes, urls)?.iter().flat_map(NodeConfig::nodes).collect())
 }
 
-/// As [`builder`], for nodes whose URLs are read already.
+/// As [`builder`], for node URLs that have already been parsed.
 pub(crate) fn builder_of(nodes: &Nodes, configs: Vec<NodeConfig>) -> RedlockBuilder {
     #[cfg(feature = "tls")]
     if has_tls_options(nodes) && !configs.iter().any(NodeConfig::uses_tls) {
-        tracing::warn!(
-            "certificates are given, but nothing is encrypted: write rediss:// in the nodes' URLs"
-        );
+        tracing::warn!("TLS options are given, but nothing is encrypted: write rediss:// in the nodes' URLs");
     }
     let mut builder = Redlock::builder();
-    // Without the option, the URLs decide.
+    // Without `--no-restart-guard`, leave the setting alone so that the node URLs can disable the restart
+    // guard.
     if nodes.no_restart_guard {
         builder = builder.restart_guard(false);
     }
-    configs
-        .into_iter()
-        .fold(builder, RedlockBuilder::node)
+    for config in configs {
+        builder = builder.node(config);
+    }
+    builder
         .follow_changes(nodes.follow_changes)
         .connect_timeout(nodes.connect_timeout)
 }
 
-/// Reads URLs, and adds the options for passwords and certificates.
+/// Parses node URLs, and applies the options for TLS, replica acknowledgements and passwords to each node.
 pub(crate) fn configs(nodes: &Nodes, urls: &[String]) -> Result<Vec<NodeConfig>, Failure> {
     let provider = credentials::provider(nodes);
-    let configure = |url: &String| {
+    let mut configs = Vec::with_capacity(urls.len());
+    for url in urls {
         let mut config = with_tls(nodes, NodeConfig::from_url(url).map_err(Failure::usage)?)?;
         if let Some(replicas) = nodes.acknowledged_by {
             config = config.acknowledged_by(replicas, nodes.acknowledged_within);
         }
-        Ok(match &provider {
-            Some(provider) => config.with_credentials(provider.clone()),
-            None => config,
-        })
-    };
-    urls.iter().map(configure).collect()
+        if let Some(provider) = &provider {
+            config = config.with_credentials(provider.clone());
+        }
+        configs.push(config);
+    }
+    Ok(configs)
 }
 
-/// As [`builder`], to look for existing locks and clients.
+/// As [`builder`], for subcommands that work on existing locks and clients. Also sets the key prefix.
 pub(crate) fn builder_for(existing: &Existing) -> Result<RedlockBuilder, Failure> {
     let builder = builder(&existing.nodes, &urls(&existing.nodes)?)?;
     Ok(builder.key_prefix(&existing.key_prefix))
 }
 
-/// Connects as an observer, to inspect locks. Fewer nodes than a quorum are enough. `resource` is `None` for all locks.
+/// Connects as an observer: a client that inspects locks but acquires none. Succeeds even without a quorum.
+/// `resource` is the lock to inspect, or `None` for all locks.
 pub(crate) async fn observe_nodes(inspected: &Inspected, resource: Option<&str>) -> Result<Redlock, Failure> {
-    let builder = observer(&inspected.existing, resource)?.connect_grace(GRACE_OF_REPORTS);
-    let window = inspected.guard_window;
-    connect_to_any(window.into_iter().fold(builder, RedlockBuilder::guard_window)).await
+    let mut builder = observer(&inspected.existing, resource)?.connect_grace(GRACE_OF_REPORTS);
+    if let Some(window) = inspected.guard_window {
+        builder = builder.guard_window(window);
+    }
+    connect_to_any(builder).await
 }
 
-/// Connects. Fewer nodes than a quorum are enough.
+/// Connects, and succeeds even if fewer nodes than a quorum are reachable. Configuration errors still fail.
 pub(crate) async fn connect_to_any(builder: RedlockBuilder) -> Result<Redlock, Failure> {
     let (redlock, error) = builder
         .connect_without_quorum()
@@ -154,13 +166,15 @@ pub(crate) async fn connect_to_any(builder: RedlockBuilder) -> Result<Redlock, F
     }
 }
 
-/// Connects to a quorum of nodes, as an observer. `resource` is `None` for all locks.
+/// Connects to a quorum of nodes as an observer: a client that inspects locks but acquires none. `resource`
+/// is the lock to inspect, or `None` for all locks.
 pub(crate) async fn connect(existing: &Existing, resource: Option<&str>) -> Result<Redlock, Failure> {
     let connected = observer(existing, resource)?.connect().await;
     connected.map_err(|error| not_connected(&error))
 }
 
-/// As [`connect`], but also waits for the other nodes. One that has not answered within `grace` is reported by whoever asks it.
+/// As [`connect`], but waits up to `grace` for the remaining nodes. A node that is still not connected is no
+/// error here; later requests to that node report the fault.
 pub(crate) async fn connect_to_all(
     existing: &Existing,
     resource: Option<&str>,
@@ -209,7 +223,7 @@ fn with_tls(_: &Nodes, config: NodeConfig) -> Result<NodeConfig, Failure> {
     Ok(config)
 }
 
-/// Returns why no quorum could be connected, with the exit code.
+/// Converts a connection error into a CLI failure with the matching exit code.
 pub(crate) fn not_connected(error: &ConnectError) -> Failure {
     let code = match error {
         ConnectError::Config(_) => exit::USAGE,
@@ -220,7 +234,8 @@ pub(crate) fn not_connected(error: &ConnectError) -> Failure {
     Failure::new(code, error.to_string())
 }
 
-/// Returns the warnings about a node's settings, or why the node is not up.
+/// Returns the warnings about a node's server settings if the node is up, and otherwise the reason why it is
+/// not.
 pub(crate) fn warnings(state: NodeState) -> Result<Vec<String>, Fault> {
     match state {
         NodeState::Up { warnings } => Ok(warnings),
@@ -231,33 +246,41 @@ pub(crate) fn warnings(state: NodeState) -> Result<Vec<String>, Fault> {
     }
 }
 
-/// Returns each warning once, with the number of slots that have it. With partitions, many slots share a server.
+/// Merges identical warnings from the nodes (hash slots) of a Redis Cluster into one line with a count. A
+/// partitioned cluster has many such slots per server, which would all repeat the same warning.
 pub(crate) fn of_slots<'a>(warnings: impl Iterator<Item = &'a String>) -> Vec<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    warnings.for_each(|warning| *counts.entry(warning).or_default() += 1);
-    let line =
-        |(warning, slots)| format!("the servers of {slots} slots (`quorlock doctor` names them): {warning}");
-    counts.into_iter().map(line).collect()
-}
-
-/// Returns the nodes that may have forgotten locks, and why. They give no locks until the forgotten ones have expired.
-pub(crate) fn forgetful(redlock: &Redlock) -> Vec<(Arc<str>, Fault)> {
-    let fault = |node: &NodeStatus| node.left_out.clone().filter(may_have_forgotten);
-    let nodes = redlock.nodes().into_iter();
-    nodes
-        .filter_map(|node| Some((node.name.clone(), fault(&node)?)))
+    for warning in warnings {
+        *counts.entry(warning).or_default() += 1;
+    }
+    counts
+        .into_iter()
+        .map(|(warning, slots)| {
+            format!("the servers of {slots} cluster slots (`quorlock doctor` names them): {warning}")
+        })
         .collect()
 }
 
-/// Returns whether the fault says that the node has lost what it knew.
-pub(crate) fn may_have_forgotten(fault: &Fault) -> bool {
+/// Returns the nodes that may have lost lock keys, each with the reason. These nodes grant no locks until the
+/// lost keys would have expired.
+pub(crate) fn forgetful(redlock: &Redlock) -> Vec<(Arc<str>, Fault)> {
+    redlock
+        .nodes()
+        .into_iter()
+        .filter_map(|node| Some((node.name, node.left_out.filter(may_have_lost_keys)?)))
+        .collect()
+}
+
+/// Returns whether the fault means that the node may have lost keys: through a restart, eviction or
+/// replacement.
+pub(crate) fn may_have_lost_keys(fault: &Fault) -> bool {
     matches!(
         fault,
         Fault::Restarted { .. } | Fault::Evicted { .. } | Fault::Replaced { .. }
     )
 }
 
-/// Warns of nodes that may have forgotten locks.
+/// Prints one warning that lists the nodes that may have lost lock keys. Prints nothing if there are none.
 pub(crate) fn warn_of_forgetful(forgetful: &[(Arc<str>, Fault)], report: &Report) {
     if forgetful.is_empty() {
         return;
@@ -276,15 +299,18 @@ pub(crate) fn warn_of_forgetful(forgetful: &[(Arc<str>, Fault)], report: &Report
     });
 }
 
-/// Waits until no key is left on the nodes, `limit` at most.
+/// Shuts the client down, waiting up to `limit` for the nodes to delete its remaining lock keys.
 pub(crate) async fn clean_up(redlock: &Redlock, limit: Duration) {
     if timeout(limit, redlock.shutdown()).await.is_err() {
-        tracing::debug!("some nodes have not confirmed that the lock is deleted; it expires there by itself");
+        tracing::debug!(
+            "some nodes did not confirm the deletion of the lock's key before the exit; the key will expire there at the end of its TTL"
+        );
     }
 }
 
-/// Returns the variables that point a command at a testbed instead of the configured nodes. A testbed has no password, and must not get
-/// that of other nodes.
+/// Returns the environment changes that make a child `quorlock` use the testbed at `urls` instead of the
+/// configured nodes. `None` removes a variable: a testbed needs no password, and must not be sent the
+/// password of the real nodes.
 pub(crate) fn testbed_variables(urls: &str) -> [(&'static str, Option<&str>); 5] {
     [
         (NODES, Some(urls)),
@@ -295,13 +321,14 @@ pub(crate) fn testbed_variables(urls: &str) -> [(&'static str, Option<&str>); 5]
     ]
 }
 
-/// Starts a testbed, does `work` on it, and ends it. A signal during the start ends it at once.
+/// Starts a testbed (temporary local Redis servers), runs `work` on it, and shuts it down. A signal during
+/// start-up aborts the start without running `work`.
 pub(crate) async fn with_testbed(
     builder: TestbedBuilder,
     signals: &mut Signals,
     work: impl AsyncFnOnce(&Testbed, &mut Signals) -> Result<End, Failure>,
 ) -> Result<End, Failure> {
-    let testbed = match signals.or(testbed(builder)).await {
+    let testbed = match signals.or(start_testbed(builder)).await {
         Ok(testbed) => testbed?,
         Err(signal) => return Ok(End::by(signal)),
     };
@@ -310,7 +337,7 @@ pub(crate) async fn with_testbed(
     end
 }
 
-async fn testbed(builder: TestbedBuilder) -> Result<Testbed, Failure> {
+async fn start_testbed(builder: TestbedBuilder) -> Result<Testbed, Failure> {
     builder.start().await.map_err(|error| {
         let code = match error {
             TestbedError::NoNodes => exit::USAGE,

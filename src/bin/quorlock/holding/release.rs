@@ -1,4 +1,4 @@
-//! Releases a lock after its work has ended in time, and reports what the nodes have answered.
+//! Reports the outcome of releasing a lock after the work has finished.
 
 use quorlock::{LeaseHandle, ReleaseOutcome};
 
@@ -6,7 +6,8 @@ use crate::exit::{self, Failure};
 use crate::output::event::Event;
 use crate::output::report::Report;
 
-/// Reports the outcome of a release. Fails if the nodes have shown that another client had the lock before the lease's deadline.
+/// Reports the outcome of a release. Fails if the nodes' replies show that another client acquired the lock
+/// before this lease's deadline.
 pub(crate) fn report_release(
     lease: &LeaseHandle,
     outcome: &ReleaseOutcome,

@@ -1,4 +1,8 @@
-//! Runs a command under its lease: passes signals on, and ends the command before the lease ends.
+//! Runs the user's command while a lease is held, and stops the command before the lease expires.
+//!
+//! [`supervise`] forwards signals to the command and watches the lease. If the lease is not renewed in time,
+//! the command gets SIGTERM and then SIGKILL, both before the lease's deadline (see [`Times`]). The reaper, a
+//! separate watchdog process, sends these signals if this process is killed or stalls.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -21,56 +25,60 @@ use crate::process::orphans;
 use crate::process::reaper::Reaper;
 use crate::process::signals::{STOP, Signals};
 
-/// The least time between KILL and the deadline.
-const MARGIN: Duration = Duration::from_millis(10);
-/// Half of this TTL just fits [`MARGIN`] and the default time between TERM and KILL.
-const SHORTEST_TTL: Duration = Duration::from_millis(40);
+/// The minimum time between SIGKILL and the lease's deadline.
+const MIN_KILL_MARGIN: Duration = Duration::from_millis(10);
+/// The shortest TTL that a command can run under. Half of the TTL must cover [`MIN_KILL_MARGIN`] plus the
+/// default time between SIGTERM and SIGKILL, which is a quarter of the TTL.
+const MIN_TTL: Duration = Duration::from_millis(40);
 
-/// How long to wait for the reason why a lease is about to end.
-const REASON_WITHIN: Duration = Duration::from_millis(200);
-/// How often KILL is repeated: a process may start another while it is being found.
-const KILL_AGAIN: Duration = Duration::from_millis(10);
-/// How long all processes may take to end after KILL.
-const KILL_TAKES: Duration = Duration::from_secs(2);
+/// How long to wait for the library to report why a lease is expiring, before using a generic error message.
+const LOSS_REASON_TIMEOUT: Duration = Duration::from_millis(200);
+/// The interval at which SIGKILL is repeated. A process can fork between the scan of the process tree and the
+/// signal, so a single round may miss the new child.
+const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// How long to wait for the command's processes to exit after SIGKILL, before reporting that they cannot be
+/// stopped.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// When to end a command if its lease is not renewed.
+/// When to send SIGTERM and SIGKILL to the command, relative to the deadline of a lease that is not renewed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Times {
     ttl: Duration,
-    /// Between TERM and KILL.
+    /// The time between SIGTERM and SIGKILL.
     pub(crate) kill_after: Duration,
-    /// Between KILL and the deadline: for late timers, and for processes to die.
+    /// The time between SIGKILL and the lease's deadline. It allows for late timers, and for the processes to
+    /// exit.
     margin: Duration,
 }
 
 impl Times {
-    /// Fails if a lease that is renewed in time would look as if it were about to end.
+    /// Computes the times from the options. Fails if SIGTERM would be due before a healthy lease is renewed,
+    /// or as soon as the command starts.
     pub(crate) fn new(
         ttl: Duration,
         kill_after: Option<Duration>,
         max_hold: Option<Duration>,
     ) -> Result<Times, Failure> {
-        if !(SHORTEST_TTL..=MAX_TTL).contains(&ttl) {
+        if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
             return Err(Failure::usage(format!(
                 "--ttl {} is out of bounds: {} to 365days",
                 humantime::format_duration(ttl),
-                humantime::format_duration(SHORTEST_TTL)
+                humantime::format_duration(MIN_TTL)
             )));
         }
-        let longest = max_hold.map_or(ttl, |most| most.min(ttl));
+        let max_lease = max_hold.map_or(ttl, |max_hold| max_hold.min(ttl));
         let times = Times {
             ttl,
-            kill_after: kill_after.unwrap_or_else(|| (longest / 4).min(Duration::from_secs(5))),
-            margin: (ttl / 20).clamp(MARGIN, Duration::from_millis(500)),
+            kill_after: kill_after.unwrap_or_else(|| (max_lease / 4).min(Duration::from_secs(5))),
+            margin: (ttl / 20).clamp(MIN_KILL_MARGIN, Duration::from_millis(500)),
         };
-        let (shown, margin) = (
-            humantime::format_duration(times.kill_after),
-            humantime::format_duration(times.margin),
-        );
-        // Renewals start after a third of the TTL, and may be retried until half of it.
+        let kill_after = humantime::format_duration(times.kill_after);
+        let margin = humantime::format_duration(times.margin);
+        // A renewal starts after a third of the TTL and may be retried until half of the TTL, so SIGTERM must
+        // not be due earlier than that.
         if times.lead() > ttl / 2 {
             return Err(Failure::usage(format!(
-                "--kill-after {shown} is too long for --ttl {}: with a margin of {margin}, it must fit into half of the TTL",
+                "--kill-after {kill_after} is too long for --ttl {}: with a margin of {margin}, it must fit into half of the TTL",
                 humantime::format_duration(ttl)
             )));
         }
@@ -78,7 +86,7 @@ impl Times {
             && times.lead() >= max_hold
         {
             return Err(Failure::usage(format!(
-                "--max-hold {} is too short for --kill-after {shown} and a margin of {margin}: \
+                "--max-hold {} is too short for --kill-after {kill_after} and a margin of {margin}: \
                  the command would be ended at once; use a longer --max-hold",
                 humantime::format_duration(max_hold)
             )));
@@ -86,7 +94,8 @@ impl Times {
         Ok(times)
     }
 
-    /// Returns the times and a reaper for the lease's actual TTL. The set's guard window may have shortened that TTL.
+    /// Recomputes the times, and replaces the reaper (the watchdog process), if the lease's TTL differs from
+    /// the requested TTL. This happens when the guard window stored on the nodes caps the TTL.
     pub(crate) fn fitted(
         self,
         reaper: Reaper,
@@ -101,7 +110,7 @@ impl Times {
         Ok((times, Reaper::start(times.kill_after)?))
     }
 
-    /// How long before the deadline the command gets TERM.
+    /// Returns how long before the lease's deadline the command gets SIGTERM.
     pub(crate) fn lead(&self) -> Duration {
         self.kill_after + self.margin
     }
@@ -115,20 +124,23 @@ impl Times {
     }
 }
 
+/// How a supervised command finished.
 #[derive(Debug)]
 pub(crate) enum Outcome {
+    /// The command finished while the lease was held.
     Ended(End),
-    /// The lease was lost, so the command was ended.
+    /// The lease was lost, so the command was sent SIGTERM and, if necessary, SIGKILL.
     Lost {
-        /// `false` if processes of the command are left.
+        /// `false` if some of the command's processes are still running.
         is_stopped: bool,
     },
 }
 
-/// Starts the command, with the variables of its lease and `more`.
+/// Starts the command with environment variables that describe the lease, plus `extra_variables`. Fails if
+/// the lease is too close to its deadline.
 pub(crate) async fn start(
     job: &Supervised,
-    more: &[(&str, Option<&str>)],
+    extra_variables: &[(&str, Option<&str>)],
     lease: &LeaseHandle,
     times: Times,
     reaper: Reaper,
@@ -144,28 +156,31 @@ pub(crate) async fn start(
         (READ_TOKEN, read_token.as_deref()),
         (PERMIT, permit.as_deref()),
     ];
-    environment.extend(more);
+    environment.extend(extra_variables);
     if job.hide_nodes {
         environment.extend([(NODES, None), (CREDENTIALS_COMMAND, None)]);
     }
     still_held(lease, times).await?;
     orphans::adopt();
     let job = Job::start(&job.command, &environment, job.signal, reaper).await?;
-    // At once: without times, the reaper does not act if this process is stopped.
-    schedule(&job, times, Instant::from_std(lease.deadline()));
+    // Send the signal times immediately. Until the reaper has them, it would not stop the command if this
+    // process were suspended.
+    schedule_reaper(&job, times, Instant::from_std(lease.deadline()));
     Ok(job)
 }
 
-/// Fails if the lease has no time left for a command: this process may have been stopped.
+/// Fails if the lease is too close to its deadline to start the command, for example because this process was
+/// suspended after acquiring the lock.
 pub(crate) async fn still_held(lease: &LeaseHandle, times: Times) -> Result<(), Failure> {
     if lease.remaining() > times.lead() {
         return Ok(());
     }
-    // The lease may be renewed at this very moment. It would be too late for the command all the same.
+    // The timeout covers a renewal that succeeds right now, after which `expiring` would not resolve. The
+    // command is not started in that case either.
     let lost = tokio::select! {
         biased;
         lost = lease.expiring(times.lead()) => lost.to_string(),
-        () = sleep(REASON_WITHIN) => format!("the lease on {} was about to end", lease.resource()),
+        () = sleep(LOSS_REASON_TIMEOUT) => format!("the lease on {} was about to end", lease.resource()),
     };
     Err(Failure::new(
         exit::LOST,
@@ -173,8 +188,8 @@ pub(crate) async fn still_held(lease: &LeaseHandle, times: Times) -> Result<(), 
     ))
 }
 
-/// Supervises `job` until it has ended, by itself or because the lease was lost. If a signal has cut the command short, also waits for
-/// its other processes.
+/// Supervises `job` until the command exits, or is stopped because the lease was lost. If a signal
+/// interrupted the command, also waits for the processes that the command left behind.
 pub(crate) async fn supervise(
     job: &mut Job,
     lease: &LeaseHandle,
@@ -182,31 +197,35 @@ pub(crate) async fn supervise(
     signals: &mut Signals,
     report: &Report,
 ) -> Outcome {
-    let mut known = Instant::from_std(lease.deadline());
-    // How long this loop last ran late, if that was long enough to lose a lease.
+    let mut known_deadline = Instant::from_std(lease.deadline());
+    // How late this loop last woke up, if the delay was long enough to lose the lease. Used to explain a
+    // loss.
     let mut paused = None;
     let mut asked_to_stop = pin!(lease.asked_to_stop());
-    // How the command has ended, if it was cut short, and when to report the processes that it has left.
-    let (mut cut_short, mut overdue) = (None, None);
-    schedule(job, times, known);
+    // The command's exit status, saved while waiting for the processes that an interrupted command left behind.
+    let mut interrupted_exit = None;
+    // When to report those leftover processes if they are still running.
+    let mut report_leftovers_at = None;
+    schedule_reaper(job, times, known_deadline);
     loop {
         let mut is_gone = false;
-        // Check often enough that the reaper learns of each renewal well before it would act.
-        let check = (Instant::now() + times.ttl / 8).min(times.term_at(known));
+        // Check for renewals often enough that the reaper (the watchdog process) gets each new deadline well
+        // before it would signal the command.
+        let next_check = (Instant::now() + times.ttl / 8).min(times.term_at(known_deadline));
         let lost = tokio::select! {
             biased;
             lost = lease.expiring(times.lead()) => Some(lost),
             () = &mut asked_to_stop => {
                 report.event(&Event::Broken { lease });
-                return end(job, times.kill_at(Instant::from_std(lease.deadline())), times, signals, report).await;
+                return stop_command(job, times.kill_at(Instant::from_std(lease.deadline())), times, signals, report).await;
             }
             change = job.change() => match change {
                 Change::Resumed => {
                     job.resume();
                     None
                 }
-                // The lease ended first, but its timer has not run yet: after a suspension, for instance. The timer runs only when this
-                // task waits.
+                // The lease expired before the command exited, but the lease's timer has not fired yet, for
+                // example after a suspension. Awaiting `lost` lets the timer run and supply the reason.
                 Change::Ended(_) | Change::Gone if !lease.is_held() => Some(lease.lost().await),
                 Change::Ended(_) => None,
                 Change::Gone => {
@@ -218,50 +237,55 @@ pub(crate) async fn supervise(
                 job.forward(signal);
                 None
             }
-            () = sleep_until(overdue.unwrap_or(check)), if overdue.is_some() => {
-                overdue = None;
-                // The other processes have had time to act on the command's signal. They may also ignore it, or have missed it.
+            () = sleep_until(report_leftovers_at.unwrap_or(next_check)), if report_leftovers_at.is_some() => {
+                report_leftovers_at = None;
+                // The leftover processes have had time to react to the signal that interrupted the command.
+                // They may have ignored or missed that signal, so send them SIGTERM.
                 if !job.was_terminated() {
                     job.terminate_rest();
                 }
                 let text = format!(
-                    "the command has ended, but {} stays locked until its other processes have: pids {:?}",
+                    "the command has ended, but {} stays locked until its other processes have exited: pids {:?}",
                     lease.resource(),
-                    job.family().running()
+                    job.processes().running()
                 );
                 report.event(&Event::Log { weight: Weight::Notice, text: &text });
                 None
             }
-            () = sleep_until(check) => {
+            () = sleep_until(next_check) => {
                 let deadline = Instant::from_std(lease.deadline());
-                let renewed = deadline > known;
-                if deadline != known {
-                    known = deadline;
-                    schedule(job, times, known);
+                let is_renewed = deadline > known_deadline;
+                if deadline != known_deadline {
+                    known_deadline = deadline;
+                    schedule_reaper(job, times, known_deadline);
                 }
-                if renewed {
-                    // A later loss has another cause.
+                if is_renewed {
+                    // The lease survived the pause, so a later loss must not be blamed on that pause.
                     paused = None;
                     report.event(&Event::Renewed { resource: lease.resource(), valid: lease.remaining() });
                 }
                 None
             }
         };
-        let late = Instant::now().saturating_duration_since(check);
-        if late >= times.lead() {
-            paused = Some(late);
+        let lateness = Instant::now().saturating_duration_since(next_check);
+        if lateness >= times.lead() {
+            paused = Some(lateness);
         }
         let deadline = Instant::from_std(lease.deadline());
-        let ended = job
-            .ended()
-            .or(cut_short.filter(|_| is_gone))
-            .filter(|_| lease.is_held());
+        let mut ended = job.ended();
+        if ended.is_none() && is_gone {
+            ended = interrupted_exit;
+        }
+        // If the lease has expired, the outcome is a lost lease even though the command has exited.
+        if ended.is_some() && !lease.is_held() {
+            ended = None;
+        }
         match (ended, lost) {
             (Some(_), _) if job.reaper().has_acted() => {
-                report.event(&Event::HeldUp {
+                report.event(&Event::Stalled {
                     resource: lease.resource(),
                 });
-                return end(job, times.kill_at(deadline), times, signals, report).await;
+                return stop_command(job, times.kill_at(deadline), times, signals, report).await;
             }
             (Some(ended), _) => {
                 job.reap();
@@ -271,7 +295,8 @@ pub(crate) async fn supervise(
                 if job.was_terminated() {
                     job.terminate_rest();
                 }
-                (cut_short, overdue) = (Some(ended), Some(Instant::now() + times.kill_after));
+                interrupted_exit = Some(ended);
+                report_leftovers_at = Some(Instant::now() + times.kill_after);
             }
             (None, Some(lost)) => {
                 report.event(&Event::Lost {
@@ -279,23 +304,25 @@ pub(crate) async fn supervise(
                     deadline: deadline.into_std(),
                     paused,
                 });
-                return end(job, times.kill_at(deadline), times, signals, report).await;
+                return stop_command(job, times.kill_at(deadline), times, signals, report).await;
             }
             (None, None) => {}
         }
     }
 }
 
-/// Tells the reaper when to act if this process is late: TERM half of `kill_after` later, KILL half a margin later.
-fn schedule(job: &Job, times: Times, deadline: Instant) {
+/// Schedules the backup signals of the reaper (the watchdog process). They are due slightly after this
+/// process would send its own: SIGTERM by half of `kill_after`, SIGKILL by half of the margin.
+fn schedule_reaper(job: &Job, times: Times, deadline: Instant) {
     job.reaper().schedule(
         Some((times.term_at(deadline) + times.kill_after / 2).into_std()),
         (times.kill_at(deadline) + times.margin / 2).into_std(),
     );
 }
 
-/// Ends all processes of the command by `latest`.
-async fn end(
+/// Stops all of the command's processes: sends SIGTERM now, and SIGKILL after `kill_after` or at `latest`,
+/// whichever is earlier.
+async fn stop_command(
     job: &mut Job,
     latest: Instant,
     times: Times,
@@ -306,30 +333,31 @@ async fn end(
     let kill_at = latest.min(now + times.kill_after);
     job.reaper()
         .schedule(None, (kill_at + times.margin / 2).into_std());
-    job.family().signal(Signal::TERM);
+    job.processes().signal(Signal::TERM);
     if kill_at > now {
-        job.family().signal(Signal::CONT); // a suspended process does not handle TERM
+        job.processes().signal(Signal::CONT); // a suspended process cannot handle SIGTERM until it is resumed
     }
-    let mut killed = None;
+    let mut first_kill_at = None;
     let mut next_kill = kill_at;
     loop {
         tokio::select! {
             biased;
-            // First: after a suspension, KILL is overdue, but all processes may have ended on TERM.
+            // Polled first: after a suspension SIGKILL is overdue, but all processes may already have exited
+            // on SIGTERM.
             change = job.change() => match change {
-                // The other processes have until `kill_at`, too.
+                // The command itself has exited. Its remaining processes still have until `kill_at`.
                 Change::Ended(_) => job.reap(),
                 Change::Resumed => job.resume(),
                 Change::Gone => break,
             },
             () = sleep_until(next_kill) => {
-                let ours = job.family().signal(Signal::KILL);
-                if !ours || killed.get_or_insert_with(Instant::now).elapsed() >= KILL_TAKES {
+                let is_same_user = job.processes().signal(Signal::KILL);
+                if !is_same_user || first_kill_at.get_or_insert_with(Instant::now).elapsed() >= KILL_TIMEOUT {
                     job.take_terminal_back(true);
-                    report.event(&Event::NotStopped { ours });
+                    report.event(&Event::NotStopped { is_same_user });
                     return Outcome::Lost { is_stopped: false };
                 }
-                next_kill = Instant::now() + KILL_AGAIN;
+                next_kill = Instant::now() + KILL_RETRY_INTERVAL;
             }
             signal = signals.next() => job.forward(signal),
         }
@@ -337,7 +365,7 @@ async fn end(
     job.reaper().dismiss();
     job.take_terminal_back(true);
     report.event(&Event::Stopped {
-        killed: killed.is_some(),
+        killed: first_kill_at.is_some(),
     });
     Outcome::Lost { is_stopped: true }
 }
@@ -354,9 +382,9 @@ mod tests {
     use crate::args::Arguments;
 
     #[test]
-    fn help_states_the_shortest_ttl() {
-        assert!(Times::new(SHORTEST_TTL, None, None).is_ok());
-        let shorter = SHORTEST_TTL - Duration::from_millis(1);
+    fn help_states_min_ttl() {
+        assert!(Times::new(MIN_TTL, None, None).is_ok());
+        let shorter = MIN_TTL - Duration::from_millis(1);
         for kill_after in [None, Some(Duration::ZERO)] {
             let refused = Times::new(shorter, kill_after, None).unwrap_err();
             assert!(
@@ -366,7 +394,7 @@ mod tests {
         }
         let mut arguments = Arguments::command();
         let run = arguments.find_subcommand_mut("run").unwrap();
-        let range = format!("(run: {})", humantime::format_duration(SHORTEST_TTL));
+        let range = format!("(run: {})", humantime::format_duration(MIN_TTL));
         assert!(run.render_long_help().to_string().contains(&range));
     }
 }

@@ -1,60 +1,69 @@
-//! Times, durations, numbers of things and objects, as the tool prints them.
+//! Formats timestamps, durations, counts and JSON lines for the CLI's output.
 
 use std::fmt::{Display, Write as _};
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::Value;
 
-/// The version of `docs/schema`. Increases when a field is removed or renamed, or its meaning changes.
+/// The version of the JSON schemas in `docs/schema`. Increase it when a field is removed or renamed, or
+/// changes its meaning.
 const SCHEMA_VERSION: u32 = 1;
 
-/// Formats an object as a line, with the version of its schema.
+/// Serialises a JSON object as one line, with a `schema_version` field added and unprintable characters
+/// escaped.
 pub(crate) fn json_line(mut object: Value) -> String {
     object["schema_version"] = SCHEMA_VERSION.into();
     let mut line = String::new();
-    // JSON itself escapes only the control characters below the blank. The others can occur only within strings.
+    // serde_json escapes only the control characters below U+0020. Other unprintable characters can occur
+    // only inside strings, where a `\u` escape is valid.
     for character in object.to_string().chars() {
-        let _ = match is_unprintable(character) {
-            true => write!(line, "\\u{:04x}", u32::from(character)),
-            false => line.write_char(character),
-        };
+        if is_unprintable(character) {
+            let _ = write!(line, "\\u{:04x}", u32::from(character));
+        } else {
+            line.push(character);
+        }
     }
     line + "\n"
 }
 
-/// Returns whether a character is a control character, changes the direction of text, or cannot be seen.
+/// Returns whether a character is a control character, a bidirectional text override, or invisible.
 pub(crate) fn is_unprintable(character: char) -> bool {
-    let turns = matches!(character, '\u{61c}' | '\u{200e}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    character.is_control() || turns || matches!(character, '\u{200b}' | '\u{2028}' | '\u{2029}' | '\u{feff}')
+    let is_bidi_control = matches!(character, '\u{61c}' | '\u{200e}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    character.is_control()
+        || is_bidi_control
+        || matches!(character, '\u{200b}' | '\u{2028}' | '\u{2029}' | '\u{feff}')
 }
 
-/// Formats a duration, to the millisecond.
+/// Formats a duration, truncated to whole milliseconds.
 pub(crate) fn short(duration: Duration) -> humantime::FormattedDuration {
     humantime::format_duration(Duration::from_millis(millis(duration)))
 }
 
+/// Returns a duration in whole milliseconds, saturating at `u64::MAX`.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Formats a short time in milliseconds, to the tenth.
+/// Formats a duration in milliseconds with one decimal place, such as `1.5 ms`.
 pub(crate) fn tenths(time: Duration) -> String {
     format!("{:.1} ms", time.as_secs_f64() * 1e3)
 }
 
-/// Formats a moment as RFC 3339, to the second.
+/// Formats a time as an RFC 3339 timestamp in UTC, with whole seconds.
 pub(crate) fn utc(moment: SystemTime) -> String {
     humantime::format_rfc3339_seconds(moment).to_string()
 }
 
-/// Formats a moment as RFC 3339, to the millisecond, as all documents for programs do.
+/// Formats a time as an RFC 3339 timestamp in UTC, with milliseconds. This is the format of timestamps in
+/// JSON output.
 pub(crate) fn time(moment: SystemTime) -> String {
     humantime::format_rfc3339_millis(moment).to_string()
 }
 
-/// Formats an instant as RFC 3339.
+/// Converts a monotonic `Instant` to wall-clock time, and formats it like [`time`].
 pub(crate) fn at(instant: Instant) -> String {
-    let (now, wall) = (Instant::now(), SystemTime::now());
+    let now = Instant::now();
+    let wall = SystemTime::now();
     let moment = match instant.checked_duration_since(now) {
         Some(ahead) => wall.checked_add(ahead),
         None => wall.checked_sub(now - instant),
@@ -62,8 +71,8 @@ pub(crate) fn at(instant: Instant) -> String {
     time(moment.unwrap_or(wall))
 }
 
-/// Formats a number of things, whose word has a plural with s.
-pub(crate) fn counted<N: Display + PartialEq + From<u8>>(count: N, thing: &str) -> String {
+/// Formats a count with its noun, adding "s" for the plural: `1 node`, `3 nodes`.
+pub(crate) fn counted<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
     let plural = if count == N::from(1) { "" } else { "s" };
-    format!("{count} {thing}{plural}")
+    format!("{count} {noun}{plural}")
 }

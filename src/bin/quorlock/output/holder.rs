@@ -1,9 +1,8 @@
-//! A lock and its holder, for people and for programs.
+//! Formats an inspected lock and its holders, as text and as JSON.
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use quorlock::node::Fault;
 use quorlock::{
     Holder, Inspection, KeyState, KeyValue, LockStatus, NodeInspection, Occurrence, Share, Sharer,
 };
@@ -11,19 +10,22 @@ use serde_json::{Value, json};
 
 use super::format::{counted, millis, short, time, utc};
 
-/// Returns the holder in words, with the time since its attempt began, by this machine's clock.
+/// Describes a holder: its name, and when it began to acquire the lock.
 pub(crate) fn words(holder: &Holder) -> String {
     format!("{}, since {}", holder.name(), since(holder))
 }
 
-/// Returns the time since the holder's attempt began. `None` if that is later than now, by this machine's clock.
+/// Returns how long ago the holder began to acquire the lock. `None` if that timestamp is in the future
+/// according to this machine's clock.
 pub(crate) fn age(holder: &Holder) -> Option<Duration> {
     SystemTime::now().duration_since(holder.since).ok()
 }
 
+/// Formats when the holder began to acquire the lock, followed by how long ago that was.
 pub(crate) fn since(holder: &Holder) -> String {
     let since = humantime::format_rfc3339_seconds(holder.since);
-    // Whole seconds: the clocks of two machines differ.
+    // Show whole seconds only. The timestamp comes from another machine's clock, so more precision would
+    // mislead.
     let ago = age(holder)
         .map(|ago| Duration::from_secs(ago.as_secs()))
         .filter(|ago| !ago.is_zero());
@@ -33,6 +35,7 @@ pub(crate) fn since(holder: &Holder) -> String {
     )
 }
 
+/// Returns the JSON object for a holder.
 pub(crate) fn document(holder: &Holder) -> Value {
     let info = holder.info.as_deref();
     json!({
@@ -42,19 +45,20 @@ pub(crate) fn document(holder: &Holder) -> Value {
     })
 }
 
-/// Returns one line: who holds the lock, until when, on how many nodes.
+/// Describes a lock in one line: who holds it, when it expires, and how many nodes have its key.
 pub(crate) fn line(lock: &Inspection) -> String {
     line_with_periods(lock, &[])
 }
 
-/// As [`line()`], with the calendar periods for which the lock's job is `done`.
+/// As [`line()`], and also lists `done`: the calendar periods for which the scheduled job under this lock has
+/// completed.
 pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
     let mut line = match (lock.status, &lock.holder) {
         (LockStatus::Held, _) if lock.holding_sharers().next().is_some() => {
             format!("held by {}", sharers(lock))
         }
         (LockStatus::Held, Some(holder)) => format!("held by {}", words(holder)),
-        (LockStatus::Held, None) if wrong_type(lock) => "not usable: data that is no lock".to_owned(),
+        (LockStatus::Held, None) if has_wrong_type(lock) => "not usable: data that is no lock".to_owned(),
         (LockStatus::Held, None) => "held by an unknown client (quorlock 0.1, or another library)".to_owned(),
         (status, Some(holder)) => format!("{status}; keys of {}", words(holder)),
         (status, None) => status.to_string(),
@@ -78,7 +82,7 @@ pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
     if let Some(fault) = lock.unknown_format() {
         let _ = write!(line, "; {fault}");
     } else if lock.status == LockStatus::Free && lock.counter().is_none() && !has_marks {
-        line.push_str(" (no node knows this name)");
+        line.push_str(" (no node has a lock or a fencing token for this name)");
     }
     if let Some(until) = lock.done_until() {
         let _ = write!(line, ", done until {}", utc(until));
@@ -89,14 +93,14 @@ pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
     line
 }
 
-/// Returns how many share the lock, in words: `3 readers`, or `2 holders of 8 permits`.
+/// Summarises the holders of a shared lock or semaphore: `3 readers`, or `2 holders of 8 permits`.
 pub(crate) fn sharers(lock: &Inspection) -> String {
     let holding = lock.holding_sharers().count() as u64;
-    let limits = || lock.sharers.iter().filter_map(limit);
-    match (limits().min(), limits().max()) {
+    let limits = lock.sharers.iter().filter_map(permit_limit);
+    match (limits.clone().min(), limits.max()) {
         (Some(least), Some(most)) if least < most => {
             format!(
-                "{}, who disagree on the permits: {least} to {most}",
+                "{}, who disagree on the number of permits: {least} to {most}",
                 counted(holding, "holder")
             )
         }
@@ -108,7 +112,7 @@ pub(crate) fn sharers(lock: &Inspection) -> String {
     }
 }
 
-/// Returns one of the owners that share a lock, in words.
+/// Describes one reader, permit holder or waiting writer of a lock, in one line.
 pub(crate) fn sharer_line(sharer: &Sharer) -> String {
     let share = match sharer.share {
         Share::Permit { number, .. } => format!("permit {number}"),
@@ -125,7 +129,7 @@ pub(crate) fn sharer_line(sharer: &Sharer) -> String {
     )
 }
 
-/// Returns the number of a permit. `None` for another share.
+/// Returns the number of a semaphore permit. `None` for a reader or a waiting writer.
 pub(crate) fn permit(share: Share) -> Option<u16> {
     match share {
         Share::Permit { number, .. } => Some(number),
@@ -141,18 +145,20 @@ fn share_name(share: Share) -> &'static str {
     }
 }
 
-/// Returns the client that holds the lock, or the one that has shared it for longest.
+/// Returns the exclusive holder or, for a shared lock or semaphore, the client that has held it longest.
 pub(crate) fn oldest(lock: &Inspection) -> Option<&Holder> {
     all(lock).min_by_key(|holder| holder.since)
 }
 
-/// Returns the known clients that hold the lock, once for each of their leases.
+/// Returns the identified clients that hold the lock. A client with several leases appears once for each
+/// lease.
 pub(crate) fn all(lock: &Inspection) -> impl Iterator<Item = &Holder> {
     let sharing = lock.holding_sharers().filter_map(|sharer| sharer.holder.as_ref());
     lock.holder.iter().chain(sharing)
 }
 
-fn limit(sharer: &Sharer) -> Option<u16> {
+/// Returns the semaphore size that a permit holder uses. `None` for a reader or a waiting writer.
+fn permit_limit(sharer: &Sharer) -> Option<u16> {
     match sharer.share {
         Share::Permit { limit, .. } => Some(limit),
         _ => None,
@@ -161,17 +167,17 @@ fn limit(sharer: &Sharer) -> Option<u16> {
 
 fn sharer_document(sharer: &Sharer) -> Value {
     json!({
-        "share": share_name(sharer.share), "permit": permit(sharer.share), "permits": limit(sharer), "owner": sharer.owner.value(),
+        "share": share_name(sharer.share), "permit": permit(sharer.share), "permits": permit_limit(sharer), "owner": sharer.owner.value(),
         "holder": sharer.holder.as_ref().map(document), "remaining_ms": millis(sharer.remaining), "keys": sharer.nodes,
     })
 }
 
-fn wrong_type(lock: &Inspection) -> bool {
+fn has_wrong_type(lock: &Inspection) -> bool {
     let mut states = lock.nodes.iter().filter_map(|node| node.key.as_ref().ok());
     states.any(|state| state.value == KeyValue::WrongType)
 }
 
-/// Returns the object for programs.
+/// Returns the JSON object for an inspected lock.
 pub(crate) fn lock_document(lock: &Inspection) -> Value {
     let status = match lock.status {
         LockStatus::Free => "free",
@@ -196,8 +202,8 @@ fn node_document(node: &NodeInspection) -> Value {
             "remaining_ms": state.remaining.map(millis), "counter": state.counter.and_then(|counter| counter.value),
             "counter_remaining_ms": state.counter.and_then(|counter| counter.remaining).map(millis),
         }),
-        Err(trouble) => {
-            json!({"node": &*node.node, "key": null, "reason": trouble.kind(), "trouble": trouble.to_string()})
+        Err(fault) => {
+            json!({"node": &*node.node, "key": null, "reason": fault.kind(), "trouble": fault.to_string()})
         }
     }
 }
@@ -220,11 +226,11 @@ fn owner(state: &KeyState) -> Option<String> {
     }
 }
 
-/// Returns a node's key in words.
+/// Describes the state of the lock's key on one node, in one line.
 pub(crate) fn node_line(node: &NodeInspection) -> String {
     let state = match &node.key {
         Ok(state) => state,
-        Err(trouble) => return unknown(trouble),
+        Err(fault) => return format!("unknown: {fault}"),
     };
     let mut line = match &state.value {
         KeyValue::Free => "free".to_owned(),
@@ -232,7 +238,7 @@ pub(crate) fn node_line(node: &NodeInspection) -> String {
         KeyValue::WrongType => "data that is no lock".to_owned(),
         KeyValue::Group(entries) => counted(entries.len() as u64, "owner"),
         KeyValue::Other(text) => format!("another library's lock, or data: {text:?}"),
-        _ => "something unknown".to_owned(),
+        _ => "a value of an unknown kind".to_owned(),
     };
     match state.remaining {
         Some(left) => {
@@ -245,8 +251,4 @@ pub(crate) fn node_line(node: &NodeInspection) -> String {
         let _ = write!(line, ", counter {counter}");
     }
     line
-}
-
-fn unknown(trouble: &Fault) -> String {
-    format!("unknown: {trouble}")
 }

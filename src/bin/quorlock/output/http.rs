@@ -1,4 +1,4 @@
-//! A small HTTP server, for the exporter and for the probes of `lead`.
+//! A small HTTP/1 server, for the metrics of `quorlock exporter` and the health checks of `quorlock lead`.
 
 use std::convert::Infallible;
 use std::io;
@@ -19,23 +19,26 @@ use tokio::time::{sleep, timeout};
 
 use crate::exit::Failure;
 
-/// Most connections at a time. Further ones wait.
-const MOST_CONNECTIONS: usize = 64;
-/// How long a client may take to send a request.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// How long a connection may last, a survey and the client's reading included.
-const LONGEST: Duration = Duration::from_secs(30);
+/// The maximum number of concurrent connections. Further clients wait in the listen backlog.
+const MAX_CONNECTIONS: usize = 64;
+/// How long a client may take to send its request headers.
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum lifetime of a connection, including the time to query the nodes and to send the response.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The content type of plain-text responses.
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
+/// An HTTP response whose body is in memory.
 pub(crate) type Answer = Response<Full<Bytes>>;
 
-/// What a server answers to GET and HEAD.
+/// The handler for a server's GET and HEAD requests.
 pub(crate) trait Routes: Clone + Send + Sync + 'static {
     fn get(&self, request: Request<Incoming>) -> impl Future<Output = Answer> + Send;
 }
 
-/// Returns the listener and its address, in which the system has replaced port 0.
+/// Binds `address`. Returns the listener and its actual address, which has the assigned port if port 0 was
+/// requested.
 pub(crate) async fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Failure> {
     let failure = |error: io::Error| Failure::system(&format!("listen on {address}"), &error);
     let listener = TcpListener::bind(address).await.map_err(failure)?;
@@ -43,45 +46,48 @@ pub(crate) async fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAd
     Ok((listener, bound))
 }
 
-/// Runs until dropped.
+/// Serves `routes` on `listener`, with one task per connection, until the future is dropped.
 pub(crate) async fn serve(listener: TcpListener, routes: impl Routes) {
-    let room = Arc::new(Semaphore::new(MOST_CONNECTIONS));
-    let mut fails = false;
+    let connection_permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let mut is_accept_failing = false;
     loop {
-        let Ok(permit) = room.clone().acquire_owned().await else {
+        let Ok(permit) = connection_permits.clone().acquire_owned().await else {
             return;
         };
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                // Too many open files, for example: others may be closed soon.
-                if !std::mem::replace(&mut fails, true) {
+                // The error may be temporary, such as too many open files. Warn once, and retry after a
+                // pause.
+                if !is_accept_failing {
+                    is_accept_failing = true;
                     tracing::warn!(%error, "connections are not accepted");
                 }
                 sleep(Duration::from_millis(100)).await;
                 continue;
             }
         };
-        if std::mem::take(&mut fails) {
+        if is_accept_failing {
+            is_accept_failing = false;
             tracing::warn!("connections are accepted again");
         }
         let routes = routes.clone();
         tokio::spawn(async move {
-            let answering = service_fn(move |request| answer(request, routes.clone()));
+            let service = service_fn(move |request| handle_request(request, routes.clone()));
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(PATIENCE)
-                // Idle connections would keep others out.
+                .header_read_timeout(HEADER_READ_TIMEOUT)
+                // Idle keep-alive connections would use up the connection limit.
                 .keep_alive(false)
-                .serve_connection(TokioIo::new(stream), answering);
-            // Errors are those of the client.
-            let _ = timeout(LONGEST, connection).await;
+                .serve_connection(TokioIo::new(stream), service);
+            // Ignore errors and timeouts: they affect only this client's connection.
+            let _ = timeout(CONNECTION_TIMEOUT, connection).await;
             drop(permit);
         });
     }
 }
 
-async fn answer(request: Request<Incoming>, routes: impl Routes) -> Result<Answer, Infallible> {
+async fn handle_request(request: Request<Incoming>, routes: impl Routes) -> Result<Answer, Infallible> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         let mut response = response(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -95,13 +101,14 @@ async fn answer(request: Request<Incoming>, routes: impl Routes) -> Result<Answe
     Ok(routes.get(request).await)
 }
 
-pub(crate) fn response(status: StatusCode, kind: &'static str, body: String) -> Answer {
+/// Builds a response with headers that forbid caching and scripts.
+pub(crate) fn response(status: StatusCode, content_type: &'static str, body: String) -> Answer {
     let mut response = Response::new(Full::from(body));
     *response.status_mut() = status;
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // The page loads nothing, and runs nothing.
+    // The served pages need only inline styles, so forbid all scripts and external resources.
     let policy = HeaderValue::from_static("default-src 'none'; style-src 'unsafe-inline'");
     headers.insert(CONTENT_SECURITY_POLICY, policy);
     response

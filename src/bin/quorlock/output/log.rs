@@ -1,4 +1,5 @@
-//! The library's log, as events.
+//! A `tracing` subscriber that prints log records as CLI events, so that they follow `--json` and never
+//! block.
 
 use std::fmt::{self, Write};
 
@@ -14,26 +15,32 @@ use crate::args::Output;
 use crate::args::variables::LOG;
 use crate::exit::Failure;
 
-/// The target of the warning that the restart guard is off. The tool gives its own, once however many clients a command has.
-const GUARD_OFF: &str = "quorlock::guard_off";
+/// The log target of the library's warning that the restart guard is disabled. That warning is suppressed,
+/// because the CLI prints its own once per process instead of once per client.
+const GUARD_OFF_TARGET: &str = "quorlock::guard_off";
 
-/// Sends the library's log to `report`, without warnings about nodes' settings if `settings_shown`.
+/// Installs the global subscriber, which sends log records to `report`. `settings_shown` hides the library's
+/// warnings about server settings, for subcommands that print those warnings themselves.
 pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> Result<(), Failure> {
     let filters = match std::env::var(LOG) {
         Ok(filters) if !filters.is_empty() => filters,
         _ => match (output.quiet, output.verbose) {
-            // The warning about a key prefix means that a lock can have two holders.
+            // Even `--quiet` shows the key prefix warning, because it means that a lock can have two holders.
             (true, _) => "error,quorlock::prefix=warn",
             (false, 0 | 1) if settings_shown => "warn,quorlock::redis::link::endpoint=error,quorlock::guard=error",
-            // The tool itself reports a lost lease, another list of nodes, and a restart guard that matters.
+            // Hide the library's warnings about a lost lease, a conflicting node list and the restart guard,
+            // because the CLI reports these conditions itself.
             (false, 0 | 1) => "warn,quorlock::lease=error,quorlock::lease::leadership=warn,quorlock::redis::heartbeat::decide=error,quorlock::guard=error",
             (false, 2) => "quorlock=debug,warn",
             (false, _) => "trace",
         }
         .to_owned(),
     };
-    let filter = EnvFilter::try_new(filters)
-        .map_err(|error| Failure::usage(format!("{LOG} is no filter like quorlock=debug: {error}")))?;
+    let filter = EnvFilter::try_new(filters).map_err(|error| {
+        Failure::usage(format!(
+            "{LOG} is not a valid log filter (such as quorlock=debug): {error}"
+        ))
+    })?;
     registry()
         .with(filter)
         .with(ReportLayer(report.clone()))
@@ -45,43 +52,44 @@ struct ReportLayer(Report);
 
 impl<S: Subscriber> Layer<S> for ReportLayer {
     fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
-        if event.metadata().target() == GUARD_OFF {
+        if event.metadata().target() == GUARD_OFF_TARGET {
             return;
         }
-        let mut words = Words::default();
-        event.record(&mut words);
+        let mut fields = Fields::default();
+        event.record(&mut fields);
         let weight = match *event.metadata().level() {
             Level::ERROR => Weight::Error,
             Level::WARN => Weight::Warning,
             Level::INFO => Weight::Detail,
-            _ => Weight::Trifle,
+            _ => Weight::Debug,
         };
-        // The filter has decided already, so the weight does not matter.
+        // The log filter has already selected this record, so use `print`, which skips the verbosity check.
         self.0.print(&Event::Log {
             weight,
-            text: &words.text(),
+            text: &fields.text(),
         });
     }
 }
 
-/// The text of one event: `node: message key=value …`.
+/// The fields of one log record, formatted as `node: message key=value …`.
 #[derive(Default)]
-struct Words {
+struct Fields {
     node: String,
     message: String,
     others: String,
 }
 
-impl Words {
+impl Fields {
     fn text(&self) -> String {
-        match self.node.is_empty() {
-            true => format!("{}{}", self.message, self.others),
-            false => format!("{}: {}{}", self.node, self.message, self.others),
+        if self.node.is_empty() {
+            format!("{}{}", self.message, self.others)
+        } else {
+            format!("{}: {}{}", self.node, self.message, self.others)
         }
     }
 }
 
-impl Visit for Words {
+impl Visit for Fields {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.record_debug(field, &format_args!("{value}"));
     }

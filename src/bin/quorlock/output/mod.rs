@@ -1,12 +1,17 @@
-//! All that the tool prints.
+//! Everything that the CLI prints or serves.
 //!
 //! | file | job |
 //! |---|---|
-//! | `out.rs` | results, on standard output |
-//! | `report.rs`, `event/` | events, on standard error and without blocking |
-//! | `log.rs`, `progress.rs`, `question.rs` | the library's log; a progress bar; a question to the user |
-//! | `stream.rs` | standard streams in non-blocking mode |
-//! | `format.rs`, `holder.rs` | times and numbers; a lock's holder |
+//! | `out.rs` | prints results on stdout |
+//! | `event/` | the events that the CLI reports while it runs, as text and as JSON |
+//! | `report.rs` | writes events to stderr without blocking the caller |
+//! | `log.rs` | turns `tracing` log records into events |
+//! | `progress.rs` | a progress bar on stderr |
+//! | `question.rs` | a yes/no confirmation prompt |
+//! | `stream.rs` | blocking I/O on standard streams that may be in non-blocking mode |
+//! | `format.rs` | formats times, durations, counts and JSON lines |
+//! | `holder.rs` | formats an inspected lock and its holders |
+//! | `http.rs` | a small HTTP server for metrics and health checks |
 
 pub(crate) mod event;
 pub(crate) mod format;

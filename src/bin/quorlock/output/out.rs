@@ -1,4 +1,5 @@
-//! Prints results on standard output. `docs/schema` has the schemas of all that is printed as JSON.
+//! Prints the results of subcommands on stdout, as text or JSON. `docs/schema` has the schemas of the JSON
+//! output.
 
 use std::io::{ErrorKind, IsTerminal, Write, stdout};
 
@@ -9,6 +10,7 @@ use super::report::{Report, escape_lines};
 use super::stream::Blocking;
 use crate::exit::Failure;
 
+/// Prints a result: `document` with `--json`, and otherwise `text` with control characters escaped.
 pub(crate) fn print(
     report: &Report,
     document: impl FnOnce() -> Value,
@@ -17,7 +19,7 @@ pub(crate) fn print(
     print_one(report, document, text).map(drop)
 }
 
-/// Prints one of several results. Returns `false` if no more are wanted.
+/// As [`print()`], for one result in a stream of results. Returns `false` if the reader has closed stdout.
 pub(crate) fn print_one(
     report: &Report,
     document: impl FnOnce() -> Value,
@@ -26,25 +28,28 @@ pub(crate) fn print_one(
     print_for_scripts(report, document, || escape_lines(&text()))
 }
 
-/// Prints a result that a script passes on, such as a handle. Only a terminal gets it escaped.
+/// Prints a result that a script must get unchanged, such as a lease handle. Control characters are escaped
+/// only if stdout is a terminal. Returns `false` if the reader has closed stdout.
 pub(crate) fn print_for_scripts(
     report: &Report,
     document: impl FnOnce() -> Value,
     text: impl FnOnce() -> String,
 ) -> Result<bool, Failure> {
-    let text = match report.is_json() {
-        true => json_line(document()),
-        false if stdout().is_terminal() => escape_lines(&text()),
-        false => text(),
+    let text = if report.is_json() {
+        json_line(document())
+    } else if stdout().is_terminal() {
+        escape_lines(&text())
+    } else {
+        text()
     };
     write(text.as_bytes())
 }
 
-/// Prints text of any kind. Returns `false` if no more is wanted.
+/// Writes raw bytes to stdout and flushes. Returns `false` if the reader has closed stdout.
 pub(crate) fn write(text: &[u8]) -> Result<bool, Failure> {
     let mut out = Blocking(stdout().lock());
     match out.write_all(text).and_then(|()| out.flush()) {
-        // The reader has closed the pipe: it wants no more.
+        // A reader such as `head` has closed the pipe. That is not an error.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
         Err(error) => Err(Failure::system("print the result", &error)),
         Ok(()) => Ok(true),

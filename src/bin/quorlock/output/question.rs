@@ -1,15 +1,16 @@
-//! Asks the user whether to go on.
+//! Asks the user for a yes/no confirmation on the terminal.
 
 use std::io::{BufRead, BufReader, IsTerminal, Write, stderr, stdin};
 
 use super::stream::Blocking;
 
-/// Returns whether there is a terminal to ask on.
+/// Returns whether the user can be prompted, which requires stdin and stderr to be terminals.
 pub(crate) fn is_possible() -> bool {
     stdin().is_terminal() && stderr().is_terminal()
 }
 
-/// Returns whether the answer is yes. Waits on a thread of its own, so that connections go on.
+/// Prints `question`, and returns whether the user answered yes. Reads stdin on a blocking thread, so that
+/// the runtime keeps serving the Redis connections.
 pub(crate) async fn ask(question: String) -> bool {
     tokio::task::spawn_blocking(move || ask_blocking(&question))
         .await

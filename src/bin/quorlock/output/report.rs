@@ -1,7 +1,7 @@
-//! Reports events on standard error, without blocking.
+//! Writes events to stderr without blocking the caller.
 //!
-//! A full pipe, or a terminal stopped with Ctrl-S, blocks a writer. This must not delay a renewal, so a thread of its own writes
-//! the lines. If too many lines are queued, new ones are dropped.
+//! A write blocks if stderr is a full pipe, or a terminal paused with Ctrl-S. That must not delay a lease
+//! renewal, so a dedicated thread does the writing. If its queue is full, new events are dropped.
 
 use std::io::{IsTerminal, Write, stderr};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -18,88 +18,99 @@ use super::stream::Blocking;
 use crate::args::Output;
 use crate::exit::{self, Failure};
 
-/// How many lines may be queued.
-const BACKLOG: usize = 1_000;
-/// How long a flush waits for queued lines.
-const FLUSH: Duration = Duration::from_millis(500);
+/// How many messages may wait for the writer thread before new ones are dropped.
+const QUEUE_CAPACITY: usize = 1_000;
+/// How long [`Report::flush`] waits for the queued events to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Reports events. Clones share one queue.
+/// A handle for reporting events on stderr. Clones share one queue and one writer thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Report {
-    lines: SyncSender<Order>,
-    most: Weight,
-    json: bool,
-    colours: bool,
-    /// Whether to show progress.
+    queue: SyncSender<Message>,
+    /// The least important level that is still printed.
+    verbosity: Weight,
+    is_json: bool,
+    has_colours: bool,
+    /// Whether to draw progress bars. They need a terminal, and are disabled by `--json` and `--quiet`.
     shows_progress: bool,
 }
 
+/// A request to the writer thread.
 #[derive(Debug)]
-enum Order {
+enum Message {
     Write(String),
     Progress(Option<(usize, usize, String)>),
+    /// Acknowledge once all earlier messages have been handled.
     Flush(SyncSender<()>),
 }
 
 impl Report {
+    /// Starts the writer thread, with the verbosity and format that the options select.
     pub(crate) fn start(output: &Output) -> Report {
         let choice = AutoStream::choice(&stderr());
-        let (lines, orders) = sync_channel(BACKLOG);
-        // Without the thread nothing is reported; the tool works all the same.
+        let (queue, messages) = sync_channel(QUEUE_CAPACITY);
+        // If the thread cannot be spawned, events are lost, but the CLI still works.
         let _ = thread::Builder::new()
             .name("report".into())
-            .spawn(move || write(&orders, choice));
-        let most = match (output.quiet, output.verbose) {
+            .spawn(move || run_writer(&messages, choice));
+        let verbosity = match (output.quiet, output.verbose) {
             (true, _) => Weight::Error,
-            // A program that asks for events wants to know when the lock was acquired.
+            // With `--json`, also print details by default, because a consuming program needs the `acquired`
+            // event.
             (false, 0) if output.json => Weight::Detail,
             (false, 0) => Weight::Notice,
             (false, 1) if !output.json => Weight::Detail,
-            (false, _) => Weight::Trifle,
+            (false, _) => Weight::Debug,
         };
         Report {
-            lines,
-            most,
-            json: output.json,
-            colours: choice != ColorChoice::Never,
+            queue,
+            verbosity,
+            is_json: output.json,
+            has_colours: choice != ColorChoice::Never,
             shows_progress: stderr().is_terminal() && !output.json && !output.quiet,
         }
     }
 
     pub(crate) fn is_json(&self) -> bool {
-        self.json
+        self.is_json
     }
 
+    /// Prints `event` if the verbosity level includes it.
     pub(crate) fn event(&self, event: &Event<'_>) {
-        if event.weight() <= self.most {
+        if event.weight() <= self.verbosity {
             self.print(event);
         }
     }
 
+    /// Prints `event` regardless of the verbosity level.
     pub(crate) fn print(&self, event: &Event<'_>) {
-        let text = if self.json {
+        let text = if self.is_json {
             json_line(event.json())
         } else {
-            let name = self.style(event.weight());
-            let line =
-                |line: String| format!("{name}quorlock:{name:#} {}\n", escape_control_characters(&line));
-            event.lines().into_iter().map(line).collect()
+            let style = self.style(event.weight());
+            event
+                .lines()
+                .iter()
+                .map(|line| format!("{style}quorlock:{style:#} {}\n", escape_control_characters(line)))
+                .collect()
         };
-        let _ = self.lines.try_send(Order::Write(text));
+        let _ = self.queue.try_send(Message::Write(text));
     }
 
-    /// Shows the current part, the number of parts, and the part's name. `None` hides the progress.
+    /// Updates the progress bar from `(position, total, label)`. `None` hides the bar.
     pub(crate) fn progress(&self, progress: Option<(usize, usize, &str)>) {
         if self.shows_progress {
-            let progress = progress.map(|(part, parts, what)| (part, parts, what.to_owned()));
-            let _ = self.lines.try_send(Order::Progress(progress));
+            let progress = progress.map(|(position, total, label)| (position, total, label.to_owned()));
+            let _ = self.queue.try_send(Message::Progress(progress));
         }
     }
 
+    /// Reports the failure with which the CLI is about to exit.
     pub(crate) fn failure(&self, failure: &Failure) {
-        // cron mails any output. A program that asks for JSON still gets the event.
+        // With `--quiet` and a conflict exit code of 0, a held lock is an expected skip. Print nothing,
+        // because cron would mail any output. `--json` still gets the event.
         let is_skip = failure.is_contention && failure.code == exit::OK;
-        if is_skip && self.most == Weight::Error && !self.json {
+        if is_skip && self.verbosity == Weight::Error && !self.is_json {
             return;
         }
         self.event(&Event::Failure {
@@ -109,58 +120,60 @@ impl Report {
         });
     }
 
-    /// Waits until all lines are written, for [`FLUSH`] at most.
+    /// Waits up to [`FLUSH_TIMEOUT`] until all queued events are written.
     pub(crate) fn flush(&self) {
         let (done, written) = sync_channel(1);
-        if self.lines.try_send(Order::Flush(done)).is_ok() {
-            let _ = written.recv_timeout(FLUSH);
+        if self.queue.try_send(Message::Flush(done)).is_ok() {
+            let _ = written.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 
     fn style(&self, weight: Weight) -> Style {
         match weight {
-            _ if !self.colours => Style::new(),
+            _ if !self.has_colours => Style::new(),
             Weight::Error => AnsiColor::Red.on_default().bold(),
             Weight::Warning => AnsiColor::Yellow.on_default().bold(),
             Weight::Notice => Style::new().bold(),
-            Weight::Detail | Weight::Trifle => Style::new().dimmed(),
+            Weight::Detail | Weight::Debug => Style::new().dimmed(),
         }
     }
 }
 
-/// Escapes control characters, which a terminal would act on, and direction marks, which would hide or reorder text. Names of locks and
-/// messages of servers may contain both.
+/// Escapes control characters, which a terminal would interpret, and bidirectional marks, which would hide or
+/// reorder text. Lock names and server messages are untrusted, and may contain both.
 pub(crate) fn escape_control_characters(line: &str) -> String {
-    let mut shown = String::with_capacity(line.len());
+    let mut escaped = String::with_capacity(line.len());
     for character in line.chars() {
         if is_unprintable(character) {
-            shown.extend(character.escape_default());
+            escaped.extend(character.escape_default());
         } else {
-            shown.push(character);
+            escaped.push(character);
         }
     }
-    shown
+    escaped
 }
 
-/// Escapes each line of a text.
+/// As [`escape_control_characters`], but keeps line breaks.
 pub(crate) fn escape_lines(text: &str) -> String {
     let lines: Vec<String> = text.split('\n').map(escape_control_characters).collect();
     lines.join("\n")
 }
 
-fn write(orders: &Receiver<Order>, choice: ColorChoice) {
-    // With `stty tostop`, writing from the background would stop this process (TTOU).
+/// The writer thread: handles messages until every [`Report`] has been dropped.
+fn run_writer(messages: &Receiver<Message>, choice: ColorChoice) {
+    // Block signals on this thread. With `stty tostop`, a write from a background process would otherwise
+    // raise SIGTTOU and suspend this process.
     let _ = nix::sys::signal::SigSet::all().thread_block();
     let stream: Box<dyn Write> = Box::new(Blocking(stderr()));
     let mut out = AutoStream::new(stream, choice);
     let mut progress = Progress::default();
-    for order in orders {
+    for order in messages {
         match order {
-            Order::Write(text) => progress.aside(|| {
-                let _ = out.write_all(text.as_bytes()); // a failure cannot be reported
+            Message::Write(text) => progress.suspend(|| {
+                let _ = out.write_all(text.as_bytes()); // there is nowhere to report a failed write to stderr
             }),
-            Order::Progress(to) => progress.show(to),
-            Order::Flush(done) => {
+            Message::Progress(to) => progress.show(to),
+            Message::Flush(done) => {
                 let _ = done.send(());
             }
         }
@@ -172,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_cannot_move_the_cursor_or_turn_the_text_around() {
+    fn escapes_control_and_bidi_characters() {
         assert_eq!(escape_control_characters("a\u{1b}[2J"), "a\\u{1b}[2J");
         assert_eq!(
             escape_control_characters("a\u{202e}b\u{2066}"),

@@ -1,7 +1,8 @@
 //! Blocking reads and writes on a standard stream that may be in non-blocking mode.
 //!
-//! All processes that share a pipe or a terminal share its mode. Any of them may set the mode at any time, and may rely on it.
-//! So the tool leaves the mode as it is, and waits with `poll`.
+//! The `O_NONBLOCK` flag is shared by all processes that inherited the pipe or terminal. Any of them may set
+//! the flag at any time, and may rely on it. So the CLI leaves the flag unchanged, and waits with `poll`
+//! instead.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::AsFd;
@@ -20,12 +21,8 @@ impl<S: AsFd> Blocking<S> {
         events.is_ok_and(|events| events.contains(PollFlags::HUP))
     }
 
-    /// Repeats `call` until it has a result, and waits for the event `ready` in between.
-    fn complete<T>(
-        &mut self,
-        ready: PollFlags,
-        mut call: impl FnMut(&mut S) -> io::Result<T>,
-    ) -> io::Result<T> {
+    /// Retries `call` after `Interrupted`, and after `WouldBlock` once `poll` reports the event `ready`.
+    fn retry<T>(&mut self, ready: PollFlags, mut call: impl FnMut(&mut S) -> io::Result<T>) -> io::Result<T> {
         loop {
             match call(&mut self.0) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -37,10 +34,10 @@ impl<S: AsFd> Blocking<S> {
         }
     }
 
-    fn poll(&self, wanted: PollFlags, limit: Option<&Timespec>) -> io::Result<PollFlags> {
+    fn poll(&self, wanted: PollFlags, timeout: Option<&Timespec>) -> io::Result<PollFlags> {
         let mut streams = [PollFd::new(&self.0, wanted)];
         loop {
-            match poll(&mut streams, limit) {
+            match poll(&mut streams, timeout) {
                 Ok(_) => return Ok(streams[0].revents()),
                 Err(Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
@@ -50,7 +47,8 @@ impl<S: AsFd> Blocking<S> {
 }
 
 impl<S: Read + AsFd> Blocking<S> {
-    /// Returns whether the stream is at its end now. Does not wait, and discards a byte that is there to be read.
+    /// Returns whether the stream is at end of file, without waiting. If data is available, one byte is read
+    /// and discarded.
     pub(crate) fn has_ended(&mut self) -> bool {
         let events = self.poll(PollFlags::IN, Some(&Timespec::default()));
         let is_ready = events.is_ok_and(|events| events.intersects(PollFlags::IN | PollFlags::HUP));
@@ -60,16 +58,16 @@ impl<S: Read + AsFd> Blocking<S> {
 
 impl<S: Read + AsFd> Read for Blocking<S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.complete(PollFlags::IN, |stream| stream.read(buffer))
+        self.retry(PollFlags::IN, |stream| stream.read(buffer))
     }
 }
 
 impl<S: Write + AsFd> Write for Blocking<S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.complete(PollFlags::OUT, |stream| stream.write(bytes))
+        self.retry(PollFlags::OUT, |stream| stream.write(bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.complete(PollFlags::OUT, Write::flush)
+        self.retry(PollFlags::OUT, Write::flush)
     }
 }

@@ -8,19 +8,23 @@ use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group, tes
 
 /// A command and all processes that it has started.
 #[derive(Debug)]
-pub(crate) struct Family {
-    /// `None` once the group is gone: another may get its number.
+pub(crate) struct ProcessTree {
+    /// The command's process group. `None` once the group no longer exists, because its ID may then be
+    /// reused.
     group: Option<Pid>,
-    /// The command's parent, which adopts its orphans.
+    /// The `quorlock` process that started the command, and that adopts the command's orphans.
     parent: Option<Process>,
-    /// The reaper's pid. It looks like an adopted orphan, but is not the command's.
+    /// The pid of the reaper (the watchdog process). The reaper looks like an adopted orphan, but does not
+    /// belong to the command.
     reaper: i32,
-    /// When the command was started.
-    began: u64,
-    /// The processes of the last search, with their start times. They stay in the family when their parents end.
+    /// The command's start time, in clock ticks since boot.
+    start_time: u64,
+    /// The pid and start time of each process found by the last scan. These processes are still recognised
+    /// after their parents have exited.
     known: BTreeSet<(i32, u64)>,
-    /// The groups of orphans that have had TERM. Processes that they start later are their clean-up.
-    terminated: BTreeSet<i32>,
+    /// The process groups of orphans that were already sent SIGTERM. Processes that appear later in these
+    /// groups are assumed to be doing clean-up work, and get no further SIGTERM.
+    terminated_groups: BTreeSet<i32>,
 }
 
 /// A process, as `/proc/<pid>/stat` describes it.
@@ -29,58 +33,67 @@ struct Process {
     pid: i32,
     parent: i32,
     group: i32,
-    /// The start time, in clock ticks. With the pid, it identifies a process.
-    began: u64,
-    /// A zombie has ended, but exists until its parent reaps it.
-    has_ended: bool,
+    /// The start time, in clock ticks since boot. Pids are reused, but pid and start time together identify a
+    /// process.
+    start_time: u64,
+    /// Whether the process has exited and is only waiting to be reaped by its parent.
+    is_zombie: bool,
 }
 
-impl Family {
-    /// Returns the family of the command that leads `group`. Call this before the command is reaped.
-    pub(crate) fn of(group: Pid, parent: Pid, reaper: u32) -> Family {
+impl ProcessTree {
+    /// Returns the process tree of the command that leads `group`. Call this before the command is reaped.
+    pub(crate) fn of(group: Pid, parent: Pid, reaper: u32) -> ProcessTree {
         let command = Process::read(group.as_raw_pid());
-        Family {
+        ProcessTree {
             group: Some(group),
-            // Not the parent in `/proc`: if `parent` has died, that is a process with other orphans, too.
+            // Use the given `parent`, not the command's parent in `/proc`. If `parent` has died, `/proc`
+            // shows a process such as init, which also has unrelated orphans.
             parent: Process::read(parent.as_raw_pid()),
             reaper: reaper.try_into().unwrap_or_default(),
-            began: command.map_or(u64::MAX, |command| command.began),
+            start_time: command.map_or(u64::MAX, |command| command.start_time),
             known: BTreeSet::new(),
-            terminated: BTreeSet::new(),
+            terminated_groups: BTreeSet::new(),
         }
     }
 
-    /// Returns whether a process still runs. Without `/proc`, only the group is seen, and zombies count as running.
+    /// Returns whether any of the command's processes is still running. Without `/proc`, only the process
+    /// group can be checked, and zombies count as running.
     pub(crate) fn is_running(&mut self) -> bool {
-        // Twice: one search may miss a process that gets another parent meanwhile.
+        // Scan twice, because a single scan can miss a process that is reparented during the scan.
         (0..2).any(|_| {
-            let relatives = self.search();
-            let hidden = self.group.is_some() && !relatives.iter().any(|relative| self.is_in_group(relative));
-            hidden || relatives.iter().any(|relative| !relative.has_ended)
+            let members = self.scan();
+            let has_invisible_members =
+                self.group.is_some() && !members.iter().any(|member| self.is_in_group(member));
+            has_invisible_members || members.iter().any(|member| !member.is_zombie)
         })
     }
 
-    /// Notes that the parent has died, and its orphans have gone to another process.
-    pub(crate) fn lose_parent(&mut self) {
+    /// Records that the command's parent has died, so that its orphans have been reparented to another
+    /// process.
+    pub(crate) fn forget_parent(&mut self) {
         self.parent = None;
     }
 
-    /// Returns the pids of the processes that run.
+    /// Returns the pids of the command's running processes.
     pub(crate) fn running(&mut self) -> Vec<i32> {
-        let running = self.search().into_iter().filter(|relative| !relative.has_ended);
-        running.map(|relative| relative.pid).collect()
+        let running = self.scan().into_iter().filter(|member| !member.is_zombie);
+        running.map(|member| member.pid).collect()
     }
 
-    /// Sends `signal` to all processes. Returns `false` if all belong to another user.
+    /// Sends `signal` to all of the command's processes. Returns `false` if permission was denied for all of
+    /// them, because they belong to another user.
     pub(crate) fn signal(&mut self, signal: Signal) -> bool {
-        // The group first: a search takes time.
-        let mut sent = Vec::from_iter(self.group.map(|group| kill_process_group(group, signal)));
-        let relatives = self.search();
-        let others = relatives
+        // Signal the process group first, because scanning `/proc` for the other processes takes time.
+        let mut results = Vec::new();
+        if let Some(group) = self.group {
+            results.push(kill_process_group(group, signal));
+        }
+        let members = self.scan();
+        let others = members
             .iter()
-            .filter(|relative| !relative.has_ended && !self.is_in_group(relative));
-        sent.extend(others.filter_map(|relative| relative.signal(signal)));
-        sent.contains(&Ok(())) || !sent.contains(&Err(Errno::PERM))
+            .filter(|member| !member.is_zombie && !self.is_in_group(member));
+        results.extend(others.filter_map(|member| member.signal(signal)));
+        results.contains(&Ok(())) || !results.contains(&Err(Errno::PERM))
     }
 
     /// Sends `signal` to the group. Returns `false` if all its processes belong to another user.
@@ -89,59 +102,64 @@ impl Family {
             .is_none_or(|group| kill_process_group(group, signal) != Err(Errno::PERM))
     }
 
-    /// Sends `signal` to the orphans outside the group, and to their groups. Other processes have a parent to tell them.
+    /// Sends `signal` to the orphans that have left the command's process group, and to the other members of
+    /// their groups. The remaining descendants still have a parent that can forward the signal.
     pub(crate) fn signal_orphans(&mut self, signal: Signal) {
-        for relative in self.orphans() {
+        for member in self.orphans() {
             if signal == Signal::TERM {
-                self.terminated.insert(relative.group);
+                self.terminated_groups.insert(member.group);
             }
-            relative.signal(signal);
+            member.signal(signal);
         }
     }
 
-    /// Sends TERM to the orphans that have not had it. A process may be orphaned at any time.
+    /// Sends SIGTERM to the orphans that have not been sent it yet. Call this repeatedly, because a process
+    /// can be orphaned at any time.
     pub(crate) fn terminate_new_orphans(&mut self) {
-        let had_it = self.terminated.clone();
-        for relative in self
+        let already_terminated = self.terminated_groups.clone();
+        for member in self
             .orphans()
             .iter()
-            .filter(|relative| !had_it.contains(&relative.group))
+            .filter(|member| !already_terminated.contains(&member.group))
         {
-            self.terminated.insert(relative.group);
-            relative.signal(Signal::TERM);
-            relative.signal(Signal::CONT);
+            self.terminated_groups.insert(member.group);
+            member.signal(Signal::TERM);
+            member.signal(Signal::CONT);
         }
     }
 
+    /// Returns the adopted orphans outside the command's process group, and the other members of their
+    /// groups.
     fn orphans(&mut self) -> Vec<Process> {
-        let mut relatives = self.search();
-        let orphans = relatives
+        let mut members = self.scan();
+        let orphans = members
             .iter()
-            .filter(|relative| self.is_adopted(relative) && !self.is_in_group(relative));
+            .filter(|member| self.is_adopted(member) && !self.is_in_group(member));
         let groups: BTreeSet<i32> = orphans.map(|orphan| orphan.group).collect();
-        relatives.retain(|relative| groups.contains(&relative.group));
-        relatives
+        members.retain(|member| groups.contains(&member.group));
+        members
     }
 
-    /// Returns the whole family, zombies included.
-    fn search(&mut self) -> Vec<Process> {
-        // A group of another user exists, although it may not be signalled.
+    /// Returns all of the command's processes, including zombies, and remembers them for the next scan.
+    fn scan(&mut self) -> Vec<Process> {
+        // Only ESRCH means that the group is gone. EPERM means that the group exists but belongs to another
+        // user.
         self.group
             .take_if(|group| test_kill_process_group(*group) == Err(Errno::SRCH));
         let all = Process::candidates(self.parent);
         self.parent
             .take_if(|parent| !all.iter().any(|process| process.id() == parent.id()));
-        let (mut relatives, mut others): (Vec<_>, Vec<_>) = all.into_iter().partition(|process| {
+        let (mut members, mut others): (Vec<_>, Vec<_>) = all.into_iter().partition(|process| {
             self.is_in_group(process) || self.is_adopted(process) || self.known.contains(&process.id())
         });
         let mut next = 0;
-        while let Some(&Process { pid, .. }) = relatives.get(next) {
-            relatives.extend(others.iter().filter(|process| process.parent == pid));
+        while let Some(&Process { pid, .. }) = members.get(next) {
+            members.extend(others.iter().filter(|process| process.parent == pid));
             others.retain(|process| process.parent != pid);
             next += 1;
         }
-        self.known = relatives.iter().map(Process::id).collect();
-        relatives
+        self.known = members.iter().map(Process::id).collect();
+        members
     }
 
     fn is_in_group(&self, process: &Process) -> bool {
@@ -149,21 +167,27 @@ impl Family {
             .is_some_and(|group| group.as_raw_pid() == process.group)
     }
 
-    /// Excludes the parent's own children: those are older than the command (a testbed), or in its group (`--credentials-command`).
+    /// Returns whether `process` is an orphan of the command that `quorlock` has adopted. The other children
+    /// of `quorlock` are excluded: testbed servers are older than the command, and `--credentials-command`
+    /// runs in the process group of `quorlock` itself.
     fn is_adopted(&self, process: &Process) -> bool {
-        let is_foreign = |parent: Process| process.parent == parent.pid && process.group != parent.group;
-        self.parent.is_some_and(is_foreign) && process.began >= self.began && process.pid != self.reaper
+        self.parent
+            .is_some_and(|parent| process.parent == parent.pid && process.group != parent.group)
+            && process.start_time >= self.start_time
+            && process.pid != self.reaper
     }
 }
 
 impl Process {
-    /// Returns the processes that may belong to a family. Empty if `/proc` is missing, or shows the pids of another namespace.
+    /// Returns the processes that may belong to the command. Empty if `/proc` is missing or shows another pid
+    /// namespace.
     fn candidates(parent: Option<Process>) -> Vec<Process> {
         let own = getpid().as_raw_pid().to_string();
         if !fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str()) {
             return Vec::new();
         }
-        // Reading all processes takes long on a large machine.
+        // Prefer walking down from the parent, because reading every process in `/proc` is slow on a large
+        // machine.
         if let Some(tree) = parent.and_then(Process::tree) {
             return tree;
         }
@@ -173,9 +197,11 @@ impl Process {
             .collect()
     }
 
-    /// Returns this process and its descendants. `None` if it has ended, or the kernel lists no children.
+    /// Returns `self` and its descendants. `None` if `self` has exited, or the kernel does not list children
+    /// in `/proc`.
     fn tree(self) -> Option<Vec<Process>> {
-        let (mut tree, mut next) = (vec![self], 0);
+        let mut tree = vec![self];
+        let mut next = 0;
         while let Some(&Process { pid, .. }) = tree.get(next) {
             for thread in fs::read_dir(format!("/proc/{pid}/task"))
                 .into_iter()
@@ -191,9 +217,10 @@ impl Process {
             }
             next += 1;
         }
-        // The reaper is always among the children, so a list without any was not readable.
-        let lives = Process::read(self.pid).is_some_and(|now| now.id() == self.id() && !now.has_ended);
-        (lives && tree.len() > 1).then_some(tree)
+        // `quorlock` always has at least one child, its reaper process. Finding no children therefore means
+        // that the `children` files could not be read.
+        let is_alive = Process::read(self.pid).is_some_and(|now| now.id() == self.id() && !now.is_zombie);
+        (is_alive && tree.len() > 1).then_some(tree)
     }
 
     fn read(pid: i32) -> Option<Process> {
@@ -202,20 +229,22 @@ impl Process {
     }
 
     fn parse(pid: i32, stat: &str) -> Option<Process> {
-        // The command's name, in parentheses, may contain anything.
+        // The process name, in parentheses, may contain any character, so split at the last closing
+        // parenthesis.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         Some(Process {
             pid,
             parent: fields.get(1)?.parse().ok()?,
             group: fields.get(2)?.parse().ok()?,
-            began: fields.get(19)?.parse().ok()?,
-            // The state is that of the first thread, and others may go on.
-            has_ended: matches!(*fields.first()?, "Z" | "X") && matches!(*fields.get(17)?, "0" | "1"),
+            start_time: fields.get(19)?.parse().ok()?,
+            // The state field describes only the main thread. Other threads may still run, so check the
+            // thread count as well.
+            is_zombie: matches!(*fields.first()?, "Z" | "X") && matches!(*fields.get(17)?, "0" | "1"),
         })
     }
 
     fn id(&self) -> (i32, u64) {
-        (self.pid, self.began)
+        (self.pid, self.start_time)
     }
 
     fn signal(&self, signal: Signal) -> Option<Result<(), Errno>> {
@@ -244,23 +273,24 @@ mod tests {
     }
 
     #[test]
-    fn one_that_has_ended_but_was_not_waited_for_does_not_run() {
+    fn zombie_is_not_running() {
         let (mut child, group) = start("echo ready; read -r _");
-        let mut family = Family::of(group, getpid(), 0);
-        // Other tests have children, too.
-        family.lose_parent();
+        let mut tree = ProcessTree::of(group, getpid(), 0);
+        // Ignore adopted orphans, because tests that run in parallel spawn children of this process too.
+        tree.forget_parent();
         let mut ready = [0; 6];
         child.stdout.as_mut().unwrap().read_exact(&mut ready).unwrap();
-        assert!(family.is_running());
+        assert!(tree.is_running());
         drop(child.stdin.take());
-        // Its output ends with it. It is not reaped yet.
+        // The child's stdout closes when the child exits. The child is not reaped yet, so it becomes a
+        // zombie.
         child
             .stdout
             .as_mut()
             .unwrap()
             .read_to_end(&mut Vec::new())
             .unwrap();
-        while family.is_running() {
+        while tree.is_running() {
             std::thread::yield_now();
         }
         assert!(
@@ -268,15 +298,15 @@ mod tests {
             "the process was reaped, so this shows nothing"
         );
         child.wait().unwrap();
-        assert!(!family.is_running());
+        assert!(!tree.is_running());
     }
 
     #[test]
-    fn names_with_parentheses_do_not_mislead() {
+    fn parses_name_with_parentheses() {
         let stat = "9 (a) R 5 66) S 1 77 77 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 4711";
         let process = Process::parse(9, stat).unwrap();
-        assert_eq!((process.parent, process.group, process.began), (1, 77, 4711));
-        assert!(!process.has_ended);
+        assert_eq!((process.parent, process.group, process.start_time), (1, 77, 4711));
+        assert!(!process.is_zombie);
         assert_eq!(Process::parse(9, "nonsense"), None);
     }
 }

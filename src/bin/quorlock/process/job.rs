@@ -1,7 +1,9 @@
-//! The command: its own process group, with the terminal if there is one, and with a reaper.
+//! The user's command as a running job.
+//!
+//! The command runs in its own process group, gets the terminal's foreground if there is a terminal, and is
+//! watched by a reaper process. Like a shell, [`Job`] forwards signals and handles suspend and resume.
 
 use std::ffi::OsString;
-use std::io;
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -9,57 +11,65 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, getpid, 
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::group::Family;
+use super::ctrl_c::CtrlCDetector;
+use super::group::ProcessTree;
 use super::orphans::{self, Awaited};
 use super::reaper::Reaper;
 use super::signals::Signals;
 use super::terminal::Terminal;
-use super::witness::Witness;
 use super::{command, suspension};
 use crate::args::Recipient;
 use crate::exit::Failure;
 use crate::exit::end::End;
-use crate::output::event::NOT_OURS;
+use crate::output::event::OTHER_USER_ADVICE;
 
-/// How long to wait for CONT after [`suspension::suspend`]. If none comes, this process was not suspended.
-const NOT_SUSPENDED: Duration = Duration::from_millis(100);
-/// How often to check whether the command's processes are gone. The last one is an orphan, whose end is normally signalled.
+/// How long to wait for SIGCONT after [`suspension::suspend`] returns. If none arrives, the kernel did not
+/// suspend this process.
+const SUSPEND_TIMEOUT: Duration = Duration::from_millis(100);
+/// How often to check whether all of the command's processes have exited. This is a fallback: the last
+/// process is an adopted orphan, so its exit normally raises SIGCHLD.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A command that runs, or has ended and is not reaped yet. Its pid stays in use until [`Job::reap`].
+/// A command that has been started. The command's pid cannot be reused until [`Job::reap`] is called.
 #[derive(Debug)]
 pub(crate) struct Job {
-    /// The command's pid, which is also its group's.
+    /// The command's pid, which is also its process group ID.
     group: Pid,
-    family: Family,
+    processes: ProcessTree,
     recipient: Recipient,
     reaper: Reaper,
     terminal: Option<Terminal>,
-    witness: Option<Witness>,
-    /// Whether the terminal has sent Ctrl-C to the command. Known once the command is reaped.
-    interrupted: bool,
-    /// Whether the processes that the command has left were told to end.
-    is_ending: bool,
-    /// Each signal that was passed on, once.
+    ctrl_c_detector: Option<CtrlCDetector>,
+    /// Whether the command got Ctrl-C from the terminal. Only set when the command is reaped.
+    has_seen_ctrl_c: bool,
+    /// Whether the processes that the command left behind have been sent SIGTERM.
+    is_terminating: bool,
+    /// The signals forwarded to the command so far, without duplicates.
     forwarded: Vec<Signal>,
-    children: unix::Signal,
-    control: Signals,
-    /// `None` once the command is reaped.
+    /// SIGCHLD: a child process has exited or stopped.
+    child_signals: unix::Signal,
+    /// SIGCONT and SIGWINCH.
+    job_control_signals: Signals,
+    /// Keeps [`orphans::reap`] from taking the command's exit status. `None` once the command has been
+    /// reaped.
     awaited: Option<Awaited>,
-    /// When to resume the command unless CONT comes first, after this process has asked to be suspended.
-    suspended: Option<Instant>,
+    /// Set after this process has tried to suspend itself: when to resume the command if no SIGCONT has
+    /// arrived.
+    resume_at: Option<Instant>,
 }
 
+/// A change in the state of a [`Job`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Change {
-    /// The command itself has ended. Other processes of its group may go on.
+    /// The command itself has exited. Other processes in its group may still be running.
     Ended(Ended),
-    /// The command is to go on after a suspension: call [`Job::resume`].
+    /// This process has been resumed after a suspension. Call [`Job::resume`] to resume the command too.
     Resumed,
-    /// All processes of the command have ended, after [`Job::reap`].
+    /// All of the command's processes have exited. Reported only after [`Job::reap`].
     Gone,
 }
 
+/// The command's exit status: an exit code, or the number of the signal that killed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ended {
     Code(i32),
@@ -67,38 +77,46 @@ pub(crate) enum Ended {
 }
 
 impl Job {
-    /// Starts `command` under `reaper`, with these variables. A variable without a value is removed, as it may be an outer run's.
+    /// Starts `command`, watched by `reaper`, with `environment` applied. A value of `None` removes the
+    /// variable, which may have been inherited from an enclosing `quorlock run`.
     pub(crate) async fn start(
         command: &[OsString],
         environment: &[(&str, Option<&str>)],
         recipient: Recipient,
         mut reaper: Reaper,
     ) -> Result<Job, Failure> {
-        let system = |doing| move |error: io::Error| Failure::system(doing, &error);
         reaper.ready().await?;
-        let children = unix::signal(SignalKind::child()).map_err(system("watch child processes"))?;
+        let child_signals = unix::signal(SignalKind::child())
+            .map_err(|error| Failure::system("watch child processes", &error))?;
         let terminal = Terminal::open();
-        let control = Signals::listen(&[Signal::CONT, Signal::WINCH])?;
+        let job_control_signals = Signals::listen(&[Signal::CONT, Signal::WINCH])?;
         let (group, awaited) =
             orphans::spawn(|| command::spawn(command, environment), |&pid| Some(as_u32(pid)))?;
         reaper.watch(group);
+        let processes = ProcessTree::of(group, getpid(), reaper.pid());
+        let ctrl_c_detector = if terminal.is_some() {
+            CtrlCDetector::start(group)
+        } else {
+            None
+        };
         let mut job = Job {
             group,
-            family: Family::of(group, getpid(), reaper.pid()),
-            witness: terminal.as_ref().and_then(|_| Witness::start(group)),
-            interrupted: false,
-            is_ending: false,
+            processes,
+            ctrl_c_detector,
+            has_seen_ctrl_c: false,
+            is_terminating: false,
             forwarded: Vec::new(),
             recipient,
             reaper,
             terminal,
-            children,
-            control,
+            child_signals,
+            job_control_signals,
             awaited: Some(awaited),
-            suspended: None,
+            resume_at: None,
         };
         if job.terminal.as_ref().is_some_and(Terminal::is_wanted) {
-            // The command may have used the terminal before this, and been stopped.
+            // Hand over the foreground, and resume the command in case the kernel has already stopped it for
+            // using the terminal from the background.
             job.resume();
         }
         Ok(job)
@@ -112,59 +130,66 @@ impl Job {
         &self.reaper
     }
 
+    /// Forwards a signal that this process received to the command or its process group, as `--signal`
+    /// selects.
     pub(crate) fn forward(&mut self, signal: Signal) {
         if !self.forwarded.contains(&signal) {
             self.forwarded.push(signal);
         }
-        let allowed = match self.recipient {
-            // The command is gone and cannot pass TSTP on, and nobody would resume its processes.
+        let is_permitted = match self.recipient {
+            // Drop SIGTSTP once the command has exited: nothing would resume the processes that it left
+            // behind.
             _ if self.is_reaped() && signal == Signal::TSTP => true,
             _ if self.is_reaped() => {
-                self.family.signal_orphans(signal);
+                self.processes.signal_orphans(signal);
                 self.signal(signal)
             }
-            // Ctrl-Z suspends all processes.
+            // With `--signal command`, only the command gets the signal. SIGTSTP (Ctrl-Z) still goes to the
+            // whole group.
             Recipient::Command if signal != Signal::TSTP => {
                 kill_process(self.group, signal) != Err(Errno::PERM)
             }
             _ => self.signal(signal),
         };
-        if !allowed {
-            tracing::warn!("a signal cannot be passed on to the command: {NOT_OURS}");
+        if !is_permitted {
+            tracing::warn!("a signal cannot be passed on to the command: {OTHER_USER_ADVICE}");
         }
     }
 
     /// Sends `signal` to the whole group. Returns `false` if all its processes belong to another user.
     fn signal(&self, signal: Signal) -> bool {
-        self.family.signal_group(signal)
+        self.processes.signal_group(signal)
     }
 
-    pub(crate) fn family(&mut self) -> &mut Family {
-        &mut self.family
+    pub(crate) fn processes(&mut self) -> &mut ProcessTree {
+        &mut self.processes
     }
 
-    /// Returns whether the reaped command died of a signal or got Ctrl-C, so that it may not have waited for its processes.
+    /// Returns whether the reaped command was killed by a signal or got Ctrl-C. Such a command may not have
+    /// waited for its child processes.
     pub(crate) fn was_cut_short(&self, ended: Ended) -> bool {
-        matches!(ended, Ended::Signal(_)) || self.interrupted
+        matches!(ended, Ended::Signal(_)) || self.has_seen_ctrl_c
     }
 
+    /// Returns whether SIGTERM has been forwarded to the command.
     pub(crate) fn was_terminated(&self) -> bool {
         self.forwarded.contains(&Signal::TERM)
     }
 
-    /// Sends TERM to the processes that the reaped command has left, unless they have had it.
+    /// Sends SIGTERM to the processes that the reaped command left behind, unless they were already sent
+    /// SIGTERM.
     pub(crate) fn terminate_rest(&mut self) {
         if !self.was_terminated() || self.recipient == Recipient::Command {
             self.signal(Signal::TERM);
         }
-        self.is_ending = true;
-        self.family.terminate_new_orphans();
-        self.family.signal(Signal::CONT); // a suspended process does not handle TERM
+        self.is_terminating = true;
+        self.processes.terminate_new_orphans();
+        self.processes.signal(Signal::CONT); // a suspended process cannot handle SIGTERM until it is resumed
     }
 
-    /// Resumes the command, and lends it the terminal if this process has it.
+    /// Resumes the command. First hands it the terminal's foreground, if this process has the foreground.
     pub(crate) fn resume(&mut self) {
-        self.suspended = None;
+        self.resume_at = None;
         if let Some(terminal) = &mut self.terminal
             && terminal.is_wanted()
         {
@@ -173,10 +198,11 @@ impl Job {
         self.signal(Signal::CONT);
     }
 
-    /// Returns how the command itself ended. `None` while it runs, and once it is reaped.
+    /// Returns the command's exit status without reaping it. `None` while the command runs, and after it has
+    /// been reaped.
     pub(crate) fn ended(&self) -> Option<Ended> {
         if self.is_reaped() {
-            return None; // another process may have its pid
+            return None; // the pid may have been reused
         }
         let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let status = waitid(WaitId::Pid(self.group), peek).ok()??;
@@ -187,10 +213,11 @@ impl Job {
         }
     }
 
-    /// Waits for the next change. If job control suspends the command, suspends this process, too. Cancel safe.
+    /// Waits for the job's next state change. If job control suspends the command, suspends this process too.
+    /// Cancel safe.
     pub(crate) async fn change(&mut self) -> Change {
         if self.is_reaped() {
-            self.gone().await;
+            self.wait_until_gone().await;
             return Change::Gone;
         }
         loop {
@@ -200,50 +227,54 @@ impl Job {
             if let Some(signal) = self.stopped() {
                 self.suspend(signal);
             }
-            let resume_by_force = async {
-                match self.suspended {
+            let resume_timeout = async {
+                match self.resume_at {
                     Some(until) => sleep_until(until).await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
                 biased;
-                signal = self.control.next() => match signal {
+                signal = self.job_control_signals.next() => match signal {
                     Signal::CONT => {
-                        self.suspended = None;
+                        self.resume_at = None;
                         return Change::Resumed;
                     }
-                    // A resize (WINCH) reaches this group, and is meant for the command.
+                    // The terminal sends SIGWINCH (resize) to this process group while it has the foreground.
+                    // Forward the signal to the command.
                     other => {
                         self.signal(other);
                     }
                 },
-                _ = self.children.recv() => {
-                    self.witness.iter_mut().for_each(Witness::reap);
+                _ = self.child_signals.recv() => {
+                    if let Some(detector) = &mut self.ctrl_c_detector {
+                        detector.reap();
+                    }
                     orphans::reap();
                 }
-                () = resume_by_force => {
-                    self.suspended = None;
+                () = resume_timeout => {
+                    self.resume_at = None;
                     return Change::Resumed;
                 }
             }
         }
     }
 
-    /// Returns the signal that has stopped the command, once for each stop.
+    /// Returns the signal that stopped (suspended) the command. Each stop is reported only once.
     fn stopped(&self) -> Option<Signal> {
-        let take = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
-        let number = waitid(WaitId::Pid(self.group), take)
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
+        let number = waitid(WaitId::Pid(self.group), options)
             .ok()?
             .as_ref()
             .and_then(WaitIdStatus::stopping_signal)?;
         Signal::from_named_raw(number)
     }
 
-    /// Handles a stop of the command. After a stop by job control, this process stops, too: the shell then takes the terminal back.
+    /// Handles the command being stopped by `signal`. After a job-control stop, this process suspends itself
+    /// too, so that the shell takes the terminal back.
     fn suspend(&mut self, signal: Signal) {
         let Some(terminal) = &mut self.terminal else {
-            return keeps_lock_while_stopped(signal);
+            return warn_command_stopped(signal);
         };
         match signal {
             Signal::TTIN | Signal::TTOU if terminal.lend(self.group) => {
@@ -251,41 +282,43 @@ impl Job {
             }
             Signal::TTIN | Signal::TTOU | Signal::TSTP => {
                 terminal.take_back(false);
-                // Without a shell that could resume it, this process does not stop. The command then has to go on, unless it
-                // would be stopped again.
-                self.suspended = (signal == Signal::TSTP).then(|| Instant::now() + NOT_SUSPENDED);
+                // The kernel does not suspend this process if no shell could resume it. The command must then
+                // be resumed after a timeout, but only after SIGTSTP: after SIGTTIN or SIGTTOU it would just
+                // be stopped again.
+                self.resume_at = (signal == Signal::TSTP).then(|| Instant::now() + SUSPEND_TIMEOUT);
                 suspension::suspend();
             }
-            // Not by job control: this process goes on.
-            _ => keeps_lock_while_stopped(signal),
+            // The stop did not come from job control (SIGSTOP), so this process keeps running.
+            _ => warn_command_stopped(signal),
         }
     }
 
-    /// Dismisses the reaper after the command's own end. Returns how this process has to end.
+    /// Cleans up after the command has exited: dismisses the reaper process and takes the terminal back.
+    /// Returns how this process should exit.
     pub(crate) fn finish(&mut self, ended: Ended) -> End {
         self.reaper.dismiss();
         self.reap();
         let had_terminal = self.take_terminal_back(matches!(ended, Ended::Signal(_)));
-        let code = |code| u8::try_from(code).unwrap_or(u8::MAX);
         match ended {
-            Ended::Code(number) if self.interrupted => End::Caught(code(number)),
-            Ended::Code(number) => End::Code(code(number)),
+            Ended::Code(number) if self.has_seen_ctrl_c => End::Caught(exit_code(number)),
+            Ended::Code(number) => End::Code(exit_code(number)),
             Ended::Signal(number) => End::of_command(number, had_terminal),
         }
     }
 
-    /// Returns whether the command had the terminal.
-    pub(crate) fn take_terminal_back(&mut self, repair: bool) -> bool {
+    /// Takes the terminal's foreground back, and returns whether the command had it. `restore_modes` also
+    /// restores the terminal modes.
+    pub(crate) fn take_terminal_back(&mut self, restore_modes: bool) -> bool {
         self.terminal
             .as_mut()
-            .is_some_and(|terminal| terminal.take_back(repair))
+            .is_some_and(|terminal| terminal.take_back(restore_modes))
     }
 
-    /// Reaps the ended command.
+    /// Reaps the command after it has exited, and records whether it got Ctrl-C from the terminal.
     pub(crate) fn reap(&mut self) {
-        self.interrupted |=
-            self.witness.take().is_some_and(Witness::end) && !self.forwarded.contains(&Signal::INT);
-        // Only once: afterwards, another child may have the pid.
+        self.has_seen_ctrl_c |= self.ctrl_c_detector.take().is_some_and(CtrlCDetector::end)
+            && !self.forwarded.contains(&Signal::INT);
+        // Reap only once, because another child may reuse the pid afterwards.
         if let Some(_awaited) = self.awaited.take() {
             let _ = waitid(
                 WaitId::Pid(self.group),
@@ -298,32 +331,39 @@ impl Job {
         self.awaited.is_none()
     }
 
-    async fn gone(&mut self) {
-        while self.family.is_running() {
+    /// Waits until all processes that the command left behind have exited.
+    async fn wait_until_gone(&mut self) {
+        while self.processes.is_running() {
             orphans::reap();
-            if self.is_ending {
-                self.family.terminate_new_orphans();
+            if self.is_terminating {
+                self.processes.terminate_new_orphans();
             }
-            // No shell knows these processes, so none would resume them after Ctrl-Z.
+            // These processes are in no shell's job table, so nothing else would resume them after Ctrl-Z.
             if self.terminal.is_some() {
                 self.signal(Signal::CONT);
             }
-            let _ = timeout(POLL_INTERVAL, self.children.recv()).await;
+            let _ = timeout(POLL_INTERVAL, self.child_signals.recv()).await;
         }
         orphans::reap();
     }
+}
+
+fn exit_code(status: i32) -> u8 {
+    u8::try_from(status).unwrap_or(u8::MAX)
 }
 
 fn as_u32(pid: Pid) -> u32 {
     pid.as_raw_pid().unsigned_abs()
 }
 
-fn keeps_lock_while_stopped(signal: Signal) {
+fn warn_command_stopped(signal: Signal) {
     let name = match signal {
         Signal::TSTP => "TSTP",
         Signal::TTIN => "TTIN",
         Signal::TTOU => "TTOU",
         _ => "STOP",
     };
-    tracing::warn!("the command was stopped by {name}, and keeps the lock meanwhile: CONT lets it go on");
+    tracing::warn!(
+        "the command was stopped by {name}, and keeps the lock meanwhile: send it CONT to resume it"
+    );
 }

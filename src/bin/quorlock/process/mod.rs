@@ -1,14 +1,19 @@
-//! The child process, its signals and its terminal. Nothing here knows of locks.
+//! Runs the user's command as a child process, with job control. This module is independent of locks.
 //!
 //! | file | job |
 //! |---|---|
-//! | `job.rs`, `command.rs` | the running command; its start |
-//! | `group.rs`, `orphans.rs` | its processes; those whose parent has ended |
-//! | `reaper.rs` | a second process that ends the command if this one cannot |
-//! | `signals.rs`, `suspension.rs`, `witness.rs` | signals to this process; Ctrl-Z; Ctrl-C |
-//! | `terminal.rs` | the terminal's foreground |
+//! | `job.rs` | the running command: exit status, signal forwarding, suspend and resume |
+//! | `command.rs` | spawns the command, and explains why spawning failed |
+//! | `group.rs` | finds and signals the command's process group and descendants |
+//! | `orphans.rs` | adopts and reaps processes whose parent has exited |
+//! | `reaper.rs` | a watchdog process that stops the command if this process dies or stalls |
+//! | `signals.rs` | receives the signals sent to this process |
+//! | `suspension.rs` | suspends this process on Ctrl-Z |
+//! | `ctrl_c.rs` | a helper process that detects Ctrl-C while the command has the terminal |
+//! | `terminal.rs` | makes the command the terminal's foreground process group |
 
 pub(crate) mod command;
+pub(crate) mod ctrl_c;
 pub(crate) mod group;
 pub(crate) mod job;
 pub(crate) mod orphans;
@@ -16,4 +21,5 @@ pub(crate) mod reaper;
 pub(crate) mod signals;
 pub(crate) mod suspension;
 pub(crate) mod terminal;
-pub(crate) mod witness;
+
+pub(crate) use ctrl_c as witness;

@@ -1,12 +1,15 @@
-//! Adopts and reaps orphans: processes whose own parent has ended.
+//! Adopts and reaps orphans: descendants of the command whose own parent has exited.
+//!
+//! On Linux this process becomes a child subreaper, so orphans are reparented to it instead of to init. It
+//! must then reap them without consuming the exit status of a child that other code is waiting for.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Children that other code reaps.
+/// The pids of children whose exit status other code will collect. [`reap`] must not reap these children.
 static AWAITED: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
 
-/// A child that [`reap`] leaves alone until this is dropped.
+/// A guard that keeps [`reap`] from reaping one child, until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct Awaited(i32);
 
@@ -16,12 +19,13 @@ impl Drop for Awaited {
     }
 }
 
-/// Starts a child whose exit status is wanted. `pid` returns its pid; `None` if it is reaped already.
+/// Spawns a child with `start`, and protects its exit status from [`reap`]. `pid` returns the child's pid, or
+/// `None` if the child has already been reaped.
 pub(crate) fn spawn<C, E>(
     start: impl FnOnce() -> Result<C, E>,
     pid: impl FnOnce(&C) -> Option<u32>,
 ) -> Result<(C, Awaited), E> {
-    // Locked before the start, so that `reap` waits until the child is listed.
+    // Lock before spawning, so that `reap` cannot reap the child before its pid is registered.
     let mut awaited = awaited();
     let child = start()?;
     let pid = pid(&child)
@@ -31,31 +35,34 @@ pub(crate) fn spawn<C, E>(
     Ok((child, Awaited(pid)))
 }
 
-/// Makes this process the parent of its descendants' orphans, so that they can be found. Only Linux can do this.
+/// Makes this process a child subreaper, so that orphaned descendants are reparented to it and can still be
+/// found. Does nothing outside Linux.
 pub(crate) fn adopt() {
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
 }
 
-/// Reaps orphans that have ended. Stops at a child whose exit status is still wanted.
+/// Reaps orphans that have exited. Stops at the first zombie that is protected by an [`Awaited`] guard,
+/// because `waitid` would return that zombie again and again.
 #[cfg(target_os = "linux")]
 pub(crate) fn reap() {
     use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
     use rustix::process::{child_subreaper, getpid};
 
-    let adopts = getpid().is_init() || child_subreaper().is_ok_and(|adopts| adopts.is_some());
-    if !adopts {
+    let is_subreaper = getpid().is_init() || child_subreaper().is_ok_and(|pid| pid.is_some());
+    if !is_subreaper {
         return;
     }
     let awaited = awaited();
-    let look = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
-    let ended = || waitid(Id::All, look).ok()?.pid();
-    while let Some(pid) = ended().filter(|pid| !awaited.contains(&pid.as_raw())) {
-        let _ = waitpid(pid, Some(WaitPidFlag::WNOHANG)); // does not block: it has ended
+    let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+    while let Some(pid) = waitid(Id::All, peek).ok().and_then(|status| status.pid())
+        && !awaited.contains(&pid.as_raw())
+    {
+        let _ = waitpid(pid, Some(WaitPidFlag::WNOHANG)); // does not block, because the process has exited
     }
 }
 
-/// Other systems give all orphans to their own first process.
+/// Does nothing: outside Linux, orphans are reparented to init, which reaps them.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn reap() {}
 

@@ -1,14 +1,25 @@
-//! The reaper: a second process that ends the command if this process cannot.
+//! The reaper: a watchdog process that stops the user's command if the main `quorlock` process cannot.
 //!
-//! The reaper is the same program. It reads orders from a pipe, and this process has the only other end. If this process ends in
-//! any way (`kill -9` included), the kernel closes the pipe. The reaper then sends TERM to the command's processes, and KILL
-//! after the grace or before the lease ends, whichever comes first. If this process exists but does not run (stopped, swapped
-//! out), the reaper acts at the times of the last order, a little later than this process should have acted.
+//! The reaper runs the same executable. It reads one instruction per line from a pipe whose only writer is
+//! the main process, its parent:
 //!
-//! The reaper must not signal another program's group that reuses the number. So this process dismisses the reaper as soon as it has
-//! reaped the command, or the last process that it waits for is gone. If this process has ended, the reaper checks every few
-//! milliseconds that the group still exists. Between the command's start and the first orders, the command has no reaper: for
-//! microseconds, or on a busy machine until this process is scheduled again.
+//! | line | meaning |
+//! |---|---|
+//! | `group PGID PARENT_PID` | the process group to watch |
+//! | `times TERM KILL` | when to send SIGTERM and SIGKILL, in microseconds of [`clock`]; `-` for no SIGTERM |
+//! | `done` | exit without sending signals |
+//!
+//! If the parent exits for any reason, including `kill -9`, the kernel closes the pipe. The reaper then sends
+//! SIGTERM to the command's processes, and SIGKILL after the grace period or just before the lease expires,
+//! whichever comes first. If the parent is alive but stalled (stopped or swapped out), the reaper sends the
+//! signals at the most recently scheduled times, slightly after the parent should have sent them.
+//!
+//! The reaper must never signal an unrelated process group that reuses the group ID. So the parent dismisses
+//! the reaper as soon as it has reaped the command, or the last process that it waits for has exited. If the
+//! parent has died, the reaper checks every few milliseconds that the group still exists.
+//!
+//! The command is unprotected between its start and the first instructions. That takes microseconds, or on a
+//! busy machine until the parent is scheduled again.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, Write, stdin, stdout};
@@ -16,7 +27,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -25,38 +36,42 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
-use super::group::Family;
+use super::group::ProcessTree;
 use crate::exit::{self, Failure};
 
-/// How often the reaper checks whether an orphaned group is gone.
+/// How often the reaper checks whether the command's processes have exited, once the reaper's parent has
+/// died.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How often the reaper sends KILL at most: a process may start another while it is being found.
-const KILLS: usize = 5;
+/// How many times the reaper sends SIGKILL. A process can fork between the scan of the process tree and the
+/// signal, so a single round may miss the new child.
+const KILL_ROUNDS: usize = 5;
 
-/// How late the reaper may act after a suspension of the machine.
+/// The longest that the reaper sleeps without reading the clock. This bounds how late the reaper acts after
+/// the machine wakes from suspend.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Makes this program a reaper. Not a clap subcommand: completions and manual pages would list it.
-const ARGUMENT: &str = "guard";
+/// The hidden command-line argument that makes this executable run as the reaper. It is not a clap
+/// subcommand, because completions and manual pages would then list it.
+const ROLE: &str = "guard";
 
-/// Returns the grace if this process is to be a reaper.
-pub(crate) fn requested(words: &[OsString]) -> Option<Duration> {
-    match words {
-        [_, argument, grace] if argument == ARGUMENT => {
-            grace.to_str()?.parse().ok().map(Duration::from_millis)
-        }
+/// If `args` selects the reaper role, returns the grace period between SIGTERM and SIGKILL. Otherwise `None`.
+pub(crate) fn requested(args: &[OsString]) -> Option<Duration> {
+    match args {
+        [_, argument, grace] if argument == ROLE => grace.to_str()?.parse().ok().map(Duration::from_millis),
         _ => None,
     }
 }
 
-/// Returns a command that runs this program in another role, with a pipe as its input.
+/// Returns a command that runs this executable as a helper process, with `role` as its first argument and a
+/// pipe as its stdin.
 pub(crate) fn this_program(role: &str) -> io::Result<Command> {
-    // Works even if the binary has been replaced since.
+    // `/proc/self/exe` works even if the executable has been replaced or deleted since this process started.
     let own = Path::new("/proc/self/exe");
-    let mut command = match own.exists() {
-        true => Command::new(own),
-        false => Command::new(std::env::current_exe()?),
+    let mut command = if own.exists() {
+        Command::new(own)
+    } else {
+        Command::new(std::env::current_exe()?)
     };
     command
         .arg0(format!("quorlock-{role}"))
@@ -69,35 +84,38 @@ pub(crate) fn this_program(role: &str) -> io::Result<Command> {
     Ok(command)
 }
 
-/// A running reaper, as its parent process sees it.
+/// The parent's handle to a running reaper process.
 #[derive(Debug)]
 pub(crate) struct Reaper {
     child: Child,
-    orders: pipe::Sender,
-    ready: pipe::Receiver,
-    /// The reaper has said that it ended the command.
-    acted: AtomicBool,
+    /// The reaper's stdin.
+    instructions: pipe::Sender,
+    /// The reaper's stdout. The reaper writes one byte when it is ready, and another before each time it
+    /// signals the command.
+    notifications: pipe::Receiver,
+    /// Whether the reaper has reported that it signalled the command.
+    has_acted: AtomicBool,
 }
 
 impl Reaper {
-    /// Starts a reaper. `grace` is the time between TERM and KILL if this process dies.
+    /// Starts a reaper. `grace` is the time between the reaper's SIGTERM and SIGKILL if this process dies.
     pub(crate) fn start(grace: Duration) -> Result<Reaper, Failure> {
-        Reaper::spawn(grace).map_err(not_started)
+        Reaper::spawn(grace).map_err(start_failure)
     }
 
     fn spawn(grace: Duration) -> io::Result<Reaper> {
-        let mut child = this_program(ARGUMENT)?
+        let mut child = this_program(ROLE)?
             .arg(grace.as_millis().to_string())
             .process_group(0)
             .stdout(Stdio::piped())
             .spawn()?;
         let ends = child.stdin.take().zip(child.stdout.take());
-        let (orders, ready) = ends.ok_or(io::ErrorKind::BrokenPipe)?;
+        let (instructions, ready) = ends.ok_or(io::ErrorKind::BrokenPipe)?;
         Ok(Reaper {
             child,
-            orders: pipe::Sender::from_owned_fd(orders.into())?,
-            ready: pipe::Receiver::from_owned_fd(ready.into())?,
-            acted: AtomicBool::new(false),
+            instructions: pipe::Sender::from_owned_fd(instructions.into())?,
+            notifications: pipe::Receiver::from_owned_fd(ready.into())?,
+            has_acted: AtomicBool::new(false),
         })
     }
 
@@ -105,42 +123,50 @@ impl Reaper {
         self.child.id()
     }
 
-    /// Waits until the reaper reads orders.
+    /// Waits until the reaper process has started and is reading instructions.
     pub(crate) async fn ready(&mut self) -> Result<(), Failure> {
-        self.ready.read_u8().await.map(drop).map_err(not_started)
+        self.notifications
+            .read_u8()
+            .await
+            .map(drop)
+            .map_err(start_failure)
     }
 
-    /// Tells the reaper which group to end.
+    /// Sends the reaper the process group that it must stop if this process dies or stalls.
     pub(crate) fn watch(&self, group: Pid) {
-        self.order_or_warn(format!(
+        self.send_or_warn(format!(
             "group {} {}\n",
             group.as_raw_nonzero(),
             std::process::id()
         ));
     }
 
-    /// Tells the reaper when to act unless a later order comes. `None`: TERM has been sent already.
+    /// Sets when the reaper sends SIGTERM and SIGKILL to the command, replacing any earlier times. `term` is
+    /// `None` if SIGTERM has already been sent.
     pub(crate) fn schedule(&self, term: Option<Instant>, kill: Instant) {
-        let term = term.map_or("-".to_owned(), |term| moment(term).as_micros().to_string());
-        self.order_or_warn(format!("times {term} {}\n", moment(kill).as_micros()));
+        let term = term.map_or("-".to_owned(), |term| {
+            to_shared_clock(term).as_micros().to_string()
+        });
+        self.send_or_warn(format!("times {term} {}\n", to_shared_clock(kill).as_micros()));
     }
 
-    /// Returns whether the reaper has ended the command because this process did not run in time.
+    /// Returns whether the reaper has signalled the command because this process stalled past the scheduled
+    /// time.
     pub(crate) fn has_acted(&self) -> bool {
-        // Read directly: the runtime may not have noticed yet.
-        if matches!(rustix::io::read(&self.ready, &mut [0; 8]), Ok(1..)) {
-            self.acted.store(true, Relaxed);
+        // Read the pipe directly, because tokio may not have seen its readiness event yet.
+        if matches!(rustix::io::read(&self.notifications, &mut [0; 8]), Ok(1..)) {
+            self.has_acted.store(true, Relaxed);
         }
-        self.acted.load(Relaxed)
+        self.has_acted.load(Relaxed)
     }
 
-    /// Lets the reaper exit.
+    /// Instructs the reaper to exit without signalling the command.
     pub(crate) fn dismiss(&self) {
-        let _ = self.order("done\n"); // fails if it was dismissed before
+        let _ = self.send("done\n"); // fails if the reaper has already exited
     }
 
-    fn order_or_warn(&self, line: String) {
-        if let Err(error) = self.order(&line)
+    fn send_or_warn(&self, line: String) {
+        if let Err(error) = self.send(&line)
             && !self.has_acted()
         {
             tracing::warn!(
@@ -150,39 +176,44 @@ impl Reaper {
         }
     }
 
-    /// Sends an order, without blocking: a pipe holds hundreds of orders, and only a stopped or dead reaper does not read them.
-    fn order(&self, line: &str) -> io::Result<()> {
-        self.orders.try_write(line.as_bytes()).map(drop)
+    /// Sends one instruction without blocking. The pipe buffers hundreds of instructions, so it only fills up
+    /// if the reaper is stopped or dead.
+    fn send(&self, line: &str) -> io::Result<()> {
+        self.instructions.try_write(line.as_bytes()).map(drop)
     }
 }
 
 impl Drop for Reaper {
     fn drop(&mut self) {
         self.dismiss();
-        // A reaper that does not end in time is left to init.
-        let give_up = Instant::now() + Duration::from_millis(100);
+        // Wait briefly to reap the reaper process. If it exits later, init reaps it after this process has
+        // exited.
+        let deadline = Instant::now() + Duration::from_millis(100);
         while let Ok(None) = self.child.try_wait()
-            && Instant::now() < give_up
+            && Instant::now() < deadline
         {
             thread::sleep(Duration::from_micros(200));
         }
     }
 }
 
-fn not_started(error: io::Error) -> Failure {
+fn start_failure(error: io::Error) -> Failure {
     Failure::system("start the reaper process", &error)
 }
 
-/// Returns `instant` on a system clock, which processes share.
-fn moment(instant: Instant) -> Duration {
-    let (now, here) = (clock(), Instant::now());
-    match instant.checked_duration_since(here) {
-        Some(ahead) => now + ahead,
-        None => now.saturating_sub(here - instant),
+/// Converts `instant` to a reading of [`clock`]. Unlike an `Instant`, such a reading can be sent to another
+/// process.
+fn to_shared_clock(instant: Instant) -> Duration {
+    let clock_now = clock();
+    let now = Instant::now();
+    match instant.checked_duration_since(now) {
+        Some(ahead) => clock_now + ahead,
+        None => clock_now.saturating_sub(now - instant),
     }
 }
 
-/// Reads the clock that leases end by. It goes on while the machine is suspended.
+/// Reads the system clock on which lease deadlines are measured. This clock keeps counting while the machine
+/// is suspended.
 fn clock() -> Duration {
     #[cfg(target_os = "linux")]
     let id = ClockId::Boottime;
@@ -191,63 +222,80 @@ fn clock() -> Duration {
     time(id)
 }
 
+/// Returns the current reading of the given system clock.
 pub(crate) fn time(clock: ClockId) -> Duration {
     clock_gettime(clock).try_into().unwrap_or_default()
 }
 
-/// The last orders.
+/// The state of the reaper process, built from the parent's latest instructions.
 #[derive(Debug, Default)]
-struct Orders {
-    family: Option<Family>,
+struct Watchdog {
+    /// The command's processes. `None` until the command has started.
+    processes: Option<ProcessTree>,
+    /// When to send SIGTERM, as a reading of [`clock`]. `None` if SIGTERM is not scheduled or was already
+    /// sent.
     term: Option<Duration>,
+    /// When to send SIGKILL, as a reading of [`clock`].
     kill: Option<Duration>,
-    orphaned: bool,
+    /// Whether the parent has exited.
+    is_orphaned: bool,
 }
 
-enum Order {
+/// What the reaper reads from its stdin.
+enum Input {
     Line(String),
-    End,
+    /// End of file: the parent has exited.
+    Closed,
 }
 
-/// Runs the reaper, until it is dismissed or has ended the group.
+/// The main function of the reaper process. Returns when the reaper is dismissed or has stopped the command.
 pub(crate) fn run(grace: Duration) -> ExitCode {
-    // So that `pkill quorlock` does not kill the reaper.
+    // Change the process name, so that `pkill quorlock` does not kill the reaper.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::set_name(c"lock-guard");
-    // The reaper must survive signals to all processes of a service, such as systemd's TERM.
+    // Block all signals: the reaper must survive a signal sent to every process of a service, such as
+    // systemd's SIGTERM.
     let _ = nix::sys::signal::SigSet::all().thread_block();
-    let (sender, orders) = channel();
-    let listen = move || {
-        for line in stdin().lock().lines() {
-            let Ok(line) = line else { break };
-            let _ = sender.send(Order::Line(line));
-        }
-        let _ = sender.send(Order::End);
-    };
-    if thread::Builder::new().spawn(listen).is_err() || notify_parent().is_err() {
+    let (sender, instructions) = channel();
+    let reader = thread::Builder::new().spawn(move || read_stdin(&sender));
+    if reader.is_err() || notify_parent().is_err() {
         return ExitCode::from(exit::SYSTEM);
     }
-    Orders::default().enforce(&orders, grace);
+    Watchdog::default().run(&instructions, grace);
     ExitCode::SUCCESS
 }
 
-/// Tells the parent that the reaper is ready, and later that it acts.
+/// Forwards the parent's instructions to a channel, so that the main thread can wait for them with a timeout.
+fn read_stdin(sender: &Sender<Input>) {
+    for line in stdin().lock().lines() {
+        let Ok(line) = line else { break };
+        let _ = sender.send(Input::Line(line));
+    }
+    let _ = sender.send(Input::Closed);
+}
+
+/// Writes one byte to the parent. The first byte means that the reaper is ready; each later byte means that
+/// the reaper is signalling the command.
 fn notify_parent() -> io::Result<()> {
     let mut out = stdout().lock();
     out.write_all(b".")?;
     out.flush()
 }
 
-impl Orders {
-    fn enforce(&mut self, orders: &Receiver<Order>, grace: Duration) {
+impl Watchdog {
+    /// Applies the parent's instructions, and sends SIGTERM and SIGKILL when they are due.
+    fn run(&mut self, instructions: &Receiver<Input>, grace: Duration) {
         loop {
-            match self.next(orders) {
-                Ok(Order::Line(line)) if line == "done" => return,
-                Ok(Order::Line(line)) => self.record(&line),
-                Ok(Order::End) => {
-                    self.orphaned = true;
-                    self.family.iter_mut().for_each(Family::lose_parent);
+            match self.next(instructions) {
+                Ok(Input::Line(line)) if line == "done" => return,
+                Ok(Input::Line(line)) => self.apply(&line),
+                Ok(Input::Closed) => {
+                    self.is_orphaned = true;
+                    if let Some(processes) = &mut self.processes {
+                        processes.forget_parent();
+                    }
                     let now = clock();
+                    // Send SIGTERM now, unless it was already sent and only SIGKILL is still scheduled.
                     if self.term.is_some() || self.kill.is_none() {
                         self.term = Some(now);
                     }
@@ -255,63 +303,77 @@ impl Orders {
                 }
                 Err(_) => {}
             }
-            let Some(family) = &mut self.family else {
-                if self.orphaned {
+            let Some(processes) = &mut self.processes else {
+                if self.is_orphaned {
                     return; // no command was started
                 }
                 continue;
             };
-            if self.orphaned && !family.is_running() {
+            if self.is_orphaned && !processes.is_running() {
                 return;
             }
             let now = clock();
             if self.term.is_some_and(|term| term <= now) {
                 self.term = None;
                 let _ = notify_parent(); // fails if the parent is gone
-                family.signal(Signal::TERM);
-                family.signal(Signal::CONT);
+                processes.signal(Signal::TERM);
+                processes.signal(Signal::CONT);
             }
             if self.kill.is_some_and(|kill| kill <= now) {
                 let _ = notify_parent();
-                for _ in 0..KILLS {
-                    family.signal(Signal::KILL);
+                for _ in 0..KILL_ROUNDS {
+                    processes.signal(Signal::KILL);
                 }
                 return;
             }
-            // Note the family now. If the parent is killed, its adopted orphans go to another process, and only known ones are found.
-            family.running();
+            // Scan the processes now so that their pids are remembered. If the parent is killed, the orphans
+            // that it adopted are reparented, and can then only be found by their remembered pids.
+            processes.running();
         }
     }
 
-    fn next(&self, orders: &Receiver<Order>) -> Result<Order, RecvTimeoutError> {
+    /// Waits for the parent's next instruction, or until it is time to check the clock and the processes
+    /// again.
+    fn next(&self, instructions: &Receiver<Input>) -> Result<Input, RecvTimeoutError> {
         let now = clock();
         let due = [self.term, self.kill].into_iter().flatten().min();
-        // A timed wait does not count a suspension, so the clock is read in between.
+        // A timeout does not count the time that the machine is suspended, so wake up regularly to read the
+        // clock.
         let wait = due.map(|due| due.saturating_sub(now).min(CLOCK_CHECK_INTERVAL));
-        if self.orphaned {
+        if self.is_orphaned {
             thread::sleep(wait.unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL));
             return Err(RecvTimeoutError::Timeout);
         }
         match wait {
-            Some(wait) => orders.recv_timeout(wait),
-            None => orders.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            Some(wait) => instructions.recv_timeout(wait),
+            None => instructions.recv().map_err(|_| RecvTimeoutError::Disconnected),
         }
     }
 
-    fn record(&mut self, line: &str) {
-        let mut words = line.split_whitespace();
-        match words.next() {
+    /// Applies one instruction from the parent. Unknown instructions are ignored.
+    fn apply(&mut self, line: &str) {
+        let mut fields = line.split_whitespace();
+        match fields.next() {
             Some("group") => {
-                let mut pid = || Pid::from_raw(words.next()?.parse().ok()?);
-                self.family = pid()
-                    .zip(pid())
-                    .map(|(group, parent)| Family::of(group, parent, std::process::id()));
+                let group = parse_pid(fields.next());
+                let parent = parse_pid(fields.next());
+                self.processes = group
+                    .zip(parent)
+                    .map(|(group, parent)| ProcessTree::of(group, parent, std::process::id()));
             }
             Some("times") => {
-                let mut time = || words.next()?.parse().ok().map(Duration::from_micros);
-                (self.term, self.kill) = (time(), time());
+                self.term = parse_micros(fields.next());
+                self.kill = parse_micros(fields.next());
             }
             _ => {}
         }
     }
+}
+
+fn parse_pid(field: Option<&str>) -> Option<Pid> {
+    Pid::from_raw(field?.parse().ok()?)
+}
+
+fn parse_micros(field: Option<&str>) -> Option<Duration> {
+    field?.parse().ok().map(Duration::from_micros)
 }

@@ -1,4 +1,4 @@
-//! Signals that this process gets.
+//! Receives the Unix signals sent to this process, and remembers which ones have arrived.
 
 use std::future::poll_fn;
 use std::io;
@@ -13,7 +13,8 @@ use tokio::signal::unix::{self, SignalKind};
 use super::suspension::{self, Suspension};
 use crate::exit::Failure;
 
-/// Signals that would end this process, and go to the command instead; without those of faults (SEGV, ...).
+/// Signals that are forwarded to the command instead of terminating this process. Signals raised by program
+/// faults, such as SIGSEGV, are not included.
 const FORWARDED: &[Signal] = &[
     Signal::TERM,
     Signal::INT,
@@ -33,58 +34,64 @@ const FORWARDED: &[Signal] = &[
     Signal::STKFLT,
 ];
 
-/// Unblocks all signals, which a parent may have left blocked: TERM and CHLD (the command's end) must reach this process.
+/// Unblocks all signals, in case the parent process left some blocked. This process must receive SIGTERM, and
+/// the SIGCHLD that reports the command's exit.
 pub(crate) fn unblock() {
     let _ = SigSet::all().thread_unblock();
 }
 
 /// Runs `work` with these signals blocked in this thread.
 pub(super) fn with_blocked<T>(signals: SigSet, work: impl FnOnce() -> T) -> T {
-    let before = signals.thread_swap_mask(SigmaskHow::SIG_BLOCK);
+    let previous_mask = signals.thread_swap_mask(SigmaskHow::SIG_BLOCK);
     let output = work();
-    if let Ok(before) = before {
-        let _ = before.thread_set_mask(); // cannot fail for a mask that was in use
+    if let Ok(previous_mask) = previous_mask {
+        let _ = previous_mask.thread_set_mask(); // restoring a previously valid mask cannot fail
     }
     output
 }
 
-/// The signals that this process listens to, since this value was created.
+/// A listener for a set of signals. It sees the signals that arrive after its creation.
 #[derive(Debug)]
 pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
+    /// The source of SIGTSTP (Ctrl-Z), if this listener handles that signal.
     suspension: Option<Suspension>,
-    /// Each signal that has come, once.
+    /// The signals received so far, without duplicates.
     received: Vec<Signal>,
+    /// The first SIGINT or SIGQUIT that was drained by [`Signals::drain`] instead of being returned to a
+    /// caller.
     unread_interrupt: Option<Signal>,
 }
 
-/// Signals by which people and service managers end a command.
+/// The signals that users and service managers send to terminate a command.
 pub(crate) const END: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
 
-/// [`END`] without HUP, which services take for "reload".
+/// [`END`] without SIGHUP, which many services treat as a request to reload their configuration.
 pub(crate) const STOP: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
 
 impl Signals {
-    /// Listens to these signals. Those ignored at the start (`nohup`, `&` in a script) stay ignored, also by the command.
+    /// Listens for `signals`, except those that this process inherited as ignored (under `nohup`, or after
+    /// `&` in a script). Those stay ignored, so that the command inherits them as ignored too.
     pub(crate) fn listen(signals: &[Signal]) -> Result<Signals, Failure> {
-        let listen = |&signal: &Signal| {
-            let stream = unix::signal(SignalKind::from_raw(signal.as_raw()))?;
-            Ok((signal, stream))
-        };
-        let heard = |signal: &&Signal| !is_ignored(**signal);
-        let streams = signals.iter().filter(heard).map(listen);
+        let mut streams = Vec::new();
+        for &signal in signals {
+            if !is_ignored(signal) {
+                let stream = unix::signal(SignalKind::from_raw(signal.as_raw())).map_err(listen_failure)?;
+                streams.push((signal, stream));
+            }
+        }
         Ok(Signals {
-            streams: streams.collect::<io::Result<_>>().map_err(refused)?,
+            streams,
             suspension: None,
             received: Vec::new(),
             unread_interrupt: None,
         })
     }
 
-    /// Listens to all signals that a command is to get: those that would end this process, and Ctrl-Z.
+    /// Listens for all signals that must be forwarded to a command: [`FORWARDED`], and SIGTSTP (Ctrl-Z).
     pub(crate) fn for_command() -> Result<Signals, Failure> {
         Ok(Signals {
-            suspension: Some(Suspension::listen().map_err(refused)?),
+            suspension: Some(Suspension::listen().map_err(listen_failure)?),
             ..Signals::listen(FORWARDED)?
         })
     }
@@ -108,24 +115,26 @@ impl Signals {
         .await
     }
 
-    /// Returns whether a signal came that is meant to end the command.
+    /// Returns whether a termination signal ([`END`]) has been received.
     pub(crate) fn told_to_end(&mut self) -> bool {
         self.has_received(&END)
     }
 
-    /// Returns whether one of these signals has ever come.
+    /// Returns whether any of `signals` has been received since this listener was created.
     pub(crate) fn has_received(&mut self, signals: &[Signal]) -> bool {
-        self.read_all();
+        self.drain();
         signals.iter().any(|signal| self.received.contains(signal))
     }
 
-    /// Returns an INT or QUIT that arrived while nothing waited for signals. `None` if there is none.
+    /// Returns the first SIGINT or SIGQUIT that arrived while no caller was waiting in [`Signals::next`], if
+    /// any.
     pub(crate) fn interrupt(&mut self) -> Option<Signal> {
-        self.read_all();
+        self.drain();
         self.unread_interrupt
     }
 
-    fn read_all(&mut self) {
+    /// Consumes and records all pending signals, without waiting.
+    fn drain(&mut self) {
         while let Some(signal) = self.next().now_or_never() {
             if matches!(signal, Signal::INT | Signal::QUIT) {
                 self.unread_interrupt.get_or_insert(signal);
@@ -133,7 +142,8 @@ impl Signals {
         }
     }
 
-    /// Returns the output of `work`, or the signal that came first and cancelled it. Ctrl-Z only suspends.
+    /// Runs `work` until it completes or a signal arrives. A signal cancels `work` and is returned as the
+    /// error. Ctrl-Z is the exception: it suspends this process, and `work` continues afterwards.
     pub(crate) async fn or<W: Future>(&mut self, work: W) -> Result<W::Output, Signal> {
         let mut work = pin!(work);
         loop {
@@ -149,11 +159,11 @@ impl Signals {
     }
 }
 
-fn refused(error: io::Error) -> Failure {
+fn listen_failure(error: io::Error) -> Failure {
     Failure::system("listen to signals", &error)
 }
 
-/// Returns whether the signal is ignored. Without `/proc`, `false`.
+/// Returns whether this process ignores `signal`. Always `false` on systems without `/proc`.
 pub(crate) fn is_ignored(signal: Signal) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     status

@@ -1,4 +1,7 @@
-//! Lends the terminal's foreground to the command's process group, and takes it back.
+//! Makes the command's process group the terminal's foreground group, and takes the foreground back
+//! afterwards.
+//!
+//! Only the foreground process group may read the terminal, and only that group receives Ctrl-C and Ctrl-Z.
 
 use std::fs::File;
 use std::io::{IsTerminal, stdin, stdout};
@@ -9,15 +12,17 @@ use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr,
 
 use super::signals;
 
+/// The controlling terminal of this process.
 #[derive(Debug)]
 pub(crate) struct Terminal {
     tty: File,
     own_group: Pid,
-    /// Whether the command gets the foreground whenever this process has it.
-    wanted: bool,
-    lent: bool,
-    /// The modes from before the foreground was lent.
-    modes: Option<Termios>,
+    /// Whether to hand the foreground to the command whenever this process group has the foreground.
+    is_wanted: bool,
+    /// Whether the foreground is currently handed to the command.
+    is_lent: bool,
+    /// The terminal modes (echo, raw input, ...) from before the command got the foreground.
+    saved_modes: Option<Termios>,
 }
 
 impl Terminal {
@@ -26,17 +31,18 @@ impl Terminal {
         Some(Terminal {
             tty: File::options().read(true).write(true).open("/dev/tty").ok()?,
             own_group: getpgrp(),
-            // In a pipeline (`quorlock run … | less`), other programs need the foreground, too. There the command gets it only once the
-            // kernel stops it for reading the terminal. If Ctrl-C is ignored, a script has started this process with '&', and keeps the
+            // In a pipeline (`quorlock run … | less`), the other programs need the foreground too, so the
+            // command gets it only after the kernel has stopped the command for using the terminal. An
+            // ignored SIGINT means that a script started this process with `&`; that script keeps the
             // terminal.
-            wanted: stdin().is_terminal() && stdout().is_terminal() && !signals::is_ignored(Signal::INT),
-            lent: false,
-            modes: None,
+            is_wanted: stdin().is_terminal() && stdout().is_terminal() && !signals::is_ignored(Signal::INT),
+            is_lent: false,
+            saved_modes: None,
         })
     }
 
     pub(crate) fn is_wanted(&self) -> bool {
-        self.wanted
+        self.is_wanted
     }
 
     /// Makes `group` the foreground group, if this process's group has the foreground. Returns whether it did.
@@ -44,23 +50,23 @@ impl Terminal {
         if tcgetpgrp(&self.tty) != Ok(self.own_group) {
             return false;
         }
-        self.modes = tcgetattr(&self.tty).ok();
-        self.lent = tcsetpgrp(&self.tty, group).is_ok();
-        self.wanted |= self.lent;
-        self.lent
+        self.saved_modes = tcgetattr(&self.tty).ok();
+        self.is_lent = tcsetpgrp(&self.tty, group).is_ok();
+        self.is_wanted |= self.is_lent;
+        self.is_lent
     }
 
-    /// Takes the foreground back, if it was lent. Returns whether it was. `repair` also restores the modes, which a killed command
-    /// could not do.
-    pub(crate) fn take_back(&mut self, repair: bool) -> bool {
-        if !std::mem::take(&mut self.lent) {
+    /// Takes the foreground back from the command, and returns whether the command had it. `restore_modes`
+    /// also restores the terminal modes, which a killed command had no chance to do.
+    pub(crate) fn take_back(&mut self, restore_modes: bool) -> bool {
+        if !std::mem::take(&mut self.is_lent) {
             return false;
         }
-        // In the background, this raises TTOU unless it is blocked.
+        // `tcsetpgrp` from a background process group raises SIGTTOU, unless that signal is blocked.
         signals::with_blocked(mask::Signal::SIGTTOU.into(), || {
             let _ = tcsetpgrp(&self.tty, self.own_group); // fails if the terminal is gone
-            if let (true, Some(modes)) = (repair, &self.modes) {
-                let _ = tcsetattr(&self.tty, OptionalActions::Drain, modes);
+            if restore_modes && let Some(saved_modes) = &self.saved_modes {
+                let _ = tcsetattr(&self.tty, OptionalActions::Drain, saved_modes);
             }
         });
         true

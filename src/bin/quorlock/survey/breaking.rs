@@ -1,4 +1,4 @@
-//! Takes a lock away from its holder, and reports the outcome.
+//! Breaks a lock: asks its holder to stop, deletes its keys, and classifies the outcome.
 
 use std::time::Duration;
 
@@ -7,26 +7,30 @@ use quorlock::{ConfigError, Inspection, Redlock, Votes};
 
 use crate::exit;
 
-/// How long a holder may take to answer. A holder starts to listen a second after its acquire.
+/// How long a holder has to acknowledge a request to stop. This must exceed one second, because a holder
+/// subscribes to such requests only one second after acquiring the lock.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Returns the owner that a break without a choice is for. `None` if there is none, or there are several.
+/// Returns the owner to break if the user did not select one. `None` if the lock has no owner, or has
+/// several.
 pub(crate) fn sole_owner(lock: &Inspection) -> Option<OwnerToken> {
-    match Vec::from_iter(lock.holding_sharers())[..] {
+    let sharers: Vec<_> = lock.holding_sharers().collect();
+    match sharers[..] {
         [only] => Some(only.owner),
         _ => lock.owner(),
     }
 }
 
-/// Lets the holder stop if it answers within `patience`, and deletes what is left of its keys.
+/// Asks the holder to stop and release the lock, then deletes any keys that remain. The holder has
+/// `ack_timeout` to acknowledge the request. With `None`, the keys are deleted without asking.
 pub(crate) async fn take_away(
     redlock: &Redlock,
     resource: &str,
     owner: OwnerToken,
-    patience: Option<Duration>,
+    ack_timeout: Option<Duration>,
 ) -> Result<(Outcome, Votes), ConfigError> {
-    let has_stopped = match patience {
-        Some(patience) => redlock.ask_to_stop(resource, owner, patience).await?,
+    let has_stopped = match ack_timeout {
+        Some(ack_timeout) => redlock.ask_to_stop(resource, owner, ack_timeout).await?,
         None => false,
     };
     let votes = redlock.break_lock(resource, owner).await?;
@@ -38,39 +42,41 @@ pub(crate) async fn take_away(
     Ok((outcome, votes))
 }
 
-/// Whether a break has deleted the lock's keys.
+/// The outcome of breaking a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// A quorum of nodes has deleted the key, or had none.
+    /// The key is gone from a quorum of nodes, and at least one node deleted it.
     Broken,
-    /// The holder has given the lock up when it was asked to.
+    /// The holder released the lock itself after it was asked to stop.
     Stopped,
-    /// A quorum of nodes had no key, and none had this owner's.
+    /// There was nothing to break: a quorum of nodes had no key, and no node had this owner's key.
     Nothing,
-    /// Too many nodes hold another owner's key.
+    /// So many nodes have another owner's key that this owner cannot have a quorum.
     OtherOwner,
-    /// Too few nodes answered.
+    /// Too few nodes replied to determine whether the lock is broken.
     Unclear,
 }
 
 impl Outcome {
+    /// Classifies the nodes' replies to the deletion.
     pub(crate) fn of(votes: &Votes) -> Outcome {
-        let count = |is: fn(&Reply) -> bool| {
-            let answers = votes
-                .iter()
-                .filter_map(|vote| vote.answer.as_ref()?.as_ref().ok());
-            answers.filter(|reply| is(reply)).count()
-        };
-        let gone = count(|reply| matches!(reply, Reply::Released { .. } | Reply::Missing));
-        let other = count(|reply| matches!(reply, Reply::Foreign));
-        match votes.quorum() {
-            quorum if gone >= quorum && votes.yes() == 0 => Outcome::Nothing,
-            quorum if gone >= quorum => Outcome::Broken,
-            quorum if votes.iter().count() - other < quorum => Outcome::OtherOwner,
-            _ => Outcome::Unclear,
+        let gone = count_replies(votes, |reply| {
+            matches!(reply, Reply::Released { .. } | Reply::Missing)
+        });
+        let other = count_replies(votes, |reply| matches!(reply, Reply::Foreign));
+        let quorum = votes.quorum();
+        if gone >= quorum && votes.yes() == 0 {
+            Outcome::Nothing
+        } else if gone >= quorum {
+            Outcome::Broken
+        } else if votes.iter().count() - other < quorum {
+            Outcome::OtherOwner
+        } else {
+            Outcome::Unclear
         }
     }
 
+    /// Returns the outcome's name in JSON output.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Outcome::Broken | Outcome::Stopped => "broken",
@@ -80,14 +86,16 @@ impl Outcome {
         }
     }
 
+    /// Describes the outcome of breaking a lock.
     pub(crate) fn words(self, votes: &Votes) -> String {
-        let (deleted, nodes) = (votes.yes(), votes.iter().count());
+        let deleted = votes.yes();
+        let nodes = votes.iter().count();
         match self {
             Outcome::Nothing => "there was nothing to break: no node has this owner's key".to_owned(),
             Outcome::Broken => format!("broken: deleted on {deleted} of {nodes} nodes"),
             Outcome::Stopped => "broken: the holder has given it up".to_owned(),
             Outcome::OtherOwner => {
-                "not broken: another owner holds it by now; look again with `quorlock show`".to_owned()
+                "not broken: another owner now holds the lock; check with `quorlock show`".to_owned()
             }
             Outcome::Unclear => format!(
                 "not known to be broken: deleted on {deleted} of {nodes} nodes, {} needed. Break it again: until a quorum has \
@@ -97,11 +105,15 @@ impl Outcome {
         }
     }
 
+    /// Describes the outcome of `break --counter`, which deletes a fencing counter that is implausibly far
+    /// ahead.
     pub(crate) fn words_for_counters(self, votes: &Votes) -> String {
-        let (deleted, nodes) = (votes.yes(), votes.iter().count());
+        let deleted = votes.yes();
+        let nodes = votes.iter().count();
         match self {
             Outcome::Nothing => {
-                "there was nothing to break: no node has a counter that is years ahead".to_owned()
+                "there was nothing to break: no node has a fencing counter that is years ahead of the clock"
+                    .to_owned()
             }
             Outcome::Broken | Outcome::Stopped => format!("counter deleted on {deleted} of {nodes} nodes"),
             Outcome::OtherOwner | Outcome::Unclear => {
@@ -110,6 +122,7 @@ impl Outcome {
         }
     }
 
+    /// Returns the CLI's exit code for this outcome.
     pub(crate) fn code(self) -> u8 {
         match self {
             Outcome::Broken | Outcome::Stopped | Outcome::Nothing => exit::OK,
@@ -117,4 +130,12 @@ impl Outcome {
             Outcome::Unclear => exit::NO_QUORUM,
         }
     }
+}
+
+fn count_replies(votes: &Votes, is_counted: fn(&Reply) -> bool) -> usize {
+    votes
+        .iter()
+        .filter_map(|vote| vote.answer.as_ref()?.as_ref().ok())
+        .filter(|reply| is_counted(reply))
+        .count()
 }

@@ -1,11 +1,12 @@
-//! Follows an election, and says who leads it.
+//! Follows a leader election, and describes its current leader.
 
 use quorlock::{Election, ElectionState};
 
 use crate::exit::Failure;
 use crate::output::holder;
 
-/// Shows the state and each change, as long as `show` returns `true`.
+/// Calls `show` with the election's state, and again after each change, until `show` returns `false` or
+/// fails.
 pub(crate) async fn follow(
     election: &Election,
     show: impl Fn(&ElectionState) -> Result<bool, Failure>,
@@ -20,6 +21,7 @@ pub(crate) async fn follow(
     Ok(())
 }
 
+/// Describes the state of the election `name` in one line.
 pub(crate) fn words(name: &str, state: &ElectionState) -> String {
     match state {
         ElectionState::Led(leader) => {
@@ -31,7 +33,7 @@ pub(crate) fn words(name: &str, state: &ElectionState) -> String {
         }
         ElectionState::Vacant => format!("{name} has no leader"),
         _ => format!(
-            "the leader of {name} is unknown: too many nodes are out of reach or left out for now, or its term cannot be read; \
+            "the leader of {name} is unknown: too many nodes are unreachable or temporarily excluded, or its term cannot be read; \
              `quorlock status` and `quorlock show` say why"
         ),
     }

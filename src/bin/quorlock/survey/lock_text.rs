@@ -1,4 +1,4 @@
-//! An inspected lock, as the commands print it.
+//! Formats an inspected lock as text, with control characters escaped.
 
 use std::fmt::Write as _;
 
@@ -8,7 +8,7 @@ use crate::exit::{self, Failure};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
 
-/// Returns a lock and its holder as a line.
+/// Returns one line with the lock's name, its state and its holder.
 pub(crate) fn line(lock: &Inspection) -> String {
     line_with_periods(lock, &[])
 }
@@ -18,12 +18,14 @@ fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
     escape_control_characters(&format!("{}: {line}", lock.resource)) + "\n"
 }
 
-/// Returns the lock's line, and a line for each owner that shares it and for each node.
+/// Returns the lock's summary line, followed by a line for each reader, permit holder or waiting writer, and
+/// a line for each node.
 pub(crate) fn text(lock: &Inspection) -> String {
     text_with_periods(lock, &[])
 }
 
-/// As [`text`], with the calendar periods for which the lock's job is `done`.
+/// As [`text`], and also lists `done`: the calendar periods for which the scheduled job under this lock has
+/// completed.
 pub(crate) fn text_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
     let mut text = line_with_periods(lock, done);
     for sharer in &lock.sharers {
@@ -40,13 +42,16 @@ pub(crate) fn text_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
     text
 }
 
-/// Fails if a counter, mark or term cannot be read: a script must not take it for none.
+/// Fails if the lock's fencing counter, completion mark or election term is stored in an unknown format. A
+/// script must not mistake an unreadable value for a missing value.
 pub(crate) fn require_known_format(lock: &Inspection) -> Result<(), Failure> {
-    lock.unknown_format().map_or(Ok(()), |fault| {
-        Err(Failure::new(exit::NO_QUORUM, fault.to_string()))
-    })
+    match lock.unknown_format() {
+        Some(fault) => Err(Failure::new(exit::NO_QUORUM, fault.to_string())),
+        None => Ok(()),
+    }
 }
 
+/// Returns the name of a kind of leak, as used in JSON output and metric labels.
 pub(crate) fn leak_name(leak: &Leak) -> &'static str {
     match leak {
         Leak::Endless => "no_expiry",

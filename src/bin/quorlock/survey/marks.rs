@@ -1,4 +1,7 @@
-//! The marks of a lock's scheduled work on all nodes, as `show --marks` prints them.
+//! Formats a lock's completion marks for `quorlock show --marks`.
+//!
+//! A completion mark is a key that records that a scheduled job is done for some period, or how many attempts
+//! the job has had. Each node has its own copy; identical copies are merged into one line.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,13 +12,15 @@ use serde_json::{Value, json};
 use crate::output::format::{counted, millis, short};
 use crate::output::report::escape_control_characters;
 
-/// A mark, and the number of nodes on which it says the same.
+/// A completion mark, and the number of nodes that have an identical copy.
 struct Summary<'a> {
-    /// The copy that is kept the longest: one node's mark is enough to skip a run.
+    /// The copy that expires last. That expiry is the one that matters, because a copy on a single node is
+    /// enough to skip a run.
     longest: &'a MarkState,
     nodes: usize,
 }
 
+/// Merges the copies of each mark that agree on name, period and number of attempts.
 fn summaries(listed: &[NodeMarks]) -> impl Iterator<Item = Summary<'_>> {
     let mut found = BTreeMap::new();
     for mark in listed.iter().flat_map(|node| node.marks.iter().flatten()) {
@@ -27,21 +32,22 @@ fn summaries(listed: &[NodeMarks]) -> impl Iterator<Item = Summary<'_>> {
             .entry((&mark.name, &mark.occurrence, mark.attempts))
             .or_insert(first);
         summary.nodes += 1;
-        if outlasts(mark, summary.longest) {
+        if expires_later(mark, summary.longest) {
             summary.longest = mark;
         }
     }
     found.into_values()
 }
 
-fn outlasts(one: &MarkState, other: &MarkState) -> bool {
+/// Returns whether `one` expires later than `other`. A mark without an expiry counts as the latest.
+fn expires_later(one: &MarkState, other: &MarkState) -> bool {
     match (one.remaining, other.remaining) {
         (Some(one), Some(other)) => one > other,
         (one, _) => one.is_none(),
     }
 }
 
-/// Returns a line for each mark.
+/// Returns a line of text for each completion mark.
 pub(crate) fn text(listed: &[NodeMarks]) -> String {
     let mut text = String::new();
     for Summary { longest: mark, nodes } in summaries(listed) {
@@ -67,7 +73,7 @@ pub(crate) fn text(listed: &[NodeMarks]) -> String {
     text
 }
 
-/// Returns an object for each mark.
+/// Returns a JSON array with an object for each completion mark.
 pub(crate) fn document(listed: &[NodeMarks]) -> Value {
     summaries(listed)
         .map(|Summary { longest: mark, nodes }| {

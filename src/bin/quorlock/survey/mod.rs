@@ -1,6 +1,14 @@
-//! What the operators' commands share: the states of nodes (`node_states.rs`), locks (`lock_text.rs`) and elections (`election.rs`).
+//! Reads and formats the state of nodes, locks and elections, for the operators' subcommands.
 //!
-//! `surveyor.rs` gathers them for `top` and `exporter`. `breaking.rs` takes a lock away, for `break` and `top`.
+//! | file | job |
+//! |---|---|
+//! | `surveyor.rs` | cached snapshots of nodes and locks, for `top` and `exporter` |
+//! | `node_states.rs` | each node's health, and whether a quorum is available |
+//! | `lock_text.rs` | an inspected lock as text |
+//! | `marks.rs` | the completion marks of a lock's scheduled jobs |
+//! | `periods.rs` | whether a lock's job is done for the current day, week, month and year |
+//! | `election.rs` | follows and describes a leader election |
+//! | `breaking.rs` | forcibly releases another client's lock, for `break` and `top` |
 
 pub(crate) mod breaking;
 pub(crate) mod election;

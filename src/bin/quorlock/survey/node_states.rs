@@ -1,4 +1,6 @@
-//! The nodes' states, and whether a quorum of them gives locks.
+//! Checks each node's health with a test write, and determines whether a quorum of nodes can grant locks.
+//!
+//! Formats the result as text and as JSON, for `status`, `top` and `exporter`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,20 +14,22 @@ use crate::connect::{guard, nodes};
 use crate::exit;
 use crate::output::format::{millis, short};
 
-/// A node's state, and how long a write took.
+/// The health of one node: one line in the output of `quorlock status`.
 pub(crate) struct Line {
     pub(crate) node: String,
+    /// The index of the node's partition: an independent node set that serves a share of the lock names.
+    /// Always 0 unless a cluster is partitioned.
     pub(crate) partition: usize,
     pub(crate) up: bool,
-    /// Why the node is down, or gives no locks.
+    /// Why the node is down, or grants no locks although it is up.
     pub(crate) fault: Option<Fault>,
     pub(crate) warnings: Vec<String>,
-    /// `None` if the write failed.
+    /// The round-trip time of the test write. `None` if the write failed or the node is down.
     pub(crate) write: Option<Duration>,
 }
 
 impl Line {
-    /// Returns the state in words.
+    /// Describes the node's state, such as `up` or the reason why it is down.
     pub(crate) fn words(&self) -> String {
         match (self.up, &self.fault) {
             (true, None) => "up".to_owned(),
@@ -35,12 +39,13 @@ impl Line {
         }
     }
 
-    /// Returns whether nothing is wrong with the node.
+    /// Returns whether the node is up and has no fault.
     pub(crate) fn is_good(&self) -> bool {
         self.up && self.fault.is_none()
     }
 
-    /// Returns the time until the node gives locks. `None` if it is down or refuses writes, or another list of nodes is in use.
+    /// Returns the time until the node grants locks. `None` if waiting will not help: the node is down,
+    /// rejects writes, or is used by clients with a conflicting node list.
     pub(crate) fn ready_in(&self) -> Option<Duration> {
         match &self.fault {
             _ if !self.up => None,
@@ -50,37 +55,33 @@ impl Line {
     }
 }
 
-/// Whether the nodes give locks.
+/// Whether a quorum of nodes can grant locks, now or once restarted nodes may vote again.
 pub(crate) struct Verdict {
-    /// How many nodes of its partition a lock needs.
+    /// How many nodes of one partition must grant a lock.
     quorum: usize,
     partitions: usize,
-    /// How many partitions give no locks now.
-    unready: usize,
+    /// How many partitions have no quorum now.
+    unready_partitions: usize,
     up: usize,
-    /// How many nodes give locks now.
+    /// How many nodes can grant locks now.
     pub(crate) ready: usize,
-    /// The time until a quorum gives locks in each partition. `None` if too few nodes will.
+    /// The time until every partition has a quorum that can grant locks. `None` if waiting will not produce a
+    /// quorum.
     quorum_in: Option<Duration>,
 }
 
 impl Verdict {
     pub(crate) fn of(lines: &[Line]) -> Verdict {
-        let quorum_in = |lines: &[Line]| {
-            let mut ready_in: Vec<Duration> = lines.iter().filter_map(Line::ready_in).collect();
-            ready_in.sort_unstable();
-            ready_in.get(nodes::quorum(lines.len()) - 1).copied()
-        };
-        let times = Vec::from_iter(
-            lines
-                .chunk_by(|one, other| one.partition == other.partition)
-                .map(quorum_in),
-        );
+        let times: Vec<Option<Duration>> = lines
+            .chunk_by(|one, other| one.partition == other.partition)
+            .map(time_until_quorum)
+            .collect();
+        // The slowest partition decides. If any partition will not reach a quorum, the result is `None`.
         let longest = times.iter().copied().reduce(|one, other| Some(one?.max(other?)));
         Verdict {
             quorum: nodes::quorum(lines.len() / times.len().max(1)),
             partitions: times.len(),
-            unready: times.iter().filter(|time| **time != Some(Duration::ZERO)).count(),
+            unready_partitions: times.iter().filter(|time| **time != Some(Duration::ZERO)).count(),
             up: lines.iter().filter(|line| line.up).count(),
             ready: lines
                 .iter()
@@ -91,7 +92,7 @@ impl Verdict {
         }
     }
 
-    /// Returns how many nodes a lock needs, in words.
+    /// Describes the quorum size, such as `3 needed`.
     pub(crate) fn needed(&self) -> String {
         match self.partitions {
             0 | 1 => format!("{} needed", self.quorum),
@@ -99,7 +100,7 @@ impl Verdict {
         }
     }
 
-    /// Returns the verdict for programs.
+    /// Returns the verdict's name in JSON output.
     fn name(&self) -> &'static str {
         match self.quorum_in {
             Some(Duration::ZERO) => "quorum",
@@ -108,7 +109,7 @@ impl Verdict {
         }
     }
 
-    fn gives(&self) -> String {
+    fn describe_ready_nodes(&self) -> String {
         match self.ready {
             1 => "1 of them gives".to_owned(),
             ready => format!("{ready} of them give"),
@@ -119,10 +120,10 @@ impl Verdict {
         match self.quorum_in {
             Some(Duration::ZERO) => "quorum".to_owned(),
             time if self.partitions > 1 => {
-                let which = format!("in {} of {} partitions", self.unready, self.partitions);
+                let which = format!("in {} of {} partitions", self.unready_partitions, self.partitions);
                 match time {
                     Some(time) => format!(
-                        "NO QUORUM YET {which}: all have one in {} (restart guard)",
+                        "NO QUORUM YET {which}: every partition has a quorum in {} (restart guard)",
                         short(time)
                     ),
                     None => format!("NO QUORUM {which}"),
@@ -130,30 +131,40 @@ impl Verdict {
             }
             Some(time) => format!(
                 "NO QUORUM YET: {} locks now, a quorum does in {} (restart guard)",
-                self.gives(),
+                self.describe_ready_nodes(),
                 short(time)
             ),
             None if self.ready == self.up => "NO QUORUM".to_owned(),
-            None => format!("NO QUORUM: {} locks now", self.gives()),
+            None => format!("NO QUORUM: {} locks now", self.describe_ready_nodes()),
         }
     }
 
-    /// Returns whether a quorum gives locks now.
+    /// Returns whether a quorum can grant locks now.
     pub(crate) fn is_quorum(&self) -> bool {
         self.quorum_in == Some(Duration::ZERO)
     }
 
+    /// Returns the CLI's exit code for this verdict.
     pub(crate) fn code(&self) -> u8 {
-        match self.is_quorum() {
-            true => exit::OK,
-            false => exit::NO_QUORUM,
+        if self.is_quorum() {
+            exit::OK
+        } else {
+            exit::NO_QUORUM
         }
     }
 }
 
-/// Writes to each node, and returns its state then.
+/// Returns the time until a quorum of one partition's nodes can grant locks. `None` if too few ever will.
+fn time_until_quorum(lines: &[Line]) -> Option<Duration> {
+    let mut ready_in: Vec<Duration> = lines.iter().filter_map(Line::ready_in).collect();
+    ready_in.sort_unstable();
+    ready_in.get(nodes::quorum(lines.len()) - 1).copied()
+}
+
+/// Sends a test write to each node, and returns each node's health afterwards.
 pub(crate) async fn lines(redlock: &Redlock) -> Vec<Line> {
-    // Write first, so that a node that is down shows no write time.
+    // Write before reading the connection states, so that a node that goes down during the write is reported
+    // as down, without a write time.
     let written = redlock.check_writes().await;
     let partitions = redlock.partitions().into_iter().enumerate();
     let nodes =
@@ -167,7 +178,8 @@ pub(crate) async fn lines(redlock: &Redlock) -> Vec<Line> {
 fn line(node: NodeStatus, partition: usize, written: Result<Duration, Fault>) -> Line {
     let write = written.as_ref().ok().copied();
     let (up, fault, warnings) = match nodes::warnings(node.state) {
-        // A refused write is reported first: the restart guard and other clients' lists end by themselves.
+        // Prefer a failed write as the reported fault. The other reasons for excluding a node (the restart
+        // guard, a conflicting node list) expire by themselves.
         Ok(warnings) => (true, written.err().or(node.left_out), warnings),
         Err(fault) => (false, Some(fault), Vec::new()),
     };
@@ -177,30 +189,35 @@ fn line(node: NodeStatus, partition: usize, written: Result<Duration, Fault>) ->
         up,
         fault,
         warnings,
-        write: write.filter(|_| up),
+        write: if up { write } else { None },
     }
 }
 
+fn node_document(line: &Line) -> Value {
+    json!({
+        "node": line.node, "partition": line.partition, "up": line.up, "reason": line.fault.as_ref().map(Fault::kind),
+        "trouble": line.fault.as_ref().map(Fault::to_string), "warnings": line.warnings,
+    })
+}
+
+/// Returns the nodes' health and the verdict as a JSON object.
 pub(crate) fn document(lines: &[Line], verdict: &Verdict) -> Value {
-    let node = |line: &Line| {
-        json!({
-            "node": line.node, "partition": line.partition, "up": line.up, "reason": line.fault.as_ref().map(Fault::kind),
-            "trouble": line.fault.as_ref().map(Fault::to_string), "warnings": line.warnings,
-        })
-    };
-    let nodes: Vec<_> = lines.iter().map(node).collect();
+    let nodes: Vec<_> = lines.iter().map(node_document).collect();
     json!({
         "nodes": nodes, "up": verdict.up, "ready": verdict.ready, "quorum": verdict.quorum,
         "partitions": verdict.partitions, "verdict": verdict.name(), "quorum_in_ms": verdict.quorum_in.map(millis),
     })
 }
 
+/// Returns the nodes' health as text: a line for each node, then warnings, the verdict, and advice.
 pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
     let mut text = String::new();
-    let mut warned: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    // A warning from a single node is printed below that node. A warning that several nodes share is printed
+    // once.
+    let mut nodes_by_warning: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for line in lines {
         for warning in &line.warnings {
-            warned.entry(warning).or_default().push(&line.node);
+            nodes_by_warning.entry(warning).or_default().push(&line.node);
         }
     }
     for line in lines {
@@ -208,22 +225,24 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
             let _ = write!(text, "partition {}, ", line.partition);
         }
         let _ = writeln!(text, "{}: {}", line.node, line.words());
-        for warning in line.warnings.iter().filter(|_| verdict.partitions == 1) {
-            if warned[warning.as_str()].len() == 1 {
+        for warning in &line.warnings {
+            if verdict.partitions == 1 && nodes_by_warning[warning.as_str()].len() == 1 {
                 let _ = writeln!(text, "  warning: {warning}");
             }
         }
     }
-    for (warning, nodes) in &warned {
+    for (warning, nodes) in &nodes_by_warning {
         if verdict.partitions == 1 && nodes.len() > 1 {
             let _ = writeln!(text, "warning: {}: {warning}", nodes.join(", "));
         }
     }
-    let warnings = lines.iter().flat_map(|line| &line.warnings);
-    for warning in nodes::of_slots(warnings.filter(|_| verdict.partitions > 1)) {
-        let _ = writeln!(text, "warning: {warning}");
+    if verdict.partitions > 1 {
+        for warning in nodes::of_slots(lines.iter().flat_map(|line| &line.warnings)) {
+            let _ = writeln!(text, "warning: {warning}");
+        }
     }
-    let (up, needed) = (verdict.up, verdict.needed());
+    let up = verdict.up;
+    let needed = verdict.needed();
     let _ = writeln!(
         text,
         "{up} of {} nodes up, {needed}: {}",
@@ -234,14 +253,10 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
     if !verdict.is_quorum() && !advice.is_empty() {
         let _ = writeln!(text, "the restart guard ends by itself{advice}");
     }
-    let is_of_server = |unfit: &Unfit| !unfit.is_passing() && !matches!(unfit, Unfit::OtherPartitions { .. });
-    if lines
-        .iter()
-        .any(|line| matches!(&line.fault, Some(Fault::Unfit(unfit)) if is_of_server(unfit)))
-    {
+    if lines.iter().any(is_misconfigured) {
         let _ = writeln!(
             text,
-            "a node may not vote: clients that are connected go on without it, new ones get no locks until it is corrected"
+            "a node may not vote: connected clients continue without it, but new clients get no locks until its configuration is corrected"
         );
     }
     let conflict = lines.iter().find_map(|line| match &line.fault {
@@ -252,4 +267,12 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
         let _ = writeln!(text, "{conflict}");
     }
     text
+}
+
+/// Returns whether the node may not vote because of a problem with its server that will not go away by itself.
+fn is_misconfigured(line: &Line) -> bool {
+    match &line.fault {
+        Some(Fault::Unfit(unfit)) => !unfit.is_passing() && !matches!(unfit, Unfit::OtherPartitions { .. }),
+        _ => false,
+    }
 }

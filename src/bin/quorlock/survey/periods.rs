@@ -1,4 +1,5 @@
-//! Whether a lock's job is done for the current day, week, month and year, as `show` prints it.
+//! Reads whether the scheduled job under a lock (`run --once-per`) has completed in the current day, week,
+//! month and year. `quorlock show` prints the result.
 
 use std::time::SystemTime;
 
@@ -15,20 +16,23 @@ const UNITS: [(CalendarUnit, &str); 4] = [
     (CalendarUnit::Year, "year"),
 ];
 
-/// A current period of the calendar, in this host's zone.
+/// The current day, week, month or year in this host's time zone, and whether the job has completed in it.
 pub(crate) struct CurrentPeriod {
     unit: &'static str,
     occurrence: Occurrence,
-    /// `None` if too few nodes could be read.
+    /// Whether the job has completed in this period. `None` if too few nodes could be read.
     is_done: Option<bool>,
 }
 
-/// Reads the current periods' marks. Returns no period, with a warning, if this host's calendar is unknown.
+/// Reads the completion marks of the current periods from the nodes. If this host's time zone cannot be
+/// determined, logs a warning and returns no periods.
 pub(crate) async fn read(redlock: &Redlock, resource: &str) -> Result<Vec<CurrentPeriod>, Failure> {
-    let occurrences = match containing(SystemTime::now()) {
+    let occurrences = match periods_containing(SystemTime::now()) {
         Ok(occurrences) => occurrences,
         Err(error) => {
-            tracing::warn!("it is not known whether today's job is done: {error}");
+            tracing::warn!(
+                "cannot determine the current calendar periods, so it is not known whether today's job is done: {error}"
+            );
             return Ok(Vec::new());
         }
     };
@@ -46,20 +50,20 @@ pub(crate) async fn read(redlock: &Redlock, resource: &str) -> Result<Vec<Curren
         .collect())
 }
 
-fn containing(moment: SystemTime) -> Result<Vec<Occurrence>, OccurrenceError> {
+fn periods_containing(moment: SystemTime) -> Result<Vec<Occurrence>, OccurrenceError> {
     UNITS
         .iter()
         .map(|(unit, _)| Calendar::local(*unit)?.containing(moment))
         .collect()
 }
 
-/// Returns the periods that are done.
+/// Returns the periods in which the job has completed.
 pub(crate) fn done(periods: &[CurrentPeriod]) -> Vec<&Occurrence> {
     let done = periods.iter().filter(|period| period.is_done == Some(true));
     done.map(|period| &period.occurrence).collect()
 }
 
-/// Returns an object for each period.
+/// Returns a JSON array with an object for each period.
 pub(crate) fn document(periods: &[CurrentPeriod]) -> Value {
     periods
         .iter()

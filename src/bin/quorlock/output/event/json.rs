@@ -1,4 +1,4 @@
-//! Events for programs. `docs/schema/events.json` describes them.
+//! Formats events as JSON objects. `docs/schema/events.json` is their schema.
 
 use std::time::Instant;
 
@@ -6,12 +6,12 @@ use quorlock::change::Step;
 use quorlock::{LossReason, NodeVote, ReadToken, ReleaseOutcome, Votes};
 use serde_json::{Value, json};
 
-use super::{Event, Obstacle, Weight, word};
+use super::{Event, Obstacle, Weight, reply_name};
 use crate::output::format::{at, millis, time};
 use crate::output::holder;
 
 impl Event<'_> {
-    /// Returns the object for programs.
+    /// Returns the event as a JSON object.
     pub(crate) fn json(&self) -> Value {
         match self {
             Event::Waiting { resource, why } => match why {
@@ -22,8 +22,8 @@ impl Event<'_> {
                         "remaining_ms": remaining, "holder": holder.as_ref().map(holder::document),
                     })
                 }
-                Obstacle::NoQuorum(words) | Obstacle::Guard(words) => {
-                    json!({"event": "waiting", "resource": resource, "reason": "no_quorum", "detail": words})
+                Obstacle::NoQuorum(detail) | Obstacle::Guard(detail) => {
+                    json!({"event": "waiting", "resource": resource, "reason": "no_quorum", "detail": detail})
                 }
             },
             Event::Acquired { lease } => json!({
@@ -78,10 +78,12 @@ impl Event<'_> {
                 "event": "lost", "resource": lease.resource(), "reason": "gone", "nodes": null,
                 "valid_ms": millis(lease.remaining()), "valid_until": at(lease.deadline()),
             }),
-            Event::HeldUp { resource } => json!({"event": "lost", "resource": resource, "reason": "held_up"}),
+            Event::Stalled { resource } => {
+                json!({"event": "lost", "resource": resource, "reason": "held_up"})
+            }
             Event::Stopped { killed } => json!({"event": "stopped", "killed": killed}),
-            Event::NotStopped { ours } => {
-                let reason = if *ours { "unkillable" } else { "other_user" };
+            Event::NotStopped { is_same_user } => {
+                let reason = if *is_same_user { "unkillable" } else { "other_user" };
                 json!({"event": "not_stopped", "reason": reason})
             }
             Event::Released { lease, outcome } => {
@@ -122,7 +124,7 @@ impl Event<'_> {
                     Weight::Error => "error",
                     Weight::Warning => "warning",
                     Weight::Notice | Weight::Detail => "info",
-                    Weight::Trifle => "debug",
+                    Weight::Debug => "debug",
                 };
                 json!({"event": "log", "level": level, "message": text})
             }
@@ -141,11 +143,15 @@ impl Event<'_> {
     }
 }
 
+/// Returns a JSON array with each node's vote.
 fn nodes(votes: &Votes) -> Value {
-    let node = |vote: &NodeVote| match &vote.answer {
-        Some(Ok(reply)) => json!({"node": &*vote.node, "vote": word(*reply)}),
+    votes.iter().map(node_vote).collect()
+}
+
+fn node_vote(vote: &NodeVote) -> Value {
+    match &vote.answer {
+        Some(Ok(reply)) => json!({"node": &*vote.node, "vote": reply_name(*reply)}),
         Some(Err(fault)) => json!({"node": &*vote.node, "vote": "fault", "detail": fault.to_string()}),
         None => json!({"node": &*vote.node, "vote": null}),
-    };
-    votes.iter().map(node).collect()
+    }
 }

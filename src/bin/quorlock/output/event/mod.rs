@@ -1,4 +1,6 @@
-//! Events: what the tool reports while it works. `text.rs` has them for people, `json.rs` for programs.
+//! The events that the CLI reports on stderr while it runs.
+//!
+//! `text.rs` formats them as human-readable lines, and `json.rs` as JSON objects for `--json`.
 
 mod json;
 mod text;
@@ -11,26 +13,28 @@ use quorlock::node::Reply;
 use quorlock::{Holder, LeaseHandle, Lost, Occurrence, PeriodError, ReleaseOutcome, Votes};
 use serde_json::Value;
 
-/// Why a command cannot be signalled.
-pub(crate) const NOT_OURS: &str =
+/// The explanation and advice for a command that cannot be signalled because it runs as another user.
+pub(crate) const OTHER_USER_ADVICE: &str =
     "it runs as another user (sudo?), which this user may not signal; run quorlock itself as that user";
 
-/// How important an event is. The options set the least important that is printed.
+/// The severity of an event, most important first. `--quiet` and `--verbose` set the lowest level that is
+/// printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Weight {
     Error,
     Warning,
     /// Printed by default.
     Notice,
-    /// With `-v`.
+    /// Printed with `-v` or `--json`.
     Detail,
-    /// With `-vv`.
-    Trifle,
+    /// Printed with `-vv`.
+    Debug,
 }
 
+/// Something that the CLI reports on stderr.
 #[derive(Debug)]
 pub(crate) enum Event<'a> {
-    /// The lock cannot be acquired yet, for a new reason.
+    /// The CLI has started to wait for the lock, or the reason for the wait has changed.
     Waiting {
         resource: &'a str,
         why: &'a Obstacle,
@@ -38,7 +42,8 @@ pub(crate) enum Event<'a> {
     Acquired {
         lease: &'a LeaseHandle,
     },
-    /// The period or key is done: the command is not run.
+    /// The job has already completed for this `--once-per` period or `--once-for` key, so the command is
+    /// skipped.
     Done {
         resource: &'a str,
         occurrence: &'a Occurrence,
@@ -54,35 +59,40 @@ pub(crate) enum Event<'a> {
     Lost {
         lost: &'a Lost,
         deadline: Instant,
-        /// How long this process did not run. `None` if it ran often enough.
+        /// How long this process was suspended or starved of CPU. `None` if there was no significant pause.
         paused: Option<Duration>,
     },
-    /// An operator breaks the lock, and waits until the command has been stopped.
+    /// An operator has run `quorlock break`, which asks this holder to stop its command and release the lock.
     Broken {
         lease: &'a LeaseHandle,
     },
-    /// The reaper has ended the command, because this process did not run in time.
-    HeldUp {
+    /// This process stalled, so the reaper (the watchdog process) stopped the command before the lease could
+    /// expire.
+    Stalled {
         resource: &'a str,
     },
-    /// All processes of the command have ended.
+    /// All of the command's processes have exited after the lease was lost.
     Stopped {
+        /// Whether SIGKILL was needed.
         killed: bool,
     },
-    /// Processes of the command are left after KILL.
+    /// Some of the command's processes are still running after SIGKILL.
     NotStopped {
-        /// `false` if they belong to another user, so that no signal reached them.
-        ours: bool,
+        /// `false` if the processes belong to another user, so that they could not be signalled.
+        is_same_user: bool,
     },
-    /// The command has not succeeded, so its period or key is not done.
+    /// The command failed or was interrupted, so its `--once-per` period or `--once-for` key is not recorded
+    /// as done.
     NotDone {
         resource: &'a str,
         occurrence: &'a Occurrence,
         attempts_left: Option<u8>,
-        /// Whether the command's exit code is 0 anyway.
+        /// Whether the command exited with 0 although it was interrupted, so that the exit code hides the
+        /// problem.
         is_unnoticed: bool,
     },
-    /// The command has ended with 0, but no quorum of nodes has marked the period as done.
+    /// The command succeeded, but the completion mark, the key that records the period as done, could not be
+    /// written to a quorum of nodes.
     NotMarked {
         resource: &'a str,
         occurrence: &'a Occurrence,
@@ -98,15 +108,17 @@ pub(crate) enum Event<'a> {
         nodes: usize,
         parts: usize,
         length: Duration,
-        /// `None` without fencing tokens.
+        /// When the fencing counters that the benchmark creates will expire. `None` if fencing tokens are
+        /// disabled.
         counters_expire_after: Option<Duration>,
     },
+    /// `bench` has started measurement number `part` of `parts`.
     Measuring {
         what: &'a str,
         part: usize,
         parts: usize,
     },
-    /// A step of a change of the set of nodes.
+    /// `quorlock members` has reached the next step in changing the node set.
     Changing(&'a Step),
     Log {
         weight: Weight,
@@ -122,14 +134,17 @@ pub(crate) enum Event<'a> {
 /// Why a lock cannot be acquired yet.
 #[derive(Clone, Debug)]
 pub(crate) enum Obstacle {
+    /// Another client holds the lock.
     Held(Votes, Option<Holder>),
-    /// Too few nodes vote. Contains the reason, for people.
+    /// Too few nodes are available for a quorum. Contains a human-readable reason.
     NoQuorum(String),
-    /// The restart guard leaves too many nodes out. Contains the whole sentence.
+    /// Too many nodes are in the restart guard, during which a node that may have lost keys does not vote.
+    /// Contains the complete message.
     Guard(String),
 }
 
 impl Obstacle {
+    /// Returns whether both obstacles are the same variant, ignoring their details.
     pub(crate) fn is_like(&self, other: &Obstacle) -> bool {
         discriminant(self) == discriminant(other)
     }
@@ -141,7 +156,7 @@ impl Event<'_> {
             Event::Failure { .. }
             | Event::Lost { .. }
             | Event::Broken { .. }
-            | Event::HeldUp { .. }
+            | Event::Stalled { .. }
             | Event::NotStopped { .. }
             | Event::NotMarked { .. } => Weight::Error,
             Event::Released { outcome, .. } if **outcome != ReleaseOutcome::Released => Weight::Warning,
@@ -158,13 +173,14 @@ impl Event<'_> {
             | Event::Started { .. }
             | Event::Released { .. }
             | Event::Measuring { .. } => Weight::Detail,
-            Event::Renewed { .. } => Weight::Trifle,
+            Event::Renewed { .. } => Weight::Debug,
             Event::Log { weight, .. } => *weight,
         }
     }
 }
 
-fn word(reply: Reply) -> &'static str {
+/// Returns the name of a node's reply, as used in both text and JSON output.
+fn reply_name(reply: Reply) -> &'static str {
     match reply {
         Reply::Granted { .. } => "granted",
         Reply::Raised { .. } => "raised",

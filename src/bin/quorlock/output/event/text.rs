@@ -1,19 +1,17 @@
-//! Events for people.
+//! Formats events as human-readable lines.
 
-use std::time::SystemTime;
-
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use quorlock::change::Step;
 use quorlock::node::Reply;
 use quorlock::{LossReason, Lost, NodeVote, ReleaseOutcome};
 
-use super::{Event, NOT_OURS, Obstacle, Weight, word};
+use super::{Event, OTHER_USER_ADVICE, Obstacle, Weight, reply_name};
 use crate::output::format::{counted, millis, short, utc};
 use crate::output::holder;
 
 impl Event<'_> {
-    /// Returns the lines for people.
+    /// Returns the event as lines of text, without the `quorlock:` prefix.
     pub(crate) fn lines(&self) -> Vec<String> {
         let line = match self {
             Event::Waiting { resource, why } => match why {
@@ -24,11 +22,11 @@ impl Event<'_> {
                     let by = holder.as_ref().map_or("another client".to_owned(), holder::words);
                     format!(
                         "waiting: {resource} is held by {by}{}",
-                        until(votes.longest_remaining())
+                        expiry_suffix(votes.longest_remaining())
                     )
                 }
-                Obstacle::NoQuorum(words) => format!("waiting: no quorum of nodes: {words}"),
-                Obstacle::Guard(words) => format!("waiting: {words}"),
+                Obstacle::NoQuorum(reason) => format!("waiting: no quorum of nodes: {reason}"),
+                Obstacle::Guard(message) => format!("waiting: {message}"),
             },
             Event::Acquired { lease } => {
                 let votes = lease.votes();
@@ -50,7 +48,8 @@ impl Event<'_> {
                     1 => String::new(),
                     attempts => format!(", waited {} ({attempts} attempts)", short(lease.waited())),
                 };
-                let (yes, all) = (votes.yes(), votes.iter().count());
+                let yes = votes.yes();
+                let all = votes.iter().count();
                 let mut lines = vec![format!(
                     "acquired {}{share}: {yes} of {all} nodes{rest}, valid {}{token}{waited}",
                     lease.resource(),
@@ -59,7 +58,7 @@ impl Event<'_> {
                 lines.extend(
                     votes
                         .iter()
-                        .map(|vote| format!("  {}: {}", vote.node, answer(vote))),
+                        .map(|vote| format!("  {}: {}", vote.node, describe_vote(vote))),
                 );
                 return lines;
             }
@@ -76,7 +75,7 @@ impl Event<'_> {
                 is_unnoticed,
             } => {
                 let why = if *is_unnoticed {
-                    ", because its command was told to end"
+                    ", because its command was interrupted by a signal"
                 } else {
                     ""
                 };
@@ -143,16 +142,19 @@ impl Event<'_> {
                     lease.resource()
                 )
             }
-            Event::HeldUp { resource } => format!(
-                "lost {resource}: quorlock did not run in time, so its reaper stopped the command; is this machine overloaded?"
+            Event::Stalled { resource } => format!(
+                "lost {resource}: quorlock did not run in time, so its watchdog process (the reaper) stopped the command; is this machine overloaded?"
             ),
             Event::Stopped { killed: false } => "the command has ended on TERM".to_owned(),
             Event::Stopped { killed: true } => "the command was killed".to_owned(),
-            Event::NotStopped { ours: true } => {
-                "a process of the command did not end on KILL: it may go on without the lock".to_owned()
+            Event::NotStopped { is_same_user: true } => {
+                "a process of the command did not end on KILL: it may keep running without the lock"
+                    .to_owned()
             }
-            Event::NotStopped { ours: false } => {
-                format!("the command cannot be stopped, and goes on without the lock: {NOT_OURS}")
+            Event::NotStopped { is_same_user: false } => {
+                format!(
+                    "the command cannot be stopped, and keeps running without the lock: {OTHER_USER_ADVICE}"
+                )
             }
             Event::Released { lease, outcome } => match (outcome, lease.resource()) {
                 (ReleaseOutcome::Released, resource) => {
@@ -187,15 +189,18 @@ impl Event<'_> {
             }
             Event::Changing(step) => match step {
                 Step::WaitsForLeftovers(time) => {
-                    format!("waiting {} for old keys on nodes that join again", short(*time))
+                    format!(
+                        "waiting {} for old keys to expire on nodes that rejoin the node set",
+                        short(*time)
+                    )
                 }
                 Step::WaitsForGuard(time) => format!("waiting {} for the restart guard", short(*time)),
-                Step::Decided(view) => format!("decided version {}: {view}", view.version()),
+                Step::Decided(view) => format!("decided version {} of the node list: {view}", view.version()),
                 Step::WaitsForLeases(time) => format!(
-                    "waiting {} until earlier leases have moved or ended",
+                    "waiting {} until existing leases have moved to the new node list or expired",
                     short(*time)
                 ),
-                _ => "copying fencing tokens and marks of periods".to_owned(),
+                _ => "copying fencing tokens and the completion marks of scheduled jobs".to_owned(),
             },
             Event::Measuring { what, part, parts } => format!("measuring {what} ({part} of {parts})"),
             Event::Log { weight, text } => match weight {
@@ -209,17 +214,21 @@ impl Event<'_> {
     }
 }
 
-/// Formats when a held lock ends, in brackets. Empty if that is unknown, or in less than a millisecond.
-fn until(remaining: Option<Duration>) -> String {
-    let held = |remaining| format!(" (expires in {} unless renewed)", short(remaining));
-    let remaining = remaining.filter(|remaining| millis(*remaining) > 0);
-    remaining.map(held).unwrap_or_default()
+/// Formats a held lock's remaining time in parentheses. Empty if that time is unknown or below one
+/// millisecond.
+fn expiry_suffix(remaining: Option<Duration>) -> String {
+    match remaining {
+        Some(remaining) if millis(remaining) > 0 => {
+            format!(" (expires in {} unless renewed)", short(remaining))
+        }
+        _ => String::new(),
+    }
 }
 
-fn answer(vote: &NodeVote) -> String {
+fn describe_vote(vote: &NodeVote) -> String {
     match &vote.answer {
         Some(Ok(Reply::Held { .. })) => "held by another client".to_owned(),
-        Some(Ok(reply)) => word(*reply).to_owned(),
+        Some(Ok(reply)) => reply_name(*reply).to_owned(),
         Some(Err(fault)) => fault.to_string(),
         None => "not waited for".to_owned(),
     }
@@ -230,19 +239,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_that_is_about_to_end_is_not_said_to_be_held_for_no_time() {
+    fn omits_expiry_below_one_millisecond() {
         assert_eq!(
-            until(Some(Duration::from_millis(1_500))),
+            expiry_suffix(Some(Duration::from_millis(1_500))),
             " (expires in 1s 500ms unless renewed)"
         );
         for nothing in [None, Some(Duration::ZERO), Some(Duration::from_micros(900))] {
-            assert_eq!(until(nothing), "");
+            assert_eq!(expiry_suffix(nothing), "");
         }
     }
 
     #[test]
-    fn one_node_is_not_several() {
-        for (nodes, words) in [(1, "on 1 node,"), (5, "on 5 nodes,")] {
+    fn plan_pluralises_nodes() {
+        for (nodes, expected) in [(1, "on 1 node,"), (5, "on 5 nodes,")] {
             let plan = Event::Plan {
                 keys: "k",
                 nodes,
@@ -250,7 +259,7 @@ mod tests {
                 length: Duration::ZERO,
                 counters_expire_after: None,
             };
-            assert!(plan.lines()[0].contains(words), "{:?}", plan.lines());
+            assert!(plan.lines()[0].contains(expected), "{:?}", plan.lines());
         }
     }
 }
