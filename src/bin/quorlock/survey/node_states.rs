@@ -256,7 +256,7 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
     if lines.iter().any(is_misconfigured) {
         let _ = writeln!(
             text,
-            "a node may not vote: connected clients continue without it, but new clients get no locks until its configuration is corrected"
+            "a node may not vote: connected clients continue without it, but new ones get no locks until its configuration is corrected"
         );
     }
     let conflict = lines.iter().find_map(|line| match &line.fault {
