@@ -1,9 +1,9 @@
-//! Delays between attempts: a floor, a cap, full jitter (W4).
+//! Exponential backoff with full jitter, for retrying a lock that another client holds (W4).
 
 use std::time::Duration;
 
-const SHORTEST: Duration = Duration::from_millis(1);
-const LONGEST: Duration = Duration::from_secs(3_600);
+const MIN_DELAY: Duration = Duration::from_millis(1);
+const MAX_DELAY: Duration = Duration::from_secs(3_600);
 
 /// The delays between attempts on a lock that is held. Default: 10 ms to 500 ms.
 ///
@@ -20,15 +20,17 @@ impl Backoff {
     ///
     /// Both are limited to the range from 1 ms to one hour.
     pub fn new(floor: Duration, cap: Duration) -> Self {
-        let floor = floor.clamp(SHORTEST, LONGEST);
+        let floor = floor.clamp(MIN_DELAY, MAX_DELAY);
         Backoff {
             floor,
-            cap: cap.clamp(floor, LONGEST),
+            cap: cap.clamp(floor, MAX_DELAY),
         }
     }
 
-    /// Returns the delay before a retry; 1 is the first. `random` is evenly distributed over `u32`.
+    /// Returns the delay before retry number `retry`, counted from 1. `random` must be uniformly distributed over
+    /// `u32`.
     pub(crate) fn delay(&self, retry: u32, random: u32) -> Duration {
+        debug_assert!(self.floor <= self.cap, "`new` raises the cap to the floor");
         let ceiling = match 1u32.checked_shl(retry) {
             Some(factor) => self.floor.saturating_mul(factor).min(self.cap),
             None => self.cap,
@@ -49,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_delay_keeps_to_floor_and_cap() {
+    fn delay_stays_between_floor_and_cap() {
         let backoff = Backoff::default();
         for retry in 0..100 {
             for random in [0, 1, u32::MAX / 2, u32::MAX - 1, u32::MAX] {
@@ -63,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ceiling_doubles_until_the_cap() {
+    fn ceiling_doubles_until_cap() {
         let backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
         let ceilings: Vec<u128> = (1..8)
             .map(|retry| backoff.delay(retry, u32::MAX).as_millis())
@@ -73,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_settings_still_make_sane_delays() {
+    fn extreme_settings_are_clamped() {
         assert_eq!(
             Backoff::new(Duration::ZERO, Duration::ZERO).delay(9, 7),
             Duration::from_millis(1)
@@ -81,8 +83,8 @@ mod tests {
         let reversed = Backoff::new(Duration::from_secs(2), Duration::from_secs(1));
         assert_eq!(reversed.delay(5, u32::MAX), Duration::from_secs(2));
         let huge = Backoff::new(Duration::MAX, Duration::MAX);
-        assert_eq!(huge.delay(40, u32::MAX), LONGEST);
+        assert_eq!(huge.delay(40, u32::MAX), MAX_DELAY);
         let wide = Backoff::new(Duration::ZERO, Duration::MAX);
-        assert_eq!(wide.delay(40, u32::MAX), LONGEST);
+        assert_eq!(wide.delay(40, u32::MAX), MAX_DELAY);
     }
 }

@@ -1,18 +1,37 @@
-//! Until when a quorum of nodes keeps a lock's key, even if clocks jump forward (E1).
+//! Tracks until when a quorum of nodes keeps a lock's key, which is the deadline of the lease (E1).
+//!
+//! A key expires by its node's clock. If that clock jumps forward, the key expires early by the size of the jump, so
+//! detected jumps are subtracted from the expiry that the node confirmed.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use super::quorum::{Lists, quorum};
 
-/// Until when each node keeps a lock's key, at least. Times count from before the acquire was sent (`t0`).
-///
-/// Keys expire by the node's clock. If that is put forward, its keys expire that much earlier.
+/// The earliest time at which a lock's key can expire, for each node. Times count from just before the acquire was
+/// sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Expiries {
     lists: Lists,
-    /// Until when each node has confirmed the key, and how far its clock had been put forward when it was asked.
-    confirmed: Vec<Option<(Duration, Duration)>>,
+    /// Each node's longest-lasting confirmation. `None` if the node has never confirmed the key.
+    confirmed: Vec<Option<Confirmation>>,
+}
+
+/// A node's confirmation that it keeps a lock's key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Confirmation {
+    /// When the key expires, unless the node's clock jumps.
+    until: Duration,
+    /// The sum of the forward jumps that had been detected on the node's clock when the request was sent.
+    advanced: Duration,
+}
+
+impl Confirmation {
+    /// Returns the expiry as the node's clock measures it, which makes confirmations from before and after a jump
+    /// comparable.
+    fn on_node_clock(self) -> Duration {
+        self.until.saturating_add(self.advanced)
+    }
 }
 
 impl Expiries {
@@ -23,39 +42,50 @@ impl Expiries {
         }
     }
 
-    /// Records that a node keeps the key until `until`. `advanced`: how far its clock had been put forward when it was asked.
+    /// Records that a node keeps the key until `until`. `advanced` is the sum of the forward jumps that had been
+    /// detected on the node's clock when the request was sent.
     pub(crate) fn confirm(&mut self, node: usize, until: Duration, advanced: Duration) {
-        let now = Some((until, advanced));
-        let reach =
-            |of: Option<(Duration, Duration)>| of.map(|(until, advanced)| until.saturating_add(advanced));
-        if reach(now) > reach(self.confirmed[node]) {
-            self.confirmed[node] = now;
+        let new = Confirmation { until, advanced };
+        // Replies may arrive out of order, and a renewal never shortens a key's life.
+        if self.confirmed[node].is_none_or(|old| new.on_node_clock() > old.on_node_clock()) {
+            self.confirmed[node] = Some(new);
         }
     }
 
-    /// Returns until when a quorum of nodes keeps the key; zero without a quorum. `advanced`: how far each clock has been put
-    /// forward by now.
+    /// Returns until when a quorum of nodes keeps the key, or zero if no quorum has confirmed it. `advanced` returns
+    /// the sum of the forward jumps detected on a node's clock so far.
     pub(crate) fn quorum_until(&self, advanced: impl Fn(usize) -> Duration) -> Duration {
-        let until = |node: usize| {
-            let (until, before) = self.confirmed[node]?;
-            Some(until.saturating_sub(advanced(node).saturating_sub(before)))
-        };
-        let of = |list: Range<usize>| {
-            let mut untils: Vec<Duration> = list.clone().filter_map(until).collect();
-            untils.sort_unstable_by(|a, b| b.cmp(a));
-            untils.get(quorum(list.len()) - 1).copied().unwrap_or_default()
-        };
-        match self.lists.is_joint() {
-            true => of(self.lists.members()).min(of(self.lists.target())),
-            false => of(self.lists.members()),
+        let members = self.list_until(self.lists.members(), &advanced);
+        if self.lists.is_joint() {
+            members.min(self.list_until(self.lists.target(), &advanced))
+        } else {
+            members
         }
     }
 
-    /// Returns the nodes that keep the key for less time than they confirmed.
+    /// Returns until when a majority of the nodes in `list` keeps the key, or zero if no majority has confirmed it.
+    fn list_until(&self, list: Range<usize>, advanced: impl Fn(usize) -> Duration) -> Duration {
+        let needed = quorum(list.len());
+        let mut expiries: Vec<Duration> = list.filter_map(|node| self.node_until(node, &advanced)).collect();
+        expiries.sort_unstable_by(|a, b| b.cmp(a));
+        expiries.get(needed - 1).copied().unwrap_or_default()
+    }
+
+    /// Returns until when one node keeps the key: the confirmed expiry, minus any forward jump of its clock since then.
+    fn node_until(&self, node: usize, advanced: impl Fn(usize) -> Duration) -> Option<Duration> {
+        let Confirmation {
+            until,
+            advanced: before,
+        } = self.confirmed[node]?;
+        Some(until.saturating_sub(advanced(node).saturating_sub(before)))
+    }
+
+    /// Returns the nodes whose clock has jumped forward since they confirmed the key, so that the key will expire
+    /// early.
     pub(crate) fn shortened(&self, advanced: impl Fn(usize) -> Duration) -> impl Iterator<Item = usize> {
         let confirmed = self.confirmed.iter().enumerate();
         confirmed.filter_map(move |(node, confirmed)| {
-            let (_, before) = (*confirmed)?;
+            let before = confirmed.as_ref()?.advanced;
             (advanced(node) > before).then_some(node)
         })
     }
@@ -69,44 +99,48 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    fn still(_: usize) -> Duration {
+    fn no_jumps(_: usize) -> Duration {
         Duration::ZERO
     }
 
     #[test]
-    fn a_quorum_keeps_it_for_as_long_as_the_last_that_is_needed() {
+    fn deadline_is_expiry_of_quorum() {
         let mut expiries = Expiries::new(Lists::single(5));
-        assert_eq!(expiries.quorum_until(still), Duration::ZERO);
+        assert_eq!(expiries.quorum_until(no_jumps), Duration::ZERO);
         expiries.confirm(0, secs(10), secs(0));
         expiries.confirm(1, secs(30), secs(0));
-        assert_eq!(expiries.quorum_until(still), Duration::ZERO, "two of five");
+        assert_eq!(expiries.quorum_until(no_jumps), Duration::ZERO, "two of five");
         expiries.confirm(4, secs(20), secs(0));
-        assert_eq!(expiries.quorum_until(still), secs(10));
+        assert_eq!(expiries.quorum_until(no_jumps), secs(10));
         expiries.confirm(3, secs(20), secs(0));
-        assert_eq!(expiries.quorum_until(still), secs(20));
+        assert_eq!(expiries.quorum_until(no_jumps), secs(20));
         assert_eq!(
-            Expiries::new(Lists::single(1)).quorum_until(still),
+            Expiries::new(Lists::single(1)).quorum_until(no_jumps),
             Duration::ZERO
         );
     }
 
     #[test]
-    fn clocks_that_were_put_forward_take_time_off() {
+    fn forward_jumps_shorten_deadline() {
         let mut expiries = Expiries::new(Lists::single(3));
-        (0..3).for_each(|node| expiries.confirm(node, secs(30), secs(0)));
+        for node in 0..3 {
+            expiries.confirm(node, secs(30), secs(0));
+        }
         let one = |node| secs(if node == 1 { 3_600 } else { 0 });
         assert_eq!(expiries.quorum_until(one), secs(30), "the other two are a quorum");
         assert_eq!(expiries.shortened(one).collect::<Vec<_>>(), [1]);
         assert_eq!(expiries.quorum_until(|_| secs(5)), secs(25));
         assert_eq!(expiries.quorum_until(|_| secs(31)), Duration::ZERO);
-        // A new confirmation counts by the clock as it is by then.
-        (0..3).for_each(|node| expiries.confirm(node, secs(40), secs(5)));
+        // A new confirmation is not shortened by clock jumps that happened before it.
+        for node in 0..3 {
+            expiries.confirm(node, secs(40), secs(5));
+        }
         assert_eq!(expiries.quorum_until(|_| secs(5)), secs(40));
         assert_eq!(expiries.shortened(|_| secs(5)).count(), 0);
     }
 
     #[test]
-    fn answers_in_any_order() {
+    fn older_confirmation_is_ignored() {
         let mut expiries = Expiries::new(Lists::single(1));
         expiries.confirm(0, secs(40), secs(5));
         expiries.confirm(0, secs(30), secs(0));

@@ -1,43 +1,46 @@
-//! Which fencing token may be issued, and when (F2 to F4).
+//! Decides which fencing token an acquire may return (F2 to F4).
 //!
-//! A grant raises the node's counter of the resource. The largest counter among the grants is not enough: nodes that are behind may
-//! grant the next lock, and give it a smaller one. So a token is issued only once a quorum of nodes is *certified* for it. A
-//! node is certified if, at one moment of this attempt, its counter was the token and it held the attempt's key. Any later
-//! quorum contains one of these nodes, which counts on from there.
+//! Each node keeps a counter per resource, and increments it with every grant. Taking the largest counter among the
+//! grants is not enough: the next lock may be granted by nodes whose counters lag, and get a smaller token. So a token
+//! is issued only once a quorum of nodes is *certified* for it. A node is certified if, at some moment of this attempt,
+//! its counter equalled the token while it held the attempt's key. Any later quorum contains a certified node, and
+//! therefore yields a larger token.
 
 use super::quorum::Lists;
 use super::token::FencingToken;
 
-/// An attempt's knowledge of a node's counter. It only moves forward in this order.
+/// What an acquire attempt has learned about one node's fencing counter. The state only advances, in the order of the
+/// variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Seen {
-    /// No answer yet.
+    /// The node has not replied yet.
     Nothing,
-    /// The node has granted the lock. The counter of its latest answer.
+    /// The node has granted the lock. Holds the highest counter that the node has reported.
     Counter(FencingToken),
-    /// Not counted any more: the node refused or failed, or the key is gone.
+    /// The node cannot count towards a quorum: it rejected the request, failed, or lost the lock's key.
     Excluded,
 }
 
-/// The next step.
+/// What an acquire attempt must do next to obtain its fencing token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Ruling {
-    /// Wait for more answers.
+    /// Wait for more replies.
     Wait,
-    /// Raise the nodes that are [`behind`](Certification::behind) to this token. They obey only while they hold the key. The ruling
-    /// holds until the next one.
+    /// Raise the counters of the [lagging nodes](Certification::behind) to this token. A node raises its counter only
+    /// while it holds the attempt's key. Nodes that grant later must be raised too, until the next ruling.
     Raise(FencingToken),
-    /// Issue this token: a quorum is certified.
+    /// Return this token to the caller: a quorum of nodes has confirmed it.
     Issue(FencingToken),
-    /// Give up: no quorum can be certified any more.
+    /// Fail the attempt: too few nodes are left to confirm any token.
     Never,
 }
 
-/// The state of one attempt, from grants to a token.
+/// Collects the nodes' fencing counters during one acquire attempt, until a quorum has confirmed one token.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Certification {
     lists: Lists,
     seen: Vec<Seen>,
+    /// The candidate token. `None` until a quorum has granted the lock.
     token: Option<FencingToken>,
 }
 
@@ -50,11 +53,12 @@ impl Certification {
         }
     }
 
-    /// Records a node's counter while it held our key: the node granted the lock, or was raised (F1, F3).
+    /// Records the counter that a node reported while it held this attempt's key, in reply to the acquire or to a raise
+    /// (F1, F3).
     pub(crate) fn counted(&mut self, node: usize, counter: FencingToken) {
         self.seen[node] = match self.seen[node] {
             Seen::Nothing => Seen::Counter(counter),
-            // Answers come in any order, but a counter only rises.
+            // Replies may arrive out of order. A counter never decreases, so the larger value is the newer one.
             Seen::Counter(earlier) => Seen::Counter(earlier.max(counter)),
             Seen::Excluded => Seen::Excluded,
         };
@@ -65,19 +69,24 @@ impl Certification {
         self.seen[node] = Seen::Excluded;
     }
 
+    /// Updates the candidate token from the replies so far, and returns what the attempt must do next.
     pub(crate) fn rule(&mut self) -> Ruling {
         if !self.has_quorum(|seen| seen != Seen::Excluded) {
             return Ruling::Never;
         }
-        let is_held = self.has_quorum(|seen| matches!(seen, Seen::Counter(_)));
-        let Some(highest) = self.counters().max().filter(|_| is_held) else {
+        if !self.has_quorum(|seen| matches!(seen, Seen::Counter(_))) {
+            return Ruling::Wait;
+        }
+        let Some(highest) = self.counters().max() else {
             return Ruling::Wait;
         };
-        // A node ahead of the token does not count. The token grows only if there is no quorum without that node (F2).
+        // A node whose counter is above the candidate token cannot confirm it. Keep the candidate while a quorum is
+        // possible without such nodes; otherwise restart with the highest counter (F2).
         let token = match self.token {
             Some(token) if self.has_quorum(|seen| seen <= Seen::Counter(token)) => token,
             _ => highest,
         };
+        debug_assert!(self.token <= Some(token), "the candidate token never decreases");
         self.token = Some(token);
         if self.has_quorum(|seen| seen == Seen::Counter(token)) {
             Ruling::Issue(token)
@@ -109,23 +118,27 @@ impl Certification {
     }
 }
 
-/// Returns whether a counter is less than ten years ahead of the proposed time. A larger one is a fault of its node: passed on
-/// to all nodes, it would use up the tokens.
+/// Returns whether a fencing counter is less than ten years ahead of `seed`, the time that the acquire proposed. A
+/// larger counter is treated as a fault of its node: copied to all nodes, it could exhaust the range of tokens.
 pub(crate) fn credible(counter: FencingToken, seed: FencingToken) -> bool {
     counter.get() < seed.get().saturating_add(TEN_YEARS)
 }
 
-/// In microseconds.
+/// How far a fencing counter may be ahead of the current time before it is rejected as corrupt, in microseconds.
 pub(crate) const TEN_YEARS: u64 = 10 * 365 * 24 * 3_600 * 1_000_000;
 
-/// Returns the time to propose to `nodes` nodes, in microseconds since 1970: the median of their known clocks (F4). This client's
-/// clock, `own`, is added if their number is even.
+/// Returns the time that an acquire proposes as the minimum for all fencing counters, in microseconds since 1970 (F4).
+///
+/// This is the median of `clocks`, the clock readings known for some of the `nodes` nodes. If their number is even, the
+/// client's clock `own` is added as a tie-breaker.
 pub(crate) fn seed(mut clocks: Vec<u64>, nodes: usize, own: u64) -> FencingToken {
-    // The only node in reach may be ahead. Its counter would keep that time, and pass it on when the others return.
-    if let ([only], 2..) = (clocks.as_mut_slice(), nodes) {
-        *only = own.min(*only);
+    // If only one of several nodes is reachable, nothing shows whether its clock is ahead. Its counter would keep the
+    // wrong time and spread it to the other nodes when they return, so cap it by the client's clock.
+    if clocks.len() == 1 && nodes > 1 {
+        clocks[0] = clocks[0].min(own);
     }
-    // With an even number, the later clock must not win by default: if it is wrong, other clients reject its counters.
+    // The median of an even number of clocks would be the later of the middle two. If that clock is wrong, other
+    // clients reject the resulting counters, so let the client's clock break the tie.
     if clocks.len().is_multiple_of(2) {
         clocks.push(own);
     }
@@ -153,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_counters_need_no_second_round() {
+    fn equal_counters_need_no_raise() {
         for (nodes, need) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3)] {
             let mut certification = Certification::new(Lists::single(nodes));
             for node in 0..need {
@@ -165,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_is_not_issued_before_a_quorum_has_it() {
+    fn token_waits_for_quorum() {
         let mut certification = granted(&[Some(5), Some(3), None]);
         assert_eq!(certification.rule(), Ruling::Raise(token(5)));
         assert_eq!(certification.behind(token(5)).collect::<Vec<_>>(), [1]);
@@ -174,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_straggler_ahead_does_not_count_as_long_as_there_is_a_quorum_without_it() {
+    fn late_higher_counter_is_ignored() {
         let mut certification = granted(&[Some(5), Some(3), None]);
         assert_eq!(certification.rule(), Ruling::Raise(token(5)));
         certification.counted(2, token(9));
@@ -188,13 +201,13 @@ mod tests {
     }
 
     #[test]
-    fn the_token_grows_where_there_is_no_quorum_without_the_straggler() {
+    fn token_grows_if_late_grant_is_needed() {
         let mut certification = granted(&[Some(5), Some(3), None]);
         assert_eq!(certification.rule(), Ruling::Raise(token(5)));
         certification.counted(2, token(9));
         certification.exclude(1);
         assert_eq!(certification.rule(), Ruling::Raise(token(9)));
-        // A late answer to the first raise.
+        // A late reply to the first request to raise the counter.
         certification.counted(0, token(5));
         assert_eq!(certification.rule(), Ruling::Raise(token(9)));
         certification.counted(0, token(9));
@@ -202,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_straggler_that_agrees_spares_the_raise() {
+    fn late_equal_counter_completes_quorum() {
         let mut certification = granted(&[Some(5), Some(3), None]);
         assert_eq!(certification.rule(), Ruling::Raise(token(5)));
         certification.counted(2, token(5));
@@ -210,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_out_stays_out_whatever_it_says_later() {
+    fn excluded_node_stays_excluded() {
         let mut certification = granted(&[Some(5), Some(5), Some(5)]);
         certification.exclude(0);
         certification.exclude(1);
@@ -219,11 +232,11 @@ mod tests {
     }
 
     #[test]
-    fn every_small_world_ends_and_issues_only_what_a_quorum_has() {
-        // A node's answer to the acquire: its counter; `None` if it is out.
-        const SAID: [Option<u64>; 3] = [Some(3), Some(5), None];
+    fn terminates_and_issues_only_certified_tokens() {
+        // The possible replies to the acquire: the node's counter, or `None` if the node did not grant the lock.
+        const REPLIES: [Option<u64>; 3] = [Some(3), Some(5), None];
         for world in 0..3usize.pow(3) * 2usize.pow(3) {
-            let grants: Vec<Option<u64>> = (0..3).map(|node| SAID[world / 3usize.pow(node) % 3]).collect();
+            let grants: Vec<Option<u64>> = (0..3).map(|node| REPLIES[world / 3usize.pow(node) % 3]).collect();
             let obeys: Vec<bool> = (0..3)
                 .map(|node| world / 27 / 2usize.pow(node) % 2 == 1)
                 .collect();
@@ -275,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_far_ahead_of_all_clocks_is_not_believed() {
+    fn counter_ten_years_ahead_is_rejected() {
         let now = token(1_795_826_400_000_000);
         for counter in [1, now.get(), now.get() + TEN_YEARS / 2] {
             assert!(credible(token(counter), now), "{counter}");
@@ -285,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn the_seed_is_a_time_that_most_nodes_agree_with() {
+    fn seed_is_median_of_clocks() {
         assert_eq!(seed(vec![30, 10, 20], 3, 7).get(), 20);
         assert_eq!(
             seed(vec![1, u64::MAX, 500, 501, 502], 5, 7).get(),
@@ -296,8 +309,12 @@ mod tests {
         assert_eq!(seed(vec![], 3, 0).get(), 1, "0 is never issued");
         assert_eq!(seed(vec![u64::MAX], 1, 0), FencingToken::MAX);
         assert_eq!(seed(vec![900], 3, 31).get(), 31, "the only known clock is ahead");
-        assert_eq!(seed(vec![30], 3, 900).get(), 30, "ours is ahead");
+        assert_eq!(seed(vec![30], 3, 900).get(), 30, "the client's clock is ahead");
         assert_eq!(seed(vec![900, 30], 3, 31).get(), 31, "one of two is wrong");
-        assert_eq!(seed(vec![30, 31, 900, 32], 5, 7).get(), 31, "ours is, too");
+        assert_eq!(
+            seed(vec![30, 31, 900, 32], 5, 7).get(),
+            31,
+            "one node's clock and the client's are wrong"
+        );
     }
 }

@@ -1,6 +1,7 @@
-//! Recognises stored data of a later format (`docs/formats.md`).
+//! Recognises values that a newer release has stored in a format that this release cannot read (`docs/formats.md`).
 
-/// Returns the number of the format that a value begins with, as in `v2 ...` or `v2:...`. `None` if it names no later one.
+/// Returns the format version of a stored value that starts like `v2 ...` or `v2:...`. `None` unless the value has such
+/// a prefix with a version above 1.
 pub(crate) fn later_format(value: &str) -> Option<u32> {
     let (number, _) = value.strip_prefix('v')?.split_once([' ', ':'])?;
     number.parse().ok().filter(|format| *format > 1)

@@ -1,26 +1,33 @@
-//! Kinds of locks, and what the nodes' refusals say about a group of readers or permits (B).
+//! The kinds of locks (exclusive, shared, semaphore), and how to interpret a failed attempt on a lock with several
+//! holders.
+//!
+//! Readers, or the holders of a semaphore's permits, each have an entry in the lock's key. These entries are called a
+//! *group* (B1). A node that rejects an attempt because of a group returns a [`Barrier`], and [`barrier`] combines the
+//! replies of all nodes into one reason.
 
 use std::fmt;
 
 use super::quorum::quorum;
 
-/// Most permits of a semaphore.
+/// The maximum number of permits of a semaphore.
 pub const MAX_PERMITS: usize = 256;
-/// Most readers that hold a shared lock together.
+/// The maximum number of readers that can hold a shared lock at once.
 pub const MAX_READERS: usize = 256;
 
-/// What a request asks of a name.
+/// The kind of access that a request asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Kind {
     #[default]
     Exclusive,
     Reader,
-    /// One permit of so many.
+    /// One permit of a semaphore. The value is the semaphore's total number of permits.
     Permit(u16),
+    /// The entry with which a waiting writer blocks new readers (B7).
     Reservation,
 }
 
 impl Kind {
+    /// Returns the semaphore's total number of permits. `None` for other kinds of locks.
     pub(crate) fn limit(self) -> Option<u16> {
         match self {
             Kind::Permit(limit) => Some(limit),
@@ -28,7 +35,8 @@ impl Kind {
         }
     }
 
-    /// Returns the share of an attempt for the permit `number`. `None` for a whole key.
+    /// Returns the entry that an attempt adds to the lock's key. `number` selects the permit of a semaphore. `None` for
+    /// an exclusive lock, which owns the whole key.
     pub(crate) fn share(self, number: u16) -> Option<Share> {
         match self {
             Kind::Exclusive => None,
@@ -39,7 +47,7 @@ impl Kind {
     }
 }
 
-/// An owner's part of a name that several hold together.
+/// One owner's entry in a lock that several owners can hold at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Share {
@@ -48,17 +56,17 @@ pub enum Share {
     /// A permit of a [semaphore](crate::Redlock::semaphore).
     #[non_exhaustive]
     Permit {
-        /// Its number, from 0.
+        /// The permit's number, from 0.
         number: u16,
-        /// The number of permits, as its holder has it.
+        /// The total number of permits, as configured by this permit's holder.
         limit: u16,
     },
-    /// No holder: a writer that waits for the readers, and keeps new ones out.
+    /// A writer that waits for the current readers and blocks new ones. It does not hold the lock.
     WaitingWriter,
 }
 
 impl Share {
-    /// Reads a share as `Display` writes it.
+    /// Parses the text that `Display` writes.
     pub(crate) fn read(text: &str) -> Option<Share> {
         match text {
             "r" => Some(Share::Reader),
@@ -83,77 +91,91 @@ impl fmt::Display for Share {
     }
 }
 
-/// Why a node refused, where a group is involved.
+/// Why a node rejected an acquire, when readers or semaphore permits are involved.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Barrier {
+    /// Readers hold the lock.
     Readers,
+    /// A waiting writer blocks new readers.
     Reservation,
-    /// The permit is taken. `next_free` is the first free one behind it, in a circle.
-    Permit {
-        next_free: Option<u16>,
-    },
-    /// The name is a semaphore, and the request is for a lock.
+    /// The requested permit is taken. `next_free` is the next free permit on this node, wrapping around after the last
+    /// one.
+    Permit { next_free: Option<u16> },
+    /// The resource is in use as a semaphore, but the request is for a lock.
     Semaphore,
-    /// The name is a lock, and the request is for a permit.
+    /// The resource is in use as a lock, but the request is for a semaphore permit.
     Lock,
+    /// The lock already has [`MAX_READERS`] readers.
     TooManyReaders,
 }
 
 impl Barrier {
-    /// Returns whether the acquire ends with an error of its own, instead of waiting.
+    /// Returns whether the acquire must fail at once with a specific error, instead of waiting for the lock.
     pub(crate) fn is_final(self) -> bool {
         matches!(self, Barrier::Semaphore | Barrier::Lock | Barrier::TooManyReaders)
     }
 }
 
-/// A member's part in an attempt that was lost.
+/// How one node responded to an acquire attempt that did not reach a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stance {
-    /// It has granted, or has not answered yet.
+    /// The node granted the request, or has not replied yet.
     Open,
-    /// `None`: by a whole key.
+    /// The node rejected the request. `None` means that an exclusive holder owns the key.
     Refused(Option<Barrier>),
+    /// The node returned an error or timed out.
     Failed,
 }
 
-/// Returns what has stopped an attempt for `share`. `None` if that is no matter of a group.
+/// Combines the nodes' responses to a failed attempt for `share` into one reason. `None` if the reason has nothing to
+/// do with readers or permits, as when an exclusive holder has the lock.
 pub(crate) fn barrier(share: Option<Share>, members: &[Stance]) -> Option<Barrier> {
-    let count = |wanted: Option<Barrier>| {
-        let is_it = |stance: &&Stance| **stance == Stance::Refused(wanted);
-        members.iter().filter(is_it).count()
-    };
-    // What is left of an attempt on a few nodes must not end an acquire.
-    let rules_out = |barrier: &Barrier| members.len() - count(Some(*barrier)) < quorum(members.len());
-    let finals = [Barrier::Semaphore, Barrier::Lock, Barrier::TooManyReaders];
-    if let Some(barrier) = finals.into_iter().find(rules_out) {
-        return Some(barrier);
+    // These reasons fail the acquire for good, so they count only if they rule out a quorum. On fewer nodes, they may
+    // come from the leftover keys of another client's failed attempt.
+    for barrier in [Barrier::Semaphore, Barrier::Lock, Barrier::TooManyReaders] {
+        if members.len() - count_refusals(members, Some(barrier)) < quorum(members.len()) {
+            return Some(barrier);
+        }
     }
     if let Some(Share::Permit { number, limit }) = share {
         let is_refused = members.iter().any(|stance| matches!(stance, Stance::Refused(_)));
         let next_free = next_permit(number, limit, members);
         return is_refused.then_some(Barrier::Permit { next_free });
     }
-    let prevails = |barrier: &Barrier| count(Some(*barrier)) >= count(None).max(1);
+    // Report readers or a waiting writer only if they block at least as many nodes as an exclusive holder does.
+    let threshold = count_refusals(members, None).max(1);
     [Barrier::Readers, Barrier::Reservation]
         .into_iter()
-        .find(prevails)
+        .find(|barrier| count_refusals(members, Some(*barrier)) >= threshold)
 }
 
-/// Returns the first permit behind `asked` that may be free on a quorum (B9). An open node may have any permit free.
+/// Returns how many nodes rejected the attempt for exactly this reason.
+fn count_refusals(members: &[Stance], reason: Option<Barrier>) -> usize {
+    members
+        .iter()
+        .filter(|stance| **stance == Stance::Refused(reason))
+        .count()
+}
+
+/// Returns the first permit after `asked` that may be free on a quorum of nodes, wrapping around (B9). A node that
+/// granted the request or has not replied is assumed to have every permit free.
 fn next_permit(asked: u16, limit: u16, members: &[Stance]) -> Option<u16> {
-    let named = |stance: &Stance| match stance {
-        Stance::Refused(Some(Barrier::Permit { next_free })) => next_free.filter(|free| *free < limit),
-        _ => None,
-    };
-    let mut free = Vec::from_iter(members.iter().filter_map(named));
+    let mut free: Vec<u16> = members
+        .iter()
+        .filter_map(|stance| match stance {
+            Stance::Refused(Some(Barrier::Permit { next_free })) => next_free.filter(|free| *free < limit),
+            _ => None,
+        })
+        .collect();
     free.sort_unstable_by_key(|free| distance(asked, *free, limit));
     let open = members.iter().filter(|stance| **stance == Stance::Open).count();
     free.get(quorum(members.len()).saturating_sub(open + 1)).copied()
 }
 
-/// Returns how many steps lead from one permit to another, in a circle. From a permit to itself, that is a whole round.
+/// Returns the number of steps from one permit to another, wrapping around at `limit`. The distance from a permit to
+/// itself is `limit`.
 pub(crate) fn distance(from: u16, to: u16, limit: u16) -> u16 {
     (to + limit - from - 1) % limit + 1
 }
@@ -162,36 +184,36 @@ pub(crate) fn distance(from: u16, to: u16, limit: u16) -> u16 {
 mod tests {
     use super::*;
 
-    /// Three nodes with three permits each, in every state.
+    /// Checks every combination of free and taken permits, for three nodes with three permits each.
     #[test]
-    fn a_search_finds_a_permit_exactly_if_one_is_free_on_a_quorum() {
+    fn search_finds_permit_iff_free_on_quorum() {
         const LIMIT: u16 = 3;
         for (taken, first) in (0..1_u32 << 9).flat_map(|taken| (0..LIMIT).map(move |first| (taken, first))) {
             let is_free = |node: u16, number: u16| taken >> (node * LIMIT + number) & 1 == 0;
             let wins = |number| (0..3).filter(|node| is_free(*node, number)).count() >= 2;
-            let (mut asked, mut gone) = (Some(first), 0);
+            let (mut asked, mut steps) = (Some(first), 0);
             while let Some(number) = asked.filter(|number| !wins(*number)) {
-                let stance = |node| match is_free(node, number) {
-                    true => Stance::Open,
-                    false => {
-                        let mut behind = (1..LIMIT).map(|step| (number + step) % LIMIT);
-                        let next_free = behind.find(|next| is_free(node, *next));
-                        Stance::Refused(Some(Barrier::Permit { next_free }))
+                let stance = |node| {
+                    if is_free(node, number) {
+                        return Stance::Open;
                     }
+                    let mut following = (1..LIMIT).map(|step| (number + step) % LIMIT);
+                    let next_free = following.find(|next| is_free(node, *next));
+                    Stance::Refused(Some(Barrier::Permit { next_free }))
                 };
                 let found = barrier(Kind::Permit(LIMIT).share(number), &[0, 1, 2].map(stance));
                 let Some(Barrier::Permit { next_free }) = found else {
                     panic!("{found:?}");
                 };
-                gone += next_free.map_or(0, |next| distance(number, next, LIMIT));
-                asked = next_free.filter(|_| gone < LIMIT);
+                steps += next_free.map_or(0, |next| distance(number, next, LIMIT));
+                asked = if steps < LIMIT { next_free } else { None };
             }
             assert_eq!(asked.is_some(), (0..LIMIT).any(wins), "{taken:09b} from {first}");
         }
     }
 
     #[test]
-    fn another_kind_on_few_nodes_ends_no_acquire() {
+    fn other_kind_on_minority_is_not_final() {
         let (other, held) = (Stance::Refused(Some(Barrier::Semaphore)), Stance::Refused(None));
         assert_eq!(barrier(None, &[other, held, Stance::Open]), None);
         assert_eq!(
@@ -201,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_is_read_as_it_is_written() {
+    fn share_round_trips() {
         for kind in [Kind::Reader, Kind::Reservation, Kind::Permit(256)] {
             let share = kind.share(255).unwrap();
             assert_eq!(Share::read(&share.to_string()), Some(share));

@@ -1,30 +1,36 @@
-//! An estimate of a node's clock (A9).
+//! Estimates a node's clock from the timestamps in its replies, and detects when that clock jumps.
 //!
-//! A reply with the node's time bounds the difference between its clock and ours: the node read its clock after we sent and
-//! before we received. All times are microseconds; ours count from an arbitrary fixed point.
+//! The client needs the estimate to give each request a deadline in the node's time (A9). As in Cristian's algorithm, a
+//! reply bounds the *offset*, `node clock - local clock`: the node read its clock after the request was sent and before
+//! the reply arrived. All times are in microseconds. Local times count from an arbitrary fixed point.
 
-/// How fast the two clocks may part between samples, in millionths. Ordinary crystals stay below 100.
+/// The assumed maximum rate difference between the node's clock and the local clock, in parts per million. Ordinary
+/// quartz oscillators stay below 100.
 const WANDER_PPM: i64 = 500;
 
-/// How fast the clocks may part, in per cent, before it counts as a step: the drift that leases allow for.
+/// The largest rate difference between the two clocks, in per cent, that counts as drift and not as a jump. Leases
+/// allow for the same drift.
 const DRIFT_PERCENT: i64 = 1;
-/// The smallest difference that counts as a step.
-const SMALLEST_STEP: i64 = 2_000;
-/// Steps are told from drift over about this time.
-const SPAN: i64 = 1_000_000;
+/// A change of the clock offset must exceed the allowed drift by this many microseconds to count as a jump.
+const MIN_JUMP_MICROS: i64 = 2_000;
+/// How long the baseline for jump detection is kept, in microseconds. Comparing only consecutive samples would miss a
+/// clock that moves in many small jumps.
+const BASELINE_LIFETIME_MICROS: i64 = 1_000_000;
 
-/// An interval that contains `node clock - our clock`.
+/// An estimate of one node's clock. At the local time `at`, the offset `node clock - local clock` was between `low` and
+/// `high`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodeClock {
     low: i64,
     high: i64,
     at: i64,
-    /// A wider interval, for clocks that part as fast as drift allows.
+    /// A wider interval for the offset, which stays correct even if the clocks drift apart by `DRIFT_PERCENT`.
     bounds: Interval,
-    /// An earlier value of `bounds`, to detect steps.
-    before: Interval,
+    /// An earlier value of `bounds`. New samples are compared with it to detect clock jumps.
+    baseline: Interval,
 }
 
+/// Lower and upper bounds on the clock offset, valid at the local time `at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Interval {
     low: i64,
@@ -33,10 +39,13 @@ struct Interval {
 }
 
 impl NodeClock {
-    /// Returns the interval after a first sample: the node's clock read `node` between our `sent` and `received`.
+    /// Returns the estimate from a single sample: the node's clock showed `node` at some moment between the local times
+    /// `sent` and `received`.
     pub(crate) fn new(sent: i64, received: i64, node: i64) -> Self {
-        let (low, high, at) = (node.saturating_sub(received), node.saturating_sub(sent), received);
-        // The node read its clock some time before `at`.
+        let low = node.saturating_sub(received);
+        let high = node.saturating_sub(sent);
+        let at = received;
+        // The node read its clock up to one round trip before the reply arrived, and the clocks may have drifted since.
         let drift = drift(received.saturating_sub(sent));
         let bounds = Interval {
             low: low.saturating_sub(drift),
@@ -48,24 +57,27 @@ impl NodeClock {
             high,
             at,
             bounds,
-            before: bounds,
+            baseline: bounds,
         }
     }
 
-    /// Takes in a further sample. It narrows the interval, or replaces it if the two contradict each other.
+    /// Updates the estimate with another sample. The sample narrows the interval, or replaces it if the two do not
+    /// overlap.
     ///
-    /// Returns how far the node's clock was put forward at most, or back at least (negative). `None` if drift explains it.
+    /// If the node's clock has jumped, returns an upper bound on the jump in microseconds, which is negative for a
+    /// backward jump. Returns `None` if drift explains the sample.
     pub(crate) fn observe(&mut self, sent: i64, received: i64, node: i64) -> Option<i64> {
         let sample = NodeClock::new(sent, received, node);
-        let step = self.before.step(&sample.bounds);
+        let jump = self.baseline.jump_to(&sample.bounds);
         self.narrow(sample, received);
         self.bounds = self.bounds.narrowed(&sample.bounds);
-        if step.is_some() || received.saturating_sub(self.before.at) >= SPAN {
-            self.before = self.bounds;
+        if jump.is_some() || received.saturating_sub(self.baseline.at) >= BASELINE_LIFETIME_MICROS {
+            self.baseline = self.bounds;
         }
-        step
+        jump
     }
 
+    /// Intersects the offset interval with the sample's, or restarts from the sample if the two do not overlap.
     fn narrow(&mut self, sample: NodeClock, received: i64) {
         let slack = self.wander(received);
         let low = sample.low.max(self.low.saturating_sub(slack));
@@ -80,37 +92,39 @@ impl NodeClock {
         } else {
             NodeClock {
                 bounds: self.bounds,
-                before: self.before,
+                baseline: self.baseline,
                 ..sample
             }
         };
     }
 
-    /// Returns the latest time that the node's clock can show at our time `local`.
+    /// Returns the latest time that the node's clock can show at the local time `local`.
     pub(crate) fn latest(&self, local: i64) -> i64 {
         local.saturating_add(self.high).saturating_add(self.wander(local))
     }
 
-    /// Returns how far the node's clock can be behind [`latest`](Self::latest) at our time `local`.
+    /// Returns how far the node's clock can be behind [`latest`](Self::latest) at the local time `local`.
     pub(crate) fn uncertainty(&self, local: i64) -> i64 {
         let width = self.high.saturating_sub(self.low);
         width.saturating_add(self.wander(local).saturating_mul(2))
     }
 
-    /// Returns the time that the node's clock most likely shows at our time `local`.
+    /// Returns the best guess for the node's clock at the local time `local`, using the middle of the offset interval.
     pub(crate) fn estimate(&self, local: i64) -> i64 {
         local
             .saturating_add(self.low)
             .saturating_add(self.high.saturating_sub(self.low) / 2)
     }
 
+    /// Returns how far the offset may have moved between the last sample and the local time `local`.
     fn wander(&self, local: i64) -> i64 {
         local.saturating_sub(self.at).max(0).saturating_mul(WANDER_PPM) / 1_000_000
     }
 }
 
 impl Interval {
-    /// Returns the values that both intervals allow; the sample, if they contradict each other.
+    /// Returns the intersection of the two intervals, allowing for drift between them. Returns the sample if they do
+    /// not overlap.
     fn narrowed(&self, sample: &Interval) -> Interval {
         let drift = drift(sample.at.saturating_sub(self.at));
         let low = sample.low.max(self.low.saturating_sub(drift));
@@ -123,15 +137,21 @@ impl Interval {
         }
     }
 
-    /// Returns how far the difference has moved; `None` if drift explains it.
-    fn step(&self, sample: &Interval) -> Option<i64> {
-        let slack = drift(sample.at.saturating_sub(self.at)).saturating_add(SMALLEST_STEP);
-        let forward = sample.low > self.high.saturating_add(slack);
-        let back = sample.high < self.low.saturating_sub(slack);
-        (forward || back).then(|| sample.high.saturating_sub(self.low))
+    /// Returns an upper bound on how far the clock offset has jumped since this interval. `None` if drift explains the
+    /// sample.
+    fn jump_to(&self, sample: &Interval) -> Option<i64> {
+        let slack = drift(sample.at.saturating_sub(self.at)).saturating_add(MIN_JUMP_MICROS);
+        let has_jumped_forward = sample.low > self.high.saturating_add(slack);
+        let has_jumped_backward = sample.high < self.low.saturating_sub(slack);
+        if has_jumped_forward || has_jumped_backward {
+            Some(sample.high.saturating_sub(self.low))
+        } else {
+            None
+        }
     }
 }
 
+/// Returns the largest drift that is allowed over `elapsed` microseconds.
 fn drift(elapsed: i64) -> i64 {
     elapsed.max(0).saturating_mul(DRIFT_PERCENT) / 100
 }
@@ -143,7 +163,7 @@ mod tests {
     const SECOND: i64 = 1_000_000;
 
     #[test]
-    fn the_latest_is_never_before_the_truth() {
+    fn latest_is_an_upper_bound() {
         // The node is 7 s ahead; it reads its clock anywhere between send and receive.
         for delay in 0..=10 {
             let mut clock = NodeClock::new(100, 110, 100 + delay + 7 * SECOND);
@@ -159,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quicker_reply_narrows_and_a_slow_one_does_not_widen() {
+    fn slow_reply_does_not_widen_estimate() {
         let mut clock = NodeClock::new(0, 1_000, 500);
         clock.observe(2_000, 2_010, 2_005);
         let tight = clock;
@@ -168,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_set_starts_afresh_in_either_direction() {
+    fn jump_resets_estimate() {
         for jump in [-3_600 * SECOND, 3_600 * SECOND] {
             let mut clock = NodeClock::new(0, 10, 5);
             let step = clock.observe(SECOND, SECOND + 10, SECOND + 5 + jump).unwrap();
@@ -179,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn drift_is_no_step_however_often_it_is_looked_at() {
+    fn drift_is_not_a_jump_at_any_sample_rate() {
         // The node is faster by 0.9 %, then by 10 %.
         for (percent, steps) in [(9, false), (100, true)] {
             for every in [1_000, 50_000, 3 * SECOND] {
@@ -201,9 +221,9 @@ mod tests {
     }
 
     #[test]
-    fn drift_is_no_step_however_slow_the_answers_are() {
+    fn drift_is_not_a_jump_at_any_latency() {
         let mut state = 7_i64;
-        let mut below = |most: i64| {
+        let mut random_below = |most: i64| {
             state = (state * 1_103_515_245 + 12_345) & 0x7fff_ffff;
             state % most
         };
@@ -217,9 +237,9 @@ mod tests {
                 let mut clock = NodeClock::new(0, 10, 5);
                 let mut now = 10;
                 for _ in 0..100 {
-                    let sent = now + below(200_000);
-                    let read = sent + below(slowest);
-                    now = read + below(slowest);
+                    let sent = now + random_below(200_000);
+                    let read = sent + random_below(slowest);
+                    now = read + random_below(slowest);
                     let step = clock.observe(sent, now, read + read * drift / 1_000_000);
                     assert_eq!(
                         step, None,
@@ -231,15 +251,15 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_answer_is_no_step() {
+    fn slow_reply_is_not_a_jump() {
         let mut clock = NodeClock::new(0, 10, 5);
         assert_eq!(clock.observe(SECOND, 6 * SECOND, 6 * SECOND), None);
         assert_eq!(clock.observe(7 * SECOND, 12 * SECOND, 7 * SECOND), None);
     }
 
-    /// Slow answers leave the clock vague, and the drift goes on meanwhile.
+    /// Slow replies keep the estimate imprecise while drift accumulates. The next fast reply must not look like a jump.
     #[test]
-    fn drift_is_no_step_after_slow_answers_either() {
+    fn drift_is_not_a_jump_after_slow_replies() {
         for per_mille in [-9, 9] {
             for delay in 0..=10 {
                 let node = |now: i64| now + now * per_mille / 1_000;
@@ -260,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_estimate_allows_for_wander() {
+    fn estimate_widens_with_age() {
         let clock = NodeClock::new(0, 0, 0);
         assert_eq!(clock.latest(60 * SECOND), 60 * SECOND + 30_000);
         assert_eq!(clock.latest(-5), -5, "asking about the past widens nothing");

@@ -1,52 +1,65 @@
-//! Counts votes: whether a round is won, lost or still open (A4).
+//! Counts the votes of a round, which is one request sent to all nodes.
+//!
+//! A round is won as soon as a majority has voted yes, and lost as soon as that has become impossible, so a slow node
+//! delays neither outcome (A4). While the node set is being changed, a round needs a majority of both the old and the
+//! new node list (N3). [`Tally`] counts the votes of one list, and [`Tallies`] combines the two.
 
 use std::ops::Range;
 
-/// Most nodes in one list.
+/// The maximum number of nodes in one node list.
 pub(crate) const MOST_NODES: usize = 64;
 
-/// The meaning of a node's answer for the round.
+/// How a node's reply counts in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Vote {
-    /// The node did what was asked.
+    /// The node executed the request.
     Yes,
-    /// The node refused: the key holds another token, or is gone.
+    /// The node rejected the request: the lock's key holds another owner token, or does not exist.
     No,
-    /// The node failed or did not answer. It may have executed the request.
+    /// The node returned an error or did not reply. It may still have executed the request.
     Fault,
 }
 
-/// The state of a round.
+/// Whether a round has reached a quorum of yes votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The outstanding answers decide.
+    /// The outcome depends on replies that have not arrived yet.
     Pending,
-    /// A quorum said yes. This is final.
+    /// A quorum voted yes. Later replies cannot change this.
     Won,
-    /// A quorum of yes is out of reach. This is final.
+    /// Too few nodes are left for a quorum of yes votes. Later replies cannot change this.
     Lost,
 }
 
-/// The state of a round about a lock that is held already (E1, E3, L1).
+/// The outcome of a request about a lock that this client already holds, such as a renewal or a release (E1, E3, L1).
+///
+/// Unlike [`Verdict`], it distinguishes nodes that lack the key, which end the lease, from nodes that failed, which do
+/// not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
-    /// The outstanding answers can still decide it.
+pub(crate) enum HoldVerdict {
+    /// The outcome depends on replies that have not arrived yet.
     Pending,
-    /// A quorum said yes.
+    /// A quorum voted yes.
     Confirmed,
-    /// So many said no that the others cannot be a quorum, even if all of them hold the key.
+    /// So many nodes voted no that the remaining nodes cannot form a quorum, even if all of them hold the key.
     Refused,
-    /// So many have failed that no answer can decide it any more.
+    /// So many nodes have failed that the round can be neither confirmed nor refused.
     Unclear,
 }
 
-/// Returns N/2 + 1 of the N configured nodes: any two sets of this size share a node.
+/// Shorthand for [`HoldVerdict`].
+pub(crate) type Standing = HoldVerdict;
+
+/// Returns the size of a majority, N/2 + 1 of N nodes. Any two majorities share at least one node.
 pub(crate) const fn quorum(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// The lists in each of which a round needs a quorum (N3). Leaving nodes have the first numbers, and joining nodes the last.
-/// Unless the set is changing, both lists have all nodes.
+/// The old and the new node list (*members* and *target*), as ranges of node indices. A round needs a quorum in each
+/// (N3).
+///
+/// Nodes that are leaving have the lowest indices, and nodes that are joining the highest. Unless the node set is being
+/// changed, both lists contain all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Lists {
     nodes: u8,
@@ -55,11 +68,13 @@ pub(crate) struct Lists {
 }
 
 impl Lists {
+    /// Returns the lists of a node set that is not being changed.
     pub(crate) const fn single(nodes: usize) -> Lists {
         Lists::joint(nodes, nodes, nodes)
     }
 
-    /// Takes the number of all nodes, and the length of each list.
+    /// Returns the lists during a change. `nodes` is the number of distinct nodes, and `members` and `target` are the
+    /// lengths of the old and the new list.
     pub(crate) const fn joint(nodes: usize, members: usize, target: usize) -> Lists {
         Lists {
             nodes: nodes as u8,
@@ -72,27 +87,36 @@ impl Lists {
         self.nodes as usize
     }
 
+    /// Returns the indices of the old list's nodes.
     pub(crate) const fn members(self) -> Range<usize> {
         0..(self.nodes - self.joining) as usize
     }
 
+    /// Returns the indices of the new list's nodes.
     pub(crate) const fn target(self) -> Range<usize> {
         self.leaving as usize..self.nodes()
     }
 
+    /// Returns whether the old and the new list differ.
     pub(crate) const fn is_joint(self) -> bool {
         self.leaving > 0 || self.joining > 0
     }
 
-    /// Returns whether `counts` is true for a quorum of each list.
+    /// Returns whether `counts` is true for a quorum of the node indices in both the old and the new list.
     pub(crate) fn have_quorum(self, counts: impl Fn(usize) -> bool) -> bool {
-        let has_one =
-            |list: Range<usize>| list.clone().filter(|node| counts(*node)).count() >= quorum(list.len());
-        has_one(self.members()) && (!self.is_joint() || has_one(self.target()))
+        has_quorum_in(self.members(), &counts) && (!self.is_joint() || has_quorum_in(self.target(), &counts))
     }
 }
 
-/// The counted votes of one round, for each of its lists. The target's votes matter once the members have said yes (N9).
+/// Returns whether `counts` is true for a majority of the node indices in `list`.
+fn has_quorum_in(list: Range<usize>, counts: impl Fn(usize) -> bool) -> bool {
+    let needed = quorum(list.len());
+    list.filter(|node| counts(*node)).count() >= needed
+}
+
+/// The vote counts of one round, for the old node list (`members`) and the new one (`target`).
+///
+/// The new list's votes matter only once a quorum of the old list has voted yes (N9).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tallies {
     lists: Lists,
@@ -130,25 +154,28 @@ impl Tallies {
         self.deciding().responsive()
     }
 
-    /// Returns the state of a round about a held lock. The target's denials end no lease: its nodes may not have the key yet.
-    pub(crate) fn standing(&self) -> Standing {
+    /// Returns the outcome of a request about a held lock. During a change of the node set, a no from the new list
+    /// never ends the lease, because joining nodes may not have been given the key yet.
+    pub(crate) fn standing(&self) -> HoldVerdict {
         match (self.members.standing(), self.target.verdict()) {
-            (Standing::Confirmed, Verdict::Pending) => Standing::Pending,
+            (HoldVerdict::Confirmed, Verdict::Pending) => HoldVerdict::Pending,
             (Standing::Confirmed, Verdict::Lost) => Standing::Unclear,
             (standing, _) => standing,
         }
     }
 
-    /// Returns whether a quorum of the members has said yes, but no quorum of the target.
+    /// Returns whether a quorum of the old node list has voted yes, but no quorum of the new list has.
     pub(crate) fn lacks_only_target(&self) -> bool {
         self.members.verdict() == Verdict::Won && self.target.verdict() != Verdict::Won
     }
 
-    /// Returns whether only the target lacks a quorum, and some of its nodes lack the key. Asking again would not help.
+    /// Returns whether only the new node list lacks a quorum, and some of its nodes lack the lock's key. A retry would
+    /// fail again: the key must first be copied to those nodes.
     pub(crate) fn needs_copies(&self) -> bool {
         self.lacks_only_target() && self.target.no > 0
     }
 
+    /// Returns the count that determines the outcome: the old list's until that list has a quorum, then the new list's.
     fn deciding(&self) -> &Tally {
         match self.members.verdict() {
             Verdict::Won => &self.target,
@@ -157,7 +184,7 @@ impl Tallies {
     }
 }
 
-/// The counted votes of one list. The caller records each node at most once.
+/// The vote counts of one node list. The caller must record each node at most once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tally {
     nodes: usize,
@@ -184,7 +211,8 @@ impl Tally {
         }
     }
 
-    /// Returns the verdict. It falls as early as possible, at the latest with the last vote (A4).
+    /// Returns whether the round is won or lost. The outcome is reported as soon as it is certain, without waiting for
+    /// the remaining votes (A4).
     pub(crate) const fn verdict(&self) -> Verdict {
         let need = quorum(self.nodes);
         if self.yes >= need {
@@ -196,29 +224,32 @@ impl Tally {
         }
     }
 
-    /// Returns whether a quorum has answered, and at least one node with no (W3).
+    /// Returns whether another client may be competing for the lock: a quorum has replied, and at least one node voted
+    /// no (W3).
     pub(crate) const fn is_contested(&self) -> bool {
         self.no > 0 && self.yes + self.no >= quorum(self.nodes)
     }
 
-    /// Returns the state of a round about a held lock. Denials end a lease; faults do not.
-    pub(crate) const fn standing(&self) -> Standing {
+    /// Returns the outcome of a request about a held lock. Only no votes can end a lease; node failures cannot.
+    pub(crate) const fn standing(&self) -> HoldVerdict {
         let need = quorum(self.nodes);
-        // So many refusals rule out a quorum, even if every silent or faulty node holds the key.
+        // This many no votes rule out a quorum, even if every node that failed or has not replied holds the key.
         let enough_to_refuse = self.nodes - need + 1;
         if self.yes >= need {
-            Standing::Confirmed
+            HoldVerdict::Confirmed
         } else if self.no >= enough_to_refuse {
-            Standing::Refused
+            HoldVerdict::Refused
         } else if self.yes + self.pending() < need && self.no + self.pending() < enough_to_refuse {
-            Standing::Unclear
+            HoldVerdict::Unclear
         } else {
-            Standing::Pending
+            HoldVerdict::Pending
         }
     }
 
-    /// Returns whether a quorum of nodes answers, with yes or no; `None` while that is open. For a lost round, this tells
-    /// "held" from "out of reach" (R5). The verdict may fall before.
+    /// Returns whether a quorum of nodes replies with yes or no, rather than failing. `None` while that depends on
+    /// outstanding replies, which may still be so after the round is lost.
+    ///
+    /// For a lost round, this distinguishes "the lock is held" from "too many nodes are unreachable" (R5).
     pub(crate) const fn responsive(&self) -> Option<bool> {
         if self.yes + self.no >= quorum(self.nodes) {
             Some(true)
@@ -229,6 +260,7 @@ impl Tally {
         }
     }
 
+    /// Returns the number of nodes that have not voted yet.
     pub(crate) const fn pending(&self) -> usize {
         self.nodes.saturating_sub(self.yes + self.no + self.fault)
     }
@@ -238,9 +270,10 @@ impl Tally {
 mod tests {
     use super::*;
 
-    /// The answers of a node in a small world; `None`: never any.
+    /// Every possible reply of a node. `None`: the node never replies.
     const ANSWERS: [Option<Vote>; 4] = [Some(Vote::Yes), Some(Vote::No), Some(Vote::Fault), None];
 
+    /// Returns every combination of replies from `nodes` nodes.
     fn worlds(nodes: usize) -> impl Iterator<Item = Vec<Option<Vote>>> {
         (0..4usize.pow(nodes as u32)).map(move |world| {
             (0..nodes)
@@ -254,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn any_two_quorums_overlap_and_none_is_larger_than_needed() {
+    fn quorums_overlap_and_are_minimal() {
         for nodes in 1..=64 {
             assert!(2 * quorum(nodes) > nodes, "two disjoint quorums of {nodes}");
             assert!(
@@ -265,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn every_world_up_to_five_nodes_is_judged_at_the_first_moment_and_for_good() {
+    fn verdict_is_earliest_possible_and_final() {
         for nodes in 1..=5 {
             for world in worlds(nodes) {
                 let mut tally = Tally::new(nodes);
@@ -277,7 +310,7 @@ mod tests {
                     if let Some(earlier) = before {
                         assert_eq!(verdict, earlier, "a verdict changed in {world:?}");
                     }
-                    // The definition: what every continuation agrees on.
+                    // The round is decided exactly if all possible remaining votes lead to the same outcome.
                     let heard_yes = world
                         .iter()
                         .flatten()
@@ -306,23 +339,23 @@ mod tests {
     }
 
     #[test]
-    fn order_of_answers_does_not_matter() {
+    fn vote_order_does_not_matter() {
         for nodes in 1..=5 {
             for world in worlds(nodes) {
                 let (mut forwards, mut backwards) = (Tally::new(nodes), Tally::new(nodes));
-                world.iter().flatten().for_each(|vote| forwards.record(*vote));
-                world
-                    .iter()
-                    .rev()
-                    .flatten()
-                    .for_each(|vote| backwards.record(*vote));
+                for vote in world.iter().flatten() {
+                    forwards.record(*vote);
+                }
+                for vote in world.iter().rev().flatten() {
+                    backwards.record(*vote);
+                }
                 assert_eq!(forwards, backwards);
             }
         }
     }
 
     #[test]
-    fn two_contenders_never_both_win_a_world() {
+    fn two_contenders_never_both_win() {
         // Each node says yes to at most one of two contenders.
         for nodes in 1..=5usize {
             for world in 0..3usize.pow(nodes as u32) {
@@ -342,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tie_on_an_even_number_settles_as_lost() {
+    fn tie_is_lost() {
         let mut tally = Tally::new(4);
         for vote in [Vote::Yes, Vote::Yes, Vote::No] {
             tally.record(vote);
@@ -353,14 +386,16 @@ mod tests {
     }
 
     #[test]
-    fn a_standing_is_what_every_completion_of_the_world_agrees_on() {
+    fn hold_verdict_matches_all_completions() {
         for nodes in 1..=5 {
             let need = nodes / 2 + 1;
             for world in worlds(nodes) {
                 let mut tally = Tally::new(nodes);
-                world.iter().flatten().for_each(|vote| tally.record(*vote));
-                // Each completion: the silent nodes answer in every possible way.
-                let mut ends: Vec<Standing> = Vec::new();
+                for vote in world.iter().flatten() {
+                    tally.record(*vote);
+                }
+                // Try every combination of replies from the nodes that have not replied yet.
+                let mut ends: Vec<HoldVerdict> = Vec::new();
                 let silent = count(&world, None);
                 for completion in 0..3usize.pow(silent as u32) {
                     let (mut yes, mut no) = (count(&world, Some(Vote::Yes)), count(&world, Some(Vote::No)));
@@ -373,22 +408,26 @@ mod tests {
                         }
                     }
                     ends.push(if yes >= need {
-                        Standing::Confirmed
+                        HoldVerdict::Confirmed
                     } else if yes + fault < need {
-                        Standing::Refused
+                        HoldVerdict::Refused
                     } else {
-                        Standing::Unclear
+                        HoldVerdict::Unclear
                     });
                     assert_eq!(yes + no + fault, nodes);
                 }
                 let agreed = ends.iter().all(|end| *end == ends[0]).then_some(ends[0]);
-                assert_eq!(tally.standing(), agreed.unwrap_or(Standing::Pending), "{world:?}");
+                assert_eq!(
+                    tally.standing(),
+                    agreed.unwrap_or(HoldVerdict::Pending),
+                    "{world:?}"
+                );
             }
         }
     }
 
     #[test]
-    fn responsiveness_is_final_open_only_while_undecided_and_known_in_the_end() {
+    fn responsive_is_earliest_possible_and_final() {
         for nodes in 1..=5 {
             for world in worlds(nodes) {
                 let mut tally = Tally::new(nodes);
@@ -396,7 +435,7 @@ mod tests {
                 for vote in world.iter().flatten() {
                     tally.record(*vote);
                     let now = tally.responsive();
-                    assert!(known.is_none() || now == known, "changed its mind in {world:?}");
+                    assert!(known.is_none() || now == known, "the result changed in {world:?}");
                     known = now;
                 }
                 let answers = count(&world, Some(Vote::Yes)) + count(&world, Some(Vote::No));

@@ -1,49 +1,56 @@
-//! Split votes: several contenders hold some nodes each, and none holds a quorum (W3).
+//! Resolves split votes, in which several contenders each hold the lock's key on some nodes and none has a quorum (W3).
 //!
-//! A refusal names the token that holds the node's key. So each contender knows all votes, and who wins the tie-break. The winner
-//! keeps its votes and asks the other nodes again. The others give their votes back. If contenders see different votes, or one is
-//! gone, that costs only time: a lock still needs a quorum of grants.
+//! A node that rejects an acquire returns the owner token in its key. So every contender sees all votes, and computes
+//! the same winner. The winner keeps its keys and retries on the other nodes, while the losers delete theirs. If
+//! contenders see different votes, or the winner crashes, only time is lost: a lock still needs a quorum of grants.
 
 use super::quorum::quorum;
 
-/// Which contender has a node's vote.
+/// The contender to which a node has granted the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ballot<T> {
+pub(crate) enum VoteOwner<T> {
+    /// The node granted this attempt.
     Ours,
+    /// The node holds the key of the contender with this owner token.
     Theirs(T),
-    /// No contender: the node is silent or has failed, or its key holds something else.
+    /// The node has not replied, has failed, or its key does not belong to a contender.
     Nobodys,
 }
 
-/// Returns the token with most votes (of equals, the smallest), and its votes. `None` if there are no votes.
+/// Shorthand for [`VoteOwner`].
+pub(crate) type Ballot<T> = VoteOwner<T>;
+
+/// Returns the highest vote count and the owner token that has it. A tie goes to the smallest token. `None` if there
+/// are no votes.
 pub(crate) fn first<T: Ord + Copy>(mut tokens: Vec<T>) -> Option<(usize, T)> {
     tokens.sort_unstable();
     tokens
         .chunk_by(|one, other| one == other)
         .map(|votes| (votes.len(), votes[0]))
-        // Of equals, `min_by_key` takes the first: the smallest.
+        // On a tie, `min_by_key` returns the first item, which is the smallest token because they are sorted.
         .min_by_key(|(votes, _)| tokens.len() - votes)
 }
 
-/// Returns the token that a quorum of `nodes` nodes hold; `None` if there is none.
+/// Returns the owner token that is stored on a quorum of the `nodes` nodes, if there is one.
 pub(crate) fn holder<T: Ord + Copy>(tokens: Vec<T>, nodes: usize) -> Option<T> {
     first(tokens)
         .filter(|(votes, _)| *votes >= quorum(nodes))
         .map(|(_, token)| token)
 }
 
-/// Returns whether the contender with the token `ours` goes on. Most votes win; of equals, the smallest token.
-pub(crate) fn wins_tie_break<T: Ord + Copy>(ours: T, ballots: &[Ballot<T>]) -> bool {
+/// Returns whether the contender with the owner token `ours` wins a split vote, and so keeps its keys and retries. The
+/// contender with the most votes wins, and a tie goes to the smallest token.
+pub(crate) fn wins_tie_break<T: Ord + Copy>(ours: T, ballots: &[VoteOwner<T>]) -> bool {
     let nodes = ballots.len();
     let tokens: Vec<T> = ballots
         .iter()
         .filter_map(|ballot| match ballot {
-            Ballot::Ours => Some(ours),
-            Ballot::Theirs(token) => Some(*token),
-            Ballot::Nobodys => None,
+            VoteOwner::Ours => Some(ours),
+            VoteOwner::Theirs(token) => Some(*token),
+            VoteOwner::Nobodys => None,
         })
         .collect();
-    // Even with all of these nodes, no contender would have a quorum.
+    // The contenders together hold fewer nodes than a quorum, so the winner could not get the lock anyway.
     if tokens.len() < quorum(nodes) {
         return false;
     }
@@ -53,7 +60,7 @@ pub(crate) fn wins_tie_break<T: Ord + Copy>(ours: T, ballots: &[Ballot<T>]) -> b
 
 #[cfg(test)]
 mod tests {
-    use super::Ballot::{Nobodys, Ours, Theirs};
+    use super::VoteOwner::{Nobodys, Ours, Theirs};
     use super::*;
 
     /// Returns all ways to spread the votes of `nodes` nodes over contenders, numbered from 1; 0 is none.
@@ -65,8 +72,8 @@ mod tests {
         })
     }
 
-    /// Returns the ballots as one contender sees them.
-    fn seen_by(contender: u32, spread: &[u32]) -> Vec<Ballot<u32>> {
+    /// Returns the votes from the point of view of one contender.
+    fn seen_by(contender: u32, spread: &[u32]) -> Vec<VoteOwner<u32>> {
         let ballot = |holder: &u32| match *holder {
             0 => Nobodys,
             holder if holder == contender => Ours,
@@ -76,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn of_those_who_see_the_same_exactly_one_goes_on_where_somebody_can() {
+    fn split_vote_has_exactly_one_winner() {
         for nodes in 1..=5 {
             for spread in spreads(nodes, 4) {
                 let winners: Vec<u32> = (1..=4)
@@ -96,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_has_a_quorum_of_all_nodes() {
+    fn holder_needs_quorum_of_all_nodes() {
         for nodes in 1..=5 {
             for spread in spreads(nodes, 3) {
                 let tokens: Vec<u32> = spread.iter().copied().filter(|holder| *holder != 0).collect();
@@ -108,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_without_votes_is_never_elected() {
+    fn attempt_without_votes_never_wins() {
         for spread in spreads(5, 3) {
             assert!(!wins_tie_break(9, &seen_by(9, &spread)), "{spread:?}");
         }

@@ -1,4 +1,5 @@
-//! The fencing token.
+//! The public fencing token types: integers that let a store reject writes from a client whose lease has been
+//! superseded.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_every_store_can_keep_is_a_token() {
+    fn token_range_is_enforced() {
         assert_eq!(FencingToken::MAX.get(), (1 << 53) - 1);
         for value in [0, 1 << 53, u64::MAX] {
             assert_eq!(FencingToken::new(value), None, "{value}");
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn they_are_ordered_and_print_as_an_integer() {
+    fn tokens_are_ordered_and_print_as_integers() {
         let (one, two) = (FencingToken::new(1).unwrap(), FencingToken::new(2).unwrap());
         assert!(one < two);
         assert_eq!(format!("{two} {two:?}"), "2 FencingToken(2)");
@@ -177,7 +178,7 @@ mod tests {
 
     #[cfg(feature = "serde")]
     #[test]
-    fn serde_has_them_as_integers_in_range() {
+    fn serde_uses_integers_in_range() {
         for token in [FencingToken::new(1).unwrap(), FencingToken::MAX] {
             let json = serde_json::to_string(&token).unwrap();
             assert_eq!(json, token.to_string());

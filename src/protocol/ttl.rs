@@ -1,19 +1,20 @@
-//! How long a TTL should be, for given holds and round trips.
+//! Recommends a TTL from how long locks are held and from the nodes' round-trip time.
 
 use std::time::Duration;
 
-/// A TTL should be so many round trips: a node has a tenth of it, and load makes answers ten times slower.
+/// A TTL should last at least this many round trips. The request timeout is a tenth of the TTL, and load can make
+/// replies ten times slower.
 pub const ROUND_TRIPS_IN_A_TTL: u32 = 100;
-/// Fewer samples say nothing about the longest ones.
-const FEWEST_SAMPLES: u32 = 20;
-/// With so many samples, all counts are halved, so that old samples fade.
-const MOST_SAMPLES: u32 = 1_000;
-/// The bound of the first bucket. Each further bucket has twice the bound of the one before.
+/// The minimum number of samples for estimating the 99th percentile.
+const MIN_SAMPLES: u32 = 20;
+/// When the histogram reaches this many samples, all counts are halved, so that old samples lose weight.
+const MAX_SAMPLES: u32 = 1_000;
+/// The upper bound of the histogram's first bucket. The bound doubles with each further bucket.
 const FIRST_BOUND: Duration = Duration::from_millis(1);
-/// Enough for the longest TTL.
+/// The number of histogram buckets, which is enough to cover the longest allowed TTL.
 const BUCKETS: usize = 36;
 
-/// Returns the TTL for work of this length without renewals: three times as long, plus two seconds.
+/// Returns a TTL that covers holding a lock for `hold` without renewals: three times as long, plus two seconds.
 pub(crate) fn ttl_for_hold(hold: Duration) -> Duration {
     hold.saturating_mul(3).saturating_add(Duration::from_secs(2))
 }
@@ -23,18 +24,18 @@ pub fn ttl_for_round_trip(round_trip: Duration) -> Duration {
     whole_seconds(round_trip.saturating_mul(ROUND_TRIPS_IN_A_TTL))
 }
 
-/// Returns whether work of this length comes near the end of a TTL, or outlasts it.
+/// Returns whether holding a lock for `hold` uses at least 80 % of the TTL.
 pub(crate) fn is_tight(hold: Duration, ttl: Duration) -> bool {
     hold >= ttl / 5 * 4
 }
 
-/// Rounds up.
+/// Rounds a duration up to whole seconds.
 pub(crate) fn whole_seconds(time: Duration) -> Duration {
     Duration::from_secs(time.as_secs().saturating_add(u64::from(time.subsec_nanos() > 0)))
 }
 
-/// A histogram of recent durations. Its buckets are coarse, so that TTLs change rarely: waiters share a queue only if their TTLs are
-/// equal (W1).
+/// A histogram of recent durations, from which TTLs are derived. The buckets are coarse so that the derived TTL rarely
+/// changes: waiters for a lock share a queue only if their TTLs are equal (W1).
 #[derive(Clone, Debug)]
 pub(crate) struct Recent {
     counts: [u32; BUCKETS],
@@ -52,10 +53,13 @@ impl Default for Recent {
 
 impl Recent {
     pub(crate) fn record(&mut self, sample: Duration) {
-        if self.total == MOST_SAMPLES {
-            self.counts.iter_mut().for_each(|count| *count /= 2);
+        if self.total == MAX_SAMPLES {
+            for count in &mut self.counts {
+                *count /= 2;
+            }
             self.total = self.counts.iter().sum();
         }
+        debug_assert!(self.total < MAX_SAMPLES);
         let bucket = bounds().position(|bound| sample <= bound);
         self.counts[bucket.unwrap_or(BUCKETS - 1)] += 1;
         self.total += 1;
@@ -63,15 +67,19 @@ impl Recent {
 
     /// Returns the 99th percentile, rounded up to the bound of its bucket. `None` with too few samples.
     pub(crate) fn p99(&self) -> Option<Duration> {
+        if self.total < MIN_SAMPLES {
+            return None;
+        }
         let mut above = self.total;
         let (bound, _) = bounds().zip(self.counts).find(|(_, count)| {
             above -= count;
             above <= self.total / 100
         })?;
-        (self.total >= FEWEST_SAMPLES).then_some(bound)
+        Some(bound)
     }
 }
 
+/// Returns the upper bounds of the histogram's buckets, in ascending order.
 fn bounds() -> impl Iterator<Item = Duration> {
     std::iter::successors(Some(FIRST_BOUND), |bound| Some(*bound * 2)).take(BUCKETS)
 }
@@ -83,10 +91,12 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn the_percentile_ignores_outliers_and_follows_a_change() {
+    fn p99_ignores_outliers_and_adapts() {
         let mut recent = Recent::default();
         let mut after = |times, sample| {
-            (0..times).for_each(|_| recent.record(sample));
+            for _ in 0..times {
+                recent.record(sample);
+            }
             recent.p99()
         };
         assert_eq!(after(19, 100 * MS), None);
@@ -97,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn advice_is_rounded_up_and_does_not_overflow() {
+    fn recommended_ttl_rounds_up_and_saturates() {
         assert_eq!(ttl_for_hold(1_000 * MS), 5_000 * MS);
         assert_eq!(ttl_for_round_trip(21 * MS), 3_000 * MS);
         assert!(ttl_for_round_trip(Duration::MAX) <= ttl_for_hold(Duration::MAX));

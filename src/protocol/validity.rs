@@ -1,4 +1,5 @@
-//! How long a lease is valid (A5).
+//! Computes how long a lease is valid: its TTL minus an allowance for clock drift, as in the Redlock specification
+//! (A5).
 
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ impl Drift {
             .saturating_mul(u128::from(self.ppm))
             .div_ceil(1_000_000);
         let share = match u64::try_from(share / 1_000_000_000) {
-            // The remainder of a division by 10^9 fits.
+            // The remainder of a division by 10^9 always fits in a `u32`.
             Ok(seconds) => Duration::new(seconds, (share % 1_000_000_000) as u32),
             Err(_) => Duration::MAX,
         };
@@ -49,9 +50,10 @@ impl Default for Drift {
     }
 }
 
-/// Returns how long after `t0` a lease is valid; `None` if nothing would be left (A5).
+/// Returns how long a lease is valid: the TTL minus the drift. `None` if the drift uses up the whole TTL (A5).
 ///
-/// `t0` is read before the first byte is sent, so the deadline does not depend on how long the answers took.
+/// The caller counts this time from just before the request was sent, so the deadline is safe however slow the replies
+/// are.
 pub(crate) fn validity(ttl: Duration, drift: Drift) -> Option<Duration> {
     ttl.checked_sub(drift.over(ttl)).filter(|left| !left.is_zero())
 }
@@ -63,7 +65,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn drift_is_subtracted_never_added() {
+    fn drift_is_subtracted() {
         assert_eq!(validity(1_000 * MS, Drift::default()), Some(988 * MS));
         for ttl_ms in 3..5_000 {
             let left = validity(ttl_ms * MS, Drift::default()).unwrap();
@@ -72,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ttl_eaten_up_by_drift_has_no_validity_instead_of_a_huge_one() {
+    fn ttl_below_drift_has_no_validity() {
         assert_eq!(validity(Duration::ZERO, Drift::default()), None);
         assert_eq!(validity(2 * MS, Drift::default()), None);
         assert_eq!(validity(MS, Drift::from_ppm(0, MS)), None);
@@ -85,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_overflows_at_the_edges() {
+    fn extremes_saturate() {
         assert!(Drift::from_ppm(u32::MAX, Duration::MAX).over(Duration::MAX) == Duration::MAX);
         assert_eq!(
             Drift::from_ppm(0, Duration::ZERO).over(Duration::MAX),
@@ -95,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_is_rounded_up() {
+    fn drift_is_rounded_up() {
         assert_eq!(
             Drift::from_ppm(1, Duration::ZERO).over(Duration::from_nanos(1)),
             Duration::from_nanos(1)

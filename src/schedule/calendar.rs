@@ -1,4 +1,7 @@
-//! Days, weeks, months and years in a time zone (L6).
+//! Calendar periods for work that is done once per day, week, month or year in a time zone (L6).
+//!
+//! A period is numbered by its local date, counted from 1970, so hosts agree on it even if their time zone databases
+//! differ.
 
 use std::time::SystemTime;
 
@@ -73,15 +76,17 @@ impl Calendar {
         self.period(moment).ok_or(OccurrenceError::Moment)
     }
 
+    /// Returns the period that contains `moment`, or `None` if its date is out of range.
     fn period(&self, moment: SystemTime) -> Option<Occurrence> {
         let today = self.zone.to_datetime(Timestamp::try_from(moment).ok()?).date();
         let days = (today - date(1970, 1, 1)).get_days();
-        let (year, weekday) = (i32::from(today.year()), today.weekday().to_monday_zero_offset());
+        let year = i32::from(today.year());
+        let weekday = today.weekday().to_monday_zero_offset();
         let (kind, number, label, first, length) = match self.unit {
             CalendarUnit::Day => ("day", days, "%Y-%m-%d", today, 1.day()),
             CalendarUnit::Week => {
                 let monday = today.checked_sub(weekday.days()).ok()?;
-                // 1970 began on a Thursday.
+                // 1970-01-01 was a Thursday, so adding three days aligns the week numbers with Mondays.
                 ("week", (days + 3).div_euclid(7), "%G-W%V", monday, 1.week())
             }
             CalendarUnit::Month => {
@@ -90,18 +95,25 @@ impl Calendar {
             }
             CalendarUnit::Year => ("year", year - 1970, "%Y", today.first_of_year(), 1.year()),
         };
-        // Where summer time skips midnight, a day begins after the gap.
-        let midnight = |day: Date| SystemTime::try_from(day.to_zoned_datetime(self.zone.clone()).ok()?).ok();
-        let span = (midnight(first)?, midnight(first.checked_add(length).ok()?)?);
+        let span = (
+            self.start_of(first)?,
+            self.start_of(first.checked_add(length).ok()?)?,
+        );
         let label = today.strftime(label).to_string();
         let mut period = Occurrence::numbered(kind, number.try_into().ok()?, label, span);
-        // At one moment, the dates of two zones differ by two days at most.
+        // Keep the start times of the two periods on either side, for comparison with other hosts. The local dates of
+        // two time zones never differ by more than two days.
         let nearby = (-2..=2).filter_map(|step: i32| {
             let start = first.checked_add(length.checked_mul(step.into()).ok()?).ok()?;
-            Some((u64::try_from(number + step).ok()?, midnight(start)?))
+            Some((u64::try_from(number + step).ok()?, self.start_of(start)?))
         });
         period.nearby = nearby.collect();
         Some(period)
+    }
+
+    /// Returns when a day begins in this calendar's zone. If daylight saving time skips midnight, that is the end of the gap.
+    fn start_of(&self, day: Date) -> Option<SystemTime> {
+        SystemTime::try_from(day.to_zoned_datetime(self.zone.clone()).ok()?).ok()
     }
 }
 
@@ -111,10 +123,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn periods_begin_and_end_at_local_midnights() {
+    fn periods_span_local_midnights() {
         let at = |moment: &str| humantime::parse_rfc3339(&format!("{moment}:00Z")).unwrap();
         for (unit, zone, moment, label, start, end) in [
-            // 23 hours, and 25.
+            // Daylight saving time makes these two days 23 and 25 hours long.
             (
                 Day,
                 "America/Chicago",
@@ -131,7 +143,7 @@ mod tests {
                 "2027-11-07T05:00",
                 "2027-11-08T06:00",
             ),
-            // This day has no midnight.
+            // Daylight saving time skips midnight on this day.
             (
                 Day,
                 "America/Santiago",

@@ -1,7 +1,8 @@
-//! The names by which operators know a lock's marks, and what a stored mark says (L7).
+//! The names under which operators list and delete a lock's completion marks, which record the scheduled work that is
+//! done (L7).
 //!
-//! A name is `period` for the mark of L5. For the mark of an occurrence, it is the part of the key that tells it from the others, such
-//! as `day:3` or `for:monday`.
+//! The mark for periods of fixed length is named `period` (L5). Any other mark is named by the distinguishing part of
+//! its Redis key, such as `day:3` or `for:monday`.
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
@@ -10,10 +11,11 @@ use super::period::{self, DoneMark};
 
 const PERIOD: &str = "period";
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
-/// A name that is listed is encoded already, so `%` stays. With `#` encoded, no name leads to the key of another lock.
+/// The characters that are percent-encoded in a mark's name. Encoding `#` prevents a name from addressing another
+/// lock's key. `%` is left alone, because names from a listing are already encoded.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'#');
 
-/// Returns the text between the lock's key and the last `#done`.
+/// Converts a mark's name to the part of its Redis key between the lock's key and the final `#done`.
 pub(crate) fn to_infix(name: &str) -> String {
     if name == PERIOD {
         return String::new();
@@ -21,7 +23,7 @@ pub(crate) fn to_infix(name: &str) -> String {
     format!("#{}#done", utf8_percent_encode(name, ESCAPED))
 }
 
-/// Returns the name of the mark with this infix.
+/// Converts the middle part of a mark's Redis key back to the mark's name. The inverse of [`to_infix`].
 pub(crate) fn from_infix(infix: &str) -> Option<&str> {
     if infix.is_empty() {
         return Some(PERIOD);
@@ -29,7 +31,8 @@ pub(crate) fn from_infix(infix: &str) -> Option<&str> {
     infix.strip_prefix('#')?.strip_suffix("#done")
 }
 
-/// Returns the key or the period that a mark is about, and its progress. `None` if the name is of no known kind.
+/// Decodes a stored completion mark for display. Returns the scheduler's key or the period that the mark refers to, and
+/// how far the work has got. `None` if the name is not of a known kind.
 pub(crate) fn describe(name: &str, mark: DoneMark) -> Option<(String, Progress)> {
     if name == PERIOD {
         return Some((time(mark.end_ms.checked_sub(mark.length_ms)?)?, Progress::Done));
@@ -39,7 +42,7 @@ pub(crate) fn describe(name: &str, mark: DoneMark) -> Option<(String, Progress)>
     let label = match kind {
         "for" => percent_decode_str(rest).decode_utf8_lossy().into_owned(),
         "day" => date(number)?,
-        // 1970 began on a Thursday.
+        // 1970-01-01 was a Thursday, so the Monday of week 0 is three days earlier.
         "week" => format!("the week of {}", date((number * 7).checked_sub(3)?)?),
         "month" => format!("{}-{:02}", 1970 + number / 12, number % 12 + 1),
         "year" => (1970 + number).to_string(),
@@ -51,10 +54,12 @@ pub(crate) fn describe(name: &str, mark: DoneMark) -> Option<(String, Progress)>
     Some((label, progress))
 }
 
+/// Formats milliseconds since 1970 as an RFC 3339 timestamp.
 fn time(ms: u64) -> Option<String> {
     Some(humantime::format_rfc3339_seconds(period::moment(ms)?).to_string())
 }
 
+/// Formats days since 1970 as `YYYY-MM-DD`.
 fn date(days: u64) -> Option<String> {
     Some(time(days.checked_mul(DAY_MS)?)?.split_once('T')?.0.to_owned())
 }
@@ -64,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_tells_its_occurrence() {
+    fn describe_decodes_each_kind_of_mark() {
         let (done, twice) = (Progress::Done, Progress::Attempts(2));
         for (name, end_ms, expected) in [
             ("period", 7_200_000, Some(("1970-01-01T01:00:00Z", done))),

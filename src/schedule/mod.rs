@@ -1,6 +1,14 @@
-//! Names the occurrences of scheduled work. `period.rs` has periods of fixed length, and `calendar.rs` days, weeks, months and years.
-//! `occurrence.rs` wraps either, or a name. `notes.rs` is what hosts tell each other of their zones and clocks, and `mark_name.rs` how
-//! operators see a mark. `src/lock/lease/once/` marks the work as done.
+//! Identifies the occurrences of scheduled work, such as "the run of 2027-03-14", so that each is done only once.
+//!
+//! Nodes store a *completion mark* for finished work. This module defines the marks; `src/lock/lease/once/` reads and
+//! writes them.
+//!
+//! * `period.rs`: periods of fixed length, and their completion mark.
+//! * `calendar.rs`: days, weeks, months and years in a time zone.
+//! * `occurrence.rs`: one type for both kinds of period and for names given by a scheduler, and how its mark is
+//!   encoded.
+//! * `notes.rs`: values that hosts store to detect each other's wrong time zones and clocks.
+//! * `mark_name.rs`: the names under which operators list and delete marks.
 
 #[cfg(feature = "calendar")]
 pub(crate) mod calendar;

@@ -1,6 +1,7 @@
-//! Notes that hosts leave for each other, so that a wrong zone or clock is noticed on the other hosts, too (L8).
+//! Notes that hosts store on the nodes to detect each other's wrong time zones and clocks (L8).
 //!
-//! A note is stored as the mark of an occurrence is, in a key of its own. It never decides whether work is done.
+//! A host with a wrong zone or clock can make *other* hosts skip a run, so those hosts need a way to notice. A note is
+//! stored like a completion mark, in its own key. It only causes warnings, and never decides whether work is done.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,38 +9,44 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::occurrence::{Doubt, MarkKey, Occurrence, Progress, SLOTS, split_progress};
 use super::period::DoneMark;
 
-/// No two zones differ by more. A larger difference means that the note is about another period with the same slot.
-const FARTHEST_ZONE: Duration = Duration::from_secs(2 * 24 * 3_600);
+/// An upper bound on the offset between two time zones. If two start times differ by more, the note refers to another
+/// period whose number is equal modulo `SLOTS`.
+const MAX_ZONE_DIFFERENCE: Duration = Duration::from_secs(2 * 24 * 3_600);
 
-/// A note, and where it is kept.
+/// A note for other hosts, and the key in which it is stored.
 pub(crate) struct Note {
     pub(crate) key: Arc<MarkKey>,
     pub(crate) value: DoneMark,
 }
 
 impl Occurrence {
-    /// Returns the note that tells when this period begins in this host's zone. `None` unless it is a period of the calendar.
+    /// Returns a note with the time at which this period begins in this host's time zone. `None` unless this is a
+    /// calendar period.
     pub(crate) fn zone_note(&self) -> Option<Note> {
         let (_, start) = self.nearby.iter().find(|(number, _)| *number == self.number)?;
         let seconds = start.duration_since(UNIX_EPOCH).ok()?.as_secs();
+        // The value packs the start time in seconds, and the period's number modulo `SLOTS` in the last three digits.
         self.note("zone", seconds * 1_000 + self.number % SLOTS)
     }
 
-    /// Returns [`Doubt::Zone`] if the period of a stored note begins at another moment in this host's zone.
+    /// Returns [`Doubt::Zone`] if the host that stored the note has a different start time for the same period, which
+    /// means that it uses another time zone.
     pub(crate) fn zone_doubt(&self, stored: DoneMark) -> Option<Doubt> {
         let slot = stored.end_ms % 1_000;
-        let theirs = UNIX_EPOCH.checked_add(Duration::from_secs(stored.end_ms / 1_000))?;
-        let (_, ours) = self.nearby.iter().find(|(number, _)| number % SLOTS == slot)?;
-        let by = distance(*ours, theirs);
-        (!by.is_zero() && by <= FARTHEST_ZONE).then_some(Doubt::Zone { by })
+        let stored_start = UNIX_EPOCH.checked_add(Duration::from_secs(stored.end_ms / 1_000))?;
+        let (_, local_start) = self.nearby.iter().find(|(number, _)| number % SLOTS == slot)?;
+        let by = distance(*local_start, stored_start);
+        (!by.is_zero() && by <= MAX_ZONE_DIFFERENCE).then_some(Doubt::Zone { by })
     }
 
-    /// Returns the note that this period's work was started before the period began. `None` for a named occurrence.
+    /// Returns the note that a host stores when it starts this period's work too early by the nodes' clocks. `None` for
+    /// a named occurrence.
     pub(crate) fn early_note(&self) -> Option<Note> {
         self.note("early", self.mark(Progress::Done).end_ms)
     }
 
-    /// Returns [`Doubt::StartedEarly`] if a stored note is about this period, or about the next, whose mark may count for this one (L5).
+    /// Returns [`Doubt::StartedEarly`] if a stored note shows that a host started this period's work too early. The
+    /// next period counts too, because its completion mark may also cover this period (L5).
     pub(crate) fn early_doubt(&self, stored: DoneMark) -> Option<Doubt> {
         let (number, _) = split_progress(stored);
         (number == self.number || number == self.number + 1).then_some(Doubt::StartedEarly)
@@ -80,11 +87,11 @@ mod tests {
     }
 
     #[test]
-    fn zones_that_differ_are_noticed_whatever_their_dates() {
+    fn different_zones_are_detected() {
         let first = humantime::parse_rfc3339("2027-01-10T00:30:00Z").unwrap();
         for (one, other, hours) in [
             ("UTC", "Europe/Berlin", 1),
-            // Their midnights coincide, and their dates do not.
+            // These zones are exactly 24 hours apart: midnight is at the same moment, but the dates differ.
             ("Pacific/Kiritimati", "Pacific/Honolulu", 24),
         ] {
             for moment in (0..24).map(|hour| first + hour * HOUR) {
@@ -96,9 +103,9 @@ mod tests {
     }
 
     #[test]
-    fn summer_time_and_another_name_for_the_same_rules_are_no_other_zone() {
+    fn dst_and_zone_aliases_are_not_reported() {
         let first = humantime::parse_rfc3339("2027-03-20T12:00:00Z").unwrap();
-        let days = Vec::from_iter((0..20).map(|days| first + days * 24 * HOUR));
+        let days = (0..20).map(|days| first + days * 24 * HOUR).collect::<Vec<_>>();
         for written in &days {
             let writer = day("Europe/Berlin", *written);
             assert!(writer.zone_note().unwrap().value.is_plausible(*written));

@@ -1,4 +1,7 @@
-//! Occurrences of scheduled work, and how their marks are stored (L6).
+//! Occurrences of scheduled work, and the encoding of their *completion marks* (L6).
+//!
+//! An occurrence is a calendar period, a period of fixed length, or a key chosen by the scheduler. Its mark on the
+//! nodes counts the attempts that have begun, and finally records that the work is done.
 
 use std::fmt;
 use std::num::NonZeroU8;
@@ -7,70 +10,79 @@ use std::time::{Duration, SystemTime};
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use super::period::{DoneMark, LEAST, MOST, Period};
+use super::period::{DoneMark, MAX_PERIOD, MIN_PERIOD, Period};
 
-/// Periods of one kind rotate through this many keys, so that a job has few marks however long nodes keep them.
+/// The completion marks of consecutive periods rotate through this many keys. This bounds the number of keys per job,
+/// however long the marks live.
 pub(super) const SLOTS: u64 = 8;
-/// A mark's number is the occurrence's number times this, plus the attempts that have begun, or [`DONE`].
+/// A completion mark is stored as `occurrence number * STEPS + progress`, where the progress is the number of attempts
+/// begun, or [`DONE`].
 const STEPS: u64 = 1_000;
 const DONE: u64 = STEPS - 1;
-/// With these escaped, no two pairs of a lock and a key have the same mark.
+/// The characters that are percent-encoded in a scheduler's key, so that different pairs of lock name and key never
+/// share a Redis key.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'#').add(b'%');
-/// The longest key, in bytes.
-const LONGEST_KEY: usize = 200;
-/// A start in this last part of a period may be meant for the next one; at most a twentieth of the period.
-const NEAR: Duration = Duration::from_secs(120);
+/// The maximum length of a scheduler's key, in bytes.
+const MAX_KEY_BYTES: usize = 200;
+/// A job that starts this close to the end of a period may have been meant for the next period. For short periods, the
+/// margin is a twentieth of the period instead.
+const MAX_BOUNDARY_MARGIN: Duration = Duration::from_secs(120);
 
 /// One occurrence of scheduled work: a period of the calendar (`Calendar`, with the feature `calendar`), a [`Period`] of fixed
 /// length, or whatever the scheduler [names](Self::named). [`run_once`](crate::LockRequest::run_once) does the work once for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Occurrence {
     label: Arc<str>,
-    /// Its first moment, and the first after it.
+    /// The start (inclusive) and end (exclusive) of the period. `None` for a named occurrence.
     span: Option<(SystemTime, SystemTime)>,
-    /// A period of fixed length has its own mark for being done (L5). Only its attempts are counted in `key`.
+    /// Set for a period of fixed length. Its completion is recorded in the period's own mark (L5), and `key` only
+    /// counts the attempts.
     pub(crate) period: Option<Period>,
     pub(crate) key: Arc<MarkKey>,
-    /// The kind of its period, as in `key`. `None` for a named occurrence.
+    /// The kind of period, as spelled in `key`: `day` or `3600s`, for example. `None` for a named occurrence.
     pub(super) kind: Option<Arc<str>>,
+    /// The period's number, counted from 1970. Zero for a named occurrence.
     pub(super) number: u64,
-    /// For a period of the calendar: the numbers and first moments of this period and its neighbours, in this host's zone.
+    /// For a calendar period: the number and start time of this period and of its neighbours, in this host's time zone.
     pub(super) nearby: Vec<(u64, SystemTime)>,
-    /// How long nodes keep its mark.
+    /// The TTL of the completion mark.
     pub(crate) life: Duration,
+    /// The maximum number of attempts across all processes. `None` if there is no limit.
     pub(crate) attempts: Option<NonZeroU8>,
 }
 
-/// Where the mark of an occurrence is kept.
+/// Identifies the Redis key of an occurrence's completion mark.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct MarkKey {
-    /// The text between the lock's key and `#done`. It also ends with `#done`, which no lock's name does.
+    /// The part of the Redis key between the lock's key and the final `#done`. It also ends with `#done`, which lock
+    /// names must not, so it cannot collide with another lock's mark.
     pub(crate) infix: String,
 }
 
-/// How far the work of an occurrence has come.
+/// How far the work of an occurrence has got, as recorded in its completion mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Progress {
+    /// The work is not done, and this many attempts have begun.
     Attempts(u8),
     Done,
 }
 
-/// Whether the holder of a lease is to do the work of an [`Occurrence`].
+/// Whether the holder of a lease should do the work of an [`Occurrence`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Standing {
-    /// Yes.
+    /// The work is not done yet, and the holder should do it.
     Open {
         /// How many attempts may begin after this one. `None` without a [limit](Occurrence::attempts).
         attempts_left: Option<u8>,
     },
-    /// No: it is done.
+    /// The work is already done.
     Done,
-    /// No: all attempts have begun. None is known to have succeeded.
+    /// The work must not be started: all allowed attempts have begun, although none is known to have succeeded.
     NoAttemptLeft,
 }
 
-/// Why an occurrence cannot be made.
+/// Why an [`Occurrence`] or a calendar cannot be created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OccurrenceError {
@@ -79,7 +91,7 @@ pub enum OccurrenceError {
     Key {
         /// The given value.
         key: String,
-        /// What is wrong with it.
+        /// What is wrong with the key.
         why: &'static str,
     },
     /// The time to remember a key is out of bounds.
@@ -88,24 +100,26 @@ pub enum OccurrenceError {
     /// The time zone is not known.
     #[error("the time zone {0:?} is not known: use a name such as Europe/Berlin, or UTC")]
     Zone(String),
-    /// The calendar does not reach to this moment.
-    #[error("the calendar reaches from 1970 to 9998: is this host's clock right?")]
+    /// The time is outside the supported years, 1970 to 9998.
+    #[error("the time is outside the supported years, 1970 to 9998: check this host's clock")]
     Moment,
 }
 
-/// Why a start may count for another period than it was meant for.
+/// A warning that a run of scheduled work may be counted for a different period than intended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Doubt {
-    /// The start was shortly before the end of its period.
+    /// The run started shortly before the end of its period.
     #[error(
-        "it started in the last moments of its period. A start that is a little early or late counts for another period, which can \
-         cost a period its run: schedule the work further from the boundary, or name the occurrence (--once-for)"
+        "it started just before the end of its period. A run that starts slightly early or late is counted for the \
+         neighbouring period, so one period may be skipped: schedule the work further from the period's boundary, or \
+         name each run (--once-for)"
     )]
     NearTheEnd,
-    /// By the nodes' clocks, the start was in another period.
+    /// This host's clock differs so much from the nodes' clocks that they put the run's start in different periods.
     #[error(
-        "this host's clock is {} {} the nodes' clocks, which are in another period. That can cost a period its run: set the clocks",
+        "this host's clock is {} {} the nodes' clocks, which are in another period. A period may be skipped as a \
+         result: synchronise the clocks",
         humantime::format_duration(*by), if *is_ahead { "ahead of" } else { "behind" }
     )]
     Clock {
@@ -116,18 +130,19 @@ pub enum Doubt {
     },
     /// The last process that asked for this work counts its periods in another time zone.
     #[error(
-        "the host before this one used another time zone, in which periods begin {} earlier or later. That can repeat a run, or \
-         cost a period its run: give all hosts the same zone (--tz)",
+        "the previous host used another time zone, in which periods begin {} earlier or later. A period may be run \
+         twice or skipped as a result: give all hosts the same zone (--tz)",
         humantime::format_duration(*by)
     )]
     Zone {
         /// The time between the beginnings of the same period in the two zones.
         by: Duration,
     },
-    /// The work is not started, and a process whose clock was ahead has started that of this period or the next before its time.
+    /// The work is skipped here, and a process whose clock was ahead started the work of this period or the next too
+    /// early.
     #[error(
-        "a host whose clock was ahead of the nodes' clocks has started the work of this period or the next too early. That can cost \
-         a period its run: set the clocks"
+        "a host whose clock was ahead of the nodes' clocks started the work of this period or the next too early. A \
+         period may be skipped as a result: synchronise the clocks"
     )]
     StartedEarly,
 }
@@ -140,22 +155,11 @@ impl Occurrence {
     /// [`OccurrenceError`] if the key is empty, has more than 200 bytes, has control characters or blanks around it, or looks like a
     /// variable that was not expanded; or if `remember` is not in whole seconds from 1 s to 365 days.
     pub fn named(key: &str, remember: Duration) -> Result<Occurrence, OccurrenceError> {
-        let why = match key {
-            "" => Some("is empty: is its variable set?"),
-            _ if key.len() > LONGEST_KEY => Some("is longer than 200 bytes"),
-            _ if key.trim() != key || key.contains(char::is_control) => {
-                Some("has a control character, or blanks around it")
-            }
-            _ if key.starts_with('$') || ["$(", "${", "{{"].iter().any(|open| key.contains(open)) => {
-                Some("looks like a variable that was not expanded, and would be the same for every run")
-            }
-            _ => None,
-        };
-        if let Some(why) = why {
+        if let Some(why) = key_problem(key) {
             let key = key.to_owned();
             return Err(OccurrenceError::Key { key, why });
         }
-        if !(LEAST..=MOST).contains(&remember) || remember.subsec_nanos() > 0 {
+        if !(MIN_PERIOD..=MAX_PERIOD).contains(&remember) || remember.subsec_nanos() > 0 {
             return Err(OccurrenceError::Remember(remember));
         }
         Ok(Occurrence {
@@ -173,7 +177,8 @@ impl Occurrence {
         })
     }
 
-    /// Returns period `number` of a `kind`.
+    /// Returns the occurrence for the period with this `number`, counted from 1970. `kind` is the kind of period, such
+    /// as `day`.
     pub(crate) fn numbered(
         kind: &str,
         number: u64,
@@ -190,8 +195,9 @@ impl Occurrence {
             kind: Some(kind.into()),
             number,
             nearby: Vec::new(),
-            // The mark outlives the next period, even if it is set at the start of its own.
-            life: 2 * span.1.duration_since(span.0).unwrap_or_default().max(LEAST),
+            // Two period lengths keep the completion mark until the end of the next period, even if it is set at the
+            // very start of this one.
+            life: 2 * span.1.duration_since(span.0).unwrap_or_default().max(MIN_PERIOD),
             attempts: None,
         }
     }
@@ -222,8 +228,9 @@ impl Occurrence {
         (left <= self.margin()).then_some(Doubt::NearTheEnd)
     }
 
-    /// Returns [`Doubt::Clock`] if a start at `started` is in another period by the nodes' clocks, and the difference is more than
-    /// clocks usually have. `here` and `there` are the times of this host and of the nodes at one moment.
+    /// Returns [`Doubt::Clock`] if the local time `started` falls into another period by the nodes' clocks, and the
+    /// clocks differ by more than a small margin. `here` and `there` are simultaneous readings of this host's clock and
+    /// the nodes' clocks.
     pub(crate) fn by_other_clocks(
         &self,
         started: SystemTime,
@@ -231,19 +238,23 @@ impl Occurrence {
         there: SystemTime,
     ) -> Option<Doubt> {
         let (start, end) = self.span?;
-        let (by, is_ahead, theirs) = match here.duration_since(there) {
+        let (by, is_ahead, started_there) = match here.duration_since(there) {
             Ok(by) => (by, true, started.checked_sub(by)?),
             Err(behind) => (behind.duration(), false, started.checked_add(behind.duration())?),
         };
         let by = Duration::from_secs(by.as_secs());
-        (by > self.margin() && !(start..end).contains(&theirs)).then_some(Doubt::Clock { by, is_ahead })
+        (by > self.margin() && !(start..end).contains(&started_there))
+            .then_some(Doubt::Clock { by, is_ahead })
     }
 
+    /// Returns the tolerance at a period's boundary: a twentieth of the period (`life` is two periods), but at most two
+    /// minutes.
     fn margin(&self) -> Duration {
-        NEAR.min(self.life / 40)
+        MAX_BOUNDARY_MARGIN.min(self.life / 40)
     }
 
-    /// Returns the mark for this progress. It has the form of a period's mark, so that a change of the set copies it.
+    /// Encodes `progress` as a completion mark. The encoding reuses the fields of a fixed period's mark, so that every
+    /// release copies it when the node set is changed.
     pub(crate) fn mark(&self, progress: Progress) -> DoneMark {
         let step = match progress {
             Progress::Attempts(attempts) => attempts.into(),
@@ -251,11 +262,12 @@ impl Occurrence {
         };
         DoneMark {
             end_ms: self.number * STEPS + step,
-            length_ms: self.life.min(MOST).as_secs() * 1_000,
+            length_ms: self.life.min(MAX_PERIOD).as_secs() * 1_000,
         }
     }
 
-    /// Returns the progress in a node's mark. A mark of another period in the same key counts as no attempt.
+    /// Decodes this occurrence's progress from a stored completion mark. A missing mark, or one left in the same key by
+    /// another period, counts as zero attempts.
     pub(crate) fn progress(&self, mark: Option<DoneMark>) -> Progress {
         match mark.map(split_progress) {
             Some((number, progress)) if number == self.number => progress,
@@ -264,7 +276,22 @@ impl Occurrence {
     }
 }
 
-/// Returns the number of the occurrence that a mark is about, and its progress.
+/// Returns why a scheduler's key is invalid, as the end of a sentence that begins with the key. `None` if it is valid.
+fn key_problem(key: &str) -> Option<&'static str> {
+    if key.is_empty() {
+        Some("is empty: is its variable set?")
+    } else if key.len() > MAX_KEY_BYTES {
+        Some("is longer than 200 bytes")
+    } else if key.trim() != key || key.contains(char::is_control) {
+        Some("has a control character, or leading or trailing white space")
+    } else if key.starts_with('$') || ["$(", "${", "{{"].iter().any(|open| key.contains(open)) {
+        Some("looks like a variable that was not expanded, and would be the same for every run")
+    } else {
+        None
+    }
+}
+
+/// Decodes a completion mark into the occurrence's number and its progress.
 pub(super) fn split_progress(mark: DoneMark) -> (u64, Progress) {
     let progress = match mark.end_ms % STEPS {
         DONE => Progress::Done,
@@ -276,10 +303,8 @@ pub(super) fn split_progress(mark: DoneMark) -> (u64, Progress) {
 impl From<Period> for Occurrence {
     fn from(period: Period) -> Occurrence {
         let label = humantime::format_rfc3339_seconds(period.start()).to_string();
-        let (kind, span) = (
-            format!("{}s", period.length().as_secs()),
-            (period.start(), period.end()),
-        );
+        let kind = format!("{}s", period.length().as_secs());
+        let span = (period.start(), period.end());
         Occurrence {
             period: Some(period),
             ..Occurrence::numbered(&kind, period.number(), label, span)
@@ -287,7 +312,8 @@ impl From<Period> for Occurrence {
     }
 }
 
-/// The key; or `2027-03-14`, `2027-W10`, `2027-03` or `2027`; or the first moment of a period of fixed length.
+/// Writes the scheduler's key, a calendar period such as `2027-03-14`, `2027-W10`, `2027-03` or `2027`, or the start of
+/// a period of fixed length.
 impl fmt::Display for Occurrence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.label)
@@ -309,10 +335,10 @@ mod tests {
     }
 
     #[test]
-    fn marks_tell_of_their_own_occurrence_and_survive_a_change() {
+    fn mark_round_trips_and_is_plausible() {
         let now = at("2027-01-01T03:00:00Z");
-        let second = Period::containing(now, LEAST).unwrap().into();
-        let year = Period::containing(now, MOST).unwrap().into();
+        let second = Period::containing(now, MIN_PERIOD).unwrap().into();
+        let year = Period::containing(now, MAX_PERIOD).unwrap().into();
         let other = day("2027-01-09T03:00:00Z");
         assert_eq!(other.key, day("2027-01-01T03:00:00Z").key);
         for occurrence in [
@@ -331,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn unfit_keys_are_refused_and_others_are_kept_apart() {
+    fn keys_are_validated_and_escaped() {
         for key in [
             "",
             " a",
@@ -353,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_end_of_a_period_and_clocks_in_another_one_are_doubted() {
+    fn warns_only_near_end_or_on_clock_skew() {
         let first = day("2027-01-01T12:00:00Z");
         let at = |time| at(&format!("2027-01-{time}Z"));
         for (started, is_near) in [

@@ -1,13 +1,17 @@
-//! Periods in which work is done once (L5).
+//! Periods of fixed length, for work that is done once per period (L5).
+//!
+//! Every client counts periods from 1970 by its own clock. The nodes store a *completion mark*, [`DoneMark`], with the
+//! last period whose work is done.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The end of the year 9999, in milliseconds since 1970. Later moments have no usual notation.
+/// The end of the year 9999, in milliseconds since 1970. RFC 3339 cannot represent later times.
 pub(crate) const LATEST_MILLIS: u64 = 253_402_300_799_999;
 
-/// Shortest and longest period.
-pub(crate) const LEAST: Duration = Duration::from_secs(1);
-pub(crate) const MOST: Duration = Duration::from_secs(365 * 24 * 3_600);
+/// The minimum length of a period.
+pub(crate) const MIN_PERIOD: Duration = Duration::from_secs(1);
+/// The maximum length of a period.
+pub(crate) const MAX_PERIOD: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// A span of time that every client counts alike: periods of one length follow each other from 1970-01-01T00:00:00Z on.
 ///
@@ -19,7 +23,7 @@ pub struct Period {
     length_ms: u64,
 }
 
-/// The mark that nodes keep of the last period that is done.
+/// The completion mark that nodes store: the last period whose work is done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DoneMark {
     /// The end of the period, in milliseconds since 1970.
@@ -32,7 +36,7 @@ impl Period {
     /// Returns the period of this length that contains `moment`. `None` unless the length is in whole seconds, from 1 s to 365 days.
     /// A moment before 1970 counts as 1970, one after the year 9999 as its end.
     pub fn containing(moment: SystemTime, length: Duration) -> Option<Period> {
-        if !(LEAST..=MOST).contains(&length) || length.subsec_nanos() > 0 {
+        if !(MIN_PERIOD..=MAX_PERIOD).contains(&length) || length.subsec_nanos() > 0 {
             return None;
         }
         let since = moment.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -73,6 +77,7 @@ impl Period {
         self.number
     }
 
+    /// Returns the completion mark that records this period as done.
     pub(crate) fn mark(&self) -> DoneMark {
         DoneMark {
             end_ms: (self.number + 1) * self.length_ms,
@@ -80,7 +85,8 @@ impl Period {
         }
     }
 
-    /// Returns the latest mark of this length that is plausible at `now`: the next period's, because its writer's clock may be ahead.
+    /// Returns the latest completion mark for this period length that is accepted at `now`. That is the next period's
+    /// mark, because the clock of the client that wrote it may be slightly ahead.
     pub(crate) fn latest_plausible_mark(&self, now: SystemTime) -> DoneMark {
         let DoneMark { end_ms, length_ms } = self.or_later(now).mark();
         DoneMark {
@@ -89,22 +95,25 @@ impl Period {
         }
     }
 
-    /// Returns whether a mark says, at `now`, that this period or a later one is done.
+    /// Returns whether a completion mark shows that this period, or a later one, is done. A mark for another period
+    /// length, or too far ahead of `now`, does not count.
     pub(crate) fn is_done_by(&self, mark: DoneMark, now: SystemTime) -> bool {
-        let (first, last) = (self.mark(), self.latest_plausible_mark(now));
+        let first = self.mark();
+        let last = self.latest_plausible_mark(now);
         mark.length_ms == first.length_ms && (first.end_ms..=last.end_ms).contains(&mark.end_ms)
     }
 }
 
 impl DoneMark {
-    /// Returns whether some client's clock can have made the mark by `now`.
+    /// Returns whether the mark has a valid period length, and is at most one period ahead of `now`. A later mark must
+    /// come from a wrong clock.
     pub(crate) fn is_plausible(&self, now: SystemTime) -> bool {
         let current = Period::containing(now, Duration::from_millis(self.length_ms));
         current.is_some_and(|current| self.end_ms <= current.latest_plausible_mark(now).end_ms)
     }
 
-    /// Returns for how long nodes keep the mark: until one period (an hour at least) after its end. A process that started in the period
-    /// may still wait for the lock.
+    /// Returns the TTL of the completion mark. The mark outlives its period by one more period, and by at least an
+    /// hour, because a process that started during the period may still be waiting for the lock.
     pub(crate) fn ttl(&self, now: SystemTime) -> Duration {
         let length = Duration::from_millis(self.length_ms);
         let left = since_1970(self.end_ms).duration_since(now).unwrap_or_default();
@@ -112,7 +121,7 @@ impl DoneMark {
     }
 }
 
-/// Returns the moment so many milliseconds after 1970 began. `None` after the year 9999.
+/// Converts milliseconds since 1970 to a time. `None` after the year 9999.
 pub(crate) fn moment(ms: u64) -> Option<SystemTime> {
     (ms <= LATEST_MILLIS).then(|| since_1970(ms))
 }
@@ -136,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_is_one_in_utc() {
+    fn day_period_is_utc_day() {
         let period = day("2026-11-29T03:00:00Z");
         assert_eq!(
             (period.start(), period.end(), period.length()),
@@ -147,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_counts_for_its_period_and_earlier_ones() {
+    fn mark_covers_earlier_periods() {
         let marks = [
             "2026-11-27",
             "2026-11-28",
@@ -159,9 +168,9 @@ mod tests {
         let done =
             |now| marks.map(|date| period.is_done_by(day(&format!("{date}T00:00:00Z")).mark(), at(now)));
         assert_eq!(done("2026-11-29T12:00:00Z"), [false, false, true, true, false]);
-        // A process that has waited for a day: what was done meanwhile is not done again.
+        // A process that has waited for a day skips its work if a later period was done in the meantime.
         assert_eq!(done("2026-11-30T12:00:00Z"), [false, false, true, true, true]);
-        // The clock was set back.
+        // The clock has jumped backward.
         assert_eq!(done("2026-11-01T12:00:00Z"), [false, false, true, true, false]);
         let last_hour = Period::containing(at("2026-11-29T23:00:00Z"), DAY / 24).unwrap();
         let now = at("2026-11-29T23:30:00Z");
@@ -170,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_period_that_is_over_gives_way_to_the_current_one() {
+    fn or_later_advances_past_period() {
         let period = day("2026-11-29T12:00:00Z");
         for (now, expected) in [
             ("2026-11-28T12:00:00Z", period),
@@ -182,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_outlives_its_period_by_the_length_of_one() {
+    fn mark_outlives_period_by_one_length() {
         let mark = day("2026-11-29T12:00:00Z").mark();
         for (now, ttl) in [
             ("2026-11-29T18:00:00Z", DAY + DAY / 4),
@@ -195,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_have_bounds() {
+    fn period_length_is_bounded() {
         let (now, second) = (at("2026-11-29T12:00:00Z"), Duration::from_secs(1));
         for (length, is_valid) in [
             (second, true),

@@ -1,56 +1,75 @@
-//! A node's part in deciding the next view: an acceptor of Paxos (N4, N5; Lamport 2001, "Paxos Made Simple").
+//! The Paxos acceptor with which the nodes agree on their next *view*, a versioned node list (N4, N5). See Lamport
+//! 2001, "Paxos Made Simple".
 //!
-//! The node only stores this state. A proposer reads it, computes the next state, and writes that if the node's is unchanged.
+//! A Redis server only stores this state. The proposer, a client, reads it, computes the next state with the functions
+//! here, and writes that back with a compare-and-set.
 
 use std::sync::Arc;
 
 use super::agreed_view::AgreedView;
 use crate::protocol::quorum::quorum;
 
-/// The number of a proposal: a count in the upper half, and a nonce that keeps proposers apart.
+/// A Paxos ballot number. The upper 64 bits are a counter, and the lower 64 bits a nonce that distinguishes proposers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ballot(u128);
 
 impl Ballot {
+    /// Returns a higher ballot for the proposer with this nonce.
     pub(crate) fn next(self, nonce: u64) -> Ballot {
         Ballot(((self.0 >> 64) + 1) << 64 | u128::from(nonce))
     }
 }
 
+/// One node's Paxos state for deciding the node list that follows `view`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Acceptor {
-    /// The installed view. `None` if the node knows of no change.
+    /// The latest decided node list that is stored on this node. `None` if no change of the node set has reached the
+    /// node.
     pub(crate) view: Option<Arc<AgreedView>>,
+    /// The node rejects proposals with a lower ballot than this.
     pub(crate) promised: Ballot,
+    /// The last proposal that the node has accepted, with its ballot.
     pub(crate) accepted: Option<(Ballot, Arc<AgreedView>)>,
 }
 
 impl Acceptor {
+    /// Returns whether `view` is the node's current view. A node without a stored view is at the initial one, version
+    /// 0.
     pub(crate) fn stores(&self, view: &AgreedView) -> bool {
         self.view.as_ref().map(|stored| stored.id).unwrap_or_default() == view.id
     }
 
-    /// Returns the state with a decided view installed. `None` unless it supersedes the stored one.
+    /// Returns the state after storing a decided view, which resets the promise and the accepted proposal. `None`
+    /// unless `view` supersedes the stored view.
     pub(crate) fn install(&self, view: &Arc<AgreedView>) -> Option<Acceptor> {
-        let is_news = self
+        let is_newer = self
             .view
             .as_ref()
             .map_or(view.version() > 0, |stored| view.supersedes(stored));
-        is_news.then(|| Acceptor {
+        if !is_newer {
+            return None;
+        }
+        Some(Acceptor {
             view: Some(view.clone()),
             ..Acceptor::default()
         })
     }
 
-    /// Returns the state after a promise about the successor of `view`. `None` if the node refuses.
+    /// Paxos phase 1: returns the state after promising `ballot` for the successor of `view`. `None` if the node stores
+    /// another view, or has promised a higher ballot.
     pub(crate) fn promise(&self, view: &AgreedView, ballot: Ballot) -> Option<Acceptor> {
-        (self.stores(view) && ballot >= self.promised).then(|| Acceptor {
+        let may_promise = self.stores(view) && ballot >= self.promised;
+        if !may_promise {
+            return None;
+        }
+        Some(Acceptor {
             promised: ballot,
             ..self.clone()
         })
     }
 
-    /// Returns the state with `next` accepted as the successor of `view`. `None` if the node refuses.
+    /// Paxos phase 2: returns the state after accepting `next` as the successor of `view`. `None` if the node stores
+    /// another view, or has promised a higher ballot.
     pub(crate) fn accept(
         &self,
         view: &AgreedView,
@@ -63,7 +82,8 @@ impl Acceptor {
         })
     }
 
-    /// Returns the lines that follow the node's record. The installed view is last, where the lock script looks for it.
+    /// Serialises the state as lines that are appended to the node's incarnation record. The current view must come
+    /// last, because the Lua lock script reads its ID from the end of the value.
     pub(crate) fn encode(&self) -> String {
         let accepted = self
             .accepted
@@ -78,7 +98,7 @@ impl Acceptor {
         )
     }
 
-    /// Reads what [`encode`](Self::encode) writes, or the empty text of a new record. `None` for any other text.
+    /// Parses the output of [`encode`](Self::encode). Empty text is the initial state. `None` for any other text.
     pub(crate) fn decode(text: &str) -> Option<Acceptor> {
         if text.is_empty() {
             return Some(Acceptor::default());
@@ -86,25 +106,35 @@ impl Acceptor {
         let ["", promised, accepted, view] = text.split('\n').collect::<Vec<_>>()[..] else {
             return None;
         };
-        let proposal = |(ballot, view): (&str, &str)| {
-            Some((Ballot(ballot.parse().ok()?), AgreedView::decode(view)?.into()))
-        };
         let acceptor = Acceptor {
             view: AgreedView::decode(view).map(Arc::new),
             promised: Ballot(promised.parse().ok()?),
-            accepted: accepted.split_once(' ').and_then(proposal),
+            accepted: decode_proposal(accepted),
         };
+        // Encoding the result again detects any part that was malformed and skipped above.
         (acceptor.encode() == text).then_some(acceptor)
     }
 }
 
-/// Returns the view that may be decided, and that a proposer must therefore adopt: the one accepted with the largest ballot. `None` if
-/// a quorum of the `members` has accepted nothing, so that an abandoned proposal does not come back needlessly.
+/// Parses an accepted proposal: a ballot and a view, separated by a space.
+fn decode_proposal(text: &str) -> Option<(Ballot, Arc<AgreedView>)> {
+    let (ballot, view) = text.split_once(' ')?;
+    Some((Ballot(ballot.parse().ok()?), AgreedView::decode(view)?.into()))
+}
+
+/// Returns the proposal that may already have been decided, and that a proposer must therefore adopt: the one accepted
+/// with the highest ballot.
+///
+/// Returns `None` if a quorum of the `members` nodes has accepted nothing. No proposal can have been decided then, so
+/// an abandoned proposal need not be revived.
 pub(crate) fn possibly_decided(acceptors: &[&Acceptor], members: usize) -> Option<Arc<AgreedView>> {
     let accepted = acceptors.iter().filter_map(|acceptor| acceptor.accepted.as_ref());
-    let is_possible = acceptors.len() - accepted.clone().count() < quorum(members);
+    let without_proposal = acceptors.len() - accepted.clone().count();
+    if without_proposal >= quorum(members) {
+        return None;
+    }
     let (_, view) = accepted.max_by_key(|(ballot, _)| *ballot)?;
-    is_possible.then(|| view.clone())
+    Some(view.clone())
 }
 
 #[cfg(test)]
@@ -113,7 +143,7 @@ mod tests {
     use crate::protocol::set::agreed_view::tests::{initial, joint};
 
     #[test]
-    fn an_acceptor_keeps_its_promises_until_the_next_view() {
+    fn promise_holds_until_next_view() {
         let (view, one, other) = (initial("a"), Arc::new(joint("a", "b")), Arc::new(joint("a", "c")));
         let first = Ballot::default().next(u64::MAX);
         let second = first.next(0);

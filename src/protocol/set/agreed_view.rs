@@ -1,4 +1,7 @@
-//! The list of nodes that a set has agreed on, and the views that may follow it (N1, N6).
+//! The *agreed view*: the versioned node list that the nodes store once the node set has been changed (N1).
+//!
+//! A change passes through a *joint* view with both the old and the new list, as in Raft's joint consensus (N6). This
+//! file defines how views are ordered, which view a client must follow, and how a view is serialised.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,12 +12,14 @@ use super::incarnation::IncarnationId;
 use crate::protocol::quorum::{Lists, MOST_NODES, quorum};
 use crate::protocol::token::FencingToken;
 
-/// The characters that are escaped in a written address.
+/// The characters that are percent-encoded when an address is serialised.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'=').add(b',');
-/// A view's id has eight decimal digits for the version, and eight for a nonce.
+/// The number of possible nonces. A view's ID has eight decimal digits for the version, followed by eight for the
+/// nonce.
 const NONCES: u64 = 100_000_000;
 
-/// Names a view. The nonce tells views of one version apart, which only a loss of data can cause.
+/// Identifies a view by its version and a nonce. The nonce distinguishes two views with the same version, which can
+/// exist only after nodes have lost data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ViewId(pub(crate) u64);
 
@@ -30,45 +35,54 @@ impl ViewId {
 /// one of the [`target`](Self::target).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgreedView {
-    /// Names the set: a hash of its first addresses.
+    /// Identifies the node set across all changes: a hash of its original addresses.
     pub(crate) origin: u64,
     pub(crate) id: ViewId,
-    /// Tokens of this view are larger (N7).
+    /// Every fencing token issued under this view is larger than this value, so tokens keep rising across a change
+    /// (N7).
     pub(crate) floor: u64,
     pub(crate) members: List,
     pub(crate) target: Option<List>,
 }
 
+/// One node list of a view: the current nodes, or the nodes that a change leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct List {
     pub(crate) nodes: Vec<Member>,
-    /// Whether only the named incarnations vote (N10).
+    /// Whether only the recorded incarnations may vote. If so, a node that loses its data stays excluded until a change
+    /// admits it again (N10).
     pub(crate) is_pinned: bool,
 }
 
+/// One node of a node list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) address: Arc<str>,
-    /// The incarnation that a proposer last saw there. `None` if no proposer has reached the node.
+    /// The incarnation that was last seen at this address during a change of the node set. `None` if no change has
+    /// reached the node.
     pub(crate) incarnation: Option<IncarnationId>,
 }
 
 impl AgreedView {
-    /// Returns the view of a set that was never changed: a client's own list.
+    /// Returns the view of a node set that has never been changed: version 0, with the client's configured addresses.
     pub(crate) fn initial(addresses: impl Iterator<Item = Arc<str>>) -> AgreedView {
-        let member = |address| Member {
-            address,
-            incarnation: None,
-        };
         let members = List {
-            nodes: addresses.map(member).collect(),
+            nodes: addresses
+                .map(|address| Member {
+                    address,
+                    incarnation: None,
+                })
+                .collect(),
             is_pinned: false,
         };
-        // FNV-1a, which is the same in each build. The sum does not depend on the order.
-        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-        let hash = |member: &Member| member.address.bytes().fold(0xcbf2_9ce4_8422_2325, mix);
+        // Summing the hashes makes the result independent of the order of the addresses.
+        let origin = members
+            .nodes
+            .iter()
+            .map(|member| fnv1a(&member.address))
+            .fold(0, u64::wrapping_add);
         AgreedView {
-            origin: members.nodes.iter().map(hash).fold(0, u64::wrapping_add),
+            origin,
             id: ViewId::default(),
             floor: 0,
             members,
@@ -98,12 +112,12 @@ impl AgreedView {
         self.members.is_pinned
     }
 
-    /// Returns the target during a change, otherwise the members.
+    /// Returns the new node list during a change, and the current list otherwise.
     pub(crate) fn destination(&self) -> &List {
         self.target.as_ref().unwrap_or(&self.members)
     }
 
-    /// Returns the addresses of both lists, each once.
+    /// Returns the addresses of the old and the new node list, without duplicates.
     pub(crate) fn addresses(&self) -> Vec<Arc<str>> {
         let mut addresses = self.members();
         let target = self.destination().addresses().into_iter();
@@ -111,24 +125,24 @@ impl AgreedView {
         addresses
     }
 
-    /// Returns the voters in the order of [`Lists`]. Only the voters of a pinned view name an incarnation. There, an address that a
-    /// change admits again is two voters.
+    /// Returns the nodes that vote, in the index order of [`Lists`]: leaving nodes first, joining nodes last.
+    ///
+    /// Voters carry an incarnation ID only if the view is pinned. In that case, an address that a change admits again
+    /// after a loss of data appears twice, with its old and its new incarnation.
     pub(crate) fn voters(&self) -> (Vec<Member>, Lists) {
-        let voter = |member: &Member| Member {
-            address: member.address.clone(),
-            incarnation: member.incarnation.filter(|_| self.is_pinned()),
-        };
-        let mut voters: Vec<Member> = self.members.nodes.iter().map(voter).collect();
-        let mut target: Vec<Member> = self.destination().nodes.iter().map(voter).collect();
+        let mut voters = self.members.voters(self.is_pinned());
+        let mut target = self.destination().voters(self.is_pinned());
+        // The sort is stable, and moves the nodes that are leaving to the front.
         voters.sort_by_key(|voter| target.contains(voter));
-        let (members, targets) = (voters.len(), target.len());
+        let members_len = voters.len();
+        let target_len = target.len();
         target.retain(|voter| !voters.contains(voter));
         voters.append(&mut target);
-        let lists = Lists::joint(voters.len(), members, targets);
+        let lists = Lists::joint(voters.len(), members_len, target_len);
         (voters, lists)
     }
 
-    /// Returns whether a proposer has found this incarnation at this address.
+    /// Returns whether the old or the new node list records this incarnation at this address.
     pub(crate) fn names(&self, address: &str, incarnation: IncarnationId) -> bool {
         let mut members = [&self.members, self.destination()]
             .into_iter()
@@ -140,32 +154,47 @@ impl AgreedView {
         self.origin == other.origin
     }
 
-    /// Returns whether this view takes the place of `other` (N5). A client's own list is also replaced by a view that
-    /// shares an address with it. Any other view is ignored: its node may have left another set.
+    /// Returns whether this view replaces `other` (N5).
+    ///
+    /// That needs a higher version of the same node set. A client's configured list (version 0) is also replaced by a
+    /// view that shares an address with it. Any other view is ignored, because it may be left over from a node's time
+    /// in another node set.
     pub(crate) fn supersedes(&self, other: &AgreedView) -> bool {
-        let shares_node = || {
-            self.addresses()
+        if self.version() <= other.version() {
+            return false;
+        }
+        if self.is_of_same_set(other) {
+            return true;
+        }
+        other.version() == 0
+            && self
+                .addresses()
                 .iter()
                 .any(|address| other.members.find(address).is_some())
-        };
-        self.version() > other.version()
-            && (self.is_of_same_set(other) || other.version() == 0 && shares_node())
     }
 
-    /// Returns the view to move to, of those that different nodes store. `None` if there is none.
+    /// Chooses the view that a client must switch to, from the views `stored` on its nodes. `None` if the current view
+    /// stays.
     ///
-    /// If a quorum of a client's own list stores views of one set, the client follows that set, wherever it has moved.
+    /// If a quorum of the client's configured nodes stores views of one node set, the client follows that node set,
+    /// even if the set has moved to entirely different addresses.
     pub(crate) fn view_to_follow<'a>(&self, stored: &'a [Arc<AgreedView>]) -> Option<&'a Arc<AgreedView>> {
-        let is_on_quorum = |view: &AgreedView| {
-            let of_set = stored.iter().filter(|other| other.is_of_same_set(view));
-            self.version() == 0 && of_set.count() >= quorum(self.members.nodes.len())
-        };
-        let copies = |view: &AgreedView| stored.iter().filter(|other| other.id == view.id).count();
         let later = stored
             .iter()
-            .filter(|view| view.supersedes(self) || is_on_quorum(view));
-        // Of two views with one version, only that on more nodes can have a successor.
-        later.max_by_key(|view| (is_on_quorum(view), view.version(), copies(view)))
+            .filter(|view| view.supersedes(self) || self.is_outvoted_by(view, stored));
+        // If two views have the same version, prefer the view that more nodes store: only that view can have a
+        // successor.
+        later.max_by_key(|view| {
+            let copies = stored.iter().filter(|other| other.id == view.id).count();
+            (self.is_outvoted_by(view, stored), view.version(), copies)
+        })
+    }
+
+    /// Returns whether this is a client's configured list, and a quorum of its nodes stores views of the node set to which
+    /// `view` belongs.
+    fn is_outvoted_by(&self, view: &AgreedView, stored: &[Arc<AgreedView>]) -> bool {
+        let of_set = stored.iter().filter(|other| other.is_of_same_set(view));
+        self.version() == 0 && of_set.count() >= quorum(self.members.nodes.len())
     }
 
     /// Returns a proposal for the next version.
@@ -179,7 +208,8 @@ impl AgreedView {
         }
     }
 
-    /// Returns the view as one line. The id is last, where the lock script looks for it.
+    /// Serialises the view as one line. The ID must come last, because the Lua lock script reads it from the end of the
+    /// value.
     pub(crate) fn encode(&self) -> String {
         let target = self.target.as_ref().map_or("-".into(), List::encode);
         let members = self.members.encode();
@@ -189,7 +219,7 @@ impl AgreedView {
         )
     }
 
-    /// Reads what [`encode`](Self::encode) writes. `None` for any other text.
+    /// Parses the output of [`encode`](Self::encode). `None` for any other text.
     pub(crate) fn decode(text: &str) -> Option<AgreedView> {
         let [origin, floor, members, target, id] = text.split(' ').collect::<Vec<_>>()[..] else {
             return None;
@@ -209,9 +239,10 @@ impl AgreedView {
 impl fmt::Display for AgreedView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "[{}]", self.members().join(", "))?;
-        self.target().map_or(Ok(()), |target| {
-            write!(f, ", changing to [{}]", target.join(", "))
-        })
+        if let Some(target) = self.target() {
+            write!(f, ", changing to [{}]", target.join(", "))?;
+        }
+        Ok(())
     }
 }
 
@@ -233,16 +264,25 @@ impl List {
                 .all(|member| addresses.contains(&member.address))
     }
 
-    fn encode(&self) -> String {
-        let member = |Member { address, incarnation }: &Member| {
-            let incarnation = incarnation.map_or("?".into(), |incarnation| incarnation.to_string());
-            format!(",{}={incarnation}", utf8_percent_encode(address, ESCAPED))
-        };
-        let kind = if self.is_pinned { "pinned" } else { "open" };
+    /// Returns the list's nodes. Their incarnation IDs are kept only if the view `is_pinned`.
+    fn voters(&self, is_pinned: bool) -> Vec<Member> {
         self.nodes
             .iter()
-            .map(member)
-            .fold(kind.to_owned(), |text, member| text + &member)
+            .map(|member| Member {
+                address: member.address.clone(),
+                incarnation: if is_pinned { member.incarnation } else { None },
+            })
+            .collect()
+    }
+
+    fn encode(&self) -> String {
+        let kind = if self.is_pinned { "pinned" } else { "open" };
+        let mut text = kind.to_owned();
+        for Member { address, incarnation } in &self.nodes {
+            let incarnation = incarnation.map_or("?".into(), |incarnation| incarnation.to_string());
+            text += &format!(",{}={incarnation}", utf8_percent_encode(address, ESCAPED));
+        }
+        text
     }
 
     fn decode(text: &str) -> Option<List> {
@@ -267,6 +307,15 @@ impl List {
     }
 }
 
+/// Returns the 64-bit FNV-1a hash, which unlike the standard library's hasher is the same in every build.
+fn fnv1a(text: &str) -> u64 {
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x100_0000_01b3;
+    text.bytes().fold(OFFSET_BASIS, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(PRIME)
+    })
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
@@ -280,7 +329,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn views_are_read_as_they_were_written_and_damaged_ones_are_not() {
+    fn view_round_trips_and_rejects_corruption() {
         let view = joint("a:1|/run/a b,c=%@.sock|[::1]:2/3", "b:1|a:1");
         let text = view.encode();
         assert_eq!(AgreedView::decode(&text), Some(view));
@@ -296,17 +345,17 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn voters_that_leave_come_first_and_those_that_join_last() {
+    fn leaving_voters_first_joining_last() {
         let (voters, lists) = joint("a|b|c", "d|c|a|e").voters();
         assert_eq!(
-            String::from_iter(voters.iter().map(|voter| &*voter.address)),
+            voters.iter().map(|voter| &*voter.address).collect::<String>(),
             "bacde"
         );
         assert_eq!((lists.members(), lists.target()), (0..3, 1..5));
     }
 
     #[test]
-    fn only_later_views_of_the_same_set_supersede_an_agreed_one() {
+    fn only_later_view_of_same_set_supersedes() {
         let later = |view: AgreedView| view.next(view.members.clone(), None, 0, 0);
         let ours = joint("a|b", "c");
         assert!(ours.supersedes(&initial("x|c")) && !ours.supersedes(&initial("x")));
@@ -316,7 +365,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_list_follows_a_set_that_a_quorum_of_it_has_left() {
+    fn client_follows_view_stored_on_quorum() {
         let [moved, other] = [joint("x", "y"), joint("z", "y")].map(Arc::new);
         let stored = [other, moved.clone(), moved.clone()];
         assert_eq!(initial("a|b|c").view_to_follow(&stored), Some(&moved));

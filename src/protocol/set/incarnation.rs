@@ -1,26 +1,39 @@
-//! Decides whether a server is still the incarnation that its record names (M1, M2).
+//! Detects that a server may have lost its keys (M1).
 //!
-//! A node is known by its incarnation, the life of one keyspace, and not by its address. The record has the incarnation's random
-//! id, and names its process. If the data is emptied, replaced or rolled back, the record is gone or names another process.
+//! A node is identified by its *incarnation*, a random ID that changes whenever the server may have lost keys, and not
+//! by its address. The ID is stored on the server in the *incarnation record*, together with the identity of the server
+//! process. If the data is flushed, replaced or rolled back, the record is missing or describes another process, and
+//! the client writes a record with a new ID. The restart guard then keeps the node from voting (M2).
 
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The first character of records: the format that this version writes and reads.
+/// The format version at the start of every incarnation record.
 const FORMAT: &str = "1";
+/// Timestamps in an incarnation record are padded with zeros to this width.
 const TIME_DIGITS: usize = 16;
-/// How far ahead of the node's clock a counter may start, plus one, in microseconds.
+/// Just over one second, in microseconds. A new incarnation starts its fencing counters this far ahead of its clock, so
+/// that they exceed any counter that was lost (F5).
 const COUNTER_LEAD: i64 = 1_000_001;
-/// How far two readings of a node's clock may be out of order, in microseconds.
+/// How far a record's timestamp may be ahead of the node's clock before the clock counts as having jumped backward, in
+/// microseconds.
 const CLOCK_TOLERANCE: i64 = 1_000_000;
-/// In a record: no former master, or not durable.
+/// The placeholder in a serialised record for "no former master" and for "not durable".
 const NONE: &str = "-";
 const DURABLE: &str = "+";
-/// In a record: stands between the run id and the epoch.
+/// Separates the run ID from the configuration epoch in a serialised record.
 const EPOCH: char = '/';
+/// The serialised value of a missing `resumed` timestamp.
+const NOT_RESUMED: i64 = 0;
+/// The earliest `resumed` timestamp that can be serialised. An incarnation that began at time zero gets this one when
+/// the server restarts, so both values mean "time zero".
+const TIME_ZERO_RESUMED: i64 = NOT_RESUMED + 1;
+/// The timestamp of a backdated record: the earliest one that does not mean "time zero".
+const BACKDATED: i64 = TIME_ZERO_RESUMED + 1;
 
-/// The random id of an incarnation: 128 bits, 32 hexadecimal digits.
+/// The random ID of an incarnation, which changes whenever a server may have lost its keys. 128 bits, written as 32
+/// hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 pub struct IncarnationId(u128);
@@ -51,57 +64,61 @@ impl FromStr for IncarnationId {
         let id = u128::from_str_radix(text, 16)
             .map(IncarnationId)
             .map_err(|_| ())?;
-        (id.to_string() == text).then_some(id).ok_or(())
+        if id.to_string() == text { Ok(id) } else { Err(()) }
     }
 }
 
-/// A server process, and where its data came from.
+/// Identifies a Redis server process, and the master from which it may have replicated its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
-    /// `run_id` of `INFO`.
+    /// The `run_id` field of `INFO`, which changes with every restart.
     pub(crate) run_id: Arc<str>,
-    /// `master_replid2` of `INFO`: the replication history of the data, if the process was a replica. `None` if it was not, or
-    /// the server has forgotten.
+    /// The `master_replid2` field of `INFO`, which is set when a replica is promoted. `None` if the process was never a
+    /// replica, or the server has cleared the field since.
     pub(crate) former_master: Option<Arc<str>>,
-    /// The `config-epoch` under which sentinels name it as their master (G3). `None` for a client that asks no sentinels.
+    /// The `config-epoch` with which the sentinels report this server as the master (G3). `None` if the client does not
+    /// use Sentinel.
     pub(crate) epoch: Option<u64>,
 }
 
-/// Whether everything that a server has acknowledged is on its disk.
+/// Whether a server writes every change to disk before acknowledging it, so that a restart loses nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Durability {
-    /// Everything is.
+    /// Every acknowledged write is on disk.
     Full,
-    /// Some of it may not be.
+    /// A restart may lose acknowledged writes.
     Partial,
-    /// The server does not tell.
+    /// The client cannot read the server's persistence settings.
     Unknown,
 }
 
-/// The record of a node's incarnation.
+/// The incarnation record that a node stores: its incarnation ID, and the server process to which the ID belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) id: IncarnationId,
-    /// When the record was made, or given to its present process, in microseconds of the node's clock. Version 0.2.0 counts its guard
-    /// from this time, and does not move it.
+    /// When the record was created, or taken over by the current process after a restart, in microseconds of the node's
+    /// clock. Clients of version 0.2.0 count the restart guard from this time, and never update it.
     since: i64,
-    /// Zero until a durable restart. Then the start or the last resumption, whichever `since` is not.
-    resumed: i64,
-    /// Whether everything acknowledged was found to be on disk.
+    /// A second timestamp, set once the server has restarted with all its data. This version stores the incarnation's
+    /// start here, and the restart in `since`. Version 0.2.0 does the reverse, so readers take the minimum or the
+    /// maximum of the two.
+    resumed: Option<i64>,
+    /// Whether the server's persistence settings guarantee that a restart loses no acknowledged write.
     durable: bool,
     process: Process,
 }
 
-/// The result of comparing a server with its record.
+/// The result of comparing a running server with the incarnation record stored on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Continuity {
-    /// The same incarnation. The record stays.
+    /// The server has lost no data, and the record is up to date.
     Same,
-    /// The same incarnation. This record replaces the old one.
+    /// The server has lost no data, but details such as its durability have changed. Store this updated record.
     Renamed(Record),
-    /// The same incarnation in another process. This record replaces the old one, dated now.
+    /// The server has restarted with all its data, and keeps its incarnation ID. Store this record with the current
+    /// time.
     Resumed(Record),
-    /// A new incarnation. It gets a record with a new id.
+    /// The server may have lost data. Store a record with a new incarnation ID.
     New,
 }
 
@@ -110,29 +127,34 @@ impl Record {
         Record {
             id,
             since,
-            resumed: 0,
+            resumed: None,
             durable: durability == Durability::Full,
             process,
         }
     }
 
-    /// Judges the server on which this record was found.
+    /// Compares this record with the server on which it is stored, and decides whether the server keeps its incarnation
+    /// ID.
     pub(crate) fn judge(&self, process: &Process, durability: Durability) -> Continuity {
         let restarted = self.process.run_id != process.run_id;
-        let stays = match restarted {
-            // A new former master shows that the process was a replica meanwhile: its data came from another server.
-            false => process.former_master.is_none() || process.former_master == self.process.former_master,
-            // The restart must have kept everything acknowledged. A former master shows a promoted replica.
-            true => self.durable && durability == Durability::Full && process.former_master.is_none(),
+        let stays = if restarted {
+            // The ID survives a restart only if both processes write everything to disk, and the new one is not a promoted
+            // replica.
+            self.durable && durability == Durability::Full && process.former_master.is_none()
+        } else {
+            // A new `master_replid2` shows that the process has been a replica in the meantime, so its data came from
+            // another server.
+            process.former_master.is_none() || process.former_master == self.process.former_master
         };
-        // Under another epoch, another server may have been the master meanwhile (G3).
+        // A different Sentinel epoch means that another server may have been the master in the meantime (G3).
         let epoch = process.epoch.or(self.process.epoch);
         if !stays || epoch != self.process.epoch {
             return Continuity::New;
         }
-        // A record can lose its durability, but not gain it. Only a new record shows that a server has become durable.
+        // The durable flag can be cleared but never set again, because earlier writes may not be on disk. Only a new
+        // incarnation record can mark the server as durable.
         let durable = self.durable && durability != Durability::Partial;
-        let renamed = Record {
+        let updated = Record {
             durable,
             process: Process {
                 epoch,
@@ -140,27 +162,33 @@ impl Record {
             },
             ..*self
         };
-        match renamed == *self {
-            true => Continuity::Same,
-            false if restarted => Continuity::Resumed(Record {
-                resumed: self.began().max(1),
-                ..renamed
-            }),
-            false => Continuity::Renamed(renamed),
+        if updated == *self {
+            Continuity::Same
+        } else if restarted {
+            Continuity::Resumed(Record {
+                resumed: Some(self.began().max(TIME_ZERO_RESUMED)),
+                ..updated
+            })
+        } else {
+            Continuity::Renamed(updated)
         }
     }
 
-    /// Returns the beginning of the record, which each request is checked against.
+    /// Returns the prefix of a serialised record: the format version and the incarnation ID. Each request carries this
+    /// prefix, and the server's script compares it with the stored record.
     pub(crate) fn stamp(id: IncarnationId) -> String {
         format!("{FORMAT} {id}")
     }
 
-    /// Returns the record in two parts; the time at which it is made or resumed goes between them.
+    /// Returns the serialised record before and after its `since` timestamp. The script that stores the record inserts
+    /// the node's current time between the two parts.
     pub(crate) fn around_since(&self) -> (String, String) {
         let former = self.process.former_master.as_deref().unwrap_or(NONE);
         let durable = if self.durable { DURABLE } else { NONE };
-        let (resumed, run_id) = (self.resumed, &self.process.run_id);
-        // As a part of the run id, so that version 0.2.0 can read the record.
+        let resumed = self.resumed.unwrap_or(NOT_RESUMED);
+        let run_id = &self.process.run_id;
+        // The epoch is appended to the run ID, and not given its own field, so that version 0.2.0 can still parse the
+        // record.
         let epoch = self
             .process
             .epoch
@@ -171,50 +199,53 @@ impl Record {
         )
     }
 
-    /// Returns the record dated so far back that it causes no guard. A list that is joined later still has its guard.
+    /// Returns the record backdated to 1970, so that the restart guard for this incarnation has already expired. A node
+    /// list that the node joins later still gets its own guard.
     pub(crate) fn dated_back(&self) -> Record {
         Record {
-            since: 2,
-            resumed: 0,
+            since: BACKDATED,
+            resumed: None,
             ..self.clone()
         }
     }
 
-    /// Returns whether the server may have its data from another master.
+    /// Returns whether the server may be a promoted replica, whose data came from another master.
     pub(crate) fn was_promoted(&self) -> bool {
         self.process.former_master.is_some() || self.process.epoch.is_some_and(|epoch| epoch > 0)
     }
 
-    /// Returns when the id was made, in microseconds of the node's clock.
+    /// Returns when the incarnation ID was created, in microseconds of the node's clock.
     pub(crate) fn began(&self) -> i64 {
         match self.resumed {
-            0 => self.since,
-            resumed => self.since.min(resumed),
+            None => self.since,
+            Some(resumed) => self.since.min(resumed),
         }
     }
 
-    /// Returns when the present process was first met, in microseconds of the node's clock.
+    /// Returns when a client first saw the current server process, in microseconds of the node's clock.
     pub(crate) fn began_or_resumed(&self) -> i64 {
-        self.since.max(self.resumed)
+        self.since.max(self.resumed.unwrap_or(NOT_RESUMED))
     }
 
-    /// Returns whether the server is known not to be new: it was restarted with its data, or promoted.
+    /// Returns whether the server inherited its data: it restarted with the data on disk, or is a promoted replica.
     pub(crate) fn has_predecessor(&self) -> bool {
-        self.resumed != 0 || self.process.former_master.is_some()
+        self.resumed.is_some() || self.process.former_master.is_some()
     }
 
-    /// Returns whether the incarnation dates from time zero: the record's writer knew that the node has missed no lock.
+    /// Returns whether the incarnation is dated at time zero. The writer of such a record asserts that the node has
+    /// missed no lock of any node list, so the node needs no restart guard for joining one.
     pub(crate) fn is_from_the_beginning(&self) -> bool {
-        self.began() <= 1
+        self.began() <= TIME_ZERO_RESUMED
     }
 
-    /// Returns whether the record is from after `now`, in microseconds of the node's clock. The clock was then put back, and a
-    /// guard that counts from the record could last for ever.
+    /// Returns whether the record's timestamp is later than `now`, in microseconds of the node's clock. If so, the
+    /// clock has jumped backward, and a restart guard that counts from the record could last indefinitely.
     pub(crate) fn is_from_after(&self, now: i64) -> bool {
         self.began_or_resumed() > now.saturating_add(CLOCK_TOLERANCE)
     }
 
-    /// Returns the moment a second after `since`. No counter is smaller: lost ones may have been that far ahead of the clock (F5).
+    /// Returns the lowest value for this incarnation's fencing counters: one second after the record's timestamp.
+    /// Counters that the server has lost may have been that far ahead of its clock (F5).
     pub(crate) fn oldest_counter(&self) -> i64 {
         self.since.saturating_add(COUNTER_LEAD)
     }
@@ -240,10 +271,11 @@ impl FromStr for Record {
             Some((run_id, epoch)) => (run_id, Some(epoch.parse().map_err(|_| ())?)),
             None => (run_id, None),
         };
+        let resumed: i64 = resumed.parse().map_err(|_| ())?;
         let record = Record {
             id: id.parse()?,
             since: since.parse().map_err(|_| ())?,
-            resumed: resumed.parse().map_err(|_| ())?,
+            resumed: (resumed != NOT_RESUMED).then_some(resumed),
             durable: durable == DURABLE,
             process: Process {
                 run_id: run_id.into(),
@@ -251,7 +283,11 @@ impl FromStr for Record {
                 epoch,
             },
         };
-        (record.to_string() == text).then_some(record).ok_or(())
+        if record.to_string() == text {
+            Ok(record)
+        } else {
+            Err(())
+        }
     }
 }
 
@@ -278,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn an_incarnation_ends_with_whatever_can_have_lost_a_part_of_it() {
+    fn possible_data_loss_starts_new_incarnation() {
         #[derive(Debug, PartialEq)]
         enum Is {
             Same,
@@ -289,28 +325,24 @@ mod tests {
         const FORGETS: Is = Is::Renamed { durable: false };
         const KEEPS: Is = Is::Renamed { durable: true };
         let (never, once, again) = (None, Some("master"), Some("another"));
-        // The case; the record's durability and former master; the server's; the finding.
+        // Columns: the case, the record's durability and former master, the server's durability and former master, the
+        // expected result.
         let same_process = [
             ("still running", (Full, never), (Full, never), Is::Same),
-            ("keeps nothing", (Partial, never), (Partial, never), Is::Same),
-            (
-                "turned out to keep nothing",
-                (Full, never),
-                (Partial, never),
-                FORGETS,
-            ),
-            ("does not say", (Full, never), (Unknown, never), Is::Same),
-            ("keeps it by now", (Partial, never), (Full, never), Is::Same),
+            ("not durable", (Partial, never), (Partial, never), Is::Same),
+            ("durability lost", (Full, never), (Partial, never), FORGETS),
+            ("durability unknown", (Full, never), (Unknown, never), Is::Same),
+            ("durability gained", (Partial, never), (Full, never), Is::Same),
             ("replica for a moment", (Full, never), (Full, once), Is::New),
-            ("once more", (Full, once), (Full, again), Is::New),
+            ("replica again", (Full, once), (Full, again), Is::New),
             ("promoted before", (Full, once), (Full, once), Is::Same),
-            ("long ago", (Full, once), (Full, never), KEEPS),
+            ("former master cleared", (Full, once), (Full, never), KEEPS),
         ];
         let restarted = [
             ("with all data", (Full, never), (Full, never), Is::Resumed),
-            ("had lost some", (Partial, never), (Full, never), Is::New),
+            ("was not durable", (Partial, never), (Full, never), Is::New),
             ("with weaker settings", (Full, never), (Partial, never), Is::New),
-            ("does not say", (Full, never), (Unknown, never), Is::New),
+            ("durability unknown", (Full, never), (Unknown, never), Is::New),
             ("a replica, promoted", (Full, never), (Full, once), Is::New),
         ];
         let same_process = same_process.map(|case| ("run1", case));
@@ -337,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_read_as_they_were_written() {
+    fn record_round_trips() {
         for (durability, former) in [(Full, None), (Partial, Some("abc"))] {
             let record = record(durability, former);
             let text = record.to_string();
@@ -361,14 +393,14 @@ mod tests {
     }
 
     #[test]
-    fn a_resumed_record_has_both_times_in_either_order() {
+    fn resumed_timestamps_work_in_either_order() {
         let first = record(Full, None);
         let Continuity::Resumed(resumed) = first.judge(&process("run2", None), Full) else {
             panic!("not resumed");
         };
         let (later, (head, tail)) = (first.since + 9, resumed.around_since());
         let of_0_2 = Record {
-            resumed: later,
+            resumed: Some(later),
             ..first.clone()
         };
         for record in [format!("{head}{later}{tail}").parse().unwrap(), of_0_2] {
@@ -377,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_from_the_past() {
+    fn future_timestamp_is_detected() {
         let record = record(Full, None);
         assert!(record.oldest_counter() > record.since + 1_000_000);
         assert!(
@@ -386,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn another_epoch_is_another_incarnation_and_no_epoch_changes_nothing() {
+    fn changed_epoch_starts_new_incarnation() {
         let at = |epoch| Process {
             epoch,
             ..process("a", None)

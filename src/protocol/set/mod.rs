@@ -1,9 +1,14 @@
-//! Decides which nodes make up the set, and from when their votes count. Rules: M1, M2, M4, M8, N1, N3 to N5, G1, G3, G8.
+//! Decides which nodes belong to the node set, and when a node's votes may count. The design pages `data-loss.md`,
+//! `changes.md` and `fail-overs.md` have the rules.
 //!
-//! `incarnation.rs` decides whether a server still has its data, and `restart_guard.rs` when a new or restarted node may vote.
-//! `record/` is what a node stores about its set. `view.rs` compares lists of nodes. `agreed_view.rs` and `acceptor.rs` change the set.
-//! `poll.rs` decides which server is the master of a Sentinel group or of a cluster's slot. `partitions.rs` decides
-//! whether a client has the right number of partitions.
+//! * `incarnation.rs`: whether a server may have lost its keys since a client last saw it.
+//! * `restart_guard.rs`: how long a node that may have lost locks must not vote.
+//! * `record/`: the membership record, in which a node stores the node lists that it has joined.
+//! * `view.rs`: whether two clients are configured with the same nodes.
+//! * `agreed_view.rs`: the node list that the nodes store once the node set has been changed.
+//! * `acceptor.rs`: the Paxos acceptor with which nodes agree on the next node list.
+//! * `poll.rs`: which server is the master of a Sentinel group, or of a cluster's hash slot.
+//! * `partitions.rs`: whether a client's partition count matches the one stored in the cluster.
 
 pub(crate) mod acceptor;
 pub(crate) mod agreed_view;

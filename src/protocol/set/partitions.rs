@@ -1,27 +1,39 @@
-//! Whether a cluster's home slots confirm a client's number of partitions (G8).
+//! Checks a client's partition count against the count that is stored in a Redis Cluster (G8).
+//!
+//! Clients with different counts would map one lock to different hash slots, and could both hold it. So the count is
+//! stored in a few fixed *metadata slots*, and a client needs a majority of them to confirm its own.
 
 use crate::protocol::quorum::quorum;
 
-/// What a client concludes from the numbers that the home slots store.
+/// The result of comparing a client's partition count with the counts stored in the cluster's metadata slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// A majority stores the client's number.
+pub(crate) enum PartitionCheck {
+    /// A majority of the slots stores the client's partition count.
     Confirmed,
-    /// No majority does, and a slot stores this other number.
+    /// No majority stores the client's partition count, and at least one slot stores this different count.
     Other(usize),
-    /// A majority has answered, and no slot objects: the client may store its number.
+    /// A majority of the slots has replied, and none stores a different count. The client may store its own.
     Open,
-    /// Too few slots have answered.
+    /// Too few slots have replied to decide.
     Unknown,
 }
 
-/// Judges the answers so far, of `slots` home slots in all. An answer is `None` if its slot stores no number.
-pub(crate) fn judge(own: usize, answers: &[Option<usize>], slots: usize) -> Verdict {
-    let stored = || answers.iter().flatten().copied();
-    match stored().find(|number| *number != own) {
-        _ if stored().filter(|number| *number == own).count() >= quorum(slots) => Verdict::Confirmed,
-        Some(other) => Verdict::Other(other),
-        None if answers.len() >= quorum(slots) => Verdict::Open,
-        None => Verdict::Unknown,
+/// Shorthand for [`PartitionCheck`].
+pub(crate) type Verdict = PartitionCheck;
+
+/// Compares the client's partition count `own` with the replies received so far from the `slots` metadata slots. A
+/// reply is `None` if its slot stores no count.
+pub(crate) fn judge(own: usize, answers: &[Option<usize>], slots: usize) -> PartitionCheck {
+    let matching = answers.iter().filter(|stored| **stored == Some(own)).count();
+    if matching >= quorum(slots) {
+        return PartitionCheck::Confirmed;
+    }
+    if let Some(other) = answers.iter().flatten().find(|stored| **stored != own) {
+        return PartitionCheck::Other(*other);
+    }
+    if answers.len() >= quorum(slots) {
+        PartitionCheck::Open
+    } else {
+        PartitionCheck::Unknown
     }
 }

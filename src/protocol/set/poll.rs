@@ -1,4 +1,8 @@
-//! Which server a node's witnesses name: the sentinels of a group, or the masters of a cluster (G1).
+//! Decides which server is a node's current master, from the replies of its *discovery peers* (G1).
+//!
+//! The discovery peers are the sentinels of a Sentinel group, or the masters of a cluster. A poll asks all of them. A
+//! master is accepted only if a majority names it, so that a client on the minority side of a network partition does
+//! not use a demoted master.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,7 +10,7 @@ use std::sync::Arc;
 
 use crate::protocol::quorum::quorum;
 
-/// A configuration of the group: its master, and the number of the fail-over that chose it.
+/// A master's address and its configuration epoch, which increases with each fail-over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Master {
     pub(crate) host: Arc<str>,
@@ -16,71 +20,78 @@ pub(crate) struct Master {
 
 impl fmt::Display for Master {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
         }
     }
 }
 
-/// One witness's answer.
+/// The reply of one sentinel or cluster master to the question which server is the master.
 #[derive(Clone, Debug)]
-pub(crate) struct Report {
+pub(crate) struct PeerReport {
     pub(crate) id: Arc<str>,
     pub(crate) master: Master,
-    /// A sentinel's `quorum` setting: how many must find the master down.
+    /// A sentinel's `quorum` setting: how many sentinels must consider the master down before a fail-over starts.
     pub(crate) quorum: usize,
-    /// The ids of the other witnesses that it knows.
+    /// The IDs of the other sentinels or cluster masters that this peer lists.
     pub(crate) others: Vec<Arc<str>>,
 }
 
-/// The answers of a poll, counted.
+/// Shorthand for [`PeerReport`].
+pub(crate) type Report = PeerReport;
+
+/// The result of asking all sentinels, or all cluster masters, which server is the master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Count {
-    /// The configuration that most witnesses name.
+    /// The master and epoch that the most peers reported.
     pub(crate) master: Master,
+    /// How many distinct peers reported that master.
     pub(crate) agreeing: usize,
-    /// How many witnesses the answers name, in reach or not.
+    /// How many distinct peers the replies list, including unreachable ones.
     pub(crate) reported: usize,
-    /// How many there are taken to be.
+    /// The assumed total number of peers: `reported`, or the caller's minimum if that is larger.
     pub(crate) size: usize,
-    /// The smallest and the largest `quorum` setting among the answers.
+    /// The smallest and the largest Sentinel `quorum` setting among the replies.
     pub(crate) smallest_quorum: usize,
     pub(crate) largest_quorum: usize,
 }
 
 impl Count {
-    /// Counts the answers so far. `None` if there is none. There are at `least` so many witnesses, whatever the answers say.
-    pub(crate) fn of(reports: &[Report], least: usize) -> Option<Count> {
+    /// Counts the replies received so far, or returns `None` if there are none. The total number of peers is assumed to
+    /// be at least `least`, even if the replies list fewer.
+    pub(crate) fn of(reports: &[PeerReport], least: usize) -> Option<Count> {
         let ids = reports
             .iter()
             .flat_map(|report| report.others.iter().chain([&report.id]));
         let settings = reports.iter().map(|report| report.quorum);
         let smallest_quorum = settings.clone().min()?;
         let largest_quorum = settings.max()?;
-        let reported = BTreeSet::from_iter(ids).len();
-        let count = |report: &Report| {
-            // By id, because one witness may answer under two addresses.
-            let same = reports.iter().filter(|other| other.master == report.master);
-            Count {
-                master: report.master.clone(),
-                agreeing: BTreeSet::from_iter(same.map(|other| &other.id)).len(),
-                reported,
-                size: reported.max(least),
-                smallest_quorum,
-                largest_quorum,
-            }
-        };
-        reports.iter().map(count).max_by_key(|count| count.agreeing)
+        let reported = ids.collect::<BTreeSet<_>>().len();
+        let (most_reported, agreeing) = reports
+            .iter()
+            .map(|report| (report, count_agreeing(reports, &report.master)))
+            .max_by_key(|(_, agreeing)| *agreeing)?;
+        Some(Count {
+            master: most_reported.master.clone(),
+            agreeing,
+            reported,
+            size: reported.max(least),
+            smallest_quorum,
+            largest_quorum,
+        })
     }
 
-    /// Returns the smallest majority of the witnesses that are known.
+    /// Returns the size of a majority of the known sentinels or cluster masters.
     pub(crate) fn majority(&self) -> usize {
         quorum(self.size)
     }
 
-    /// Returns how many witnesses must name a master. Sentinels that were reset know only a part of their group, so a majority of the known
-    /// ones may be a minority. Their `quorum` setting survives the reset.
+    /// Returns how many peers must report the same master before the client uses it.
+    ///
+    /// After `SENTINEL RESET`, a sentinel lists only a part of its group, so a majority of the listed sentinels may be
+    /// a minority of all. The `quorum` setting survives the reset, so it serves as a lower bound.
     pub(crate) fn needed(&self) -> usize {
         self.majority().max(self.largest_quorum)
     }
@@ -90,13 +101,23 @@ impl Count {
     }
 }
 
+/// Returns how many peers report this master. Counts distinct IDs, because one peer may be reachable at two addresses.
+fn count_agreeing(reports: &[PeerReport], master: &Master) -> usize {
+    let ids: BTreeSet<_> = reports
+        .iter()
+        .filter(|report| report.master == *master)
+        .map(|report| &report.id)
+        .collect();
+    ids.len()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Each letter of `others` is a sentinel's id.
-    fn report(id: &str, port: u16, epoch: u64, others: &str) -> Report {
-        Report {
+    fn report(id: &str, port: u16, epoch: u64, others: &str) -> PeerReport {
+        PeerReport {
             id: id.into(),
             master: Master {
                 host: "h".into(),
@@ -108,25 +129,25 @@ mod tests {
         }
     }
 
-    fn confirmed(reports: &[Report]) -> Option<u16> {
+    fn confirmed(reports: &[PeerReport]) -> Option<u16> {
         Count::of(reports, 0)
             .filter(Count::is_confirmed)
             .map(|count| count.master.port)
     }
 
     #[test]
-    fn a_majority_is_of_the_whole_group() {
+    fn majority_counts_all_listed_sentinels() {
         let (a, b) = (report("a", 1, 0, "bc"), report("b", 1, 0, "ac"));
         assert_eq!(confirmed(&[]), None);
         assert_eq!(confirmed(std::slice::from_ref(&a)), None);
         assert_eq!(confirmed(&[a.clone(), b.clone()]), Some(1));
         assert_eq!(confirmed(&[report("c", 2, 1, "ab"), a.clone(), b]), Some(1));
-        // One sentinel's knowledge of a fourth counts.
+        // A fourth sentinel raises the majority to three, even if only one reply lists it.
         assert_eq!(confirmed(&[a, report("b", 1, 0, "acd")]), None);
     }
 
     #[test]
-    fn one_sentinel_under_two_addresses_counts_once() {
+    fn sentinel_with_two_addresses_counts_once() {
         assert_eq!(
             confirmed(&[report("a", 1, 0, "bc"), report("a", 1, 0, "bc")]),
             None
@@ -134,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn one_address_at_two_epochs_is_two_configurations() {
+    fn different_epochs_do_not_agree() {
         assert_eq!(
             confirmed(&[report("a", 1, 0, "bc"), report("b", 1, 2, "ac")]),
             None
@@ -142,23 +163,26 @@ mod tests {
     }
 
     #[test]
-    fn a_sentinel_that_knows_no_other_is_alone_only_if_its_quorum_says_so() {
+    fn lone_sentinel_needs_quorum_setting_of_one() {
         let alone = report("a", 1, 0, "");
         assert_eq!(confirmed(std::slice::from_ref(&alone)), Some(1));
-        // Or the client knows of more.
+        // A single reply is not enough if the client expects three sentinels.
         assert!(!Count::of(std::slice::from_ref(&alone), 3).unwrap().is_confirmed());
-        assert_eq!(confirmed(&[Report { quorum: 2, ..alone }]), None);
+        assert_eq!(confirmed(&[PeerReport { quorum: 2, ..alone }]), None);
     }
 
     #[test]
-    fn sentinels_that_were_reset_must_be_as_many_as_their_quorum() {
+    fn reset_sentinels_need_their_quorum_setting() {
         for (size, quorum) in [(3, 2), (4, 3), (5, 3), (7, 4), (9, 5)] {
             for agreeing in 1..=size {
                 let side = &"abcdefghi"[..agreeing];
-                let reports = Vec::from_iter(side.chars().map(|id| Report {
-                    quorum,
-                    ..report(&id.to_string(), 1, 0, side)
-                }));
+                let reports: Vec<_> = side
+                    .chars()
+                    .map(|id| PeerReport {
+                        quorum,
+                        ..report(&id.to_string(), 1, 0, side)
+                    })
+                    .collect();
                 assert_eq!(
                     confirmed(&reports).is_some(),
                     agreeing >= quorum,

@@ -1,35 +1,59 @@
-//! From when a node's votes count (M2). Moments are in microseconds of the node's clock.
+//! The restart guard: a node that may have lost locks does not vote until they have expired (M2).
+//!
+//! A node may lack a lock after it restarts, joins a node list, or evicts keys. If it granted that lock again, two
+//! clients could each have a quorum. So after the last such event, the node grants nothing for the *guard window*,
+//! which no TTL exceeds, plus one *heartbeat period*, within which every client notices the event.
+//!
+//! This file computes when the guard ends. Each request carries that time, and the node's Lua script enforces it. All
+//! times are in microseconds of the node's clock.
 
 use std::time::Duration;
 
 use super::incarnation::Record;
 
-/// No client has a longer heartbeat period, whatever its window is.
-pub(crate) const LONGEST_PERIOD: Duration = Duration::from_secs(5);
-const SHORTEST_PERIOD: Duration = Duration::from_millis(500);
+/// The timestamp of an event that has not happened, or that needs no restart guard. It is earlier than any real time, so
+/// it has no effect when the latest of several events is taken. Membership records store this value.
+pub(crate) const NEVER: i64 = 0;
+/// The "earliest allowed time" of a request that the node may execute at any time. For this value, the lock script also
+/// skips its check for evictions.
+const UNRESTRICTED: i64 = 0;
+/// The "earliest allowed time" of a request that the node may execute at any time, unless it has evicted keys since the
+/// last heartbeat.
+const UNLESS_EVICTED: i64 = 1;
 
-/// Returns the heartbeat period (P): the longest time between two heartbeats. It is well within the guard window.
+/// The upper bound on every client's heartbeat period, whatever its guard window is.
+pub(crate) const LONGEST_PERIOD: Duration = Duration::from_secs(5);
+const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(500);
+
+/// Returns the heartbeat period for a guard window: the longest allowed time between two heartbeats to a node. It is a
+/// sixth of the window, but between 0.5 s and 5 s.
 pub(crate) fn heartbeat_period(window: Duration) -> Duration {
-    (window / 6).clamp(SHORTEST_PERIOD, LONGEST_PERIOD)
+    (window / 6).clamp(MIN_HEARTBEAT_PERIOD, LONGEST_PERIOD)
 }
 
-/// The guard window that nodes store. Its two numbers differ only while it is being changed.
+/// The guard window that is stored on the nodes. It limits TTLs, and sets how long a restarted node must not vote. The
+/// two values differ only while an operator is changing the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 pub struct Window {
-    /// No TTL is longer.
+    /// The maximum TTL that clients may use.
     pub(crate) shortest: Duration,
-    /// The guard lasts this long.
+    /// How long a node that may have lost locks must not grant new ones.
     pub(crate) longest: Duration,
 }
 
 impl Window {
-    /// Returns the shorter TTL limit and the longer guard of the two.
-    pub(crate) fn and(self, other: Window) -> Window {
+    /// Combines two windows into the one that is safe for both: the lower TTL limit and the longer restart guard.
+    pub(crate) fn strictest(self, other: Window) -> Window {
         Window {
             shortest: self.shortest.min(other.shortest),
             longest: self.longest.max(other.longest),
         }
+    }
+
+    /// Same as [`strictest`](Self::strictest).
+    pub(crate) fn and(self, other: Window) -> Window {
+        self.strictest(other)
     }
 }
 
@@ -42,59 +66,89 @@ impl From<Duration> for Window {
     }
 }
 
-/// What a heartbeat has found about one node. The guard follows from this and the node's record.
+/// The inputs to one node's restart guard, as found by the last heartbeat. Together with the node's incarnation record,
+/// they determine from when the node may vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Guard {
     pub(crate) heartbeat_period: Duration,
+    /// The guard window that is stored on the nodes, if any.
     pub(crate) window: Option<Window>,
-    /// When the incarnation joined the client's list, and whether clients have used that list (M8).
+    /// When the node joined the client's node list (M8). [`NEVER`] if the node has missed no lock of that list.
     pub(crate) joined: i64,
+    /// Whether any client has been ready to take locks with this node list. Until then, the node grants none (M8).
     pub(crate) is_used: bool,
-    /// When the node was last found to have evicted keys.
+    /// When a heartbeat last found that the node had evicted keys, or [`NEVER`].
     pub(crate) evicted: i64,
-    /// The node's count of evicted keys at that moment. `None` if grants need not compare it.
+    /// The node's `evicted_keys` count at the last heartbeat. The lock script compares it with the current count before
+    /// a grant. `None` if that check is not needed.
     pub(crate) evictions: Option<u64>,
+    /// Whether the node's memory settings allow it to evict keys.
     pub(crate) may_evict: bool,
 }
 
 impl Guard {
-    /// Returns the last moment before which the node may have missed or lost a lock.
-    pub(crate) fn since(&self, record: &Record) -> i64 {
+    /// Returns when the restart guard started: the last time that the node restarted, joined the node list, or evicted
+    /// keys. The node may lack any lock granted before then.
+    pub(crate) fn started_at(&self, record: &Record) -> i64 {
         record.began_or_resumed().max(self.joined).max(self.evicted)
     }
 
-    /// Returns for how long a node is left out, for a client with this window of its own.
+    /// Same as [`started_at`](Self::started_at).
+    pub(crate) fn since(&self, record: &Record) -> i64 {
+        self.started_at(record)
+    }
+
+    /// Returns how long the restart guard lasts: the longer of the client's guard window `own` and the stored window,
+    /// plus one heartbeat period.
     pub(crate) fn length(&self, own: Duration) -> Duration {
         let window = self.window.map_or(own, |stored| stored.longest.max(own));
         window.saturating_add(self.heartbeat_period)
     }
 
-    /// Returns the first moment at which the node gives a lock. `own` is `None` if the client's guard is off.
+    /// Returns the time from which the node may grant locks. `own` is the client's guard window, or `None` if the
+    /// client has disabled the restart guard.
     pub(crate) fn locks_from(&self, record: &Record, own: Option<Duration>) -> i64 {
-        own.map_or(0, |own| after(self.since(record), self.length(own)))
+        match own {
+            Some(own) => after(self.started_at(record), self.length(own)),
+            None => UNRESTRICTED,
+        }
     }
 
-    /// Returns the first moment at which the node's confirmation of a renewal counts.
+    /// Returns the time from which the node's vote counts for renewals: one heartbeat period after its incarnation
+    /// began or joined the node list. By then, no client counts votes of the previous incarnation.
     pub(crate) fn renewals_from(&self, record: &Record) -> i64 {
         after(record.began().max(self.joined), self.heartbeat_period)
     }
 
-    /// Returns the first moment at which the node takes a heal. Until then, an attempt may count a vote that the node has lost under the
-    /// same id. At least 1 if the heal must compare the evictions: the script skips that for 0.
+    /// Returns the time from which the node accepts a repair, which sets a held lock's key again on a node that lacks
+    /// it.
+    ///
+    /// A node keeps its incarnation ID through a durable restart or an eviction, but may have lost a key that a running
+    /// acquire still counts as a vote. So repairs wait for one heartbeat period after such an event.
     pub(crate) fn heals_from(&self, record: &Record) -> i64 {
-        let resumed = Some(record.began_or_resumed()).filter(|resumed| *resumed > record.began());
-        match resumed.unwrap_or(0).max(self.evicted) {
-            0 => self.evictions.is_some().into(),
-            lost => after(lost, self.heartbeat_period),
+        let has_restarted = record.began_or_resumed() > record.began();
+        let restarted_at = if has_restarted {
+            record.began_or_resumed()
+        } else {
+            NEVER
+        };
+        let last_loss = restarted_at.max(self.evicted);
+        if last_loss != NEVER {
+            after(last_loss, self.heartbeat_period)
+        } else if self.evictions.is_some() {
+            UNLESS_EVICTED
+        } else {
+            UNRESTRICTED
         }
     }
 
-    /// Returns whether the guard counts from an eviction.
+    /// Returns whether the restart guard was started by an eviction, and not by a restart or by joining the node list.
     pub(crate) fn is_for_eviction(&self, record: &Record) -> bool {
         self.evicted > record.began_or_resumed() && self.evicted >= self.joined
     }
 }
 
+/// Returns the time `span` after `moment`, both on a node's clock in microseconds. Saturates on overflow.
 pub(crate) fn after(moment: i64, span: Duration) -> i64 {
     moment.saturating_add(i64::try_from(span.as_micros()).unwrap_or(i64::MAX))
 }
@@ -106,7 +160,7 @@ mod tests {
     const SECOND: i64 = 1_000_000;
 
     #[test]
-    fn the_guard_counts_from_the_last_event_and_renewals_from_the_id() {
+    fn guard_starts_at_last_possible_loss() {
         let record = |since: i64, resumed: i64| {
             let text = format!(
                 "1 {:032} {:016} {:016} + run -",
@@ -123,7 +177,7 @@ mod tests {
         };
         let (late, long) = (
             200 * SECOND,
-            Some(Window::from(seconds(60)).and(seconds(3).into())),
+            Some(Window::from(seconds(60)).strictest(seconds(3).into())),
         );
         let joined = Guard {
             joined: late,

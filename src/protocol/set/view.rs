@@ -1,4 +1,8 @@
-//! Which nodes a client uses, and whether two clients use the same ones (M4).
+//! A client's *view*: the nodes that it uses, each with its address and incarnation (a random ID that changes whenever
+//! the server may have lost its keys).
+//!
+//! Quorums of different node lists need not overlap, so two clients with different lists could both hold a lock.
+//! Clients therefore register their views on the nodes, and compare them with [`View::compare`] (M4).
 
 use std::collections::HashSet;
 use std::fmt;
@@ -9,45 +13,50 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 
 use super::incarnation::IncarnationId;
 
-/// The characters that are escaped in a written address.
+/// The characters that are percent-encoded when an address is serialised.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'@');
-/// Stands for the id of a node that was never reached.
+/// Serialised in place of the incarnation ID of a node that the client has never reached.
 const UNKNOWN: &str = "?";
-/// The prefix of a list that comes from an agreed view.
+/// Marks a serialised node list that was decided by a change of the node set, and not taken from the client's
+/// configuration.
 const AGREED: &str = "agreed ";
 
-/// The nodes of one client: the address of each, and its incarnation if known.
+/// The nodes that one client uses: each node's address, and its incarnation ID if known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct View {
-    members: Vec<Member>,
-    /// Whether the nodes come from an agreed view (N1), instead of the client's own list.
+    members: Vec<ViewNode>,
+    /// Whether the node list was decided by a change of the node set (N1), and not taken from the client's
+    /// configuration.
     pub(crate) is_agreed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Member {
-    /// `None` if the client never reached the node, which then has never voted.
+struct ViewNode {
+    /// `None` if the client has never reached the node, which therefore has never voted for this client.
     id: Option<IncarnationId>,
-    /// As this client writes it.
+    /// The address as this client spells it. Other clients may reach the same node under another address.
     address: Arc<str>,
 }
 
-/// How two views differ.
+/// The result of comparing the node lists of two clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Difference {
-    /// The same nodes, as far as both clients know.
+    /// Nothing shows that the clients use different nodes.
     SameNodes {
-        /// Our addresses of the nodes at which the other client uses another incarnation.
+        /// The addresses at which the two clients see different incarnations, for example because the server lost its
+        /// data.
         replaced: Vec<Arc<str>>,
     },
-    /// Different nodes.
+    /// The clients use different nodes, so their quorums need not overlap.
     OtherNodes,
 }
 
 impl View {
     pub(crate) fn new(members: impl IntoIterator<Item = (Option<IncarnationId>, Arc<str>)>) -> View {
-        let member = |(id, address)| Member { id, address };
-        let mut members: Vec<Member> = members.into_iter().map(member).collect();
+        let mut members: Vec<ViewNode> = members
+            .into_iter()
+            .map(|(id, address)| ViewNode { id, address })
+            .collect();
         members.sort_unstable();
         View {
             members,
@@ -63,8 +72,9 @@ impl View {
 
     /// Returns whether the view has this incarnation at this address.
     pub(crate) fn has(&self, id: IncarnationId, address: &str) -> bool {
-        let is_it = |member: &Member| member.id == Some(id) && *member.address == *address;
-        self.members.iter().any(is_it)
+        self.members
+            .iter()
+            .any(|member| member.id == Some(id) && *member.address == *address)
     }
 
     /// Returns how many nodes the client has reached.
@@ -72,12 +82,15 @@ impl View {
         self.members.iter().filter(|member| member.id.is_some()).count()
     }
 
-    /// Compares this client's view with another client's.
+    /// Compares this client's node list with another client's.
     ///
-    /// Nodes with the same id are the same, whatever their addresses. Another id at the same address is the same node after a loss
-    /// of data. A node that one client never reached can be any node of the other: it has never voted for that client.
+    /// * Nodes with the same incarnation ID are the same node, whatever their addresses.
+    /// * Different IDs at the same address are the same node, before and after a loss of data.
+    /// * A node that one client has never reached may match any node of the other client, because it has never voted
+    ///   for the first.
     ///
-    /// An agreed view has no conflicts: its nodes refuse clients of other lists (N2).
+    /// A list that was decided by a change of the node set never conflicts, because its nodes reject clients with other
+    /// lists (N2).
     pub(crate) fn compare(&self, other: &View) -> Difference {
         if !self.is_agreed && self.members.len() != other.members.len() {
             return Difference::OtherNodes;
@@ -85,6 +98,7 @@ impl View {
         let mut ours = self.without(other);
         let mut theirs = other.without(self);
         let mut replaced = Vec::new();
+        // Pair up the remaining nodes by address, and keep only those without a partner.
         ours.retain(|mine| {
             let Some(at) = theirs.iter().position(|their| their.address == mine.address) else {
                 return true;
@@ -95,19 +109,26 @@ impl View {
             theirs.swap_remove(at);
             false
         });
-        // Each known node that is left must be one that the other client never reached.
-        let known = |members: &[&Member]| members.iter().filter(|member| member.id.is_some()).count();
-        match !self.is_agreed && known(&ours) + known(&theirs) > ours.len() {
-            true => Difference::OtherNodes,
-            false => Difference::SameNodes { replaced },
+        // Each unmatched node with a known ID must pair up with a node that the other client has never reached.
+        let unmatched_known = ours
+            .iter()
+            .chain(&theirs)
+            .filter(|member| member.id.is_some())
+            .count();
+        if !self.is_agreed && unmatched_known > ours.len() {
+            Difference::OtherNodes
+        } else {
+            Difference::SameNodes { replaced }
         }
     }
 
-    /// Returns the members whose incarnation is not in the other view.
-    fn without(&self, other: &View) -> Vec<&Member> {
+    /// Returns the nodes whose incarnation ID is unknown, or does not appear in `other`.
+    fn without(&self, other: &View) -> Vec<&ViewNode> {
         let ids: HashSet<IncarnationId> = other.members.iter().filter_map(|member| member.id).collect();
-        let has = |member: &&Member| member.id.is_some_and(|id| ids.contains(&id));
-        self.members.iter().filter(|member| !has(member)).collect()
+        self.members
+            .iter()
+            .filter(|member| member.id.is_none_or(|id| !ids.contains(&id)))
+            .collect()
     }
 }
 
@@ -117,7 +138,7 @@ impl fmt::Display for View {
         if self.is_agreed {
             f.write_str(AGREED)?;
         }
-        for (number, Member { id, address }) in self.members.iter().enumerate() {
+        for (number, ViewNode { id, address }) in self.members.iter().enumerate() {
             let separator = if number == 0 { "" } else { " " };
             let address = utf8_percent_encode(address, ESCAPED);
             match id {
@@ -133,26 +154,28 @@ impl FromStr for View {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let member = |text: &str| {
-            let (id, address) = text.split_once('@').ok_or(())?;
-            let id = match id {
-                UNKNOWN => None,
-                id => Some(id.parse()?),
-            };
-            let address = percent_decode_str(address).decode_utf8().map_err(|_| ())?;
-            Ok((id, Arc::from(&*address)))
-        };
         let agreed = text.strip_prefix(AGREED);
         let members = agreed
             .unwrap_or(text)
             .split(' ')
-            .map(member)
+            .map(parse_node)
             .collect::<Result<Vec<_>, ()>>()?;
         Ok(View {
             is_agreed: agreed.is_some(),
             ..View::new(members)
         })
     }
+}
+
+/// Parses one node of a serialised view: `id@address`.
+fn parse_node(text: &str) -> Result<(Option<IncarnationId>, Arc<str>), ()> {
+    let (id, address) = text.split_once('@').ok_or(())?;
+    let id = match id {
+        UNKNOWN => None,
+        id => Some(id.parse()?),
+    };
+    let address = percent_decode_str(address).decode_utf8().map_err(|_| ())?;
+    Ok((id, Arc::from(&*address)))
 }
 
 #[cfg(test)]
@@ -168,7 +191,7 @@ mod tests {
         }))
     }
 
-    /// Returns the replaced addresses; `None` for different nodes.
+    /// Returns the addresses at which the incarnations differ, or `None` if the lists have different nodes.
     fn compared(ours: &str, theirs: &str) -> Option<Vec<String>> {
         match view(ours).compare(&view(theirs)) {
             Difference::OtherNodes => None,
@@ -179,11 +202,11 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_the_same_by_incarnation_or_by_address_and_never_reached_ones_may_be_any() {
+    fn nodes_match_by_incarnation_or_address() {
         let same = |replaced: &[&str]| Some(replaced.iter().map(|&address| address.to_owned()).collect());
         let cases = [
             ("1@a 2@b 3@c", "3@c 1@a 2@b", same(&[])),
-            // Other addresses, also swapped ones.
+            // The same incarnations at different or swapped addresses.
             ("1@a 2@b 3@c", "1@x 2@y 3@z", same(&[])),
             ("1@a 2@b 3@c", "2@a 1@b 3@c", same(&[])),
             // A node that lost its data.
@@ -200,7 +223,7 @@ mod tests {
             ("1@a 2@b 3@c", "1@a 2@b 4@d", None),
             ("1@a 2@b 3@c 4@d 5@e", "1@a 2@b 3@c 4@d 6@f", None),
             ("1@a 2@b 3@c ?@d 5@e", "1@a 2@b 3@c 4@f 6@g", None),
-            // The same node at another address, after a loss: this cannot be seen.
+            // A node that has both moved and lost its data cannot be distinguished from a different node.
             ("1@a 2@b 3@c", "1@a 2@b 9@z", None),
         ];
         for (ours, theirs, expected) in cases {
@@ -211,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn views_are_read_as_they_were_written() {
+    fn view_round_trips() {
         for text in [
             "1@a",
             "1@a 2@b ?@c",
@@ -233,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_the_nodes_does_not_matter() {
+    fn node_order_does_not_matter() {
         assert_eq!(view("1@a 2@b ?@c"), view("?@c 2@b 1@a"));
         assert_eq!(view("1@b 2@a").addresses(), [Arc::from("a"), Arc::from("b")]);
     }

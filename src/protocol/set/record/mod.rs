@@ -1,193 +1,253 @@
-//! A node's set record: the lists that its incarnation has joined, its evictions, and the guard window (M8).
+//! The *membership record* that each node stores: the node lists that it has joined, its evictions, and the guard
+//! window (M8).
 //!
-//! The node only stores the record, which never expires. Each heartbeat reads it, and writes what has changed. Moments are in
-//! microseconds of the node's clock.
+//! A node that is new to a node list lacks that list's locks, however long it has been running. The record preserves
+//! when the node joined, so that even a client that has just started can apply the restart guard. The record never
+//! expires. Each heartbeat reads it, computes the new value with [`Sighting::judge`], and writes it back if it has
+//! changed. All times are in microseconds of the node's clock.
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::incarnation::{IncarnationId, Record};
-use super::restart_guard::{Guard, Window, after};
+use super::restart_guard::{Guard, NEVER, Window, after};
 use super::view::{Difference, View};
 
+/// The format version at the start of every membership record.
 const FORMAT: &str = "1";
-const MOST_LISTS: usize = 16;
-/// No version writes a longer window, and sums with it must not overflow.
-const LONGEST_WINDOW: Duration = Duration::from_secs(u32::MAX as u64);
-/// For this long after its first use, a set counts as new: clients that start together reach its nodes in any order.
-const FOUNDING: Duration = Duration::from_secs(5);
+/// The maximum number of node lists in one membership record.
+const MAX_LISTS: usize = 16;
+/// No release stores a longer guard window. Longer ones are rejected, so that arithmetic on the window cannot overflow.
+const MAX_WINDOW: Duration = Duration::from_secs(u32::MAX as u64);
+/// For this long after a node set is first used, further nodes can join it without the restart guard. Clients that
+/// start together may reach the nodes in any order.
+const FOUNDING_PERIOD: Duration = Duration::from_secs(5);
 
+/// A node's membership record: the node lists that it has joined, its evictions, and the guard window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SetRecord {
-    /// The incarnation that all fields but `window` describe.
+    /// The incarnation that wrote this record. Under another incarnation, only `window` is kept.
     incarnation: IncarnationId,
     pub(crate) window: Option<Window>,
-    /// The server's count of evicted keys, and when it was last found to have changed.
+    /// The server's `evicted_keys` count at the last heartbeat.
     evictions: u64,
+    /// When a heartbeat last found that the eviction count had changed, or [`NEVER`].
     evicted: i64,
-    lists: Vec<Joined>,
+    lists: Vec<JoinedList>,
 }
 
+/// One node list that a node has joined.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Joined {
+struct JoinedList {
     view: View,
-    /// Zero if the incarnation has missed no lock of this list.
+    /// When the node joined the list. [`NEVER`] if the node has missed no lock of this list, and so needs no restart
+    /// guard for it.
     at: i64,
-    /// When a client first [used](Visitor::takes_locks) this list.
+    /// When a client was first [ready to take locks](Visitor::takes_locks) with this node list. `None` if none has
+    /// been.
     used: Option<i64>,
 }
 
-/// One node, as a heartbeat finds it.
+/// What one heartbeat has read from one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Sighting {
     pub(crate) record: Record,
     pub(crate) set_record: Option<SetRecord>,
+    /// The node's clock, in microseconds.
     pub(crate) now: i64,
     pub(crate) may_evict: bool,
-    /// `None` if the server does not tell.
+    /// The server's `evicted_keys` count. `None` if the server does not report it.
     pub(crate) evictions: Option<u64>,
 }
 
-/// The client that sends the heartbeat.
+/// The state of the client that sends a heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Visitor<'a> {
+    /// The client's node list.
     pub(crate) view: &'a View,
+    /// The address at which the client reaches this node.
     pub(crate) address: &'a str,
-    /// Whether the client takes locks, and has met no other list: on all nodes, or for long enough.
+    /// Whether the client is ready to take locks: it is not a read-only observer, and has found no conflicting node
+    /// list, either on all nodes or for long enough on those that it reaches.
     pub(crate) takes_locks: bool,
-    /// Whether the client's agreed view names this incarnation: a change has given it all locks (N6).
+    /// Whether a change of the node set has admitted this incarnation. The change has ensured that the node lacks no
+    /// lock (N6).
     pub(crate) is_named: bool,
-    /// Whether any node [is in use](Sighting::is_in_use).
+    /// Whether any of the client's nodes [has been serving clients](Sighting::is_in_use).
     pub(crate) set_is_in_use: bool,
-    /// How long the client leaves a new node out.
+    /// The length of this client's restart guard.
     pub(crate) guard: Duration,
 }
 
 impl Sighting {
-    fn lists(&self) -> &[Joined] {
-        let own = self
-            .set_record
-            .as_ref()
-            .filter(|stored| stored.incarnation == self.record.id);
-        own.map_or(&[], |stored| &stored.lists)
+    /// Returns the node lists that the current incarnation has joined.
+    fn lists(&self) -> &[JoinedList] {
+        self.current_record().map_or(&[], |stored| &stored.lists)
     }
 
-    /// Returns whether the node has served clients for a while. A node without a list is then new to the set.
+    /// Returns the stored membership record, unless it belongs to an earlier incarnation.
+    fn current_record(&self) -> Option<&SetRecord> {
+        self.set_record
+            .as_ref()
+            .filter(|stored| stored.incarnation == self.record.id)
+    }
+
+    /// Returns whether clients have used this node for at least [`FOUNDING_PERIOD`]. If so, the node set is established, and
+    /// any of its nodes that has not joined a list yet is a newcomer that needs the restart guard.
     pub(crate) fn is_in_use(&self) -> bool {
         let mut used = self.lists().iter().filter_map(|list| list.used);
-        used.any(|used| after(used, FOUNDING) <= self.now)
+        used.any(|used| after(used, FOUNDING_PERIOD) <= self.now)
     }
 
-    /// Returns whether the node has joined a list of other nodes than these.
+    /// Returns whether the node has joined a node list that conflicts with `view`.
     pub(crate) fn has_other_list(&self, view: &View) -> bool {
-        let is_other = |list: &Joined| view.compare(&list.view) == Difference::OtherNodes;
-        self.lists().iter().any(is_other)
+        self.lists()
+            .iter()
+            .any(|list| view.compare(&list.view) == Difference::OtherNodes)
     }
 
-    /// Returns the set record as it must be now, and the node's part of the guard. If the record is not written, the guard still
-    /// holds, and begins again with the next heartbeat.
+    /// Returns the updated membership record to store on the node, and the inputs to the node's restart guard.
+    ///
+    /// The guard is safe even if storing the record fails: the next heartbeat then starts the guard again.
     pub(crate) fn judge(&self, visitor: Visitor<'_>) -> (SetRecord, Guard) {
-        let mut new = self.counted();
+        let mut new = self.updated_record();
         let (joined, is_used) = self.join(&mut new.lists, visitor);
         let guard = Guard {
             joined,
             is_used: is_used || visitor.takes_locks,
             evicted: new.evicted,
-            evictions: self.evictions.filter(|_| self.may_evict),
+            evictions: if self.may_evict { self.evictions } else { None },
             may_evict: self.may_evict,
             ..Guard::default()
         };
         (new, guard)
     }
 
-    /// Returns this incarnation's set record, with the evictions up to now. Times in the future become `now`: a guard that counts
-    /// from them could last for ever.
-    pub(crate) fn counted(&self) -> SetRecord {
-        let stored = self.set_record.as_ref();
-        let known = stored.filter(|stored| stored.incarnation == self.record.id);
-        let (before, evicted) = known.map_or((0, 0), |known| (known.evictions, known.evicted));
+    /// Returns the current incarnation's membership record, updated with the latest eviction count.
+    ///
+    /// Timestamps in the future are clamped to `now`. They appear when the node's clock jumps backward, and a restart
+    /// guard that counts from them could last indefinitely.
+    pub(crate) fn updated_record(&self) -> SetRecord {
+        let known = self.current_record();
+        let before = known.map_or(0, |known| known.evictions);
+        let evicted = known.map_or(NEVER, |known| known.evicted);
         let evictions = self.evictions.unwrap_or(before);
         let has_evicted = match known {
-            // Each process counts from zero.
+            // A restart resets the server's eviction count to zero. That change is not an eviction.
             Some(_) if evictions == 0 && evicted <= self.record.began_or_resumed() => false,
             Some(_) => evictions != before,
             None => evictions > 0 && self.may_evict,
         };
-        let in_the_past = |list: &Joined| Joined {
-            at: list.at.min(self.now),
-            ..list.clone()
-        };
+        let mut lists = self.lists().to_vec();
+        for list in &mut lists {
+            list.at = list.at.min(self.now);
+        }
         SetRecord {
             incarnation: self.record.id,
-            window: stored.and_then(|stored| stored.window),
+            window: self.set_record.as_ref().and_then(|stored| stored.window),
             evictions,
             evicted: if has_evicted {
                 self.now
             } else {
                 evicted.min(self.now)
             },
-            lists: self.lists().iter().map(in_the_past).collect(),
+            lists,
         }
     }
 
-    /// Adds the visitor's list if it is new. Returns when the incarnation joined it, and whether clients have used it.
-    fn join(&self, lists: &mut Vec<Joined>, visitor: Visitor<'_>) -> (i64, bool) {
-        let (view, used) = (visitor.view, visitor.takes_locks.then_some(self.now));
+    /// Same as [`updated_record`](Self::updated_record).
+    pub(crate) fn counted(&self) -> SetRecord {
+        self.updated_record()
+    }
+
+    /// Adds the client's node list to `lists` if it is new. Returns when the node joined that list, and whether clients
+    /// have used the list.
+    fn join(&self, lists: &mut Vec<JoinedList>, visitor: Visitor<'_>) -> (i64, bool) {
+        let view = visitor.view;
+        let used = visitor.takes_locks.then_some(self.now);
         let addresses = view.addresses();
-        let is_same = |list: &&Joined| match view.is_agreed {
-            _ if list.view.addresses() == addresses => true,
-            // A member stays one while changes add and remove other nodes.
-            true => {
-                (visitor.is_named || list.view.is_agreed) && list.view.has(self.record.id, visitor.address)
-            }
-            // Used lists only: servers that were only checked may have got these addresses since.
-            false => {
-                list.used.is_some()
-                    && view.compare(&list.view) == Difference::SameNodes { replaced: Vec::new() }
-            }
-        };
-        let known = lists.iter().filter(is_same).map(|list| list.at).min();
-        let is_used = lists.iter().filter(is_same).any(|list| list.used.is_some());
+        let matching = lists
+            .iter()
+            .filter(|list| self.is_same_list(list, &addresses, visitor));
+        let known = matching.clone().map(|list| list.at).min();
+        let is_used = matching.clone().any(|list| list.used.is_some());
+        // A founder is a node of a brand-new node set, whose first list has no earlier locks that the node could lack.
         let is_founder = lists.is_empty() && !visitor.set_is_in_use;
         let has_missed_nothing = is_founder || visitor.is_named || self.record.is_from_the_beginning();
-        let at = known.unwrap_or(if has_missed_nothing { 0 } else { self.now });
+        let at = known.unwrap_or(if has_missed_nothing { NEVER } else { self.now });
         if let Some(list) = lists.iter_mut().find(|list| list.view.addresses() == addresses) {
-            (list.at, list.used) = (at, list.used.or(used));
-            // Update the ids: lists with other addresses are matched by them.
-            if used.is_some() && view.known() == addresses.len() || view.is_agreed && !list.view.is_agreed {
+            list.at = at;
+            list.used = list.used.or(used);
+            // Refresh the stored incarnation IDs. They are used to recognise the same list under other addresses.
+            let has_all_ids = used.is_some() && view.known() == addresses.len();
+            let has_become_agreed = view.is_agreed && !list.view.is_agreed;
+            if has_all_ids || has_become_agreed {
                 list.view = view.clone();
             }
             return (at, is_used);
         }
-        // An observer may know only a part of the list. Storing that part first would cost the clients' list a guard.
+        // A read-only client may be configured with only some of the nodes. If its partial list were stored first, the
+        // real list would look new, and would have to wait for the restart guard.
         let is_old_founder = is_founder && after(self.record.began(), visitor.guard) < self.now;
         if used.is_none() && (is_old_founder || known.is_some()) {
             return (at, is_used);
         }
-        if lists.len() == MOST_LISTS {
-            // Addresses may differ with each client, as those of tunnels do. Such spellings must not push each other out.
+        if lists.len() == MAX_LISTS {
+            // Each client may reach the same nodes under its own addresses, for example through tunnels. Do not evict a
+            // stored list for another spelling of a known one.
             if known.is_some() && !view.is_agreed {
                 return (at, is_used);
             }
+            // Drop an unused list, or else the newest. The oldest lists stay, so that a misconfigured client cannot force
+            // the other clients through the restart guard.
             let unused = lists.iter().position(|list| list.used.is_none());
-            lists.remove(unused.unwrap_or(MOST_LISTS - 1));
+            lists.remove(unused.unwrap_or(MAX_LISTS - 1));
         }
+        debug_assert!(lists.len() < MAX_LISTS);
         let view = view.clone();
-        lists.push(Joined { view, at, used });
+        lists.push(JoinedList { view, at, used });
         (at, is_used)
+    }
+
+    /// Returns whether a stored node list is the same as the client's, whose sorted addresses are `addresses`.
+    fn is_same_list(&self, list: &JoinedList, addresses: &[Arc<str>], visitor: Visitor<'_>) -> bool {
+        if list.view.addresses() == addresses {
+            return true;
+        }
+        if visitor.view.is_agreed {
+            // A node keeps its join time while changes of the node set add and remove other nodes.
+            return (visitor.is_named || list.view.is_agreed)
+                && list.view.has(self.record.id, visitor.address);
+        }
+        // Match by incarnation IDs only if clients have used the list. Servers that were merely inspected under other
+        // addresses may have been moved to these addresses since, and lack the locks.
+        list.used.is_some()
+            && visitor.view.compare(&list.view) == Difference::SameNodes { replaced: Vec::new() }
     }
 }
 
 impl SetRecord {
-    /// Makes this list the incarnation's only one, with no missed locks.
-    pub(crate) fn found(&mut self, view: View) {
-        let used = None;
-        (self.lists, self.evicted) = (vec![Joined { view, at: 0, used }], 0);
+    /// Makes `view` the node's only node list, and records that the node has neither missed nor evicted a lock. This
+    /// ends the restart guard that joining or an eviction had started.
+    pub(crate) fn reset_to_founder(&mut self, view: View) {
+        self.lists = vec![JoinedList {
+            view,
+            at: NEVER,
+            used: None,
+        }];
+        self.evicted = NEVER;
     }
 
-    /// Returns whether clients used the node before its guard for this list began. A later use proves nothing: the guard may have refused
-    /// that client.
+    /// Same as [`reset_to_founder`](Self::reset_to_founder).
+    pub(crate) fn found(&mut self, view: View) {
+        self.reset_to_founder(view);
+    }
+
+    /// Returns whether clients used the node before its restart guard for the node list `view` started, so that leases
+    /// from that time may still be held. A later use does not count, because the guard may have rejected all of that
+    /// client's requests.
     pub(crate) fn was_used_before_guard(&self, record: &Record, view: &View) -> bool {
         let addresses = view.addresses();
         let own = self.lists.iter().find(|list| list.view.addresses() == addresses);
@@ -197,10 +257,10 @@ impl SetRecord {
             ..Guard::default()
         };
         let mut uses = self.lists.iter().filter_map(|list| list.used);
-        uses.any(|used| used < guard.since(record))
+        uses.any(|used| used < guard.started_at(record))
     }
 
-    /// Returns the lists that clients have used.
+    /// Returns the node lists with which clients have been ready to take locks.
     pub(crate) fn used_lists(&self) -> impl Iterator<Item = &View> {
         self.lists
             .iter()
@@ -212,18 +272,18 @@ impl SetRecord {
 impl fmt::Display for SetRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let window = self.window.unwrap_or(Duration::ZERO.into());
-        let (incarnation, ttl, guard) = (
-            self.incarnation,
-            window.shortest.as_millis(),
-            window.longest.as_millis(),
-        );
+        let incarnation = self.incarnation;
+        let ttl = window.shortest.as_millis();
+        let guard = window.longest.as_millis();
         write!(
             f,
             "{FORMAT} {incarnation} {ttl} {guard} {} {}",
             self.evictions, self.evicted
         )?;
-        let line = |list: &Joined| write!(f, "\n{} {} {}", list.at, list.used.unwrap_or(0), list.view);
-        self.lists.iter().try_for_each(line)
+        for list in &self.lists {
+            write!(f, "\n{} {} {}", list.at, list.used.unwrap_or(NEVER), list.view)?;
+        }
+        Ok(())
     }
 }
 
@@ -232,19 +292,6 @@ impl FromStr for SetRecord {
 
     /// Accepts only the text that `Display` writes.
     fn from_str(text: &str) -> Result<Self, ()> {
-        fn number<T: FromStr>(digits: &str) -> Result<T, ()> {
-            digits.parse().map_err(|_| ())
-        }
-        let list = |line: &str| {
-            let [at, used, view] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
-                return Err(());
-            };
-            Ok(Joined {
-                view: view.parse()?,
-                at: number(at)?,
-                used: Some(number(used)?).filter(|used| *used != 0),
-            })
-        };
         let mut lines = text.split('\n');
         let [FORMAT, incarnation, ttl, guard, evictions, evicted] =
             lines.next().ok_or(())?.split(' ').collect::<Vec<_>>()[..]
@@ -255,16 +302,37 @@ impl FromStr for SetRecord {
             shortest: Duration::from_millis(number(ttl)?),
             longest: Duration::from_millis(number(guard)?),
         };
+        let has_window = !window.shortest.is_zero() && window.longest <= MAX_WINDOW;
         let record = SetRecord {
             incarnation: incarnation.parse()?,
-            window: Some(window)
-                .filter(|window| !window.shortest.is_zero() && window.longest <= LONGEST_WINDOW),
+            window: has_window.then_some(window),
             evictions: number(evictions)?,
             evicted: number(evicted)?,
-            lists: lines.take(MOST_LISTS).map(list).collect::<Result<_, ()>>()?,
+            lists: lines.take(MAX_LISTS).map(parse_list).collect::<Result<_, ()>>()?,
         };
-        (record.to_string() == text).then_some(record).ok_or(())
+        if record.to_string() == text {
+            Ok(record)
+        } else {
+            Err(())
+        }
     }
+}
+
+/// Parses one line of a membership record: the join time, the time of first use, and the node list.
+fn parse_list(line: &str) -> Result<JoinedList, ()> {
+    let [at, used, view] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+        return Err(());
+    };
+    let used: i64 = number(used)?;
+    Ok(JoinedList {
+        view: view.parse()?,
+        at: number(at)?,
+        used: (used != NEVER).then_some(used),
+    })
+}
+
+fn number<T: FromStr>(digits: &str) -> Result<T, ()> {
+    digits.parse().map_err(|_| ())
 }
 
 #[cfg(test)]

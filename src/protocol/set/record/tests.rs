@@ -2,7 +2,7 @@ use super::*;
 
 const HOUR: i64 = 3_600_000_000;
 
-/// Incarnation 1, whose record was made at hour 1. It is hour 2.
+/// Returns a node whose incarnation, with ID 1, began at hour 1. Its clock shows hour 2.
 fn node() -> Sighting {
     Sighting {
         record: format!("1 {:032} {HOUR:016} {:016} + run -", 1, 0)
@@ -15,7 +15,11 @@ fn node() -> Sighting {
     }
 }
 
-/// Sends a heartbeat an hour later. `list` has a letter for each address; the node is the first. Returns the hour at which it joined.
+/// Advances the clock by an hour and sends a heartbeat. Returns the hour at which the node joined the client's node
+/// list.
+///
+/// `list` has one letter for each address, starting with this node's. A trailing `!` marks a list that was decided by a
+/// change of the node set.
 fn visit(node: &mut Sighting, list: &str, change: impl FnOnce(&mut Visitor<'_>)) -> i64 {
     let (addresses, is_agreed) = list.strip_suffix('!').map_or((list, false), |list| (list, true));
     let member = |(id, address): (u128, char)| (Some(id.into()), address.to_string().into());
@@ -43,18 +47,18 @@ fn observer(visitor: &mut Visitor<'_>) {
 }
 
 #[test]
-fn the_first_list_needs_no_guard_and_each_other_one_needs_it_once() {
+fn each_list_after_the_first_is_guarded_once() {
     let node = &mut node();
     assert_eq!(visit(node, "a", observer), 0);
     assert_eq!(visit(node, "abc", client), 0);
     assert_eq!(visit(node, "abcde", client), 5);
-    assert_eq!(visit(node, "xyz", client), 0, "another spelling");
+    assert_eq!(visit(node, "xyz", client), 0, "the same nodes at other addresses");
     assert_eq!(visit(node, "abcde", client), 5);
     assert_eq!(visit(node, "abc", client), 0);
 }
 
 #[test]
-fn a_server_that_was_checked_by_itself_is_new_to_a_list() {
+fn inspected_server_is_new_to_a_list() {
     let mut checked = Sighting { now: 0, ..node() };
     visit(&mut checked, "x", observer);
     assert_eq!(visit(&mut checked, "a", client), 2);
@@ -63,7 +67,7 @@ fn a_server_that_was_checked_by_itself_is_new_to_a_list() {
 }
 
 #[test]
-fn a_member_stays_one_through_changes() {
+fn join_time_survives_set_changes() {
     let named = |visitor: &mut Visitor<'_>| visitor.is_named = true;
     let node = &mut node();
     visit(node, "x", client);
@@ -75,49 +79,50 @@ fn a_member_stays_one_through_changes() {
 }
 
 #[test]
-fn observers_push_no_list_of_clients_out() {
+fn observers_do_not_evict_used_lists() {
     let node = &mut node();
     visit(node, "abc", client);
     for other in 'd'..='z' {
         visit(node, &format!("a{other}"), observer);
     }
-    assert_eq!(node.lists().len(), MOST_LISTS);
+    assert_eq!(node.lists().len(), MAX_LISTS);
     assert_eq!(visit(node, "abc", client), 0);
 }
 
 #[test]
-fn each_change_of_the_count_is_an_eviction() {
+fn any_count_change_is_an_eviction() {
     let mut node = Sighting {
         may_evict: true,
         ..node()
     };
-    // The last one is a reset of the count.
+    // The drop to 0 is a `CONFIG RESETSTAT`, which may hide evictions and so counts as one.
     for (evictions, hour) in [(0, 0), (5, 4), (5, 4), (6, 6), (0, 7), (0, 7)] {
         node.evictions = Some(evictions);
         visit(&mut node, "a", client);
-        assert_eq!(node.counted().evicted / HOUR, hour, "{evictions}");
+        assert_eq!(node.updated_record().evicted / HOUR, hour, "{evictions}");
     }
     node.now = HOUR;
-    assert_eq!(node.counted().evicted, HOUR, "the clock was put back");
+    assert_eq!(node.updated_record().evicted, HOUR, "the clock jumped backward");
 }
 
 #[test]
-fn another_incarnation_keeps_only_the_window() {
+fn new_incarnation_keeps_only_window() {
     let mut node = node();
     visit(&mut node, "abc", client);
     let stored = node.set_record.as_mut().unwrap();
-    (stored.incarnation, stored.window) = (9.into(), Some(FOUNDING.into()));
+    stored.incarnation = 9.into();
+    stored.window = Some(FOUNDING_PERIOD.into());
     assert_eq!(
-        (node.counted().window, node.counted().lists),
-        (Some(FOUNDING.into()), Vec::new())
+        (node.updated_record().window, node.updated_record().lists),
+        (Some(FOUNDING_PERIOD.into()), Vec::new())
     );
 }
 
 #[test]
-fn damaged_records_are_not_read() {
+fn corrupt_records_are_rejected() {
     let mut node = node();
     visit(&mut node, "abc", client);
-    let good = node.counted().to_string();
+    let good = node.updated_record().to_string();
     for damaged in [
         "",
         "1",
@@ -130,7 +135,7 @@ fn damaged_records_are_not_read() {
 }
 
 #[test]
-fn any_number_of_spellings_needs_no_guard_and_leaves_room_for_a_new_list() {
+fn address_aliases_need_no_guard() {
     let node = &mut node();
     visit(node, "abc", client);
     for other in 'd'..='z' {
@@ -146,10 +151,10 @@ fn any_number_of_spellings_needs_no_guard_and_leaves_room_for_a_new_list() {
 }
 
 #[test]
-fn a_use_counts_only_if_the_guard_began_after_it() {
+fn only_use_before_guard_counts() {
     fn was_used(node: &Sighting, list: &str) -> bool {
         let view = View::new(list.chars().map(|address| (None, address.to_string().into())));
-        node.counted().was_used_before_guard(&node.record, &view)
+        node.updated_record().was_used_before_guard(&node.record, &view)
     }
     let mut node = node();
     visit(&mut node, "abc", client);
