@@ -5,7 +5,7 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 
-/// Tells a newer lease on a resource from an older one. It is larger than the token of every lease that was acquired before its
+/// Distinguishes a newer lease on a resource from an older one. It is larger than the token of every lease that was acquired before its
 /// attempt began.
 ///
 /// An integer from 1 to 2^53 - 1: it fits a signed 64-bit column (`BIGINT`), a double, and JSON. Send it to the store that the

@@ -234,7 +234,7 @@ impl Record {
 
     /// Returns whether the incarnation is dated at time zero. The writer of such a record asserts that the node has
     /// missed no lock of any node list, so the node needs no restart guard for joining one.
-    pub(crate) fn is_from_the_beginning(&self) -> bool {
+    pub(crate) fn began_at_time_zero(&self) -> bool {
         self.began() <= TIME_ZERO_RESUMED
     }
 

@@ -175,7 +175,7 @@ impl Sighting {
         let is_used = matching.clone().any(|list| list.used.is_some());
         // A founder is a node of a brand-new node set, whose first list has no earlier locks that the node could lack.
         let is_founder = lists.is_empty() && !visitor.set_is_in_use;
-        let has_missed_nothing = is_founder || visitor.is_named || self.record.is_from_the_beginning();
+        let has_missed_nothing = is_founder || visitor.is_named || self.record.began_at_time_zero();
         let at = known.unwrap_or(if has_missed_nothing { NEVER } else { self.now });
         if let Some(list) = lists.iter_mut().find(|list| list.view.addresses() == addresses) {
             list.at = at;
@@ -252,7 +252,7 @@ impl SetRecord {
         let addresses = view.addresses();
         let own = self.lists.iter().find(|list| list.view.addresses() == addresses);
         let guard = Guard {
-            joined: own.map_or(0, |list| list.at),
+            joined: own.map_or(NEVER, |list| list.at),
             evicted: self.evicted,
             ..Guard::default()
         };
