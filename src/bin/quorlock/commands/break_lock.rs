@@ -75,7 +75,7 @@ async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Repo
     let have_all_replied = votes.iter().all(|vote| matches!(vote.answer, Some(Ok(_))));
     let (outcome, summary) = if !have_all_replied {
         let summary = format!(
-            "mark deleted on {deleted} of {nodes} nodes, but a mark on any node counts: run this again when all nodes answer"
+            "mark deleted on {deleted} of {nodes} nodes, but a mark left on any node still skips the job: run this again when all nodes answer"
         );
         (Outcome::Unclear, summary)
     } else if deleted == 0 {
@@ -159,7 +159,7 @@ async fn confirm_owner(
         (LockStatus::Unknown, _) => {
             return Err(Failure::new(
                 exit::NO_QUORUM,
-                "too few nodes answered to tell who holds the lock",
+                "too few nodes answered to determine who holds the lock: `quorlock status` shows which nodes are down",
             ));
         }
         (_, Some(owner)) => owner,
@@ -177,7 +177,7 @@ async fn confirm_owner(
         }
         (_, None) if has_shared_entries(&lock) => {
             return Err(Failure::usage(format!(
-                "{resource:?} has no holder, only entries of attempts or of a waiting writer: they expire by themselves"
+                "{resource:?} has no holder, only entries of unfinished acquires or of a waiting writer: they expire by themselves"
             )));
         }
         (_, None) => {
@@ -189,11 +189,11 @@ async fn confirm_owner(
     };
     if !question::is_possible() {
         return Err(Failure::usage(format!(
-            "not on a terminal, so nobody can be asked: look at `quorlock show {resource}`, and give its owner with --owner"
+            "cannot ask for confirmation without a terminal: look at `quorlock show {resource}`, and give its owner with --owner"
         )));
     }
     let question = format!(
-        "{}A holder that runs ends its work. A holder that hangs may go on to write when it wakes up.\nBreak it? [y/N] ",
+        "{}A responsive holder stops its work. A hung holder may continue to write when it resumes.\nBreak it? [y/N] ",
         text(&lock)
     );
     if question::ask(question).await {

@@ -77,11 +77,13 @@ async fn detach_and_print(
 ) -> Result<End, Failure> {
     let validity = lease.remaining();
     let Some(detached) = lease.detach() else {
-        return Err(lease_lost("the lease ended before it could be given out"));
+        return Err(lease_lost(
+            "the lease ended before its handle could be printed: try again with a longer --ttl",
+        ));
     };
     let reason = match print_handle(&detached, validity, is_export, report) {
         Ok(true) => return Ok(End::Code(exit::OK)),
-        Ok(false) => "nobody reads the handle".to_owned(),
+        Ok(false) => "cannot print the handle, because standard output is closed".to_owned(),
         Err(failure) => format!("{} (the lock's handle)", failure.message),
     };
     // The caller did not receive the handle and cannot release the lock, so release it here.
@@ -226,7 +228,7 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
         return Err(match lock.status {
             LockStatus::Unknown => Failure::new(
                 exit::NO_QUORUM,
-                "too few nodes answered to tell who holds the lock",
+                "too few nodes answered to determine who holds the lock: `quorlock status` shows which nodes are down",
             ),
             _ => lease_lost(&format!(
                 "lease on {:?} lost: no node has its key",
@@ -241,7 +243,7 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
     }
     Err(Failure::usage(format!(
         "the handle's TTL of {ttl} is longer than the one that the lock was acquired with: give the handle as it was printed. If \
-             the TTL is right, give all clients of these nodes --guard-window '{ttl}', this one too",
+         the TTL is right, give all clients of these nodes --guard-window '{ttl}', this one too",
         ttl = humantime::format_duration(handle.ttl())
     )))
 }

@@ -146,10 +146,9 @@ async fn wait_until_done(
     input_end: impl Future<Output = io::Result<()>>,
 ) -> Result<HoldOutcome, Failure> {
     let times = Times::new(lease.ttl(), None, None)?;
-
     let mut input_end = pin!(input_end);
     if !write_event(Event::Acquired { lease })? {
-        return Err(Failure::system("print the result", &"nobody reads it"));
+        return Err(Failure::system("print the result", &"standard output is closed"));
     }
     let written = tokio::select! {
         biased;

@@ -13,7 +13,7 @@ use crate::exit::{self, Failure};
 use crate::output::report::Report;
 use crate::output::{out, question};
 
-const QUESTION: &str = "Restarted or emptied nodes can look like new ones, and a lock that they have forgotten would get a second holder.\n\
+const QUESTION: &str = "Restarted or emptied nodes can look like new ones, and a lock that they have lost could be granted to a second client.\n\
     Are these nodes new, so that no lock was ever taken on them? [y/N] ";
 
 pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure> {
@@ -38,7 +38,7 @@ pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure
         checked.map_err(failure)?;
         if !arguments.yes && !question::is_possible() {
             return Err(Failure::usage(
-                "not on a terminal, so nobody can be asked: give --yes if no lock was ever taken on these nodes",
+                "cannot ask for confirmation without a terminal: give --yes if no lock was ever taken on these nodes",
             ));
         }
         if arguments.yes || question::ask(QUESTION.to_owned()).await {

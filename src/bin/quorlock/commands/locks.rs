@@ -17,7 +17,7 @@ use crate::output::{holder, out};
 use crate::survey::lock_text::{leak_name, line};
 
 /// The label for holders that cannot be identified, because their owner tokens contain no client ID.
-const UNIDENTIFIED_HOLDERS: &str = "clients that their keys do not name (quorlock 0.1, or another library)";
+const UNIDENTIFIED_HOLDERS: &str = "unidentified clients (quorlock 0.1, or another library)";
 
 pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failure> {
     let redlock = observe_nodes(&arguments.inspected, None).await?;

@@ -51,7 +51,8 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
 fn require_all_listed(node_marks: &[NodeMarks]) -> Result<(), Failure> {
     for NodeMarks { node, marks, .. } in node_marks {
         if let Err(fault) = marks {
-            let what = format!("marks may be missing, because {node} has not listed its own: {fault}");
+            let what =
+                format!("marks may be missing, because {node} could not list its completion marks: {fault}");
             return Err(Failure::new(exit::NO_QUORUM, what));
         }
     }

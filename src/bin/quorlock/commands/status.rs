@@ -29,14 +29,16 @@ pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Fai
         && arguments.times.is_ttl_fixed()
     {
         let window = humantime::format_duration(window);
-        tracing::warn!("the set's guard window is {window}: commands with this --ttl get no locks");
+        tracing::warn!(
+            "the set's guard window is {window}: this --ttl is longer, so commands that use it cannot acquire locks. Shorten --ttl, or store a longer window with `quorlock window`"
+        );
     }
     let lines = lines(&redlock).await;
     // The view is the node list in effect. It has a target list while a change of the node set is in progress.
     let view = redlock.watch_nodes().borrow().clone();
     if view.target().is_some() {
         let text = &format!(
-            "the set is {view}: locks also need a quorum of the new nodes, which `quorlock members` shows"
+            "the node set is {view}: locks also need a quorum of the new nodes, which `quorlock members` shows"
         );
         report.event(&Event::Log {
             weight: Weight::Warning,

@@ -33,7 +33,7 @@ pub(crate) async fn testbed(mut arguments: args::Testbed, report: &Report) -> Re
     let masters = shards.unwrap_or(arguments.nodes);
     if arguments.dead > masters {
         return Err(Failure::usage(format!(
-            "--dead {} of {masters} nodes: there are too few",
+            "--dead {} of {masters} nodes: cannot kill more nodes than the testbed has",
             arguments.dead
         )));
     }

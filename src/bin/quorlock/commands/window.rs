@@ -33,7 +33,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
         && !arguments.force
     {
         return Err(Failure::usage(format!(
-            "each restart would stop a node for {}: M means months, m minutes. If that is meant, add --force",
+            "with this guard window, a node would grant no locks for {} after each restart (M means months, m minutes). If that is meant, add --force",
             format_duration(window)
         )));
     }
@@ -51,7 +51,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
     let found = nodes::builder_for(existing)?.registrations().await;
     let found = found.map_err(Failure::usage)?;
     if let Some((node, fault)) = found.unlisted.first() {
-        tracing::warn!("clients that disagree are not listed: {node}: {fault}");
+        tracing::warn!("cannot list the clients to compare their guard windows: {node}: {fault}");
     }
     let lists = found.lists.into_iter();
     let mut clients: ClientWindows = lists
@@ -73,7 +73,7 @@ fn failure(error: &WindowError, clients: &ClientWindows) -> Failure {
     match error {
         WindowError::OtherList { .. } => Failure::new(
             exit::MISCONFIGURED,
-            format!("{error}. If this list replaces it, add --force"),
+            format!("{error}. If this node list replaces that one, add --force"),
         ),
         WindowError::InUse { .. } => Failure::new(
             exit::HELD,
@@ -112,7 +112,9 @@ fn client_list(clients: &ClientWindows, separator: &str) -> String {
         let client = escape_control_characters(client);
         list += &match window {
             Some(window) => format!("{separator}{client}: {}", format_duration(*window)),
-            None => format!("{separator}{client}: does not tell; version 0.2.0 ignores the set's window"),
+            None => {
+                format!("{separator}{client}: window not reported; version 0.2.0 ignores the stored window")
+            }
         };
     }
     list

@@ -32,14 +32,14 @@ Exit codes:
    79  the lease was lost, and the command could not be ended, or TERM, INT or QUIT came before
   126  the command was found but cannot be executed, or its interpreter is missing
   127  the command was not found
-  128+n  quorlock got signal n while it stood by";
+  128+n  quorlock got signal n while it waited to become the leader";
 
 pub(crate) const LEADER: &str = "\
 Exit codes:
     0  there is a leader; with --watch, Ctrl-C or TERM ended it
     1  there is no leader
     2  usage error: options, URLs, the election's name
-   69  too many nodes are out of reach, or left out by the restart guard
+   69  too many nodes are unreachable, or excluded by the restart guard
    71  the result could not be printed
    78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";
 
@@ -86,9 +86,9 @@ Exit codes:
 
 pub(crate) const STATUS: &str = "\
 Exit codes:
-    0  a quorum of nodes gives locks (--all: every node)
+    0  a quorum of nodes grants locks (--all: every node)
     2  usage error: options, URLs, durations
-   69  no quorum of nodes is up and gives locks (writes are refused, restart guard, or another list
+   69  no quorum of nodes is up and grants locks (writes fail, restart guard, or another list
        of nodes is in use); with --all, one node or more does not
    71  the result could not be printed
    78  a node may not vote (a replica, a wrong kind of URL, one server under two names),
@@ -99,14 +99,14 @@ Exit codes:
     0  nothing was found, or only warnings and checks that could not be made
     1  the nodes are unfit: findings of severity \"error\"; with --strict, any finding
     2  usage error: options, URLs, durations
-   69  no quorum of nodes is in reach
+   69  no quorum of nodes is reachable
    71  the result could not be printed";
 
 pub(crate) const LOCKS: &str = "\
 Exit codes:
     0  a quorum of nodes was listed
     2  usage error: options, URLs, durations
-   69  too few nodes are in reach, could be listed (the user needs +scan), or remember all locks
+   69  too few nodes are reachable, could be listed (the user needs +scan), or kept their data
    71  the result could not be printed
    78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";
 
@@ -114,7 +114,7 @@ pub(crate) const SHOW: &str = "\
 Exit codes:
     0  a quorum of nodes answered; the output says whether the lock is held
     2  usage error: options, URLs, the lock's name
-   69  too many nodes are out of reach, or left out by the restart guard; or the lock has a counter,
+   69  too many nodes are unreachable, or excluded by the restart guard; or the lock has a counter,
        mark or term of an unknown format; with --marks, a node has not listed its marks
    71  the result could not be printed
    78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";
@@ -123,8 +123,8 @@ pub(crate) const BREAK: &str = "\
 Exit codes:
     0  the lock was broken, or there was nothing to break, or the answer was no
     2  usage error: options, URLs, the lock's name; no terminal to ask on, and no --owner; the key
-       is no owner token
-   69  too few nodes are in reach: the lock may still be held; with --mark, a node has not answered
+       is not an owner token
+   69  too few nodes are reachable: the lock may still be held; with --mark, a node did not answer
    71  the result could not be printed
    75  another owner holds the lock by now: nothing was deleted there
    78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";
@@ -133,7 +133,7 @@ pub(crate) const MEMBERS: &str = "\
 Exit codes:
     0  all clients use the same list of nodes; the action is done, or the answer was no
     2  usage error: options, URLs, durations; no terminal to ask on, and no --yes
-   69  no node could be asked; too few nodes take part in the change
+   69  no node could be queried; too few nodes take part in the change
    71  the result could not be printed
    75  another change came first, or is under way
    78  more than one list of nodes is in use; a new node may not vote, is of another set, or its
@@ -141,7 +141,7 @@ Exit codes:
 
 pub(crate) const INIT: &str = "\
 Exit codes:
-    0  the nodes give locks, or the answer was no
+    0  the nodes grant locks, or the answer was no
     2  usage error: options, URLs; no terminal to ask on, and no --yes
    69  not all nodes answer, or list their keys
    71  the result could not be printed
@@ -173,7 +173,7 @@ pub(crate) const BENCH: &str = "\
 Exit codes:
     0  there are results
     2  usage error: options, URLs, durations, a chart that cannot be written; nothing was done
-   69  no quorum of nodes is in reach, no lock could be acquired, or --testbed found no server
+   69  no quorum of nodes is reachable, no lock could be acquired, or --testbed found no server
    71  the system refused a process, a signal handler or a file
    78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names);
        nothing was done

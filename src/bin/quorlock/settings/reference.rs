@@ -22,8 +22,11 @@ const PAGE_HEADER: &str = "\
 
 /// Formats an option's long name, value name and short name as Markdown.
 fn syntax(option: &Arg) -> String {
-    let value = option.get_value_names().and_then(<[_]>::first);
-    let value = value.filter(|_| option.get_action().takes_values());
+    let value = if option.get_action().takes_values() {
+        option.get_value_names().and_then(<[_]>::first)
+    } else {
+        None
+    };
     let long = option.get_long().map(|long| format!("--{long}"));
     let words = [long, value.map(ToString::to_string)];
     let short = option.get_short().map(|short| format!(", `-{short}`"));

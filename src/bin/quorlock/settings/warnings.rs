@@ -53,7 +53,7 @@ pub(super) fn warn_if_password_unused(origin: &str, matches: &ArgMatches, report
         report.event(&Event::Log {
             weight: Weight::Warning,
             text: &format!(
-                "{origin} is not used, because the nodes are named elsewhere. If they need this password, add --password-file or --credentials-command"
+                "{origin} is not used, because the node URLs come from a source with higher precedence. If they need this password, add --password-file or --credentials-command"
             ),
         });
     }
@@ -99,7 +99,7 @@ fn likely_mistake(option: &Arg, value: &str) -> Option<String> {
         // The message omits the handle itself, because anyone who has the handle can release the lock.
         let problem = typed::stray(value)?;
         return Some(format!(
-            "the handle {problem}: unless the lock's name does, too, give the handle exactly as it was printed"
+            "the handle {problem}: unless that is part of the lock's name, give the handle exactly as it was printed"
         ));
     }
     if KEY_ARGUMENTS.contains(&id) {
@@ -112,7 +112,7 @@ fn likely_mistake(option: &Arg, value: &str) -> Option<String> {
         };
         let what = if is_prefix { "key prefix" } else { "name" };
         return Some(format!(
-            "the {what} {value:?} {problem}. It is used as it stands, so clients that write it differently do not share its locks"
+            "the {what} {value:?} {problem}. It is used verbatim, so clients that write it differently do not share its locks"
         ));
     }
     let is_duration = option

@@ -116,7 +116,7 @@ fn voting_problem(results: &Results, node: &MeasuredNode) -> Option<BenchFinding
             ))
         }
         None if results.interrupted.is_none() || failed.is_some() => {
-            let no_time = "there was no time, use a longer --duration";
+            let no_time = "the measurement ended before its turn, use a longer --duration";
             let why = failed.map_or(no_time, |(_, _, _, message)| message);
             let text = format!("{name} is up, but was not measured: {why}");
             Some(advice("node_unmeasured", text))
@@ -167,7 +167,7 @@ fn slow_nodes(results: &Results, voting: &[&MeasuredNode]) -> Vec<BenchFinding> 
         let took = ms(*took);
         findings.push(advice(
             "slow_node",
-            format!("{name} is slow: {took} ms; the usual node takes {median} ms. {effect}"),
+            format!("{name} is slow: {took} ms; the median node takes {median} ms. {effect}"),
         ));
     }
     findings
@@ -209,7 +209,7 @@ fn failure_findings(source: &str, failures: &Failures) -> Vec<BenchFinding> {
         .map(|(operation, kind, count, first_message)| {
             advice(
                 "failures",
-                format!("{source}: {operation} failed, {count} x {kind}. The first: {first_message}"),
+                format!("{source}: {operation} failed, {count} x {kind}. First error: {first_message}"),
             )
         })
         .collect()

@@ -41,7 +41,7 @@ pub(super) fn html(survey: &Survey) -> String {
     );
     write_list(&mut page, "Nodes", survey.nodes.iter().map(node_item));
     match survey.findings.as_deref() {
-        None => write_paragraph(&mut page, "Findings", "not looked for yet"),
+        None => write_paragraph(&mut page, "Findings", "the first check has not finished yet"),
         Some(Findings { at, found }) => {
             let heading = format!("Findings at {}", utc(*at));
             match found {

@@ -29,7 +29,7 @@ impl Routes for Pages {
             return response(
             StatusCode::MISDIRECTED_REQUEST,
             TEXT,
-            "this exporter listens on its host only: ask for localhost or an IP address (a proxy sends Host: localhost)\n".to_owned(),
+            "this exporter listens on a loopback address, and rejects other host names: use localhost or an IP address in the URL (a proxy must send Host: localhost)\n".to_owned(),
         );
         }
         match request.uri().path() {
@@ -55,7 +55,7 @@ impl Routes for Pages {
             _ => response(
                 StatusCode::NOT_FOUND,
                 TEXT,
-                "there are /, /metrics and /healthz\n".to_owned(),
+                "not found: the paths are /, /metrics and /healthz\n".to_owned(),
             ),
         }
     }

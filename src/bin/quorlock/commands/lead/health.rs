@@ -16,9 +16,9 @@ impl Routes for Health {
         // The status comes from cached heartbeat results, so an unresponsive node cannot make the health check time
         // out.
         let (status, text) = if request.uri().path() != "/healthz" {
-            (StatusCode::NOT_FOUND, "there is only /healthz\n")
+            (StatusCode::NOT_FOUND, "not found: the only path is /healthz\n")
         } else if self.0.ready_in().is_some() {
-            (StatusCode::OK, "a quorum of nodes is in reach\n")
+            (StatusCode::OK, "a quorum of nodes is reachable\n")
         } else {
             (
                 StatusCode::SERVICE_UNAVAILABLE,

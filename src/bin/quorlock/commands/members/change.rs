@@ -31,7 +31,7 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
     }
     if action != MembersAction::Change && (has_change_options || arguments.dry_run || arguments.no_finish) {
         return Err(Failure::usage(
-            "only `members change` takes the options of a change",
+            "only `members change` accepts --to, --add, --remove, --replace, --pin, --no-pin, --dry-run and --no-finish",
         ));
     }
     if arguments.force {
@@ -162,7 +162,7 @@ async fn confirm(plan: Option<&Plan>, arguments: &Members, report: &Report) -> R
     }
     if !question::is_possible() {
         return Err(Failure::usage(
-            "not on a terminal, so nobody can be asked: give --yes",
+            "cannot ask for confirmation without a terminal: give --yes",
         ));
     }
     report.flush();
@@ -243,7 +243,7 @@ async fn failure(error: ChangeError, proposer: &mut Proposer) -> Failure {
         ChangeError::OtherSet { node, view } => {
             let is_named =
                 view.members().contains(node) || view.target().is_some_and(|list| list.contains(node));
-            (!is_named).then_some("If no client of that set lists the node, --force takes it with its data")
+            (!is_named).then_some("If no client of that node set still uses the node, --force adds the node together with its data")
         }
         // The messages of these errors already contain advice, and no other subcommand would help.
         ChangeError::MarksUnread { .. } | ChangeError::Outbid => None,

@@ -16,7 +16,7 @@ use crate::output::report::escape_control_characters;
 pub(super) const FORCE_WARNING: &str = "\
 --force goes on without a quorum of the old nodes, or with tokens ahead of the new nodes' clocks, and takes nodes that have left \
 another set. If missing nodes, old or new, still serve a client or return with their data, a lock can have two holders. \
-Tokens rise only if the remaining nodes' clocks are right, and the work of a period may be done twice.";
+Fencing tokens keep increasing only if the remaining nodes' clocks are right, and a --once-per job may run twice.";
 
 /// Returns a sentence that names the command for recovering from an unfinished change or a lost quorum.
 pub(super) fn advice(way_out: WayOut) -> &'static str {
@@ -24,7 +24,9 @@ pub(super) fn advice(way_out: WayOut) -> &'static str {
         WayOut::Undo => {
             "Unless the change is still running, `quorlock members undo` returns to the old nodes"
         }
-        WayOut::Finish => "The finish may be decided: `quorlock members finish` completes it",
+        WayOut::Finish => {
+            "The nodes may already have agreed to finish the change: `quorlock members finish` completes it"
+        }
         WayOut::ForcedFinish => {
             "If the old nodes or their data are lost for good, `quorlock members finish --force` moves to the new nodes"
         }
@@ -32,7 +34,7 @@ pub(super) fn advice(way_out: WayOut) -> &'static str {
             "If the new nodes or their data are lost for good, `quorlock members undo --force` returns to the old nodes"
         }
         WayOut::AskAllNodes => {
-            "Some nodes of the set were not asked: repeat the command with --follow-changes"
+            "Some nodes of the set were not contacted: repeat the command with --follow-changes"
         }
         _ => {
             "If the missing nodes or their data are lost for good, `quorlock members change --force --to URL,...` \
@@ -63,7 +65,10 @@ pub(super) fn text(survey: &Survey) -> String {
     let mut text = format!("the set, version {}{pinned}: {view}\n", view.version());
     text += &node_lines(survey, view.target().as_deref());
     if let Some(proposed) = survey.proposed() {
-        let _ = writeln!(text, "proposed, and perhaps decided: {proposed}");
+        let _ = writeln!(
+            text,
+            "proposed node set, which the nodes may already have agreed on: {proposed}"
+        );
     }
     let is_changing = view.target().is_some() || survey.proposed().is_some();
     match survey.way_out() {

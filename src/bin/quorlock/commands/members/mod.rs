@@ -147,10 +147,10 @@ fn text(registrations: &Registrations, survey: &Survey, node_count: usize, parti
 /// Returns the final line, which states whether all clients use the same node list.
 fn verdict(registrations: &Registrations, node_count: usize, partitions: usize) -> &'static str {
     if has_other_partitions(registrations) {
-        return "clients with this number of partitions get no locks";
+        return "the nodes use another number of partitions than this URL: clients with this number of partitions get no locks";
     }
     if registrations.faults.len() >= node_count {
-        return "no node could be asked";
+        return "no node could be queried";
     }
     let max_lists_per_partition = registrations
         .lists

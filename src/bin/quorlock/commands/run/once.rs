@@ -51,7 +51,7 @@ impl ScheduledRun {
             }
             (Some(Per::Length(_)), _) if once.tz.is_some() => {
                 return Err(Failure::usage(
-                    "--tz needs --once-per day, week, month or year: a length is counted in UTC",
+                    "--tz needs --once-per day, week, month or year: periods of a fixed length are always in UTC",
                 ));
             }
             (None, _) if once.tz.is_some() => {

@@ -115,7 +115,7 @@ async fn event_loop(
             }
             survey = next_survey(&mut surveys) => match survey {
                 Some(survey) => state.update(survey),
-                None => return Err(terminal_failure(Error::other("the nodes are no longer looked at"))),
+                None => return Err(terminal_failure(Error::other("the task that reads the nodes has stopped"))),
             },
             outcome = wait_if_some(&mut breaking) => {
                 breaking = None;
@@ -124,7 +124,7 @@ async fn event_loop(
             _ = signals.next() => return Ok(End::Code(exit::OK)),
             event = keys.recv() => {
                 let Some(event) = event else {
-                    return Err(terminal_failure(Error::other("keys can no longer be read")));
+                    return Err(terminal_failure(Error::other("cannot read from the keyboard")));
                 };
                 state.footer_capacity = view::footer_capacity(terminal.size().map_err(terminal_failure)?);
                 match (state.handle_event(&event), &surveyor) {

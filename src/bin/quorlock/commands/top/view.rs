@@ -36,7 +36,7 @@ const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█']
 pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
     let Some(survey) = &state.survey else {
         frame.render_widget(
-            Paragraph::new("connecting to the nodes, and looking at them ...   q quit"),
+            Paragraph::new("connecting to the nodes, and reading their locks ...   q quit"),
             frame.area(),
         );
         return;
