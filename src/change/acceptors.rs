@@ -1,4 +1,8 @@
-//! A proposer's nodes: reads and changes their states, and follows the views that they store.
+//! The proposer's access to the nodes, which are the acceptors in Paxos.
+//!
+//! Each node stores its acceptor state as text. The proposer reads that text, computes the new state with the pure
+//! rules in `protocol/set/acceptor.rs`, and writes it back by compare-and-set. It also follows any newer view
+//! (versioned node list) that it finds on the nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
-use super::survey::{Reading, Survey};
+use super::survey::{NodeSnapshot, Survey};
 use crate::node::{Connector, Fault, Node, Swap};
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
@@ -14,28 +18,35 @@ use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::{sleep_until, timeout};
 
-/// Most writes for one change of a node's state. Another process may write in between.
-const MOST_SWAPS: u32 = 4;
+/// The limit for compare-and-set attempts in one update of a node. An attempt fails if another process has written
+/// since the read.
+const MAX_SWAP_ATTEMPTS: u32 = 4;
 
+/// The proposer's settings for the restart guard, and its timeout.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Times {
-    /// The proposer's own guard window plus the heartbeat period, and whether the user has set that window.
+    /// The proposer's own guard window plus the heartbeat period.
     pub(crate) window: Duration,
+    /// Whether the user has set the guard window. A default window yields to the one that the nodes store.
     pub(crate) is_window_set: bool,
+    /// Whether the restart guard is on.
     pub(crate) is_guarded: bool,
-    /// How long a node may take to answer, and how long a failed step is repeated.
+    /// The timeout for one request to a node, and also for the retries of a failed step.
     pub(crate) timeout: Duration,
 }
 
+/// The connections to the nodes of a change, and the latest view found on them.
 pub(crate) struct Acceptors {
     /// The latest view that is known to be decided.
     pub(super) view: Arc<AgreedView>,
     pub(super) times: Times,
     pub(super) prefix: Arc<str>,
-    /// Whether the user has asked for force. [`Survey::may_force`] tells whether it has an effect.
+    /// Whether the user has asked for force. [`Survey::may_force`] is whether force takes effect.
     pub(super) is_forced: bool,
+    /// The configured node list, as a view of version 0.
     own_list: Arc<AgreedView>,
-    /// All addresses that were needed so far. Nodes that have left stay connected, to be told so.
+    /// Every address that the proposer has connected to. Removed nodes stay connected, so that the new view can be
+    /// installed on them, too.
     addresses: Vec<Arc<str>>,
     nodes: Vec<Arc<dyn Node>>,
     connector: Arc<dyn Connector>,
@@ -64,7 +75,8 @@ impl Acceptors {
         }
     }
 
-    /// Connects to the view's nodes and to `others`. Returns their addresses, each once.
+    /// Connects to the nodes of the current view and to `others`. Returns all their addresses, sorted and without
+    /// duplicates.
     fn connect_with(&mut self, others: &[Arc<str>]) -> Vec<Arc<str>> {
         let mut addresses = [&self.view.addresses(), others].concat();
         addresses.sort_unstable();
@@ -78,113 +90,132 @@ impl Acceptors {
         addresses
     }
 
-    /// Reads the view's nodes and the `candidates`. Moves to the latest view of this set that they store.
+    /// Reads the nodes of the current view, and the `candidates` for joining. If they store a later view of this node
+    /// set, adopts that view and reads again.
     pub(super) async fn survey(&mut self, candidates: &[Arc<str>]) -> Survey {
         loop {
-            let of_view = self.view.addresses();
+            let in_view = self.view.addresses();
             let addresses = self.connect_with(candidates);
             let survey = self.update(addresses, |_| None).await;
-            let stored = survey.readings.iter().filter_map(|(address, reading)| {
-                let view = reading.as_ref().ok()?.acceptor.view.clone()?;
-                (of_view.contains(address) || view.is_of_same_set(&self.view)).then_some(view)
-            });
-            match self.view.view_to_follow(&Vec::from_iter(stored)) {
+            let stored: Vec<_> = survey
+                .snapshots
+                .iter()
+                .filter_map(|(address, snapshot)| {
+                    let view = snapshot.as_ref().ok()?.acceptor.view.clone()?;
+                    (in_view.contains(address) || view.is_of_same_set(&self.view)).then_some(view)
+                })
+                .collect();
+            match self.view.view_to_follow(&stored) {
                 Some(view) => self.view = view.clone(),
                 None => return survey,
             }
         }
     }
 
-    /// Reads every node that this proposer has met, also those that have left.
+    /// Reads every node that this proposer has connected to, including nodes that have been removed from the set.
     pub(super) async fn survey_all(&self) -> Survey {
         self.update(self.addresses.clone(), |_| None).await
     }
 
-    /// Moves to a decided view, and installs it on its nodes and on those of the view before (N5).
+    /// Adopts a decided view, and installs it on its nodes and on the nodes of the previous view (N5).
     ///
-    /// Force also overwrites the view of another set that a node has left (N14). It installs the view on nodes that have left this
-    /// set, too: they would otherwise lead clients to the lost members.
+    /// With force, it also overwrites the view on a node that has been removed from another node set (N14). And it
+    /// updates the nodes that were removed from this set earlier, which would otherwise redirect clients to the lost
+    /// members.
     pub(super) async fn install(&mut self, view: Arc<AgreedView>) -> Survey {
         let listed = self.connect_with(&view.addresses());
         self.view = view;
-        let (view, may_force) = (&self.view, self.may_force());
-        let install = |reading: &Reading| match listed.contains(&reading.address) {
-            true if may_force && reading.has_left_other_set(view) => Acceptor::default().install(view),
-            false if reading.acceptor.view.is_none() => None,
-            _ => reading.acceptor.install(view),
-        };
+        let view = &self.view;
+        let may_force = self.may_force();
         let addresses = if may_force { &self.addresses } else { &listed };
-        self.update(addresses.clone(), install).await
+        self.update(addresses.clone(), |snapshot| {
+            let is_listed = listed.contains(&snapshot.address);
+            if is_listed && may_force && snapshot.has_left_foreign_set(view) {
+                Acceptor::default().install(view)
+            } else if !is_listed && snapshot.acceptor.view.is_none() {
+                None
+            } else {
+                snapshot.acceptor.install(view)
+            }
+        })
+        .await
     }
 
-    /// Returns whether force applies. It does not if this client may not connect to some node, which may be alive.
+    /// Returns whether force takes effect. It does not while the proposer lacks the URL of a node in the view, because
+    /// that node may be alive.
     pub(super) fn may_force(&self) -> bool {
-        self.is_forced && self.knows_all()
+        self.is_forced && self.has_all_urls()
     }
 
-    fn knows_all(&self) -> bool {
+    fn has_all_urls(&self) -> bool {
         let addresses = self.view.addresses();
         addresses.iter().all(|address| self.node(address).is_ok())
     }
 
-    /// Applies `change` to each node's state, unless it returns `None`. Returns the states afterwards.
+    /// Applies `change` to the acceptor state of each node, in parallel. Where `change` returns `None`, the node is
+    /// only read. Returns the resulting states.
     pub(super) async fn update(
         &self,
         addresses: Vec<Arc<str>>,
-        change: impl Fn(&Reading) -> Option<Acceptor>,
+        change: impl Fn(&NodeSnapshot) -> Option<Acceptor>,
     ) -> Survey {
-        let readings = join_all(addresses.iter().map(|address| self.update_one(address, &change))).await;
-        let stored = readings
+        let snapshots = join_all(addresses.iter().map(|address| self.update_one(address, &change))).await;
+        let stored = snapshots
             .iter()
             .flatten()
-            .filter_map(|reading| reading.node.window);
+            .filter_map(|snapshot| snapshot.agreement.window);
         let stored = stored.reduce(Window::and);
-        // Use the stored window, because the nodes may have lost a holder's registration.
-        let of_set = stored.map(|stored| stored.longest + heartbeat_period(stored.longest));
-        let own = (self.times.is_window_set || stored.is_none()).then_some(self.times.window);
+        // Clients register their windows on the nodes, but the nodes may have lost a holder's registration. The stored
+        // window bounds all leases even then.
+        let stored_bound = stored.map(|stored| stored.longest + heartbeat_period(stored.longest));
+        let own_bound = (self.times.is_window_set || stored.is_none()).then_some(self.times.window);
         Survey {
             view: self.view.clone(),
-            readings: addresses.into_iter().zip(readings).collect(),
-            window: of_set.max(own).unwrap_or_default(),
-            stored,
+            snapshots: addresses.into_iter().zip(snapshots).collect(),
+            window: stored_bound.max(own_bound).unwrap_or_default(),
+            stored_window: stored,
             is_guarded: self.times.is_guarded,
-            knows_all: self.knows_all(),
+            has_all_urls: self.has_all_urls(),
             may_force: self.may_force(),
         }
     }
 
+    /// Reads one node, and applies `change` by compare-and-set. Returns the node's last state, which lacks the change
+    /// if all attempts failed.
     async fn update_one(
         &self,
         address: &Arc<str>,
-        change: &impl Fn(&Reading) -> Option<Acceptor>,
-    ) -> Result<Reading, Fault> {
-        let mut reading = self.read(address, None).await?;
-        for _ in 0..MOST_SWAPS {
-            let Some(new) = change(&reading).filter(|new| *new != reading.acceptor) else {
+        change: &impl Fn(&NodeSnapshot) -> Option<Acceptor>,
+    ) -> Result<NodeSnapshot, Fault> {
+        let mut snapshot = self.read(address, None).await?;
+        for _ in 0..MAX_SWAP_ATTEMPTS {
+            let Some(new) = change(&snapshot).filter(|new| *new != snapshot.acceptor) else {
                 break;
             };
             let swap = Swap {
-                memory: reading.node.memory,
-                expected: reading.node.state,
+                memory: snapshot.agreement.memory,
+                expected: snapshot.agreement.state,
                 new: new.encode(),
             };
-            reading = self.read(address, Some(swap)).await?;
+            snapshot = self.read(address, Some(swap)).await?;
         }
-        Ok(reading)
+        Ok(snapshot)
     }
 
-    async fn read(&self, address: &Arc<str>, swap: Option<Swap>) -> Result<Reading, Fault> {
-        let node = self.in_time(self.node(address)?.agreement(swap)).await?;
-        let acceptor = Acceptor::decode(&node.state).ok_or_else(|| Fault::Protocol {
-            detail: "its record has a damaged list of nodes".into(),
+    /// Returns a node's state, after applying `swap` if there is one.
+    async fn read(&self, address: &Arc<str>, swap: Option<Swap>) -> Result<NodeSnapshot, Fault> {
+        let agreement = self.with_timeout(self.node(address)?.agreement(swap)).await?;
+        let acceptor = Acceptor::decode(&agreement.state).ok_or_else(|| Fault::Protocol {
+            detail: "the node list stored on this node is damaged".into(),
         })?;
-        Ok(Reading {
+        Ok(NodeSnapshot {
             address: address.clone(),
-            node,
+            agreement,
             acceptor,
         })
     }
 
+    /// Returns the node at `address`. Fails if the proposer is not allowed to connect to it.
     pub(super) fn node(&self, address: &str) -> Result<&Arc<dyn Node>, Fault> {
         let node = self.nodes.iter().find(|node| **node.name() == *address);
         node.ok_or_else(|| Fault::Disconnected {
@@ -192,7 +223,10 @@ impl Acceptors {
         })
     }
 
-    pub(super) async fn in_time<T>(&self, call: BoxFuture<'static, Result<T, Fault>>) -> Result<T, Fault> {
+    pub(super) async fn with_timeout<T>(
+        &self,
+        call: BoxFuture<'static, Result<T, Fault>>,
+    ) -> Result<T, Fault> {
         let after = self.times.timeout;
         timeout(&self.runtime, after, call)
             .await

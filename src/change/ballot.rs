@@ -1,4 +1,7 @@
-//! One ballot of Paxos about the next view (N4).
+//! One ballot of single-decree Paxos, which decides the next view (versioned node list) of the node set (N4).
+//!
+//! The members of the current view are the acceptors. If a quorum does not go along with a phase, the ballot fails with
+//! `Outbid`, and the proposer retries.
 
 use std::sync::Arc;
 
@@ -9,22 +12,24 @@ use crate::protocol::quorum::quorum;
 use crate::protocol::set::acceptor::{Acceptor, possibly_decided};
 use crate::protocol::set::agreed_view::AgreedView;
 
-/// Returns the decided successor of the surveyed view: `proposal`, or a view that was proposed earlier.
+/// Runs one ballot, and returns the decided successor of the surveyed view. That is `proposal`, unless an earlier
+/// proposal may have been decided, which Paxos must then adopt.
 pub(super) async fn decide(
     acceptors: &Acceptors,
     survey: &Survey,
     proposal: Arc<AgreedView>,
 ) -> Result<Arc<AgreedView>, ChangeError> {
     let view = &survey.view;
-    let largest = survey
+    let highest_promise = survey
         .deciders()?
         .iter()
-        .map(|reading| reading.acceptor.promised)
+        .map(|snapshot| snapshot.acceptor.promised)
         .max();
-    let ballot = largest.unwrap_or_default().next(fastrand::u64(..));
+    let ballot = highest_promise.unwrap_or_default().next(fastrand::u64(..));
 
+    // Phase 1: collect promises.
     let promises = acceptors
-        .update(view.members(), |reading| reading.acceptor.promise(view, ballot))
+        .update(view.members(), |snapshot| snapshot.acceptor.promise(view, ballot))
         .await;
     let promised = agreeing(&promises, |acceptor| acceptor.promised == ballot)?;
     let next = possibly_decided(&promised, view.members.nodes.len()).unwrap_or(proposal);
@@ -32,9 +37,10 @@ pub(super) async fn decide(
         return Err(ChangeError::OtherChange(next));
     }
 
+    // Phase 2: have the view accepted.
     let accepts = acceptors
-        .update(view.members(), |reading| {
-            reading.acceptor.accept(view, ballot, &next)
+        .update(view.members(), |snapshot| {
+            snapshot.acceptor.accept(view, ballot, &next)
         })
         .await;
     agreeing(&accepts, |acceptor| {
@@ -43,12 +49,13 @@ pub(super) async fn decide(
     Ok(next)
 }
 
-/// Returns the acceptors that agree, if they are a quorum of the members.
+/// Returns the acceptor states that satisfy `agrees`. Fails unless they are a quorum of the members.
 fn agreeing(survey: &Survey, agrees: impl Fn(&Acceptor) -> bool) -> Result<Vec<&Acceptor>, ChangeError> {
-    let acceptors = survey.deciders()?.into_iter().map(|reading| &reading.acceptor);
+    let acceptors = survey.deciders()?.into_iter().map(|snapshot| &snapshot.acceptor);
     let agreeing: Vec<_> = acceptors.filter(|acceptor| agrees(acceptor)).collect();
-    match agreeing.len() >= quorum(survey.view.members.nodes.len()) {
-        true => Ok(agreeing),
-        false => Err(ChangeError::Outbid),
+    if agreeing.len() >= quorum(survey.view.members.nodes.len()) {
+        Ok(agreeing)
+    } else {
+        Err(ChangeError::Outbid)
     }
 }

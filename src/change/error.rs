@@ -1,4 +1,4 @@
-//! Errors of a change.
+//! [`ChangeError`]: why a step of a change of the node set failed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::node::votes::short;
 use crate::options::ConfigError;
 use crate::protocol::set::agreed_view::AgreedView;
 
-/// A step of a change failed. Locks are safe in each case, and the step may be repeated.
+/// A step of a change of the node set failed. Locks stay safe in every case, and the step may be retried.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
@@ -26,7 +26,7 @@ pub enum ChangeError {
     /// A node that is to be added or pinned does not answer, or may not vote.
     #[error("{node} cannot be made a member: {fault}")]
     Unavailable {
-        /// Its address.
+        /// The node's address.
         node: Arc<str>,
         /// The reason.
         fault: Fault,
@@ -36,12 +36,12 @@ pub enum ChangeError {
         "{node} has been a member of another set, which is {view}: if that set no longer needs it, empty it"
     )]
     OtherSet {
-        /// Its address.
+        /// The node's address.
         node: Arc<str>,
         /// The view that it stores.
         view: Arc<AgreedView>,
     },
-    /// Clients use a node under another list of addresses than the members'.
+    /// Running clients use this node with a node list that differs from the current members.
     #[error(
         "clients use {node} with another list of addresses, [{}]: make the change from that list, or stop these clients and wait \
          for a guard window",
@@ -56,28 +56,31 @@ pub enum ChangeError {
     /// Another change is under way, or was decided in place of this one.
     #[error("another change came first: the set of nodes is {0}")]
     OtherChange(Arc<AgreedView>),
-    /// Other proposers kept outbidding this one.
+    /// Concurrent proposers kept pre-empting this one with higher ballots.
     #[error("other processes are changing the set at the same time: stop them, and try again")]
     Outbid,
-    /// A node has a counter or a mark that this version cannot carry over, or may not replace.
+    /// A node has a fencing counter or a completion mark in a format that this version can neither copy nor safely
+    /// overwrite.
     #[error("the change was not finished, because of {node}: {fault}")]
     UnknownFormat {
-        /// Its address.
+        /// The node's address.
         node: Arc<str>,
         /// A [`Fault::UnknownFormat`].
         fault: Fault,
     },
-    /// A node answers, but its marks cannot be read. A forced step does not go on without them.
+    /// A node answers, but its completion marks cannot be read. A forced step stops, because the node may have their
+    /// last copy.
     #[error(
-        "the marks of {node} cannot be copied: {fault}; mend that, or stop the node to go on without them"
+        "the marks of {node} cannot be copied: {fault}; fix that, or stop the node to go on without them"
     )]
     MarksUnread {
-        /// Its address.
+        /// The node's address.
         node: Arc<str>,
         /// The reason.
         fault: Fault,
     },
-    /// Fencing tokens are ahead of the new nodes' clocks, so a counter that expires there could repeat a token.
+    /// Fencing tokens are ahead of the new nodes' clocks. A counter that expires restarts from the clock, so it could
+    /// repeat a token.
     #[error("fencing tokens are {} ahead of the new nodes' clocks: correct the clocks, or finish that much later", short(*by))]
     ClocksBehind {
         /// How far the tokens are ahead.
@@ -86,7 +89,7 @@ pub enum ChangeError {
 }
 
 impl ChangeError {
-    /// Returns whether the same step may succeed in a moment.
+    /// Returns whether a prompt retry of the step may succeed.
     pub(super) fn is_transient(&self) -> bool {
         matches!(
             self,

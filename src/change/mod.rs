@@ -1,7 +1,8 @@
 //! Changes the set of nodes while locks are held.
 //!
-//! A change *begins* with a joint view, under which each lock needs a quorum of the old nodes and one of the new. Holders copy their
-//! keys with their next renewal. Once all earlier leases have ended, the change *finishes*. Until then it can be undone.
+//! The nodes store a *view*: a versioned node list. A change *begins* with a joint view, which has the old list and the new list.
+//! Each lock then needs a quorum of both, as in Raft's joint consensus. Holders copy their keys to the new nodes with their next
+//! renewal. Once all earlier leases have ended, the change *finishes*. Until then it can be undone.
 //! [Operating](crate::docs::operating::changing) has recipes; `docs/design/changes.md` in the repository
 //! says why this is sound.
 //!
@@ -18,6 +19,19 @@
 //! proposer.carry_out(&plan).await?;
 //! # Ok(()) }
 //! ```
+
+// A change is agreed on by the nodes themselves: each node stores a *view* (a versioned node list), and acts as a Paxos
+// acceptor for the next view. The files:
+//
+// * `proposer.rs`: the entry point. Runs the steps of a change: begin, finish, undo.
+// * `plan.rs`: checks whether a change can begin, and estimates its waits.
+// * `survey.rs`: a snapshot of all nodes, and the rules for which nodes count towards a quorum.
+// * `acceptors.rs`: reads and updates the state on each node.
+// * `ballot.rs`: one round of Paxos.
+// * `transfer.rs`: copies the data that outlives leases to the new nodes.
+// * `way_out.rs`: detects a stuck change, and chooses the step that recovers from it.
+// * `prefixes.rs`: finds other key prefixes on the same nodes.
+// * `error.rs`: `ChangeError`.
 
 mod acceptors;
 mod ballot;

@@ -1,4 +1,7 @@
-//! Whether a change can begin, and how long it takes (N8, N14).
+//! Checks whether a change of the node set can begin, and estimates how long it will wait.
+//!
+//! A change needs a quorum of the old nodes and of the new nodes (N8). Every added node must be reachable, and must not
+//! be in use by another node set (N14).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,12 +9,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::error::ChangeError;
-use super::survey::{Reading, Survey, guard_left, quorum_of};
+use super::survey::{NodeSnapshot, Survey, quorum_of, remaining_guard};
 use crate::node::{Fault, Unfit};
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::{AgreedView, List, Member};
 
-/// A change that was found possible. Returned by [`Proposer::plan`](super::Proposer::plan).
+/// A change that has passed the checks. Returned by [`Proposer::plan`](super::Proposer::plan).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Plan {
@@ -34,7 +37,7 @@ pub struct Plan {
     pub other_prefixes: Vec<Arc<str>>,
     /// The nodes that answer, but could not be searched for other prefixes, and why.
     pub unsearched: Vec<(Arc<str>, Fault)>,
-    /// Whether the change takes the place of one that is stuck (N15).
+    /// Whether this change replaces, by force, another change that is stuck (N15).
     pub(super) replaces_change: bool,
     pub(super) made_at: Instant,
 }
@@ -54,45 +57,60 @@ impl Plan {
             target,
             is_pinned,
         };
-        let (survey, view) = (&plan.survey, &plan.survey.view);
+        let survey = &plan.survey;
+        let view = &survey.view;
         if let Some(under_way) = &view.target {
-            let is_ours = plan.is_destination_of(view);
-            if !is_ours && !plan.needs_force {
+            let is_same_change = plan.is_destination_of(view);
+            if !is_same_change && !plan.needs_force {
                 return Err(ChangeError::OtherChange(view.clone()));
             }
-            plan.replaces_change = plan.needs_force && !(is_ours && survey.has_voters(under_way));
+            plan.replaces_change =
+                plan.needs_force && !(is_same_change && survey.has_voter_quorum(under_way));
         }
-        let members_wait = match plan.needs_force {
-            true => Duration::ZERO,
-            false => quorum_wait(&view.members, |member| survey.decider(member))?,
+        let members_wait = if plan.needs_force {
+            Duration::ZERO
+        } else {
+            quorum_wait(&view.members, |member| survey.decider(member))?
         };
-        let added_wait = match plan.has_begun() {
-            true => Duration::ZERO,
-            false => plan.check_nodes()?,
+        let added_wait = if plan.has_begun() {
+            Duration::ZERO
+        } else {
+            plan.check_nodes()?
         };
-        let target_wait = quorum_wait(&plan.new_list(), |member| survey.past_guard(&member.address))?;
+        let target_wait = quorum_wait(&plan.new_list(), |member| {
+            survey.past_restart_guard(&member.address)
+        })?;
         plan.guard_wait = added_wait.max(target_wait).max(members_wait);
+        // A replacement waits for leases twice: to abandon the stuck change, and to finish the new one.
         if plan.replaces_change {
             plan.lease_wait *= 2;
         }
         Ok(plan)
     }
 
-    /// Returns whether the set is as planned already.
+    /// Returns whether the node set already matches the plan, so that there is nothing to do.
     pub fn is_done(&self) -> bool {
-        let (survey, view) = (&self.survey, &self.survey.view);
-        let is_member = |member: &Member| view.members.nodes.contains(member);
-        let admits_none = !self.is_pinned || self.new_list().nodes.iter().all(is_member);
-        let is_taken_back = |address: &Arc<str>| {
-            let reading = survey.available(address);
-            reading.is_ok_and(|reading| reading.other_set(view).is_some())
-        };
+        let survey = &self.survey;
+        let view = &survey.view;
+        // A pinned list with the same addresses still needs a change to admit a new incarnation.
+        let has_same_incarnations = !self.is_pinned
+            || self
+                .new_list()
+                .nodes
+                .iter()
+                .all(|member| view.members.nodes.contains(member));
         view.target.is_none()
             && self.is_destination_of(view)
-            && admits_none
+            && has_same_incarnations
             && !self.needs_force
-            && !self.target.iter().any(is_taken_back)
+            && !self.target.iter().any(|address| self.reclaims(address))
             && survey.proposed().is_none()
+    }
+
+    /// Returns whether the change takes this node over, by force, from another node set that has removed it.
+    fn reclaims(&self, address: &str) -> bool {
+        let snapshot = self.survey.available(address);
+        snapshot.is_ok_and(|snapshot| snapshot.foreign_view(&self.survey.view).is_some())
     }
 
     /// Returns whether the surveyed view is the joint view of this change.
@@ -108,9 +126,10 @@ impl Plan {
     /// Returns the joint view that begins the change.
     pub(super) fn joint_view(&self) -> AgreedView {
         let view = &self.survey.view;
-        let members = match view.is_pinned() {
-            true => view.members.clone(),
-            false => self.list(&view.members(), false),
+        let members = if view.is_pinned() {
+            view.members.clone()
+        } else {
+            self.list(&view.members(), false)
         };
         view.next(members, Some(self.new_list()), view.floor, fastrand::u64(..))
     }
@@ -119,32 +138,39 @@ impl Plan {
         self.list(&self.target, self.is_pinned)
     }
 
-    /// Returns a list with the present incarnations. A node that does not answer keeps the one that the view names.
+    /// Builds a list of `addresses` with the current incarnation of each node. An unreachable node keeps the
+    /// incarnation that the current view lists.
     fn list(&self, addresses: &[Arc<str>], is_pinned: bool) -> List {
-        let member = |address: &Arc<str>| {
-            let present = self.survey.of(address).ok().map(|reading| reading.node.memory);
-            let incarnation = present.or_else(|| self.survey.view.members.find(address)?.incarnation);
-            Member {
-                address: address.clone(),
-                incarnation,
-            }
-        };
         List {
-            nodes: addresses.iter().map(member).collect(),
+            nodes: addresses.iter().map(|address| self.member(address)).collect(),
             is_pinned,
         }
     }
 
-    /// Checks that the added nodes answer, and that no node serves another list. Returns the longest guard of an added node.
+    fn member(&self, address: &Arc<str>) -> Member {
+        let current = self
+            .survey
+            .snapshot(address)
+            .ok()
+            .map(|snapshot| snapshot.agreement.memory);
+        Member {
+            address: address.clone(),
+            incarnation: current.or_else(|| self.survey.view.members.find(address)?.incarnation),
+        }
+    }
+
+    /// Checks that every added node is reachable, and that no client uses a node with another node list. Returns the
+    /// longest remaining restart guard among the added nodes.
     fn check_nodes(&self) -> Result<Duration, ChangeError> {
         let view = &self.survey.view;
         let mut wait = Duration::ZERO;
-        for (node, reading) in self.survey.readings.clone() {
+        for (node, snapshot) in self.survey.snapshots.clone() {
             let is_added = view.members.find(&node).is_none() && self.target.contains(&node);
-            let is_needed = is_added || self.is_pinned && !view.is_pinned() && self.target.contains(&node);
-            let reading = match reading {
-                Ok(reading) => reading,
-                // Either address of a server that is named twice may be the refused one.
+            let is_needed = is_added || (self.is_pinned && !view.is_pinned() && self.target.contains(&node));
+            let snapshot = match snapshot {
+                Ok(snapshot) => snapshot,
+                // If two addresses lead to one server, the `Duplicate` fault can be on either of them, so also on the
+                // old member's.
                 Err(fault) if is_needed || matches!(fault, Fault::Unfit(Unfit::Duplicate { .. })) => {
                     return Err(ChangeError::Unavailable { node, fault });
                 }
@@ -153,29 +179,28 @@ impl Plan {
             if is_added && let Err(Fault::OtherView(view)) = self.survey.available(&node) {
                 return Err(ChangeError::OtherSet { node, view });
             }
-            // Only a node without a view can serve another list: a node with one refuses those clients.
-            let mut lists = reading
-                .node
-                .own_lists
-                .into_iter()
-                .filter(|_| reading.acceptor.view.is_none());
-            if let Some(list) = lists.find(|list| !view.members.has_addresses(list)) {
+            // Registrations of other lists matter only on a node without a view. A node with a view rejects those clients.
+            let mut lists = snapshot.agreement.own_lists.into_iter();
+            if snapshot.acceptor.view.is_none()
+                && let Some(list) = lists.find(|list| !view.members.has_addresses(list))
+            {
                 return Err(ChangeError::OtherList { node, list });
             }
             if is_added {
-                wait = wait.max(guard_left(self.survey.past_guard(&node)).unwrap_or_default());
+                wait = wait.max(remaining_guard(self.survey.past_restart_guard(&node)).unwrap_or_default());
             }
         }
         Ok(wait)
     }
 }
 
-/// Returns how long it takes until a quorum of the list takes part.
+/// Returns how long until the restart guard lets a quorum of `list` pass the check `qualifies`. Fails if waiting does
+/// not help.
 fn quorum_wait<'a>(
     list: &List,
-    part: impl Fn(&Member) -> Result<&'a Reading, Fault>,
+    qualifies: impl Fn(&Member) -> Result<&'a NodeSnapshot, Fault>,
 ) -> Result<Duration, ChangeError> {
-    let mut waits = quorum_of(list, |member| guard_left(part(member)))?;
+    let mut waits = quorum_of(list, |member| remaining_guard(qualifies(member)))?;
     waits.sort_unstable();
     Ok(waits[quorum(list.nodes.len()) - 1])
 }

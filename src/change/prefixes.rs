@@ -1,4 +1,7 @@
-//! Finds the other key prefixes on the nodes of a change. Each prefix is a set of its own, which the change does not move.
+//! Finds the other key prefixes on the nodes of a change.
+//!
+//! Each prefix has its own node set, and a change moves only one prefix. The plan lists the others, so that the
+//! operator does not shut down a server which they still need.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,20 +13,22 @@ use super::survey::Survey;
 use crate::node::Fault;
 use crate::options::RECORD_SUFFIX;
 
-/// Returns the other prefixes that have a record on an answering node, and the nodes whose search failed.
+/// Returns the other prefixes that have an incarnation record on a reachable node, and the nodes whose search failed.
 ///
-/// Nodes that stay are searched, too: a node that leaves may be dead, and its prefixes are on the others as well.
+/// This also searches the nodes that stay in the set: a node that is being removed may be dead, and the remaining nodes
+/// have the same prefixes.
 pub(super) async fn search(
     acceptors: &Acceptors,
     survey: &Survey,
 ) -> (Vec<Arc<str>>, Vec<(Arc<str>, Fault)>) {
-    let searches = survey.readings.values().flatten().map(|reading| async {
+    let searches = survey.snapshots.values().flatten().map(|snapshot| async {
         (
-            reading.address.clone(),
-            prefixes_on(acceptors, &reading.address).await,
+            snapshot.address.clone(),
+            prefixes_on(acceptors, &snapshot.address).await,
         )
     });
-    let (mut prefixes, mut unsearched) = (BTreeSet::new(), Vec::new());
+    let mut prefixes = BTreeSet::new();
+    let mut unsearched = Vec::new();
     for (address, found) in join_all(searches).await {
         match found {
             Ok(found) => prefixes.extend(found),
@@ -31,14 +36,16 @@ pub(super) async fn search(
         }
     }
     prefixes.remove(&acceptors.prefix);
-    (Vec::from_iter(prefixes), unsearched)
+    (prefixes.into_iter().collect(), unsearched)
 }
 
 async fn prefixes_on(acceptors: &Acceptors, address: &str) -> Result<Vec<Arc<str>>, Fault> {
-    let (node, pattern) = (acceptors.node(address)?, format!("*{RECORD_SUFFIX}"));
-    let (mut prefixes, mut next) = (Vec::new(), Some(0));
-    while let Some(from) = next {
-        let page = acceptors.in_time(node.scan(&pattern, from)).await?;
+    let node = acceptors.node(address)?;
+    let pattern = format!("*{RECORD_SUFFIX}");
+    let mut prefixes = Vec::new();
+    let mut next = Some(0);
+    while let Some(cursor) = next {
+        let page = acceptors.with_timeout(node.scan(&pattern, cursor)).await?;
         let found = page.keys.iter().filter_map(|key| key.strip_suffix(RECORD_SUFFIX));
         prefixes.extend(found.map(Arc::from));
         next = page.next;

@@ -1,4 +1,14 @@
-//! The steps of a change: begin, finish, undo (N6, N8, N15).
+//! Runs the steps of a change of the node set: begin, finish and undo.
+//!
+//! Each step decides one new view (a versioned node list) by Paxos, and installs it on the nodes.
+//!
+//! * *Begin* decides a joint view, under which a lock needs a quorum of the old nodes and a quorum of the new nodes.
+//! * *Finish* copies the lasting data to the new nodes, waits until all leases from before the joint view have ended,
+//!   and then decides the new list (N6, N8).
+//! * *Undo* decides the old list again.
+//!
+//! The proposer keeps no state that matters: every step starts by reading the nodes, so any process can continue an
+//! interrupted change. With force, a step skips Paxos if too many nodes are lost (N15).
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,18 +24,20 @@ use super::{ballot, prefixes, transfer};
 use crate::options::check_addresses;
 use crate::protocol::set::agreed_view::{AgreedView, List};
 
-/// The wait for leases is this much longer, for clocks that tick at different rates.
-const RATE_MARGIN: f64 = 1.02;
+/// Waits for leases and for the restart guard are stretched by this factor, because the clocks of the nodes may run
+/// slower than the local clock.
+const CLOCK_DRIFT_FACTOR: f64 = 1.02;
 
 /// Changes the set of nodes. Returned by [`RedlockBuilder::proposer`](crate::RedlockBuilder::proposer).
 ///
-/// A step that lacks a quorum is repeated for the builder's connect timeout. The user needs the right `+scan`.
+/// A step that lacks a quorum is retried until the builder's connect timeout expires. The ACL user needs `+scan`.
 ///
 /// # Cancel safety
 /// Each call may be dropped, and the process may be killed. Locks go on, and any proposer can finish or undo the change.
 pub struct Proposer {
     acceptors: Acceptors,
-    pins: Option<bool>,
+    /// Whether the new list is pinned. `None` keeps the setting of the old list.
+    pins_new_list: Option<bool>,
     on_step: Box<dyn Fn(Step) + Send + Sync>,
 }
 
@@ -39,7 +51,8 @@ pub enum Step {
     WaitsForGuard(Duration),
     /// This view was decided.
     Decided(Arc<AgreedView>),
-    /// The proposer reads the old nodes' counters, and copies the marks of periods.
+    /// The proposer reads the old nodes' fencing counters, and copies the completion marks of scheduled work to the new
+    /// nodes.
     Transfers,
     /// The proposer waits this long, until each earlier lease has ended or is on the new nodes.
     WaitsForLeases(Duration),
@@ -49,7 +62,7 @@ impl Proposer {
     pub(crate) fn new(acceptors: Acceptors) -> Proposer {
         Proposer {
             acceptors,
-            pins: None,
+            pins_new_list: None,
             on_step: Box::new(drop),
         }
     }
@@ -57,7 +70,7 @@ impl Proposer {
     /// Sets whether the new list is [pinned](AgreedView::is_pinned). Default: as the old list.
     #[must_use]
     pub fn pin(mut self, on: bool) -> Self {
-        self.pins = Some(on);
+        self.pins_new_list = Some(on);
         self
     }
 
@@ -66,22 +79,22 @@ impl Proposer {
     /// [`Survey::way_out`] tells which step is needed.
     ///
     /// **Only for nodes that are lost for good**, old or new. If they still serve a client, or return with their data, a lock can
-    /// have two holders. Tokens rise only if the remaining nodes' clocks are not behind those of the lost ones. Marks of periods
-    /// are copied from every node that answers; the others are lost.
+    /// have two holders. Tokens rise only if the remaining nodes' clocks are not behind those of the lost ones. Completion marks
+    /// are copied from every node that answers; marks that only the lost nodes had are gone.
     #[must_use]
     pub fn force(mut self, on: bool) -> Self {
         self.acceptors.is_forced = on;
         self
     }
 
-    /// Sets a function that is told of each step.
+    /// Sets a callback that reports each step.
     #[must_use]
     pub fn on_step(mut self, report: impl Fn(Step) + Send + Sync + 'static) -> Self {
         self.on_step = Box::new(report);
         self
     }
 
-    /// Reads the latest view, and the state of its nodes. Creates a node's record if there is none.
+    /// Reads the latest view, and the state of its nodes. Creates a node's incarnation record if there is none.
     pub async fn survey(&mut self) -> Survey {
         self.acceptors.survey(&[]).await
     }
@@ -98,10 +111,12 @@ impl Proposer {
         let target: Vec<Arc<str>> = target.into_iter().map(Into::into).collect();
         check_addresses(&target)?;
         let survey = self.acceptors.survey(&target).await;
-        let is_pinned = self.pins.unwrap_or(survey.view.destination().is_pinned);
+        let is_pinned = self.pins_new_list.unwrap_or(survey.view.destination().is_pinned);
         let mut plan = Plan::new(survey, target, is_pinned)?;
         if !plan.survey.view.members.has_addresses(&plan.target) {
-            (plan.other_prefixes, plan.unsearched) = prefixes::search(&self.acceptors, &plan.survey).await;
+            let (other_prefixes, unsearched) = prefixes::search(&self.acceptors, &plan.survey).await;
+            plan.other_prefixes = other_prefixes;
+            plan.unsearched = unsearched;
         }
         Ok(plan)
     }
@@ -120,20 +135,22 @@ impl Proposer {
     /// # Errors
     /// Those of [`plan`](Self::plan). [`ChangeError::OtherChange`] if another change was decided since the plan was made.
     pub async fn begin(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
-        // Not measured again: a client with an outdated list may keep registering on an added node.
-        let left = plan.leftover_wait.saturating_sub(plan.made_at.elapsed());
-        if !left.is_zero() {
-            (self.on_step)(Step::WaitsForLeftovers(left));
-            self.acceptors.sleep(left).await;
+        // Use the plan's estimate instead of measuring again. A client with an outdated node list may keep renewing its
+        // registration on an added node, and the wait would never end.
+        let remaining = plan.leftover_wait.saturating_sub(plan.made_at.elapsed());
+        if !remaining.is_zero() {
+            (self.on_step)(Step::WaitsForLeftovers(remaining));
+            self.acceptors.sleep(remaining).await;
         }
-        let mut give_up = None;
+        let mut retry_deadline = None;
         while let Err(error) = self.try_begin(plan).await {
-            self.pause(error, &mut give_up).await?;
+            self.back_off(error, &mut retry_deadline).await?;
         }
-        let view = self.resume().await?;
-        match plan.is_destination_of(&view) {
-            true => Ok(view),
-            false => Err(ChangeError::OtherChange(view)),
+        let view = self.complete_pending_step().await?;
+        if plan.is_destination_of(&view) {
+            Ok(view)
+        } else {
+            Err(ChangeError::OtherChange(view))
         }
     }
 
@@ -149,28 +166,33 @@ impl Proposer {
 
     /// Returns to the old nodes at once, if a change is under way. Needs none of the new nodes. Returns the view afterwards.
     ///
-    /// With [force](Self::force), it first copies the marks back and waits for leases: the new nodes may have been the set.
+    /// With [force](Self::force), it first copies the completion marks back and waits for leases, because the change may
+    /// already have been finished on the lost nodes.
     ///
     /// # Errors
     /// [`ChangeError::NoQuorum`]; [`ChangeError::OtherChange`] if the finish was proposed before.
     pub async fn undo(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.view_to_end().await?;
-        let floor = match self.acceptors.may_force() {
-            true => self.carry_over(&view, &view.members).await?,
-            false => view.floor,
+        let floor = if self.acceptors.may_force() {
+            self.transfer_and_wait(&view, &view.members).await?
+        } else {
+            view.floor
         };
         self.end(&view, &view.members, floor).await
     }
 
-    /// Returns the latest view. Completes a begin that was only proposed.
+    /// Returns the view that a finish or an undo starts from: the latest one. If a begin was proposed but not
+    /// completed, completes it first.
     async fn view_to_end(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.survey().await.view;
         match view.target {
             Some(_) => Ok(view),
-            None => self.resume().await,
+            None => self.complete_pending_step().await,
         }
     }
 
+    /// Waits for the restart guard, and then proposes the joint view. Does nothing if the view has changed since `plan`
+    /// was made; the caller checks which change has won.
     async fn try_begin(&mut self, plan: &Plan) -> Result<(), ChangeError> {
         loop {
             let survey = self.acceptors.survey(&plan.target).await;
@@ -185,15 +207,20 @@ impl Proposer {
                 return self.decide_begin(&plan).await;
             }
             (self.on_step)(Step::WaitsForGuard(plan.guard_wait));
-            self.acceptors.sleep(plan.guard_wait.mul_f64(RATE_MARGIN)).await;
+            self.acceptors
+                .sleep(plan.guard_wait.mul_f64(CLOCK_DRIFT_FACTOR))
+                .await;
         }
     }
 
+    /// Proposes the joint view of `plan`.
     async fn decide_begin(&mut self, plan: &Plan) -> Result<(), ChangeError> {
-        let (before, mut joint) = (&plan.survey.view, plan.joint_view());
-        // The abandoned target is in no later view, so its marks and leases are dealt with now.
+        let before = &plan.survey.view;
+        let mut joint = plan.joint_view();
+        // The target of the replaced change appears in no later view. So this is the last chance to copy its completion
+        // marks, and to wait for its leases.
         if plan.replaces_change {
-            joint.floor = self.carry_over(before, joint.destination()).await?;
+            joint.floor = self.transfer_and_wait(before, joint.destination()).await?;
             if self.survey().await.view.id != before.id {
                 return Ok(());
             }
@@ -202,27 +229,33 @@ impl Proposer {
     }
 
     async fn finish_from(&mut self, joint: Arc<AgreedView>) -> Result<Arc<AgreedView>, ChangeError> {
-        let floor = self.carry_over(&joint, joint.destination()).await?;
+        let floor = self.transfer_and_wait(&joint, joint.destination()).await?;
         self.end(&joint, joint.destination(), floor).await
     }
 
-    /// Copies the marks to `list` and waits for earlier leases, unless the change of `joint` has ended. Returns the next floor.
-    async fn carry_over(&mut self, joint: &Arc<AgreedView>, list: &List) -> Result<u64, ChangeError> {
-        let (mut give_up, mut floor) = (None, joint.floor);
-        while joint.target.is_some() && self.resume().await?.id == joint.id {
-            if give_up.is_none() {
+    /// Copies the completion marks to `list`, and waits until all leases from before the `joint` view have ended. Does
+    /// neither if that change has ended already.
+    ///
+    /// Returns the floor for the next view: a lower bound for its fencing tokens.
+    async fn transfer_and_wait(&mut self, joint: &Arc<AgreedView>, list: &List) -> Result<u64, ChangeError> {
+        let mut retry_deadline = None;
+        let mut floor = joint.floor;
+        while joint.target.is_some() && self.complete_pending_step().await?.id == joint.id {
+            if retry_deadline.is_none() {
                 (self.on_step)(Step::Transfers);
             }
             let survey = self.acceptors.install(joint.clone()).await;
-            let refuses_since = Instant::now();
+            // A node with the joint view rejects requests under earlier views, so their leases cannot be renewed from
+            // here on.
+            let installed_at = Instant::now();
             match transfer::transfer(&self.acceptors, &survey, list).await {
-                Err(error) => self.pause(error, &mut give_up).await?,
+                Err(error) => self.back_off(error, &mut retry_deadline).await?,
                 Ok(largest) => {
                     floor = floor.max(largest);
                     let wait = survey
                         .longest_lease()
-                        .mul_f64(RATE_MARGIN)
-                        .saturating_sub(refuses_since.elapsed());
+                        .mul_f64(CLOCK_DRIFT_FACTOR)
+                        .saturating_sub(installed_at.elapsed());
                     (self.on_step)(Step::WaitsForLeases(wait));
                     self.acceptors.sleep(wait).await;
                     break;
@@ -232,30 +265,34 @@ impl Proposer {
         Ok(floor)
     }
 
-    /// Ends the change of `joint` with one of its lists, unless it has ended.
+    /// Ends the change of `joint` by deciding `list`: its target for a finish, or its members for an undo. Fails if the
+    /// change has ended with the other list.
     async fn end(
         &mut self,
         joint: &AgreedView,
         list: &List,
         floor: u64,
     ) -> Result<Arc<AgreedView>, ChangeError> {
-        // Another survey might find a change that has begun since, and return it unfinished.
+        // No change is under way. Return without another survey, which might find a change that has just begun, and
+        // report its joint view as the result.
         if joint.target.is_none() {
             return Ok(joint.clone().into());
         }
-        let mut give_up = None;
+        let mut retry_deadline = None;
         while let Err(error) = self.try_end(joint, list, floor).await {
-            self.pause(error, &mut give_up).await?;
+            self.back_off(error, &mut retry_deadline).await?;
         }
-        let view = self.resume().await?;
-        // Two pinned lists may differ only in their incarnations.
-        let is_reached = match view.is_pinned() || list.is_pinned {
-            true => view.members == *list,
-            false => view.members.has_addresses(&list.addresses()),
+        let view = self.complete_pending_step().await?;
+        // Two pinned lists can have the same addresses and differ only in their incarnations, so compare them in full.
+        let is_reached = if view.is_pinned() || list.is_pinned {
+            view.members == *list
+        } else {
+            view.members.has_addresses(&list.addresses())
         };
-        match is_reached {
-            true => Ok(view),
-            false => Err(ChangeError::OtherChange(view)),
+        if is_reached {
+            Ok(view)
+        } else {
+            Err(ChangeError::OtherChange(view))
         }
     }
 
@@ -271,26 +308,27 @@ impl Proposer {
             .await
     }
 
-    /// Completes the step of a proposer that has stopped half way. Returns the latest view, once a quorum of its members stores it.
-    async fn resume(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
-        let mut give_up = None;
-        while let Err(error) = self.try_resume().await {
-            self.pause(error, &mut give_up).await?;
+    /// Completes any step that a proposer left unfinished. Returns the latest view, once a quorum of its members stores
+    /// it.
+    async fn complete_pending_step(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
+        let mut retry_deadline = None;
+        while let Err(error) = self.try_complete_pending_step().await {
+            self.back_off(error, &mut retry_deadline).await?;
         }
         Ok(self.acceptors.view.clone())
     }
 
-    async fn try_resume(&mut self) -> Result<(), ChangeError> {
-        // Force ends a stuck change as the user says, whatever was proposed.
-        let is_ended_by_force = |survey: &Survey| survey.view.target.is_some() && survey.needs_force();
+    async fn try_complete_pending_step(&mut self) -> Result<(), ChangeError> {
         let survey = self.survey().await;
-        if let Some(proposed) = survey.proposed().filter(|_| !is_ended_by_force(&survey)) {
+        if let Some(proposed) = survey.proposed()
+            && !is_ended_by_force(&survey)
+        {
             self.decide(proposed).await?;
         }
         let survey = self.acceptors.install(self.acceptors.view.clone()).await;
         if !is_ended_by_force(&survey) {
             quorum_of(&survey.view.members, |member| {
-                survey.installed(survey.of(&member.address)?)
+                survey.installed(survey.snapshot(&member.address)?)
             })?;
         }
         Ok(())
@@ -300,13 +338,22 @@ impl Proposer {
     async fn decide(&mut self, proposal: Arc<AgreedView>) -> Result<(), ChangeError> {
         let survey = self.acceptors.install(self.acceptors.view.clone()).await;
         let next = if survey.needs_force() {
-            // The lost nodes may have decided a successor. Skipping its version supersedes it wherever it turns up.
+            // Force: no ballot is possible. The lost nodes may have decided the next version already, so skip that
+            // version. The forced view then supersedes theirs on any node that has it.
             let floor = survey.proposed().map_or(0, |proposed| proposed.floor);
-            let (members, target) = (proposal.members.clone(), proposal.target.clone());
-            proposal.next(members, target, floor, fastrand::u64(..)).into()
+            proposal
+                .next(
+                    proposal.members.clone(),
+                    proposal.target.clone(),
+                    floor,
+                    fastrand::u64(..),
+                )
+                .into()
         } else {
             if let Some(finish) = survey.proposed_finish() {
-                // The target may have lost the marks. Ignore a failed copy: the ballot is bound to this finish.
+                // An earlier proposer has proposed a finish, and Paxos obliges this ballot to adopt it. Copy the
+                // completion marks again, because the new nodes may have lost them since. A failed copy is ignored, as
+                // it cannot change the outcome.
                 let _ = transfer::transfer(&self.acceptors, &survey, &finish.members).await;
             }
             ballot::decide(&self.acceptors, &survey, proposal).await?
@@ -316,18 +363,28 @@ impl Proposer {
         Ok(())
     }
 
-    /// Waits before a failed step is repeated. Fails if the error is permanent, or has lasted too long.
-    async fn pause(&self, error: ChangeError, give_up: &mut Option<Instant>) -> Result<(), ChangeError> {
+    /// Sleeps before a failed step is retried. Returns `error` instead if it is permanent, or if the step has been
+    /// failing for the whole timeout. The first failure sets `retry_deadline`.
+    async fn back_off(
+        &self,
+        error: ChangeError,
+        retry_deadline: &mut Option<Instant>,
+    ) -> Result<(), ChangeError> {
         let now = Instant::now();
-        if !error.is_transient() || now >= *give_up.get_or_insert(now + self.acceptors.times.timeout) {
+        if !error.is_transient() || now >= *retry_deadline.get_or_insert(now + self.acceptors.times.timeout) {
             return Err(error);
         }
-        // Random, so that two proposers do not outbid each other for ever.
+        // A random delay, so that two proposers do not keep pre-empting each other with higher ballots.
         self.acceptors
             .sleep(Duration::from_millis(fastrand::u64(50..250)))
             .await;
         Ok(())
     }
+}
+
+/// Returns whether a stuck change is to be ended by force. The user then chooses the outcome, whatever was proposed earlier.
+fn is_ended_by_force(survey: &Survey) -> bool {
+    survey.view.target.is_some() && survey.needs_force()
 }
 
 impl fmt::Debug for Proposer {

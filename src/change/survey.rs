@@ -1,4 +1,9 @@
-//! The nodes' states at one step of a change, and which of them take part in a ballot (N4).
+//! A snapshot of all nodes at one step of a change of the node set, and the rules for which nodes count towards a
+//! quorum.
+//!
+//! A *view* is a versioned node list that the nodes store. Its *members* are the current nodes; during a change, its
+//! *target* is the new list. The members decide the next view by Paxos (N4). Most methods here return a node's snapshot
+//! if the node qualifies for some role, and otherwise the fault that disqualifies it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,30 +17,34 @@ use crate::protocol::set::acceptor::{Acceptor, possibly_decided};
 use crate::protocol::set::agreed_view::{AgreedView, List, Member};
 use crate::protocol::set::restart_guard::Window;
 
-/// One node's answer.
+/// The state of one node, as the proposer has read it.
 #[derive(Clone, Debug)]
-pub(super) struct Reading {
+pub(super) struct NodeSnapshot {
     pub(super) address: Arc<str>,
-    pub(super) node: Agreement,
+    /// The node's reply: its incarnation (a random ID that changes whenever the server may have lost its keys), its
+    /// clock and its registrations.
+    pub(super) agreement: Agreement,
+    /// The node's Paxos state, decoded from `agreement.state`.
     pub(super) acceptor: Acceptor,
 }
 
-impl Reading {
-    /// Returns the stored view, if it is of another set than `ours`.
-    pub(super) fn other_set(&self, ours: &AgreedView) -> Option<&Arc<AgreedView>> {
+impl NodeSnapshot {
+    /// Returns the view that this node stores, if that view belongs to another node set than `own_view`.
+    pub(super) fn foreign_view(&self, own_view: &AgreedView) -> Option<&Arc<AgreedView>> {
         self.acceptor
             .view
             .as_ref()
-            .filter(|stored| !stored.is_of_same_set(ours))
+            .filter(|stored| !stored.is_of_same_set(own_view))
     }
 
-    /// Returns whether the node stores a view of another set, and is not part of that view under any address.
-    pub(super) fn has_left_other_set(&self, ours: &AgreedView) -> bool {
-        let is_this =
-            |member: &Member| member.address == self.address || member.incarnation == Some(self.node.memory);
-        self.other_set(ours).is_some_and(|stored| {
-            let mut named = stored.members.nodes.iter().chain(&stored.destination().nodes);
-            !named.any(is_this)
+    /// Returns whether this node has been removed from another node set: it stores a view of that set, and the view
+    /// lists neither its address nor its incarnation.
+    pub(super) fn has_left_foreign_set(&self, own_view: &AgreedView) -> bool {
+        self.foreign_view(own_view).is_some_and(|stored| {
+            let mut listed = stored.members.nodes.iter().chain(&stored.destination().nodes);
+            !listed.any(|member| {
+                member.address == self.address || member.incarnation == Some(self.agreement.memory)
+            })
         })
     }
 }
@@ -44,14 +53,17 @@ impl Reading {
 #[derive(Clone, Debug)]
 pub struct Survey {
     pub(super) view: Arc<AgreedView>,
-    pub(super) readings: BTreeMap<Arc<str>, Result<Reading, Fault>>,
-    /// The guard window plus the heartbeat period, and whether the proposer's restart guard is on.
+    pub(super) snapshots: BTreeMap<Arc<str>, Result<NodeSnapshot, Fault>>,
+    /// The longest possible lease according to the settings: the guard window plus the heartbeat period.
     pub(super) window: Duration,
+    /// Whether the proposer has the restart guard on.
     pub(super) is_guarded: bool,
-    /// The window that the nodes store (M8).
-    pub(super) stored: Option<Window>,
-    /// Whether the proposer may connect to all nodes of the view, and whether force applies (N15).
-    pub(super) knows_all: bool,
+    /// The guard window that the nodes store, if any (M8).
+    pub(super) stored_window: Option<Window>,
+    /// Whether the proposer is allowed to connect to every node of the view.
+    pub(super) has_all_urls: bool,
+    /// Whether the user has asked for force, and `has_all_urls` holds. A node that the proposer cannot even try may be
+    /// alive, so force has no effect then (N15).
     pub(super) may_force: bool,
 }
 
@@ -63,7 +75,7 @@ pub struct SurveyedNode {
     pub address: Arc<str>,
     /// The version of the view that it stores; 0 if it stores none. `None` if it did not answer.
     pub version: Option<u64>,
-    /// Why it gives no locks. `None` if nothing is known to prevent that.
+    /// Why the node grants no locks. `None` if nothing is known to prevent that.
     pub fault: Option<Fault>,
 }
 
@@ -82,159 +94,176 @@ impl Survey {
             .nodes
             .iter()
             .filter_map(|member| self.decider(member).ok());
-        let acceptors = deciders.map(|reading| &reading.acceptor);
+        let acceptors = deciders.map(|snapshot| &snapshot.acceptor);
         let acceptors: Vec<_> = acceptors.filter(|acceptor| acceptor.stores(&self.view)).collect();
         possibly_decided(&acceptors, self.view.members.nodes.len())
-            // Before the first change, a node may also be in another proposer's list.
+            // Before the first change, a node may also be in the list of another node set, whose proposals must be
+            // ignored.
             .filter(|proposed| proposed.is_of_same_set(&self.view))
     }
 
-    /// Returns the nodes that were asked, in the order of their addresses.
+    /// Returns the nodes that were queried, sorted by address.
     pub fn nodes(&self) -> Vec<SurveyedNode> {
-        let version = |reading: &Reading| reading.acceptor.view.as_ref().map_or(0, |view| view.version());
-        let node = |address: &Arc<str>| {
-            let pinned = self
-                .view
-                .destination()
-                .find(address)
-                .filter(|_| self.view.is_pinned());
-            let excluded = pinned.and_then(|member| self.same_incarnation(member).err());
-            SurveyedNode {
-                address: address.clone(),
-                version: self.of(address).ok().map(version),
-                fault: excluded.or(self.past_guard(address).err()),
-            }
-        };
-        self.readings.keys().map(node).collect()
+        self.snapshots
+            .keys()
+            .map(|address| self.describe(address))
+            .collect()
     }
 
-    pub(super) fn of(&self, address: &str) -> Result<&Reading, Fault> {
-        self.readings
+    fn describe(&self, address: &Arc<str>) -> SurveyedNode {
+        // A pinned view excludes a node whose incarnation differs from the listed one.
+        let excluded = match self.view.destination().find(address) {
+            Some(member) if self.view.is_pinned() => self.same_incarnation(member).err(),
+            _ => None,
+        };
+        SurveyedNode {
+            address: address.clone(),
+            version: self
+                .snapshot(address)
+                .ok()
+                .map(|snapshot| snapshot.acceptor.view.as_ref().map_or(0, |view| view.version())),
+            fault: excluded.or(self.past_restart_guard(address).err()),
+        }
+    }
+
+    /// Returns a node's snapshot, or why the node could not be read.
+    pub(super) fn snapshot(&self, address: &str) -> Result<&NodeSnapshot, Fault> {
+        self.snapshots
             .get(address)
             .ok_or(Fault::NoMember)?
             .as_ref()
             .map_err(Fault::clone)
     }
 
-    /// Returns a node's answer, unless the node belongs to another set (N14).
-    pub(super) fn available(&self, address: &str) -> Result<&Reading, Fault> {
-        let reading = self.of(address)?;
-        match reading.other_set(&self.view) {
-            Some(view) if !(self.may_force && reading.has_left_other_set(&self.view)) => {
+    /// Returns a node's snapshot, unless the node belongs to another node set. With force, a node that has been removed
+    /// from that set is accepted (N14).
+    pub(super) fn available(&self, address: &str) -> Result<&NodeSnapshot, Fault> {
+        let snapshot = self.snapshot(address)?;
+        match snapshot.foreign_view(&self.view) {
+            Some(view) if !(self.may_force && snapshot.has_left_foreign_set(&self.view)) => {
                 Err(Fault::OtherView(view.clone()))
             }
-            _ => Ok(reading),
+            _ => Ok(snapshot),
         }
     }
 
-    /// Returns how long leases that these nodes have confirmed may last.
+    /// Returns an upper bound for the remaining time of every lease on these nodes: the guard window plus the heartbeat
+    /// period, or longer if a client has registered a longer window.
     pub(super) fn longest_lease(&self) -> Duration {
         let registered = self
-            .readings
+            .snapshots
             .values()
             .flatten()
-            .map(|reading| reading.node.registered_for);
+            .map(|snapshot| snapshot.agreement.registered_for);
         registered.fold(self.window, Duration::max).min(2 * MAX_TTL)
     }
 
-    /// Returns how long nodes outside the view may keep keys of locks. Releases do not reach these nodes (N9).
+    /// Returns how long the surveyed nodes outside the view may still have lock keys from an earlier membership.
+    /// Releases are not sent to such nodes, so their keys stay until they expire (N9).
     pub(super) fn longest_leftover(&self) -> Duration {
-        let of_view = self.view.addresses();
+        let in_view = self.view.addresses();
         let outside = self
-            .readings
+            .snapshots
             .iter()
-            .filter(|(address, _)| !of_view.contains(address));
-        let registered = outside.filter_map(|(_, reading)| Some(reading.as_ref().ok()?.node.registered_for));
+            .filter(|(address, _)| !in_view.contains(address));
+        let registered =
+            outside.filter_map(|(_, snapshot)| Some(snapshot.as_ref().ok()?.agreement.registered_for));
         registered.max().unwrap_or_default().min(2 * MAX_TTL)
     }
 
-    /// Returns the answer of a node that the restart guard does not leave out.
-    pub(super) fn past_guard(&self, address: &str) -> Result<&Reading, Fault> {
-        let reading = self.available(address)?;
-        let ago = reading.node.age;
+    /// Returns a node's snapshot, unless the node restarted so recently that it may have lost a lock which is still
+    /// held.
+    pub(super) fn past_restart_guard(&self, address: &str) -> Result<&NodeSnapshot, Fault> {
+        let snapshot = self.available(address)?;
+        let ago = snapshot.agreement.age;
         match self.longest_lease().saturating_sub(ago) {
             remaining if self.is_guarded && !remaining.is_zero() => Err(Fault::Restarted { ago, remaining }),
-            _ => Ok(reading),
+            _ => Ok(snapshot),
         }
     }
 
-    /// Returns the answer of a node that is still the incarnation which the view names.
-    pub(super) fn same_incarnation(&self, member: &Member) -> Result<&Reading, Fault> {
-        let reading = self.available(&member.address)?;
-        (member.incarnation == Some(reading.node.memory))
-            .then_some(reading)
-            .ok_or(Fault::NoMember)
+    /// Returns a member's snapshot, if the node still has the incarnation that the view lists, and so has lost no data.
+    pub(super) fn same_incarnation(&self, member: &Member) -> Result<&NodeSnapshot, Fault> {
+        let snapshot = self.available(&member.address)?;
+        if member.incarnation != Some(snapshot.agreement.memory) {
+            return Err(Fault::NoMember);
+        }
+        Ok(snapshot)
     }
 
-    /// Returns the answer of a node that votes in this list, at the latest after its guard.
-    pub(super) fn voter(&self, list: &List, member: &Member) -> Result<&Reading, Fault> {
-        match list.is_pinned {
-            true => self.same_incarnation(member),
-            false => self.available(&member.address),
+    /// Returns a member's snapshot, if the node votes on locks under `list`, or will once its restart guard has ended.
+    pub(super) fn voter(&self, list: &List, member: &Member) -> Result<&NodeSnapshot, Fault> {
+        if list.is_pinned {
+            self.same_incarnation(member)
+        } else {
+            self.available(&member.address)
         }
     }
 
-    pub(super) fn has_voters(&self, list: &List) -> bool {
+    /// Returns whether a quorum of `list` can vote on locks, at the latest after the restart guard.
+    pub(super) fn has_voter_quorum(&self, list: &List) -> bool {
         quorum_of(list, |member| self.voter(list, member)).is_ok()
     }
 
-    /// Returns the answer of a member that may decide the next view. A new incarnation may have forgotten a promise, so it never
-    /// helps to end a change.
-    pub(super) fn decider(&self, member: &Member) -> Result<&Reading, Fault> {
-        // The view cannot be installed in place of a rival, so the node would never promise.
-        let is_rival = |stored: &Arc<AgreedView>| {
-            !stored.is_of_same_set(&self.view)
-                || stored.version() == self.view.version() && stored.id != self.view.id
-        };
-        if let Some(rival) = self.of(&member.address)?.acceptor.view.clone().filter(is_rival) {
-            return Err(Fault::OtherView(rival));
+    /// Returns a member's snapshot, if the node may act as a Paxos acceptor for the next view.
+    ///
+    /// A node that has lost its data may have forgotten a promise. So during a change, and in a pinned view, only the
+    /// listed incarnation qualifies. Otherwise the node qualifies after the restart guard.
+    pub(super) fn decider(&self, member: &Member) -> Result<&NodeSnapshot, Fault> {
+        // The node stores a view of another set, or a different view with the same version. The current view cannot
+        // replace either, so the node would never make a promise.
+        if let Some(stored) = &self.snapshot(&member.address)?.acceptor.view
+            && (!stored.is_of_same_set(&self.view)
+                || (stored.version() == self.view.version() && stored.id != self.view.id))
+        {
+            return Err(Fault::OtherView(stored.clone()));
         }
-        match self.view.target.is_some() || self.view.is_pinned() {
-            true => self.same_incarnation(member),
-            false => self.past_guard(&member.address),
+        if self.view.target.is_some() || self.view.is_pinned() {
+            self.same_incarnation(member)
+        } else {
+            self.past_restart_guard(&member.address)
         }
     }
 
-    /// Returns the answer if its node stores the view.
-    pub(super) fn installed<'a>(&self, reading: &'a Reading) -> Result<&'a Reading, Fault> {
-        let other = || {
-            reading
-                .acceptor
-                .view
-                .clone()
-                .map_or(Fault::OtherMemory, Fault::OtherView)
-        };
-        reading
-            .acceptor
-            .stores(&self.view)
-            .then_some(reading)
-            .ok_or_else(other)
+    /// Returns `snapshot` if its node stores the current view.
+    pub(super) fn installed<'a>(&self, snapshot: &'a NodeSnapshot) -> Result<&'a NodeSnapshot, Fault> {
+        if snapshot.acceptor.stores(&self.view) {
+            return Ok(snapshot);
+        }
+        let stored = snapshot.acceptor.view.clone();
+        Err(stored.map_or(Fault::OtherMemory, Fault::OtherView))
     }
 
-    /// Returns the answers of the members that may decide, if they are a quorum.
-    pub(super) fn deciders(&self) -> Result<Vec<&Reading>, ChangeError> {
+    /// Returns the snapshots of the members that store the current view and may decide the next one. Fails unless they
+    /// are a quorum.
+    pub(super) fn deciders(&self) -> Result<Vec<&NodeSnapshot>, ChangeError> {
         quorum_of(&self.view.members, |member| self.installed(self.decider(member)?))
     }
 
-    /// Checks that a quorum of the list would give locks under the next view (N8).
+    /// Checks that a quorum of `list` would grant locks as soon as `list` becomes the node set (N8).
     pub(super) fn check_ready(&self, list: &List) -> Result<(), ChangeError> {
-        let ready = |member: &Member| match list.is_pinned {
-            true => self.same_incarnation(member),
-            false => self.past_guard(&member.address),
-        };
-        quorum_of(list, ready).map(drop)
+        quorum_of(list, |member| {
+            if list.is_pinned {
+                self.same_incarnation(member)
+            } else {
+                self.past_restart_guard(&member.address)
+            }
+        })
+        .map(drop)
     }
 }
 
-/// Returns how long the restart guard leaves a node out. Passes any other fault on.
-pub(super) fn guard_left(part: Result<&Reading, Fault>) -> Result<Duration, Fault> {
-    part.map_or_else(
-        |fault| fault.gives_locks_in().ok_or(fault),
-        |_| Ok(Duration::ZERO),
-    )
+/// Returns how long the restart guard still excludes a node; zero if the node qualifies already. Any fault that waiting
+/// does not resolve is passed on.
+pub(super) fn remaining_guard(outcome: Result<&NodeSnapshot, Fault>) -> Result<Duration, Fault> {
+    match outcome {
+        Ok(_) => Ok(Duration::ZERO),
+        Err(fault) => fault.gives_locks_in().ok_or(fault),
+    }
 }
 
-/// Returns the successes, if a quorum of the list has one.
+/// Evaluates `outcome` for each node of `list`. Returns the successes if they are a quorum, and otherwise an error with
+/// the fault of each failed node.
 pub(super) fn quorum_of<T>(
     list: &List,
     outcome: impl FnMut(&Member) -> Result<T, Fault>,
@@ -242,8 +271,9 @@ pub(super) fn quorum_of<T>(
     require_quorum(list, list.nodes.iter().map(outcome).collect())
 }
 
-/// Like `quorum_of`, for outcomes in the order of the list.
+/// Like `quorum_of`, for outcomes that are computed already. They must be in the order of `list`.
 pub(super) fn require_quorum<T>(list: &List, outcomes: Vec<Result<T, Fault>>) -> Result<Vec<T>, ChangeError> {
+    debug_assert_eq!(outcomes.len(), list.nodes.len());
     if outcomes.iter().flatten().count() >= quorum(list.nodes.len()) {
         return Ok(outcomes.into_iter().flatten().collect());
     }

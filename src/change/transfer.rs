@@ -1,4 +1,10 @@
-//! Copies what outlives leases to the next list of nodes: a floor for tokens, marks of periods, and the guard window (N7, N11, N12).
+//! Copies the data that outlives leases to the next node list.
+//!
+//! Lock keys need no copying: their holders set them on the new nodes, and all others expire. Three things remain:
+//!
+//! * The *floor*, a lower bound for future fencing tokens, computed from the old nodes' counters (N7, N12).
+//! * The completion marks, which record that a scheduled job has run (N11).
+//! * The guard window that the nodes store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,79 +15,96 @@ use tokio::time::Instant;
 
 use super::acceptors::Acceptors;
 use super::error::ChangeError;
-use super::survey::{Reading, Survey, quorum_of, require_quorum};
+use super::survey::{NodeSnapshot, Survey, quorum_of, require_quorum};
 use crate::node::{Fault, StoredMark};
 use crate::protocol::fencing::TEN_YEARS;
 use crate::protocol::quorum::quorum;
-use crate::protocol::set::agreed_view::{List, Member};
+use crate::protocol::set::agreed_view::List;
 use crate::protocol::set::restart_guard::Window;
 
-/// Most marks in one request.
-const PAGE: usize = 200;
+/// The batch size for writing completion marks to a node.
+const MARKS_PER_REQUEST: usize = 200;
 
-/// Copies the marks to a quorum of `list`, and returns the floor. The survey must be of a joint view.
+/// Copies the completion marks to a quorum of `list`, and returns the floor for fencing tokens. `survey` must show a
+/// joint view.
 pub(super) async fn transfer(
     acceptors: &Acceptors,
     survey: &Survey,
     list: &List,
 ) -> Result<u64, ChangeError> {
-    let survey = match survey.may_force {
-        true => &acceptors.survey_all().await,
-        false => survey,
+    let survey = if survey.may_force {
+        &acceptors.survey_all().await
+    } else {
+        survey
     };
     let started = Instant::now();
     let sources = survey
-        .readings
+        .snapshots
         .values()
         .flatten()
-        .filter(|reading| is_source(survey, reading));
+        .filter(|snapshot| is_source(survey, snapshot));
     let exports =
-        sources.map(|reading| async { (reading.address.clone(), export(acceptors, reading).await) });
-    let exports = BTreeMap::from_iter(join_all(exports).await);
+        sources.map(|snapshot| async { (snapshot.address.clone(), export(acceptors, snapshot).await) });
+    let exports: BTreeMap<_, _> = join_all(exports).await.into_iter().collect();
     require_known_formats(&exports)?;
     let floor = floor(survey, &exports)?;
     let mut marks = Vec::new();
     for (node, export) in exports {
         match export {
             Ok((_, found)) => marks.extend(found),
-            // A forced step needs the marks of each node: this one may have the last copy.
+            // A forced step cannot rely on a quorum, so this node may have the last copy of a mark.
             Err(fault) if survey.may_force => return Err(ChangeError::MarksUnread { node, fault }),
             Err(_) => {}
         }
     }
-    let marks = latest(marks);
+    let marks = latest_per_key(marks);
 
-    let imports = list
-        .nodes
-        .iter()
-        .map(|member| import(acceptors, survey.voter(list, member), &marks, survey.stored));
+    let imports = list.nodes.iter().map(|member| {
+        import(
+            acceptors,
+            survey.voter(list, member),
+            &marks,
+            survey.stored_window,
+        )
+    });
     let imports = join_all(imports).await;
     require_known_formats(list.addresses().iter().zip(&imports))?;
     let mut clocks = require_quorum(list, imports)?;
     clocks.sort_unstable_by(|one, other| other.cmp(one));
-    let by = Duration::from_micros(floor.saturating_sub(clocks[quorum(list.nodes.len()) - 1]));
-    // The clocks were read before the transfer. They catch up until the wait for leases, or a longer transfer, ends. Any counter may
-    // start a second ahead of them.
-    let caught_up = survey.longest_lease().max(started.elapsed());
-    match by > caught_up + Duration::from_secs(1) && !survey.may_force {
-        true => Err(ChangeError::ClocksBehind { by }),
-        false => Ok(floor),
+    let floor_ahead_by = Duration::from_micros(floor.saturating_sub(clocks[quorum(list.nodes.len()) - 1]));
+    // A counter that expires restarts from its node's clock, so the new clocks must have reached the floor when the
+    // change finishes. They were read before the transfer, and advance during it and during the wait for leases. One
+    // second is tolerated, because any counter may start that far ahead of its clock.
+    let catch_up_time = survey.longest_lease().max(started.elapsed());
+    if floor_ahead_by > catch_up_time + Duration::from_secs(1) && !survey.may_force {
+        Err(ChangeError::ClocksBehind { by: floor_ahead_by })
+    } else {
+        Ok(floor)
     }
 }
 
-/// A node's largest counter, and its marks.
+/// A node's largest fencing counter, and its completion marks.
 type Exported = Result<(u64, Vec<StoredMark>), Fault>;
 
-/// Returns whether a node's marks are copied. Its incarnation does not matter: a mark that survived a loss of data is still true.
-/// Force also reads the target, and nodes that have left this set.
-fn is_source(survey: &Survey, reading: &Reading) -> bool {
+/// Returns whether to copy completion marks from this node. Normally only members are sources. With force, so are the
+/// target and the nodes that were removed from this set.
+///
+/// The node's incarnation does not matter: a mark that has survived a loss of data is still true.
+fn is_source(survey: &Survey, snapshot: &NodeSnapshot) -> bool {
     let view = &survey.view;
-    let is_known = || reading.acceptor.view.is_some() || view.destination().find(&reading.address).is_some();
-    reading.other_set(view).is_none()
-        && (view.members.find(&reading.address).is_some() || survey.may_force && is_known())
+    if snapshot.foreign_view(view).is_some() {
+        return false;
+    }
+    if view.members.find(&snapshot.address).is_some() {
+        return true;
+    }
+    survey.may_force
+        && (snapshot.acceptor.view.is_some() || view.destination().find(&snapshot.address).is_some())
 }
 
-/// Returns the largest counter of a quorum of members that refuse earlier views; by force, the largest that is left anywhere.
+/// Returns the floor for fencing tokens: the largest counter on a quorum of the members that have installed the joint
+/// view, and so grant no more tokens under earlier views. If force is needed, returns the largest counter on any
+/// reachable node.
 fn floor(survey: &Survey, exports: &BTreeMap<Arc<str>, Exported>) -> Result<u64, ChangeError> {
     if survey.needs_force() {
         return Ok(exports
@@ -91,19 +114,18 @@ fn floor(survey: &Survey, exports: &BTreeMap<Arc<str>, Exported>) -> Result<u64,
             .max()
             .unwrap_or(0));
     }
-    let largest = |member: &Member| {
+    let mut floors = quorum_of(&survey.view.members, |member| {
         survey.installed(survey.decider(member)?)?;
         let export = exports.get(&member.address).ok_or(Fault::NoMember)?;
         export.as_ref().map(|(largest, _)| *largest).map_err(Fault::clone)
-    };
-    // Any quorum will do. The one with the smallest counters leaves out a node whose clock is far ahead.
-    let mut floors = quorum_of(&survey.view.members, largest)?;
+    })?;
+    // Any quorum is safe. Take the one with the smallest counters, which leaves out a node whose clock is far ahead.
     floors.sort_unstable();
     Ok(floors[quorum(survey.view.members.nodes.len()) - 1])
 }
 
-/// Fails if any node has met data of an unknown format. A quorum of other nodes does not make up for it: one mark is enough to say
-/// that work is done.
+/// Fails if any node reported data in an unknown format. A quorum of other nodes cannot compensate: the unreadable key
+/// may be the only mark that records a completed job.
 fn require_known_formats<'a, T: 'a>(
     outcomes: impl IntoIterator<Item = (&'a Arc<str>, &'a Result<T, Fault>)>,
 ) -> Result<(), ChangeError> {
@@ -118,32 +140,38 @@ fn require_known_formats<'a, T: 'a>(
     Ok(())
 }
 
-async fn export(acceptors: &Acceptors, reading: &Reading) -> Exported {
-    let (state, node) = (&reading.node, acceptors.node(&reading.address)?);
+/// Scans one node for its largest fencing counter and its completion marks.
+async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
+    let state = &snapshot.agreement;
+    let node = acceptors.node(&snapshot.address)?;
     let connection = node.connection();
-    let (mut floor, mut marks, mut next) = (state.oldest_counter, Vec::new(), Some(0));
-    while let Some(from) = next {
-        let page = acceptors.in_time(node.export(state.memory, from)).await?;
-        // No client takes a token from a counter that is years ahead (F5).
-        let credible = page
+    let mut floor = state.oldest_counter;
+    let mut marks = Vec::new();
+    let mut next = Some(0);
+    while let Some(cursor) = next {
+        let page = acceptors.with_timeout(node.export(state.memory, cursor)).await?;
+        // Skip a counter that is ten years or more ahead of the node's clock. Clients reject such counters, so no token
+        // came from it (F5).
+        let plausible = page
             .counters
             .into_iter()
             .filter(|counter| counter.saturating_sub(state.clock) < TEN_YEARS);
-        floor = credible.fold(floor, u64::max);
+        floor = plausible.fold(floor, u64::max);
         marks.extend(page.marks);
         next = page.next;
     }
-    // A new connection may mean a restart, after which the cursor may have skipped keys.
-    match node.connection() == connection {
-        true => Ok((floor, marks)),
-        false => Err(Fault::ConnectionLost {
+    // A reconnect may mean that the server has restarted. A `SCAN` cursor is not valid across a restart, so keys may
+    // have been skipped.
+    if node.connection() != connection {
+        return Err(Fault::ConnectionLost {
             reason: "while its counters were read".into(),
-        }),
+        });
     }
+    Ok((floor, marks))
 }
 
-/// Returns the latest mark of each key.
-fn latest(mut marks: Vec<StoredMark>) -> Vec<StoredMark> {
+/// Keeps only the latest mark for each key.
+fn latest_per_key(mut marks: Vec<StoredMark>) -> Vec<StoredMark> {
     marks.sort_unstable_by_key(|stored| (stored.mark.end_ms, stored.ttl));
     let by_key: BTreeMap<Arc<str>, _> = marks
         .into_iter()
@@ -152,21 +180,23 @@ fn latest(mut marks: Vec<StoredMark>) -> Vec<StoredMark> {
     by_key.into_values().collect()
 }
 
-/// Writes the marks and the window to a node. Returns its clock.
+/// Writes the completion marks and the guard window to a node. Returns the node's clock at the time of the survey, in
+/// microseconds.
 async fn import(
     acceptors: &Acceptors,
-    reading: Result<&Reading, Fault>,
+    snapshot: Result<&NodeSnapshot, Fault>,
     marks: &[StoredMark],
     window: Option<Window>,
 ) -> Result<u64, Fault> {
-    let reading = reading?;
-    let (state, node) = (&reading.node, acceptors.node(&reading.address)?);
+    let snapshot = snapshot?;
+    let state = &snapshot.agreement;
+    let node = acceptors.node(&snapshot.address)?;
     if let Some(window) = window.filter(|window| state.window != Some(*window)) {
-        acceptors.in_time(node.store_window(window)).await?;
+        acceptors.with_timeout(node.store_window(window)).await?;
     }
-    for page in marks.chunks(PAGE) {
+    for page in marks.chunks(MARKS_PER_REQUEST) {
         acceptors
-            .in_time(node.import(state.memory, page.to_vec()))
+            .with_timeout(node.import(state.memory, page.to_vec()))
             .await?;
     }
     Ok(state.clock)

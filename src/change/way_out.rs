@@ -1,8 +1,11 @@
-//! Whether a set is stuck, and which step leads it back to locks (N15).
+//! Detects a stuck change of the node set, and chooses the step that makes locks available again.
+//!
+//! A node set is *stuck* if Paxos cannot lead to a node list with a quorum, because too many nodes are lost. Only a
+//! forced step helps then (N15).
 
 use std::sync::Arc;
 
-use super::survey::{Survey, guard_left, quorum_of};
+use super::survey::{Survey, quorum_of, remaining_guard};
 use crate::protocol::set::agreed_view::AgreedView;
 
 /// The step that leaves a set with a quorum, and with no change under way. Returned by [`Survey::way_out`].
@@ -32,29 +35,30 @@ impl Survey {
             (None, false) => return None,
             (Some(_), false) if self.proposed_finish().is_some() => WayOut::Finish,
             (Some(_), false) => WayOut::Undo,
-            _ if !self.knows_all => WayOut::AskAllNodes,
-            (Some(target), true) if self.has_voters(target) => WayOut::ForcedFinish,
-            (Some(_), true) if self.has_voters(&self.view.members) => WayOut::ForcedUndo,
+            _ if !self.has_all_urls => WayOut::AskAllNodes,
+            (Some(target), true) if self.has_voter_quorum(target) => WayOut::ForcedFinish,
+            (Some(_), true) if self.has_voter_quorum(&self.view.members) => WayOut::ForcedUndo,
             (_, true) => WayOut::ForcedChange,
         })
     }
 
-    /// Returns whether the next view is installed without a ballot.
+    /// Returns whether the next view must be installed by force, without a Paxos ballot.
     pub(super) fn needs_force(&self) -> bool {
         self.may_force && self.is_stuck()
     }
 
+    /// Returns the view that finishes the current change, if a proposer has proposed it and it may have been decided.
     pub(super) fn proposed_finish(&self) -> Option<Arc<AgreedView>> {
-        let finishes =
-            |next: &Arc<AgreedView>| self.view.target.is_some() && next.members != self.view.members;
-        self.proposed().filter(finishes)
+        self.proposed()
+            .filter(|next| self.view.target.is_some() && next.members != self.view.members)
     }
 
-    /// Returns whether no ballot leads to a quorum: too few members may decide, or they are bound to a finish whose nodes are lost.
+    /// Returns whether Paxos cannot lead to a working node set. Either too few members can act as acceptors, or a
+    /// finish may have been decided, and its new nodes are lost.
     fn is_stuck(&self) -> bool {
-        quorum_of(&self.view.members, |member| guard_left(self.decider(member))).is_err()
+        quorum_of(&self.view.members, |member| remaining_guard(self.decider(member))).is_err()
             || self
                 .proposed_finish()
-                .is_some_and(|finish| !self.has_voters(&finish.members))
+                .is_some_and(|finish| !self.has_voter_quorum(&finish.members))
     }
 }

@@ -1,10 +1,13 @@
-//! Gathers the facts about the nodes, and passes them to `judge/`.
+//! The doctor's entry point, [`RedlockBuilder::check_up`].
+//!
+//! It examines each server directly, connects as an observer to see the nodes as a client would, and reads the clients'
+//! registrations. `judge/` turns these facts into findings.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::examination::{cluster, examine, home_slots};
-use super::judge::{Deployment, Endless, Lists, NodeFacts, SetFacts, deployment, judge};
+use super::examination::{cluster, examine, metadata_slots};
+use super::judge::{Deployment, ListsInUse, LocksWithoutExpiry, NodeFacts, SetFacts, deployment, judge};
 use crate::client::manager::builder::RedlockBuilder;
 use crate::client::manager::{NodeStatus, Redlock};
 use crate::error::ConnectError;
@@ -15,8 +18,8 @@ use crate::redis::connection::probe::finding::Finding;
 use crate::redis::{AddressBook, registrations};
 use crate::sys::runtime::Runtime;
 
-/// Most locks whose expiry is checked. That many take about ten seconds.
-const MOST_LOCKS: usize = 10_000;
+/// The check for locks without an expiry stops after this many locks, which take about ten seconds.
+const MAX_LOCKS_CHECKED: usize = 10_000;
 
 /// The findings about a set of nodes. Returned by [`RedlockBuilder::check_up`].
 #[derive(Clone, Debug)]
@@ -32,17 +35,17 @@ pub struct CheckUp {
     pub deployment: Option<Deployment>,
 }
 
-/// A node that was asked.
+/// A node that was checked.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct CheckedNode {
     /// The node's name: an address without credentials.
     pub name: Arc<str>,
-    /// The server's own version. `None` if it does not tell.
+    /// The server's own version. `None` if it could not be read.
     pub version: Option<String>,
-    /// The address of its present master, if it is a Sentinel group or a cluster's slot.
+    /// The address of the node's current master, if the node is a Sentinel group or a cluster's hash slot.
     pub master: Option<String>,
-    /// Whether it answers at all.
+    /// Whether the server is reachable.
     pub is_in_reach: bool,
 }
 
@@ -52,7 +55,7 @@ impl CheckUp {
         quorum(self.nodes.len() / self.partitions)
     }
 
-    /// Returns whether a quorum of nodes answers at all, in each partition.
+    /// Returns whether a quorum of nodes is reachable in each partition.
     pub fn has_quorum_in_reach(&self) -> bool {
         let mut partitions = self.nodes.chunks(self.nodes.len() / self.partitions);
         partitions.all(|nodes| nodes.iter().filter(|node| node.is_in_reach).count() >= self.quorum())
@@ -63,10 +66,10 @@ impl RedlockBuilder {
     /// Looks for everything that makes the nodes unfit for locks: settings, rights, refused writes, speed, clocks, replicas, the
     /// list of nodes, locks that never expire. Takes no lock, and registers no list of nodes.
     ///
-    /// Creates a node's record if there is none, as each client does, and writes keys that expire within ten seconds. Nodes
-    /// that do not answer within [`connect_timeout`](Self::connect_timeout) are findings.
+    /// Creates a node's incarnation record if there is none, as each client does, and writes keys that expire within ten
+    /// seconds. Nodes that do not answer within [`connect_timeout`](Self::connect_timeout) are findings.
     ///
-    /// Hidden, because findings and their codes are made for the tool: a program reads `quorlock doctor --json`.
+    /// Hidden, because findings and their codes are made for the CLI: a program reads `quorlock doctor --json`.
     ///
     /// # Errors
     /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
@@ -82,29 +85,34 @@ impl RedlockBuilder {
             own: books.iter().flat_map(|book| book.own.clone()).collect(),
             ..books[0].clone()
         };
-        let (limit, prefix): (_, Arc<str>) = (self.connect_timeout, (*self.prefix).into());
+        let limit = self.connect_timeout;
+        let prefix: Arc<str> = (*self.prefix).into();
         let ttl = self.defaults.clone().of_manager().settings()?.ttl;
         let has_restart_guard = self.has_restart_guard();
-        // Examine first: connecting replaces a record that was copied from another node.
+        // Examine the servers before connecting as a client. A client replaces an incarnation record that was copied
+        // from another node, which would hide that problem.
         let cluster = cluster(&book.own, &prefix);
         let mut servers = examine(&book.own, cluster.as_ref(), &prefix, limit).await;
-        // With one partition, the home slots are its nodes.
-        let home_slots = match cluster.filter(|_| books.len() > 1) {
-            Some(cluster) => home_slots(&cluster).await,
-            None => Vec::new(),
+        // With one partition, the metadata slots are the nodes themselves, and have just been examined.
+        let metadata_slots = match &cluster {
+            Some(cluster) if books.len() > 1 => metadata_slots(cluster).await,
+            _ => Vec::new(),
         };
-        // Wait for every node, not only for a quorum: each is reported.
+        // Close the examination's connections to the cluster.
+        drop(cluster);
+        // Wait for every node, not only for a quorum, because the report covers all nodes.
         let (connected, mut registered) = tokio::join!(
             self.observe().connect_grace(limit).connect_without_quorum(),
             registrations(&books, &prefix, limit)
         );
         let (redlock, _) = connected?;
         let writes = redlock.check_writes().await;
-        let endless = endless(&redlock).await;
+        let without_expiry = locks_without_expiry(&redlock).await;
         let statuses = redlock.nodes();
         let view = redlock.watch_nodes().borrow().clone();
         if view.version() > 0 {
-            // Lists of earlier views are no finding: they expire.
+            // The node set has been changed, so its nodes may differ from the configured ones. Registrations of earlier
+            // lists are harmless and will expire. Examine the nodes that have joined, and drop those that have left.
             registered.lists.clear();
             let mut examined: HashMap<_, _> = book.own_list().into_iter().zip(servers).collect();
             let joined = statuses.iter().filter(|node| !examined.contains_key(&node.name));
@@ -145,36 +153,26 @@ impl RedlockBuilder {
                 server,
             }
         });
-        let of_partitions = registered
+        let by_partition = registered
             .lists
             .chunk_by(|one, other| one.partition == other.partition);
-        let most_lists = of_partitions.max_by_key(|lists| lists.len()).unwrap_or_default();
+        let most_lists = by_partition.max_by_key(|lists| lists.len()).unwrap_or_default();
         let facts = SetFacts {
             nodes: nodes.collect(),
             partitions: books.len(),
-            home_slots,
+            metadata_slots,
             ttl,
             has_restart_guard,
             prefix,
-            lists: Lists {
+            lists: ListsInUse {
                 in_use: most_lists.iter().map(|list| list.nodes.clone()).collect(),
                 target: view.target(),
                 faults: registered.faults,
             },
-            endless,
-        };
-        let checked = |node: &NodeFacts| CheckedNode {
-            name: node.name.clone(),
-            version: node.info().and_then(|info| info.version()).map(str::to_owned),
-            master: node
-                .server
-                .as_ref()
-                .ok()
-                .and_then(|server| Some(server.group.as_ref()?.count.master.to_string())),
-            is_in_reach: node.is_in_reach(),
+            without_expiry,
         };
         Ok(CheckUp {
-            nodes: facts.nodes.iter().map(checked).collect(),
+            nodes: facts.nodes.iter().map(checked_node).collect(),
             findings: judge(&facts),
             partitions: facts.partitions,
             deployment: deployment(&facts),
@@ -182,21 +180,38 @@ impl RedlockBuilder {
     }
 }
 
-async fn endless(redlock: &Redlock) -> Endless {
-    let mut endless = Endless::default();
+fn checked_node(node: &NodeFacts) -> CheckedNode {
+    let discovery = node
+        .server
+        .as_ref()
+        .ok()
+        .and_then(|server| server.discovery.as_ref());
+    CheckedNode {
+        name: node.name.clone(),
+        version: node.info().and_then(|info| info.version()).map(str::to_owned),
+        master: discovery.map(|discovery| discovery.count.master.to_string()),
+        is_in_reach: node.is_reachable(),
+    }
+}
+
+/// Lists the locks whose keys never expire.
+async fn locks_without_expiry(redlock: &Redlock) -> LocksWithoutExpiry {
+    let mut found = LocksWithoutExpiry::default();
     let mut locks = redlock.locks("*");
-    let mut looked_at = 0;
+    let mut checked = 0;
     while let Some(lock) = locks.next().await {
-        if looked_at == MOST_LOCKS {
-            endless.is_partial = true;
+        if checked == MAX_LOCKS_CHECKED {
+            found.is_partial = true;
             break;
         }
-        looked_at += 1;
+        checked += 1;
         if lock.leaks(false).contains(&Leak::Endless) {
-            endless.locks.push(lock.resource);
+            found.locks.push(lock.resource);
         }
     }
-    let fault = |(node, fault): (&Arc<str>, &_)| (node.clone(), Clone::clone(fault));
-    endless.faults = locks.faults().map(fault).collect();
-    endless
+    found.faults = locks
+        .faults()
+        .map(|(node, fault)| (node.clone(), fault.clone()))
+        .collect();
+    found
 }

@@ -1,4 +1,7 @@
-//! Reads what makes a server fit or unfit for locks, over a connection of its own. Nothing that lasts is written.
+//! Collects the facts about one server: its settings, latency, clock and ACL permissions.
+//!
+//! The examination uses its own connection, so it also works on a server that a client would reject. It writes only a
+//! short-lived probe key.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -7,14 +10,13 @@ use std::time::{Duration, SystemTime};
 use fred::types::config::{Config, ServerConfig};
 use futures_util::future::{FutureExt, join_all};
 use tokio::time::{Instant, timeout};
-use tokio_util::bytes::BytesMut;
 
-use super::judge::{CHANNEL, Clock, GroupFacts, KEY, Lack, MISSING, Need, RIGHTS, SELECT, ServerFacts};
+use super::judge::{ClockOffset, DiscoveryFacts, MissingRight, Purpose, SELECT, ServerFacts};
+use super::permissions::missing_rights;
 use crate::node::Fault;
-use crate::options::{RECORD_SUFFIX, literal};
+use crate::options::RECORD_SUFFIX;
 use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::poll::Count;
-use crate::redis::admin::write_probe::ProbeKey;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::connection::link::identify;
 use crate::redis::connection::probe::has_sharded_channels;
@@ -27,50 +29,49 @@ use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::{Setup, authentication};
 
-/// How often the round trip is measured.
-const ROUND_TRIPS: usize = 3;
-/// The name of the connection, in the server's list of clients.
+/// The number of round trips to measure. The fastest one counts.
+const ROUND_TRIP_SAMPLES: usize = 3;
+/// The name of the doctor's connections, as `CLIENT LIST` shows it.
 const CLIENT_NAME: &str = "quorlock/doctor";
-/// The channel on which sentinels publish and listen, on each master that they watch.
-const SENTINELS: &str = "__sentinel__:hello";
-/// The host of all servers on this machine.
+/// Each sentinel subscribes to this channel on every master that it monitors, so the number of subscribers is the
+/// number of sentinels.
+const SENTINEL_HELLO_CHANNEL: &str = "__sentinel__:hello";
+/// The host that is reported for loopback addresses and Unix sockets.
 const THIS_MACHINE: &str = "this machine";
 
-/// Returns the doctor's own connections to the cluster. `None` if the nodes are no slots.
+/// Returns the doctor's own shared state for a cluster. `None` unless the nodes are hash slots.
 pub(crate) fn cluster(configs: &[NodeConfig], prefix: &str) -> Option<Cluster> {
     let slot = configs.first().filter(|node| node.is_on_cluster())?;
     Some(Cluster::new(slot, prefix, CLIENT_NAME, false, Duration::ZERO))
 }
 
-/// Returns where a cluster's home slots are, as far as its masters agree.
-pub(crate) async fn home_slots(cluster: &Cluster) -> Vec<(Arc<str>, Count)> {
-    let polls = cluster.partition_count.metadata_slots().map(|(slot, witnesses)| {
-        witnesses
+/// Polls for the masters of the metadata slots, which store the cluster's partition count. Returns each slot's name and
+/// the result of its poll, and omits a slot for which no master was named.
+pub(crate) async fn metadata_slots(cluster: &Cluster) -> Vec<(Arc<str>, Count)> {
+    let polls = cluster.partition_count.metadata_slots().map(|(slot, peers)| {
+        peers
             .poll(false)
             .map(move |poll| Some((slot.name(), poll.count()?)))
     });
-    join_all(Vec::from_iter(polls))
+    join_all(polls.collect::<Vec<_>>())
         .await
         .into_iter()
         .flatten()
         .collect()
 }
 
-/// Examines all servers. Each one may take `limit`.
+/// Examines all servers in parallel, each with the timeout `limit`.
 pub(crate) async fn examine(
     configs: &[NodeConfig],
     cluster: Option<&Cluster>,
     prefix: &str,
     limit: Duration,
 ) -> Vec<Result<ServerFacts, Fault>> {
-    let one = |config: &NodeConfig| {
-        let config = config.clone();
-        async move {
-            let examined = timeout(limit, examine_one(&config, cluster, prefix)).await;
-            examined.unwrap_or_else(|_| Err(fault::disconnected("no answer in time".into())))
-        }
-    };
-    join_all(configs.iter().map(one)).await
+    let examinations = configs.iter().cloned().map(|config| async move {
+        let examined = timeout(limit, examine_one(&config, cluster, prefix)).await;
+        examined.unwrap_or_else(|_| Err(fault::disconnected("no answer in time".into())))
+    });
+    join_all(examinations).await
 }
 
 async fn examine_one(
@@ -81,107 +82,113 @@ async fn examine_one(
     let prefix = &node.key_prefix(prefix);
     let addresses = Addresses::new(node.config());
     let found = addresses.find().await?;
-    let (route, group) = match Witnesses::of(node, CLIENT_NAME, cluster.map(|cluster| &cluster.witness_links))
-    {
-        Some(witnesses) => {
-            let poll = witnesses.poll(true).await;
-            let route = Route::to_master(node, poll.master()?).await?;
-            let failures = poll
-                .failures
-                .iter()
-                .map(|(address, fault)| format!("{}: {fault}", shown(address)));
-            let failures = failures.collect();
-            (route, poll.count().map(|count| GroupFacts { count, failures }))
-        }
-        None => (
-            Route::to(node, addresses.choose(found.clone()).await?, None).await?,
-            None,
-        ),
-    };
-    let (peer, config) = (route.peer, &route.config);
-    let mut setup = match route.dial(CLIENT_NAME).await {
-        // The user may log in, but not select the database.
-        Err(Fault::NoPermission { .. }) => return Ok(without_database()),
+    let (route, discovery) =
+        match Witnesses::of(node, CLIENT_NAME, cluster.map(|cluster| &cluster.witness_links)) {
+            Some(peers) => {
+                let poll = peers.poll(true).await;
+                let route = Route::to_master(node, poll.master()?).await?;
+                let failures = poll
+                    .failures
+                    .iter()
+                    .map(|(address, fault)| format!("{}: {fault}", shown(address)));
+                let failures = failures.collect();
+                (
+                    route,
+                    poll.count().map(|count| DiscoveryFacts { count, failures }),
+                )
+            }
+            None => (
+                Route::to(node, addresses.choose(found.clone()).await?, None).await?,
+                None,
+            ),
+        };
+    let peer = route.peer;
+    let config = &route.config;
+    let mut connection = match route.dial(CLIENT_NAME).await {
+        // While connecting, only `SELECT` can fail with a permission error.
+        Err(Fault::NoPermission { .. }) => return Ok(lacking_select()),
         Err(Fault::Disconnected { .. }) if answers_only_pings(&route).await => {
             return Ok(ServerFacts {
-                is_narrow_proxy: true,
+                is_limited_proxy: true,
                 ..ServerFacts::default()
             });
         }
         opened => opened?,
     };
-    let (round_trip, clock) = clock(&mut setup).await?;
+    let (round_trip, clock) = clock(&mut connection).await?;
     let record = resp::command(&["GET", &format!("{prefix}{RECORD_SUFFIX}")]);
     let commands = vec![
         resp::command(&["INFO"]),
         record,
         resp::command(&["LATENCY", "LATEST"]),
-        resp::command(&["PUBSUB", "NUMSUB", SENTINELS]),
+        resp::command(&["PUBSUB", "NUMSUB", SENTINEL_HELLO_CHANNEL]),
     ];
-    let mut replies = setup.exchange(commands).await?.into_iter();
-    let mut reply = || replies.next().unwrap_or(Value::Nil);
-    let info = reply().as_str().map(Info::read);
-    let record: Option<Record> = reply()
-        .as_str()
-        .and_then(|record| record.lines().next()?.parse().ok());
-    let (delays, sentinels) = (delays(&reply()), subscribers(&reply()));
+    let mut replies = connection.exchange(commands).await?.into_iter();
+    let info = replies.next().and_then(|reply| reply.as_str().map(Info::read));
+    let record: Option<Record> = replies
+        .next()
+        .and_then(|reply| reply.as_str()?.lines().next()?.parse().ok());
+    let delays = replies.next().and_then(|reply| delays(&reply));
+    let sentinels = replies.next().and_then(|reply| subscribers(&reply));
     if info.as_ref().and_then(Info::mode) == Some("sentinel") {
-        let services = services(&mut setup).await;
+        let services = services(&mut connection).await;
         return Ok(ServerFacts {
             info,
             services,
             ..ServerFacts::default()
         });
     }
-    let mut elsewhere = Vec::new();
+    // Check that all addresses of the host name lead to the same server.
+    let mut other_servers = Vec::new();
     for other in found.into_iter().filter(|other| Some(*other) != peer) {
         let run_id = run_id(config, other).await;
         let own = info.as_ref().and_then(|info| info.text("run_id"));
         if own.is_some() && run_id.is_some() && run_id.as_deref() != own {
-            elsewhere.push(other.to_string());
+            other_servers.push(other.to_string());
         }
     }
     let is_sharded = route.is_slot && info.as_ref().is_some_and(has_sharded_channels);
     Ok(ServerFacts {
         host: Some(host(config, peer.map(|peer| peer.ip()))),
-        elsewhere,
+        other_servers,
         info,
-        fsync: identify::fsync_settings(&mut setup).await,
+        fsync: identify::fsync_settings(&mut connection).await,
         incarnation: record.map(|record| record.id),
         round_trip,
         clock,
         delays,
         sentinels,
-        needs_full_coverage: route.is_slot && needs_full_coverage(&mut setup).await,
-        group,
-        // Last, because the connection may stay subscribed.
-        lacks: lacks(&mut setup, prefix, is_sharded).await?,
+        needs_full_coverage: route.is_slot && needs_full_coverage(&mut connection).await,
+        discovery,
+        // This check comes last, because it may leave the connection in subscriber mode.
+        missing_rights: missing_rights(&mut connection, prefix, is_sharded).await?,
         ..ServerFacts::default()
     })
 }
 
-/// Returns whether the server answers `PING`, and closes the connection at `INFO`. Proxies such as twemproxy do that.
+/// Returns whether the server answers `PING`, but closes the connection on `INFO`. Proxies such as twemproxy do that.
 async fn answers_only_pings(route: &Route) -> bool {
-    let Ok(mut setup) = Setup::connect(&route.config, route.peer).await else {
+    let Ok(mut connection) = Setup::connect(&route.config, route.peer).await else {
         return false;
     };
     let commands = authentication(&route.config)
         .into_iter()
         .chain([resp::command(&["PING"])]);
-    setup.exchange(commands.collect()).await.is_ok()
-        && setup.exchange(vec![resp::command(&["INFO"])]).await.is_err()
+    connection.exchange(commands.collect()).await.is_ok()
+        && connection.exchange(vec![resp::command(&["INFO"])]).await.is_err()
 }
 
-/// Returns whether the whole cluster stops while one shard is down. `false` if the server does not tell.
-async fn needs_full_coverage(setup: &mut Setup) -> bool {
+/// Returns whether `cluster-require-full-coverage` is on, so that the whole cluster stops while one shard is down.
+/// `false` if the setting cannot be read.
+async fn needs_full_coverage(connection: &mut Setup) -> bool {
     const SETTING: &str = "cluster-require-full-coverage";
-    let answer = setup.ask(resp::command(&["CONFIG", "GET", SETTING])).await;
+    let answer = connection.ask(resp::command(&["CONFIG", "GET", SETTING])).await;
     answer.is_ok_and(|answer| answer.field(SETTING) == Some("yes"))
 }
 
-/// Returns the names of the masters that a sentinel watches.
-async fn services(setup: &mut Setup) -> Vec<String> {
-    let Ok(Value::List(masters)) = setup.ask(resp::command(&["SENTINEL", "MASTERS"])).await else {
+/// Returns the names of the masters that a sentinel monitors.
+async fn services(connection: &mut Setup) -> Vec<String> {
+    let Ok(Value::List(masters)) = connection.ask(resp::command(&["SENTINEL", "MASTERS"])).await else {
         return Vec::new();
     };
     masters
@@ -190,23 +197,26 @@ async fn services(setup: &mut Setup) -> Vec<String> {
         .collect()
 }
 
-fn without_database() -> ServerFacts {
+/// Returns the facts about a server on which the user may not run `SELECT`, so that nothing else could be checked.
+fn lacking_select() -> ServerFacts {
     ServerFacts {
-        lacks: vec![Lack {
+        missing_rights: vec![MissingRight {
             name: SELECT.to_owned(),
-            need: Need::Locks,
+            purpose: Purpose::Locks,
         }],
         ..ServerFacts::default()
     }
 }
 
-/// Returns the shortest of several round trips, and the clock as it was read then. `None` if the server does not tell the time.
-async fn clock(setup: &mut Setup) -> Result<(Duration, Option<Clock>), Fault> {
+/// Sends `TIME` several times. Returns the fastest round trip, and the offset of the server's clock measured in it; no
+/// offset if the server rejects `TIME`.
+async fn clock(connection: &mut Setup) -> Result<(Duration, Option<ClockOffset>), Fault> {
     let mut best = (Duration::MAX, None);
-    for _ in 0..ROUND_TRIPS {
-        let (sent, begin) = (SystemTime::now(), Instant::now());
-        let answer = setup.exchange(vec![resp::command(&["TIME"])]).await?;
-        let took = begin.elapsed();
+    for _ in 0..ROUND_TRIP_SAMPLES {
+        let sent = SystemTime::now();
+        let started = Instant::now();
+        let answer = connection.exchange(vec![resp::command(&["TIME"])]).await?;
+        let took = started.elapsed();
         if took < best.0 {
             best = (took, answer.first().and_then(|time| read_clock(time, sent, took)));
         }
@@ -214,35 +224,36 @@ async fn clock(setup: &mut Setup) -> Result<(Duration, Option<Clock>), Fault> {
     Ok(best)
 }
 
-/// Compares the server's time with the midpoint of the exchange.
-fn read_clock(time: &Value, sent: SystemTime, took: Duration) -> Option<Clock> {
+/// Computes the clock offset from a reply to `TIME`. Assumes that the server read its clock halfway through the round
+/// trip, so the error is at most half of `took`.
+fn read_clock(time: &Value, sent: SystemTime, took: Duration) -> Option<ClockOffset> {
     let Value::List(parts) = time else { return None };
     let [seconds, micros] = &parts[..] else {
         return None;
     };
-    let part = |value: &Value| value.as_str()?.parse::<i64>().ok();
-    let theirs = part(seconds)?
-        .checked_mul(1_000_000)?
-        .checked_add(part(micros)?)?;
+    let seconds: i64 = seconds.as_str()?.parse().ok()?;
+    let micros: i64 = micros.as_str()?.parse().ok()?;
+    let server_micros = seconds.checked_mul(1_000_000)?.checked_add(micros)?;
     let half = took / 2;
-    let ours = sent.duration_since(SystemTime::UNIX_EPOCH).ok()? + half;
-    Some(Clock {
-        ahead: theirs.saturating_sub(i64::try_from(ours.as_micros()).ok()?),
-        within: i64::try_from(half.as_micros()).ok()?.saturating_add(1),
+    let local_time = sent.duration_since(SystemTime::UNIX_EPOCH).ok()? + half;
+    Some(ClockOffset {
+        ahead: server_micros.saturating_sub(i64::try_from(local_time.as_micros()).ok()?),
+        uncertainty: i64::try_from(half.as_micros()).ok()?.saturating_add(1),
     })
 }
 
-/// Reads the answer to `LATENCY LATEST`. Each event has a name, a time, its latest delay, and its longest delay.
+/// Parses the reply to `LATENCY LATEST` into each event's name and longest delay. An entry has the name, a timestamp,
+/// the latest delay and the longest delay.
 fn delays(answer: &Value) -> Option<Vec<(String, i64)>> {
     let Value::List(events) = answer else { return None };
-    let event = |event: &Value| match event {
+    let delays = events.iter().filter_map(|event| match event {
         Value::List(parts) => Some((parts.first()?.as_str()?.to_owned(), parts.get(3)?.as_i64()?)),
         _ => None,
-    };
-    Some(events.iter().filter_map(event).collect())
+    });
+    Some(delays.collect())
 }
 
-/// Reads the answer to `PUBSUB NUMSUB` about one channel.
+/// Parses the reply to `PUBSUB NUMSUB` for one channel.
 fn subscribers(answer: &Value) -> Option<i64> {
     match answer {
         Value::List(parts) => parts.get(1)?.as_i64(),
@@ -250,13 +261,14 @@ fn subscribers(answer: &Value) -> Option<i64> {
     }
 }
 
-/// Returns which server another address of the name leads to. `None` if it does not answer.
+/// Returns the run ID of the server at `address`. `None` if the server is unreachable or rejects `INFO`.
 async fn run_id(config: &Config, address: std::net::SocketAddr) -> Option<String> {
-    let mut setup = Setup::open(config, Some(address), CLIENT_NAME).await.ok()?;
-    let info = setup.ask(resp::command(&["INFO", "server"])).await.ok()?;
+    let mut connection = Setup::open(config, Some(address), CLIENT_NAME).await.ok()?;
+    let info = connection.ask(resp::command(&["INFO", "server"])).await.ok()?;
     Info::read(info.as_str()?).text("run_id").map(str::to_owned)
 }
 
+/// Identifies the machine that a server runs on, to detect nodes that would fail together.
 fn host(config: &Config, peer: Option<IpAddr>) -> Arc<str> {
     let address = match &config.server {
         ServerConfig::Centralized { server } => peer.map_or_else(|| server.host.parse().ok(), Some),
@@ -264,69 +276,9 @@ fn host(config: &Config, peer: Option<IpAddr>) -> Arc<str> {
     };
     match address {
         Some(address) if !address.is_loopback() => address.to_string().into(),
-        // A Unix socket, too.
+        // A loopback address, or a Unix socket.
         _ => THIS_MACHINE.into(),
     }
-}
-
-/// Returns the rights that the user lacks.
-async fn lacks(setup: &mut Setup, prefix: &str, is_sharded: bool) -> Result<Vec<Lack>, Fault> {
-    let (key, missing) = (ProbeKey::new(prefix), ProbeKey::new(prefix));
-    let written = setup.exchange(vec![key.write()]).await?;
-    // If the write was refused, skip the commands on the key: they could create it without an expiry.
-    let is_written = !matches!(written[..], [Value::Error(_)]);
-    let rights = RIGHTS
-        .iter()
-        .map(|right| if is_sharded { right.sharded() } else { right })
-        .filter(|right| is_written || !right.form.contains(&KEY));
-    let rights: Vec<_> = rights.collect();
-    let word = |word: &&'static str| match *word {
-        KEY => key.name(),
-        MISSING | CHANNEL => missing.name(),
-        word => word,
-    };
-    let form = |form: &[&'static str]| -> BytesMut {
-        let words: Vec<&str> = form.iter().map(word).collect();
-        resp::command(&words)
-    };
-    // One exchange: between two, the key could expire, and be created again without an expiry.
-    // The deletion comes before the subscription, after which a connection takes few commands.
-    let listening = rights.iter().position(|right| right.need == Need::Listening);
-    let listening = listening.unwrap_or(rights.len());
-    let mut commands: Vec<BytesMut> = rights.iter().map(|right| form(right.form)).collect();
-    commands.insert(listening, key.delete());
-    commands.insert(0, key.write());
-    let mut replies = setup.exchange(commands).await?;
-    if replies.len() == rights.len() + 2 {
-        replies.remove(listening + 1);
-        replies.remove(0);
-    }
-    let lacks = rights.iter().zip(&replies).filter_map(|(right, reply)| {
-        Some(Lack {
-            name: refused(reply, right.name, prefix)?,
-            need: right.need,
-        })
-    });
-    Ok(lacks.collect())
-}
-
-/// Returns the missing right that the reply shows, if any.
-fn refused(reply: &Value, right: &str, prefix: &str) -> Option<String> {
-    let Value::Error(message) = reply else { return None };
-    // A renamed command is as good as forbidden.
-    if message.starts_with("ERR unknown command") {
-        return Some(format!("{right} (renamed or removed on the server)"));
-    }
-    let prefix = literal(prefix);
-    let Some(Fault::NoPermission { .. }) = fault::named(message) else {
-        return None;
-    };
-    let (_, forbidden) = message.split_once(" to access ").unwrap_or_default();
-    Some(match forbidden {
-        "" => right.to_owned(),
-        channel if channel.contains("channel") => format!("&{prefix}*"),
-        _ => format!("~{prefix}*"),
-    })
 }
 
 #[cfg(test)]
@@ -334,52 +286,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_names_the_command_the_keys_or_the_channels() {
-        for (message, right) in [
-            (
-                "NOPERM this user has no permissions to run the 'get' command or its subcommand",
-                Some("+get"),
-            ),
-            (
-                "NOPERM User app has no permissions to run the 'get' command",
-                Some("+get"),
-            ),
-            (
-                "ERR unknown command 'GET', with args beginning with: 'x' ",
-                Some("+get (renamed or removed on the server)"),
-            ),
-            (
-                "NOPERM this user has no permissions to access one of the keys used as arguments",
-                Some("~p:*"),
-            ),
-            ("NOPERM No permissions to access a key", Some("~p:*")),
-            (
-                "NOPERM this user has no permissions to access one of the channels used as arguments",
-                Some("&p:*"),
-            ),
-            ("NOPERM No permissions to access a channel", Some("&p:*")),
-            ("NOSCRIPT No matching script. Please use EVAL.", None),
-            ("ERR value is not an integer or out of range", None),
-            ("OOM command not allowed when used memory > 'maxmemory'.", None),
-        ] {
-            let found = refused(&Value::Error(message.to_owned()), "+get", "p:");
-            assert_eq!(found.as_deref(), right, "{message}");
-        }
-        assert_eq!(refused(&Value::Nil, "+get", "p:"), None);
-    }
-
-    #[test]
-    fn clocks_are_compared_in_the_middle_of_the_exchange() {
+    fn clock_offset_uses_midpoint() {
         let sent = SystemTime::UNIX_EPOCH + Duration::from_secs(100);
         let text = |text: &str| Value::Text(text.into());
         let time = Value::List(vec![text("101"), text("5000")]);
         let clock = read_clock(&time, sent, Duration::from_millis(10)).unwrap();
-        assert_eq!((clock.ahead, clock.within), (1_000_000, 5_001));
+        assert_eq!((clock.ahead, clock.uncertainty), (1_000_000, 5_001));
         assert!(read_clock(&Value::Nil, sent, Duration::ZERO).is_none());
     }
 
     #[test]
-    fn delays_and_subscribers_are_read() {
+    fn parses_delays_and_subscribers() {
         let text = |text: &str| Value::Text(text.into());
         let event = Value::List(vec![
             text("aof-write"),
@@ -392,7 +309,7 @@ mod tests {
             Some(vec![("aof-write".to_owned(), 3)])
         );
         assert_eq!(delays(&Value::Error("NOPERM".into())), None);
-        let count = Value::List(vec![text(SENTINELS), Value::Integer(2)]);
+        let count = Value::List(vec![text(SENTINEL_HELLO_CHANNEL), Value::Integer(2)]);
         assert_eq!(subscribers(&count), Some(2));
         assert_eq!(subscribers(&Value::Nil), None);
     }

@@ -1,10 +1,17 @@
-//! Finds what makes a set of nodes unfit for locks.
+//! Diagnoses misconfigured nodes, for `quorlock doctor`.
 //!
-//! Entry point: `check_up.rs`. It gathers facts through a manager, and through `examination.rs`, which asks each server directly.
-//! `judge/` turns the facts into findings.
+//! The doctor first collects facts about the nodes, and then evaluates them without any I/O.
+//!
+//! | file | job |
+//! |---|---|
+//! | `check_up.rs` | the entry point: collects the facts, partly through an ordinary client, and returns the findings |
+//! | `examination.rs` | queries each server directly, over a separate connection |
+//! | `permissions.rs` | finds the ACL permissions that the user lacks, by trying each command |
+//! | `judge/` | turns the facts into findings |
 
 pub(crate) mod check_up;
 mod examination;
 mod judge;
+mod permissions;
 
 pub use judge::Deployment;

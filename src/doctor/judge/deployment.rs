@@ -1,50 +1,57 @@
-//! Which kind of deployment the nodes are, what is promised there, and what a fail-over in front of a node needs.
+//! Classifies the deployment, states its guarantees, and checks the parts that take part in a fail-over: replicas,
+//! sentinels and cluster shards.
 
-use super::facts::{GroupFacts, NodeFacts, ServerFacts, SetFacts};
+use super::facts::{DiscoveryFacts, NodeFacts, ServerFacts, SetFacts};
 use crate::node::{Fault, Unfit};
 use crate::redis::connection::probe::finding::{Finding, counted};
 
-const USE_THE_GROUP: &str = "name the group, so that a master that is cut off gives no locks: \
+const USE_SENTINEL_URL_ADVICE: &str = "connect through the sentinels, so that a master that is cut off grants no locks: \
                              redis-sentinel://SENTINEL:26379?sentinelServiceName=NAME (SENTINEL MASTERS lists the names)";
-const ACKNOWLEDGE: &str = "if a replica can be promoted, name the master's sentinels (redis-sentinel://), or else give --acknowledged-by \
-                           with the number of replicas; otherwise disconnect them";
+const REPLICA_ADVICE: &str = "if a replica can be promoted, connect through the master's sentinels (redis-sentinel://), or give --acknowledged-by \
+                           with the number of replicas; if none can, disconnect the replicas";
 
 /// The kind of deployment that the doctor has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Deployment {
-    /// The kind, for programs.
+    /// A stable name for the kind, for programs.
     pub kind: &'static str,
-    /// What it is, and what is promised there, for people.
+    /// A description of the deployment and its guarantees, for people.
     pub promise: &'static str,
 }
 
 /// Returns the kind of deployment. `None` if a node is unfit, or none could be examined.
 pub(crate) fn deployment(facts: &SetFacts) -> Option<Deployment> {
-    let nodes = || facts.nodes.iter();
-    if nodes().all(|node| node.info().is_none())
-        || nodes().any(|node| matches!(node.down, Some(Fault::Unfit(_))))
+    if facts.nodes.iter().all(|node| node.info().is_none())
+        || facts
+            .nodes
+            .iter()
+            .any(|node| matches!(node.down, Some(Fault::Unfit(_))))
     {
         return None;
     }
-    let (kind, promise) = if nodes().any(|node| node.is_slot) {
+    let (kind, promise) = if facts.nodes.iter().any(|node| node.is_slot) {
         (
             "cluster",
             "Cluster: the nodes of a lock are three hash slots. A lock has one holder through fail-overs and finished moves of slots, unless a majority \
              of the masters is replaced by force. Locks survive the loss of a shard if the slots are on different shards, \
              and cluster-require-full-coverage is no.",
         )
-    } else if nodes().any(|node| !node.is_group && may_fail_over(node)) {
+    } else if facts
+        .nodes
+        .iter()
+        .any(|node| !node.is_group && may_fail_over(node))
+    {
         (
             "replicated_master",
             "A master has replicas, and clients cannot see who decides on a fail-over. A lock can then have two holders, unless all \
              replicas acknowledge each vote. Tokens still rise while the clocks agree.",
         )
-    } else if nodes().all(|node| node.is_group) {
+    } else if facts.nodes.iter().all(|node| node.is_group) {
         (
             "sentinel",
             "Sentinel: a lock has one holder through fail-overs and partitions, while the sentinels keep their configuration files. \
-             After a fail-over, a group gives no new locks for the restart guard.",
+             After a fail-over, a group grants no new locks until the restart guard has ended.",
         )
     } else if facts.nodes.len() == 1 {
         (
@@ -67,34 +74,40 @@ fn replicas(node: &NodeFacts) -> u64 {
         .unwrap_or(0)
 }
 
-fn is_watched(server: &ServerFacts) -> bool {
+fn has_sentinels(server: &ServerFacts) -> bool {
     server.sentinels.is_some_and(|sentinels| sentinels > 0)
 }
 
+/// Returns whether another server could be promoted in place of this master.
 fn may_fail_over(node: &NodeFacts) -> bool {
-    replicas(node) > 0 || node.server.as_ref().is_ok_and(is_watched)
+    replicas(node) > 0 || node.server.as_ref().is_ok_and(has_sentinels)
 }
 
-/// Returns the finding about an address that leads to a sentinel or a proxy, where a master was meant.
-pub(super) fn no_master(node: &NodeFacts) -> Option<Finding> {
+/// Returns a finding if the node's address leads to a sentinel or to an unsuitable proxy, instead of a master.
+pub(super) fn sentinel_or_proxy(node: &NodeFacts) -> Option<Finding> {
     let server = node.server.as_ref().ok()?;
-    if server.is_narrow_proxy {
+    if server.is_limited_proxy {
         return Some(Finding::error(
             "proxy",
             "it answers PING, but closes the connection at INFO: it is a proxy such as twemproxy, which lacks commands that locks need",
-            "name the masters behind it in all clients, or use a proxy that passes on every command",
+            "give all clients the URLs of the masters behind the proxy, or use a proxy that passes on every command",
         ));
     }
-    let url = |service| format!("redis-sentinel://{}?sentinelServiceName={service}", node.name);
-    let urls = Vec::from_iter(server.services.iter().map(url)).join(" or ");
-    (node.down == Some(Fault::Unfit(Unfit::Sentinel)) && !urls.is_empty()).then(|| {
-        let advice = format!("write {urls}, and &node=HOST:PORT for each further sentinel");
-        Finding::error("sentinel", "it is a sentinel", advice)
-    })
+    if node.down != Some(Fault::Unfit(Unfit::Sentinel)) || server.services.is_empty() {
+        return None;
+    }
+    let urls: Vec<String> = server
+        .services
+        .iter()
+        .map(|service| format!("redis-sentinel://{}?sentinelServiceName={service}", node.name))
+        .collect();
+    let urls = urls.join(" or ");
+    let advice = format!("write {urls}, and &node=HOST:PORT for each further sentinel");
+    Some(Finding::error("sentinel", "it is a sentinel", advice))
 }
 
-/// Returns the finding about a node whose votes wait for more replicas than it has.
-pub(super) fn unacknowledged(node: &NodeFacts) -> Option<Finding> {
+/// Returns a finding if the master has fewer connected replicas than must acknowledge each grant.
+pub(super) fn too_few_replicas(node: &NodeFacts) -> Option<Finding> {
     (node.info().is_some() && replicas(node) < node.acknowledged_by.into()).then(|| {
         let seen = format!(
             "it has {}, and its votes wait for {}",
@@ -109,13 +122,14 @@ pub(super) fn unacknowledged(node: &NodeFacts) -> Option<Finding> {
     })
 }
 
-/// Returns the findings about the fail-over that may replace this server.
+/// Returns the findings about fail-overs: an unhealthy Sentinel group or cluster, or a standalone master that could be
+/// replaced without the client noticing.
 pub(super) fn fail_over(server: &ServerFacts, node: &NodeFacts) -> Vec<Finding> {
-    if let Some(group) = &server.group {
+    if let Some(group) = &server.discovery {
         return if node.is_slot {
-            of_slot(group, server)
+            judge_slot(group, server)
         } else {
-            of_group(group, node)
+            judge_sentinel_group(group, node)
         };
     }
     let mut findings = Vec::new();
@@ -123,7 +137,7 @@ pub(super) fn fail_over(server: &ServerFacts, node: &NodeFacts) -> Vec<Finding> 
         let connected = counted(replicas(node), "replica");
         let seen =
             format!("it has {connected} connected: a promoted replica lacks its master's latest locks");
-        findings.push(Finding::warning("replicas_connected", seen, ACKNOWLEDGE));
+        findings.push(Finding::warning("replicas_connected", seen, REPLICA_ADVICE));
     }
     match server.sentinels {
         None => findings.push(Finding::unknown(
@@ -135,17 +149,24 @@ pub(super) fn fail_over(server: &ServerFacts, node: &NodeFacts) -> Vec<Finding> 
         Some(_) => findings.push(Finding::warning(
             "watched_by_sentinel",
             "a sentinel watches it: after a fail-over it is a replica, or a second master if it is cut off",
-            USE_THE_GROUP,
+            USE_SENTINEL_URL_ADVICE,
         )),
     }
     findings
 }
 
-fn with_failures(seen: String, failures: &[String]) -> String {
-    failures.iter().fold(seen, |all, one| format!("{all}; {one}"))
+fn with_failures(mut seen: String, failures: &[String]) -> String {
+    for failure in failures {
+        seen.push_str("; ");
+        seen.push_str(failure);
+    }
+    seen
 }
 
-fn of_group(GroupFacts { count, failures }: &GroupFacts, node: &NodeFacts) -> Vec<Finding> {
+fn judge_sentinel_group(
+    DiscoveryFacts { count, failures }: &DiscoveryFacts,
+    node: &NodeFacts,
+) -> Vec<Finding> {
     let mut findings = Vec::new();
     if count.agreeing < count.size || !failures.is_empty() {
         let seen = format!(
@@ -159,7 +180,7 @@ fn of_group(GroupFacts { count, failures }: &GroupFacts, node: &NodeFacts) -> Ve
             "sentinels_missing",
             with_failures(seen, failures),
             "let clients reach every sentinel at the address that it announces. Use SENTINEL RESET only for a sentinel that is stopped \
-             for good, on one sentinel at a time, and while all others are in reach",
+             for good, on one sentinel at a time, and while all others are reachable",
         ));
     }
     if count.needed() == count.size {
@@ -171,12 +192,12 @@ fn of_group(GroupFacts { count, failures }: &GroupFacts, node: &NodeFacts) -> Ve
             "too_few_sentinels",
             seen,
             "run three sentinels or more, on machines of their own, with the smallest majority as their quorum; change one sentinel at a \
-             time, while all others are in reach",
+             time, while all others are reachable",
         ));
     }
     if count.smallest_quorum < count.majority() {
         let seen = format!(
-            "a sentinel's quorum is {} of {}: after SENTINEL RESET, a new client may take it for the whole group",
+            "a sentinel's quorum is {} of {}: after SENTINEL RESET, a new client may mistake that many sentinels for the whole group",
             count.smallest_quorum, count.size
         );
         findings.push(Finding::warning(
@@ -195,7 +216,7 @@ fn of_group(GroupFacts { count, failures }: &GroupFacts, node: &NodeFacts) -> Ve
     findings
 }
 
-fn of_slot(GroupFacts { count, failures }: &GroupFacts, server: &ServerFacts) -> Vec<Finding> {
+fn judge_slot(DiscoveryFacts { count, failures }: &DiscoveryFacts, server: &ServerFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
     if count.agreeing < count.size {
         let seen = format!(
@@ -213,7 +234,7 @@ fn of_slot(GroupFacts { count, failures }: &GroupFacts, server: &ServerFacts) ->
     if count.size < 3 {
         let seen = match count.size {
             1 => {
-                "the cluster has one shard, so its master is believed: if it is cut off and replaced, a lock can have two holders"
+                "the cluster has one shard, so no other master can report a fail-over: if its master is cut off and replaced, a lock can have two holders"
             }
             _ => "the cluster has two shards, and locks need both",
         };
@@ -224,7 +245,7 @@ fn of_slot(GroupFacts { count, failures }: &GroupFacts, server: &ServerFacts) ->
         ));
     }
     if server.needs_full_coverage {
-        let seen = "cluster-require-full-coverage is yes: while one shard is down, no shard gives locks";
+        let seen = "cluster-require-full-coverage is yes: while one shard is down, no shard grants locks";
         findings.push(Finding::warning(
             "full_coverage",
             seen,

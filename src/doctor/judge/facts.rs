@@ -1,45 +1,47 @@
-//! The facts that were read of a set of nodes.
+//! The facts that the doctor has collected about a node set. They are the only input of the checks in this folder.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::rights::Lack;
+use super::rights::MissingRight;
 use crate::node::Fault;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::poll::Count;
 use crate::redis::connection::probe::info::Info;
 
-/// A node may take the TTL divided by this to answer (A3).
-const BUDGET_IN_TTL: u32 = 10;
+/// A lock request times out after the TTL divided by this number (A3).
+const TTL_PER_REQUEST_TIMEOUT: u32 = 10;
 
+/// All facts about a node set, or about all partitions of a cluster.
 #[derive(Debug)]
 pub(crate) struct SetFacts {
-    /// One partition after the other.
+    /// The nodes, ordered by partition.
     pub(crate) nodes: Vec<NodeFacts>,
     pub(crate) partitions: usize,
-    /// The slots that store the number of partitions, with their servers. Empty if there is one partition.
-    pub(crate) home_slots: Vec<(Arc<str>, Count)>,
+    /// The hash slots that store a cluster's partition count, each with the poll that found its master. Empty if there
+    /// is only one partition.
+    pub(crate) metadata_slots: Vec<(Arc<str>, Count)>,
     pub(crate) ttl: Duration,
     pub(crate) has_restart_guard: bool,
     pub(crate) prefix: Arc<str>,
-    pub(crate) lists: Lists,
-    pub(crate) endless: Endless,
+    pub(crate) lists: ListsInUse,
+    pub(crate) without_expiry: LocksWithoutExpiry,
 }
 
-/// The lists of nodes in use.
+/// The node lists that running clients have registered.
 #[derive(Debug, Default)]
-pub(crate) struct Lists {
-    /// In the partition that has the most.
+pub(crate) struct ListsInUse {
+    /// The registered lists. With several partitions, those of the partition that has the most lists.
     pub(crate) in_use: Vec<Vec<Arc<str>>>,
     /// The new list, while a change is under way.
     pub(crate) target: Option<Vec<Arc<str>>>,
-    /// Nodes that could not be asked for them, and why.
+    /// The nodes whose registrations could not be read, and why.
     pub(crate) faults: Vec<(Arc<str>, Fault)>,
 }
 
 /// Locks whose keys never expire.
 #[derive(Debug, Default)]
-pub(crate) struct Endless {
+pub(crate) struct LocksWithoutExpiry {
     pub(crate) locks: Vec<Arc<str>>,
     /// Whether there were too many locks to check them all.
     pub(crate) is_partial: bool,
@@ -47,70 +49,74 @@ pub(crate) struct Endless {
     pub(crate) faults: Vec<(Arc<str>, Fault)>,
 }
 
+/// The facts about one node.
 #[derive(Debug)]
 pub(crate) struct NodeFacts {
     pub(crate) name: Arc<str>,
-    /// Whether it is a Sentinel group.
+    /// Whether the node is a Sentinel group.
     pub(crate) is_group: bool,
-    /// Whether it is a cluster's slot.
+    /// Whether the node is a hash slot of a cluster.
     pub(crate) is_slot: bool,
-    /// How many replicas its votes wait for (R6).
+    /// How many replicas must acknowledge a grant before it counts; 0 if none (R6).
     pub(crate) acknowledged_by: u32,
-    /// Why the node may not vote or is out of reach. `None` if it is up.
+    /// Why the node is unreachable or unfit. `None` if it is up.
     pub(crate) down: Option<Fault>,
-    /// Why it gives no new locks although it is up.
+    /// Why the node grants no new locks although it is up, for example because of the restart guard.
     pub(crate) left_out: Option<Fault>,
-    /// How long a write took, or why it was refused.
+    /// How long a test write took, or why it failed.
     pub(crate) write: Result<Duration, Fault>,
-    /// The server's own facts, read over another connection; or why there was none.
+    /// The result of examining the server directly, or why that failed.
     pub(crate) server: Result<ServerFacts, Fault>,
 }
 
+/// What the doctor has read from a server over its own connection.
 #[derive(Debug, Default)]
 pub(crate) struct ServerFacts {
-    /// The server's IP address, or one name for all addresses of this machine. `None` if it is not known.
+    /// The server's IP address, or "this machine" for a loopback address or a Unix socket. `None` if it is not known.
     pub(crate) host: Option<Arc<str>>,
-    /// Addresses of the node's name that lead to another server.
-    pub(crate) elsewhere: Vec<String>,
+    /// The addresses of the node's host name that lead to a different server.
+    pub(crate) other_servers: Vec<String>,
     /// The server's `INFO`. `None` if this user may not read it.
     pub(crate) info: Option<Info>,
     /// The settings with `appendfsync` in their name. Empty if the server does not show them.
     pub(crate) fsync: Vec<(String, String)>,
-    /// The incarnation in the node's record. `None` without a record.
+    /// The ID in the node's incarnation record, which is unique unless the data was copied from another node. `None` if
+    /// there is no record yet.
     pub(crate) incarnation: Option<IncarnationId>,
     /// The shortest of several round trips.
     pub(crate) round_trip: Duration,
-    pub(crate) clock: Option<Clock>,
-    pub(crate) lacks: Vec<Lack>,
-    /// The longest delay of each event that the server has watched, in milliseconds. `None` if it does not show them.
+    pub(crate) clock: Option<ClockOffset>,
+    pub(crate) missing_rights: Vec<MissingRight>,
+    /// The longest delay of each event in `LATENCY LATEST`, in milliseconds. `None` if the server rejected that
+    /// command.
     pub(crate) delays: Option<Vec<(String, i64)>>,
-    /// How many sentinels watch the server. `None` if it does not tell.
+    /// How many sentinels monitor the server. `None` if the server rejected `PUBSUB NUMSUB`.
     pub(crate) sentinels: Option<i64>,
-    /// Whether it is in a cluster that stops while one shard is down.
+    /// Whether the server has `cluster-require-full-coverage` on, so that its cluster stops while one shard is down.
     pub(crate) needs_full_coverage: bool,
-    /// Set if the node is a Sentinel group or a cluster's slot. The other facts are then its master's.
-    pub(crate) group: Option<GroupFacts>,
-    /// If the server is a sentinel: the names of the masters that it watches.
+    /// For a Sentinel group or a hash slot: the poll that found the master. The other fields then describe that master.
+    pub(crate) discovery: Option<DiscoveryFacts>,
+    /// If the server is a sentinel: the names of the masters that it monitors.
     pub(crate) services: Vec<String>,
-    /// Whether it is a proxy that closes the connection at commands which it does not know.
-    pub(crate) is_narrow_proxy: bool,
+    /// Whether the server is a proxy that closes the connection on commands which it does not support.
+    pub(crate) is_limited_proxy: bool,
 }
 
-/// A poll of all witnesses of a node.
+/// The result of asking all sentinels of a group, or all masters of a cluster, for a node's master.
 #[derive(Debug)]
-pub(crate) struct GroupFacts {
+pub(crate) struct DiscoveryFacts {
     pub(crate) count: Count,
-    /// The witnesses that gave no answer, each with the reason.
+    /// The sentinels or cluster servers that gave no usable answer, each with the reason.
     pub(crate) failures: Vec<String>,
 }
 
-/// A node's clock, compared with this machine's.
+/// The offset of a server's clock from the local clock.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
-    /// How far it is ahead, in microseconds; negative for behind.
+pub(crate) struct ClockOffset {
+    /// How far the server's clock is ahead, in microseconds. Negative if it is behind.
     pub(crate) ahead: i64,
     /// The largest error of `ahead`, in microseconds.
-    pub(crate) within: i64,
+    pub(crate) uncertainty: i64,
 }
 
 impl SetFacts {
@@ -119,15 +125,15 @@ impl SetFacts {
         self.nodes.chunks(self.nodes.len() / self.partitions)
     }
 
-    /// Returns how long a node may take to answer.
-    pub(crate) fn budget(&self) -> Duration {
-        self.ttl / BUDGET_IN_TTL
+    /// Returns the timeout for a lock request with this TTL.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        self.ttl / TTL_PER_REQUEST_TIMEOUT
     }
 }
 
 impl NodeFacts {
-    /// Returns whether the server answers at all.
-    pub(crate) fn is_in_reach(&self) -> bool {
+    /// Returns whether the doctor could connect to the server.
+    pub(crate) fn is_reachable(&self) -> bool {
         !matches!(self.server, Err(Fault::Disconnected { .. } | Fault::Tls { .. }))
     }
 

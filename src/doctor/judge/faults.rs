@@ -1,17 +1,22 @@
-//! Why a node does not vote, as a finding.
+//! Turns the reason why a node grants no locks into a finding, with a stable code and advice.
+//!
+//! The advice must be safe in a network partition: a server that looks broken from here may be cut off from a side that
+//! still grants locks.
 
 use crate::node::{Fault, Unfit};
 use crate::redis::connection::probe::finding::Finding;
 
-pub(crate) const GIVE_MEMORY: &str = "give it memory, and look for keys without an expiry";
-const UPGRADE: &str = "upgrade this client, or give all clients another key prefix; delete the key only if no later version has written it";
-/// A promotion beside a master that clients still use would give each side its own locks.
-const NAME_THE_MASTER: &str = "give all clients the URL of its master, or of its Sentinel group. Promote the replica only if no client can \
+pub(crate) const MEMORY_ADVICE: &str = "give it memory, and look for keys without an expiry";
+const UPGRADE_ADVICE: &str = "upgrade this client, or give all clients another key prefix; delete the key only if no later version has written it";
+/// The condition matters: promoting a replica while clients still use its master would let both servers grant the same
+/// lock.
+const REPLICA_ADVICE: &str = "give all clients the URL of its master, or of its Sentinel group. Promote the replica only if no client can \
                                use its master for these locks";
-pub(crate) const REPAIR_DISK: &str = "repair the server's disk, or free space on it; its log has the reason";
+pub(crate) const DISK_ADVICE: &str = "repair the server's disk, or free space on it; its log has the reason";
 
-/// Returns the finding about a node that does not vote for this reason.
-pub(crate) fn of(fault: &Fault) -> Finding {
+/// Returns the finding for a node with this `fault`. It is a warning if the fault ends by itself, and otherwise an
+/// error.
+pub(crate) fn finding(fault: &Fault) -> Finding {
     let seen = fault.to_string();
     match fault {
         Fault::Restarted { .. } | Fault::Replaced { .. } | Fault::Unsettled { .. } | Fault::Loading => {
@@ -49,7 +54,7 @@ fn code(fault: &Fault) -> &'static str {
 fn advice(fault: &Fault) -> &'static str {
     match fault {
         Fault::Unfit(unfit) => match unfit {
-            Unfit::Replica => NAME_THE_MASTER,
+            Unfit::Replica => REPLICA_ADVICE,
             Unfit::UncoveredSlot => {
                 "compare CLUSTER NODES on the seeds and on a server that the other clients use"
             }
@@ -60,24 +65,26 @@ fn advice(fault: &Fault) -> &'static str {
             | Unfit::Sentinel
             | Unfit::NoSentinel
             | Unfit::UnknownService { .. } => "correct the URL, so that all clients name the same nodes",
-            Unfit::Duplicate { .. } => "name each server once, and run each node on a machine of its own",
-            Unfit::TooOld { .. } => "upgrade it",
-            Unfit::OtherRecord { .. } => UPGRADE,
-            Unfit::NoScripts { .. } => {
-                "remove rename-command from the server's configuration; if it is a proxy, name the masters behind it in all clients"
+            Unfit::Duplicate { .. } => {
+                "list each server only once, and run each node on a machine of its own"
             }
-            Unfit::Unreadable { .. } => "name a Redis or Valkey master",
+            Unfit::TooOld { .. } => "upgrade the server",
+            Unfit::OtherRecord { .. } => UPGRADE_ADVICE,
+            Unfit::NoScripts { .. } => {
+                "remove rename-command from the server's configuration; if it is a proxy, give all clients the URLs of the masters behind it"
+            }
+            Unfit::Unreadable { .. } => "use the address of a Redis or Valkey master",
         },
-        Fault::UnknownFormat { .. } => UPGRADE,
-        Fault::OutOfMemory | Fault::Evicted { .. } => GIVE_MEMORY,
-        Fault::ReadOnly | Fault::MasterDown => NAME_THE_MASTER,
+        Fault::UnknownFormat { .. } => UPGRADE_ADVICE,
+        Fault::OutOfMemory | Fault::Evicted { .. } => MEMORY_ADVICE,
+        Fault::ReadOnly | Fault::MasterDown => REPLICA_ADVICE,
         Fault::NoReplicas => {
             "bring its replicas back; set min-replicas-to-write to 0 only if no replica can be promoted"
         }
-        Fault::CannotPersist => REPAIR_DISK,
+        Fault::CannotPersist => DISK_ADVICE,
         Fault::Busy => "use the node for locks only: another program's script runs for too long",
         Fault::Auth { .. } => {
-            "correct the user in the URL, or the password: in the URL, its file or its command"
+            "correct the user name in the URL, or the password: in the URL, the password file or the password command"
         }
         Fault::Tls { .. } => "correct the certificates, or the scheme and port in the URL",
         Fault::NoPermission { .. } => "give the user these rights",

@@ -1,7 +1,16 @@
-//! Judges from given facts whether a set of nodes is fit for locks. Pure: it sends no request and reads no clock.
+//! Turns the collected facts into findings. This folder is pure: it sends no request and reads no clock.
 //!
-//! Entry point: [`judge`]. `facts.rs` has what was read. `node.rs` judges one node, `set.rs` all together, `shards.rs` where a
-//! cluster's slots are, `rights.rs` the user, and `faults.rs` why a node does not vote.
+//! | file | job |
+//! |---|---|
+//! | `mod.rs` | the entry point, [`judge`] |
+//! | `facts.rs` | the input |
+//! | `node.rs` | checks one node: persistence, memory, connections, latency |
+//! | `faults.rs` | the finding and the advice for each reason why a node grants no locks |
+//! | `rights.rs` | the ACL permissions that the library needs, and the effect of lacking each |
+//! | `deployment.rs` | classifies the deployment, and checks replicas, sentinels and clusters |
+//! | `set.rs` | checks the node set as a whole: size, shared hosts, clocks, conflicting node lists |
+//! | `shards.rs` | checks how a cluster's hash slots are spread over its shards |
+//! | `tests.rs` | tests all of these through `judge` |
 
 mod deployment;
 mod facts;
@@ -13,28 +22,29 @@ mod shards;
 
 pub use deployment::Deployment;
 pub(crate) use deployment::deployment;
-pub(crate) use facts::{Clock, Endless, GroupFacts, Lists, NodeFacts, ServerFacts, SetFacts};
-pub(crate) use rights::{CHANNEL, KEY, Lack, MISSING, Need, RIGHTS, SELECT};
+pub(crate) use facts::{
+    ClockOffset, DiscoveryFacts, ListsInUse, LocksWithoutExpiry, NodeFacts, ServerFacts, SetFacts,
+};
+pub(crate) use rights::{CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS, SELECT};
 
 use crate::redis::connection::probe::finding::Finding;
 
-/// Judges a set of nodes. Returns the findings about each node, in the order of the nodes, then those about the set. Each group is
-/// sorted by severity.
+/// Returns the findings for each node, in the order of the nodes, followed by the findings for the whole set. Within
+/// each of these groups, errors come first.
 pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     let mut findings = set::judge(facts);
     for node in &facts.nodes {
-        let mut of_node = node::judge(node, facts.budget(), &facts.prefix);
+        let mut of_node = node::judge(node, facts.request_timeout(), &facts.prefix);
         of_node.extend(set::clock(facts, node));
         findings.extend(of_node.into_iter().map(|finding| finding.on(&node.name)));
     }
-    let place = |finding: &Finding| {
-        let node = facts
+    findings.sort_by_key(|finding| {
+        let position = facts
             .nodes
             .iter()
             .position(|node| finding.node.as_ref() == Some(&node.name));
-        node.unwrap_or(facts.nodes.len())
-    };
-    findings.sort_by_key(|finding| (place(finding), finding.severity));
+        (position.unwrap_or(facts.nodes.len()), finding.severity)
+    });
     findings
 }
 

@@ -1,151 +1,161 @@
-//! The rights of the user: which commands the library needs, a form of each that changes nothing, and what is lost without it.
+//! The ACL permissions ("rights") that the library needs, and the findings for those that a user lacks.
 //!
-//! Servers show their rules for a user only to administrators, and not before Redis 7. So each right is tried.
+//! Each entry of [`RIGHTS`] has a harmless trial command, which `doctor/permissions.rs` sends, and the purpose for
+//! which the library needs the command.
 
 use crate::redis::connection::probe::finding::Finding;
 use crate::redis::connection::probe::settings;
 
-/// Stands for a key that was just written, in the forms of [`RIGHTS`].
-pub(crate) const KEY: &str = "<key>";
-/// Stands for a key that does not exist.
-pub(crate) const MISSING: &str = "<missing>";
-/// Stands for a channel that nobody listens to.
+/// In a trial command, a placeholder for a key that was just written.
+pub(crate) const EXISTING_KEY: &str = "<key>";
+/// In a trial command, a placeholder for a key that does not exist.
+pub(crate) const MISSING_KEY: &str = "<missing>";
+/// In a trial command, a placeholder for a channel without subscribers.
 pub(crate) const CHANNEL: &str = "<channel>";
-/// Needed where the nodes' database is not 0. It cannot be tried without effect.
+/// The permission that a database other than 0 needs. It has no trial command, because connecting already sends
+/// `SELECT`.
 pub(crate) const SELECT: &str = "+select";
 
-/// The consequence of a missing right.
+/// What the library needs a permission for, and so what is lost without it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
-    /// Nothing works.
+pub(crate) enum Purpose {
+    /// Taking locks. Nothing works without it.
     Locks,
-    /// The server cannot be known to be durable.
+    /// Reading the persistence settings. Without it, every restart counts as a loss of data.
     Durability,
-    /// The script cannot be loaded, and is sent with each request.
+    /// Loading the lock script. Without it, each request carries the text of the script.
     Loading,
-    /// The connection has no name.
+    /// Naming the connections in `CLIENT LIST`.
     Naming,
-    /// Releases cannot be announced.
+    /// Publishing releases, which wakes waiters in other processes.
     Announcing,
-    /// Announcements cannot be received.
+    /// Subscribing to releases. Without it, waiters poll.
     Listening,
-    /// Nothing is lost. The client library asks, and goes on without an answer.
+    /// No purpose: the client library, fred, sends the command, and ignores an error.
     Nothing,
 }
 
+/// An ACL permission that the library needs.
 pub(crate) struct Right {
-    /// As in a rule for a user.
+    /// The ACL rule that grants the permission, such as `+get`.
     pub(crate) name: &'static str,
-    /// A form of the command that changes nothing.
-    pub(crate) form: &'static [&'static str],
-    pub(crate) need: Need,
+    /// A form of the command that changes nothing, with which the doctor tests the permission.
+    pub(crate) trial: &'static [&'static str],
+    pub(crate) purpose: Purpose,
 }
 
-const fn right(name: &'static str, form: &'static [&'static str], need: Need) -> Right {
-    Right { name, form, need }
+const fn right(name: &'static str, trial: &'static [&'static str], purpose: Purpose) -> Right {
+    Right { name, trial, purpose }
 }
 
-/// The rights, in the order in which they are tried. `INCR` and `INCRBY` fail, because the key holds no number.
+/// The permissions, in the order in which they are tried. `INCR` and `INCRBY` change nothing, because the existing key
+/// does not hold a number.
 pub(crate) const RIGHTS: [Right; 20] = [
-    right("+info", &["INFO", "server"], Need::Locks),
-    right("+time", &["TIME"], Need::Locks),
-    right("+eval", &["EVAL", "return", "0"], Need::Locks),
+    right("+info", &["INFO", "server"], Purpose::Locks),
+    right("+time", &["TIME"], Purpose::Locks),
+    right("+eval", &["EVAL", "return", "0"], Purpose::Locks),
     right(
         "+evalsha",
         &["EVALSHA", "0000000000000000000000000000000000000000", "0"],
-        Need::Locks,
+        Purpose::Locks,
     ),
-    right("+get", &["GET", MISSING], Need::Locks),
-    right("+mget", &["MGET", MISSING], Need::Locks),
-    right("+pttl", &["PTTL", MISSING], Need::Locks),
-    right("+incr", &["INCR", KEY], Need::Locks),
-    right("+incrby", &["INCRBY", KEY, "1"], Need::Locks),
-    right("+pexpire", &["PEXPIRE", MISSING, "1"], Need::Locks),
-    right("+set", &["SET", MISSING, "x", "XX"], Need::Locks),
-    right("+del", &["DEL", MISSING], Need::Locks),
-    right("+config|get", &["CONFIG", "GET", "appendfsync"], Need::Durability),
-    right("+script|load", &["SCRIPT", "LOAD", "return"], Need::Loading),
+    right("+get", &["GET", MISSING_KEY], Purpose::Locks),
+    right("+mget", &["MGET", MISSING_KEY], Purpose::Locks),
+    right("+pttl", &["PTTL", MISSING_KEY], Purpose::Locks),
+    right("+incr", &["INCR", EXISTING_KEY], Purpose::Locks),
+    right("+incrby", &["INCRBY", EXISTING_KEY, "1"], Purpose::Locks),
+    right("+pexpire", &["PEXPIRE", MISSING_KEY, "1"], Purpose::Locks),
+    right("+set", &["SET", MISSING_KEY, "x", "XX"], Purpose::Locks),
+    right("+del", &["DEL", MISSING_KEY], Purpose::Locks),
+    right(
+        "+config|get",
+        &["CONFIG", "GET", "appendfsync"],
+        Purpose::Durability,
+    ),
+    right("+script|load", &["SCRIPT", "LOAD", "return"], Purpose::Loading),
     right(
         "+client|setname",
         &["CLIENT", "SETNAME", "quorlock"],
-        Need::Naming,
+        Purpose::Naming,
     ),
-    right("+publish", &["PUBLISH", CHANNEL, ""], Need::Announcing),
-    right("+client|id", &["CLIENT", "ID"], Need::Nothing),
-    right("+ping", &["PING"], Need::Listening),
-    right("+subscribe", &["SUBSCRIBE", CHANNEL], Need::Listening),
-    right("+unsubscribe", &["UNSUBSCRIBE", CHANNEL], Need::Listening),
+    right("+publish", &["PUBLISH", CHANNEL, ""], Purpose::Announcing),
+    right("+client|id", &["CLIENT", "ID"], Purpose::Nothing),
+    right("+ping", &["PING"], Purpose::Listening),
+    right("+subscribe", &["SUBSCRIBE", CHANNEL], Purpose::Listening),
+    right("+unsubscribe", &["UNSUBSCRIBE", CHANNEL], Purpose::Listening),
 ];
 
-/// What replaces the rights for channels on a cluster that has sharded ones.
+/// The permissions that replace those for Pub/Sub on a cluster with sharded channels.
 static SHARDED: [Right; 3] = [
-    right("+spublish", &["SPUBLISH", CHANNEL, ""], Need::Announcing),
-    right("+ssubscribe", &["SSUBSCRIBE", CHANNEL], Need::Listening),
-    right("+sunsubscribe", &["SUNSUBSCRIBE", CHANNEL], Need::Listening),
+    right("+spublish", &["SPUBLISH", CHANNEL, ""], Purpose::Announcing),
+    right("+ssubscribe", &["SSUBSCRIBE", CHANNEL], Purpose::Listening),
+    right("+sunsubscribe", &["SUNSUBSCRIBE", CHANNEL], Purpose::Listening),
 ];
 
 impl Right {
-    /// Returns the right that a cluster with sharded channels needs instead.
+    /// Returns the equivalent permission for sharded Pub/Sub, or `self` if there is none.
     pub(crate) fn sharded(&self) -> &Right {
-        let replaces = |sharded: &&Right| sharded.name.strip_prefix("+s") == self.name.strip_prefix('+');
-        SHARDED.iter().find(replaces).unwrap_or(self)
+        SHARDED
+            .iter()
+            .find(|sharded| sharded.name.strip_prefix("+s") == self.name.strip_prefix('+'))
+            .unwrap_or(self)
     }
 }
 
-/// A right that the user does not have.
+/// A permission that the ACL user lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Lack {
-    /// As in a rule for a user.
+pub(crate) struct MissingRight {
+    /// The ACL rule that grants the permission, such as `+get`.
     pub(crate) name: String,
-    pub(crate) need: Need,
+    pub(crate) purpose: Purpose,
 }
 
-/// Returns the findings about rights that the user does not have.
-pub(crate) fn judge(lacks: &[Lack], prefix: &str) -> Vec<Finding> {
-    let missing = |need: Need| {
-        let mut names: Vec<&str> = Vec::new();
-        for lack in lacks.iter().filter(|lack| lack.need == need) {
-            if !names.contains(&&*lack.name) {
-                names.push(&lack.name);
-            }
-        }
-        (!names.is_empty()).then(|| names.join(" "))
-    };
-    let give = |names: &str| format!("give the user {names}");
-    let for_locks = missing(Need::Locks).map(|names| {
+/// Returns one finding for each purpose that is impaired by a `missing` permission.
+pub(crate) fn judge(missing: &[MissingRight], prefix: &str) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if let Some(names) = names_for(missing, Purpose::Locks) {
         let seen = format!("the user lacks {names}: locks do not work");
-        Finding::error("missing_rights", seen, give(&names))
-    });
-    let for_durability = missing(Need::Durability).map(|_| settings::fsync_unreadable());
-    let for_loading = missing(Need::Loading).map(|names| {
+        findings.push(Finding::error("missing_rights", seen, advice(&names)));
+    }
+    if names_for(missing, Purpose::Durability).is_some() {
+        findings.push(settings::fsync_unreadable());
+    }
+    if let Some(names) = names_for(missing, Purpose::Loading) {
         let seen = format!("the user lacks {names}: each request carries the script's text");
-        Finding::warning("cannot_load_script", seen, give(&names))
-    });
-    let for_naming = missing(Need::Naming).map(|names| {
+        findings.push(Finding::warning("cannot_load_script", seen, advice(&names)));
+    }
+    if let Some(names) = names_for(missing, Purpose::Naming) {
         let seen = format!("the user lacks {names}: CLIENT LIST does not show whose connections they are");
-        Finding::warning("cannot_set_name", seen, give(&names))
-    });
-    let for_announcing = missing(Need::Announcing).map(|names| {
+        findings.push(Finding::warning("cannot_set_name", seen, advice(&names)));
+    }
+    if let Some(names) = names_for(missing, Purpose::Announcing) {
         let command = if names.contains("+spublish") {
             "SPUBLISH"
         } else {
             "PUBLISH"
         };
-        settings::cannot_publish(command, prefix)
-    });
-    let for_listening = missing(Need::Listening).map(|names| {
+        findings.push(settings::cannot_publish(command, prefix));
+    }
+    if let Some(names) = names_for(missing, Purpose::Listening) {
         let seen = format!("the user lacks {names}: waiters poll, and may find a released lock late");
-        Finding::warning("cannot_subscribe", seen, give(&names))
-    });
-    let all = [
-        for_locks,
-        for_durability,
-        for_loading,
-        for_naming,
-        for_announcing,
-        for_listening,
-    ];
-    all.into_iter().flatten().collect()
+        findings.push(Finding::warning("cannot_subscribe", seen, advice(&names)));
+    }
+    findings
+}
+
+/// Joins the names of the missing permissions for `purpose`, without duplicates. `None` if none is missing.
+fn names_for(missing: &[MissingRight], purpose: Purpose) -> Option<String> {
+    let mut names: Vec<&str> = Vec::new();
+    for right in missing.iter().filter(|right| right.purpose == purpose) {
+        if !names.contains(&&*right.name) {
+            names.push(&right.name);
+        }
+    }
+    (!names.is_empty()).then(|| names.join(" "))
+}
+
+fn advice(names: &str) -> String {
+    format!("give the user {names}")
 }
 
 #[cfg(test)]
@@ -155,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_right_that_the_manual_names_is_tried() {
+    fn rights_match_manual() {
         let page = include_str!("../../../docs/operating/README.md");
         let line = page
             .lines()
@@ -170,22 +180,26 @@ mod tests {
     }
 
     #[test]
-    fn lacks_are_told_by_what_they_prevent() {
-        let lack = |name: &str, need| Lack {
+    fn findings_group_rights_by_purpose() {
+        let lack = |name: &str, purpose| MissingRight {
             name: name.into(),
-            need,
+            purpose,
         };
-        let codes =
-            |lacks: &[Lack]| -> Vec<&str> { judge(lacks, "p:").iter().map(|found| found.code).collect() };
+        let codes = |lacks: &[MissingRight]| -> Vec<&str> {
+            judge(lacks, "p:").iter().map(|found| found.code).collect()
+        };
         assert_eq!(codes(&[]), [""; 0]);
-        let keys = lack("~p:*", Need::Locks);
-        let found = judge(&[keys.clone(), lack("+del", Need::Locks), keys], "p:");
+        let keys = lack("~p:*", Purpose::Locks);
+        let found = judge(&[keys.clone(), lack("+del", Purpose::Locks), keys], "p:");
         assert_eq!(found.len(), 1);
         assert!(found[0].seen.contains("lacks ~p:* +del:"), "{}", found[0]);
-        let channels = [lack("&p:*", Need::Announcing), lack("&p:*", Need::Listening)];
+        let channels = [
+            lack("&p:*", Purpose::Announcing),
+            lack("&p:*", Purpose::Listening),
+        ];
         assert_eq!(codes(&channels), ["cannot_publish", "cannot_subscribe"]);
         assert_eq!(
-            codes(&[lack("+config|get", Need::Durability)]),
+            codes(&[lack("+config|get", Purpose::Durability)]),
             ["appendfsync_unreadable"]
         );
     }

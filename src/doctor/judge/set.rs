@@ -1,25 +1,32 @@
-//! Judges the nodes together.
+//! Checks the node set as a whole: its size, nodes on the same host, copied data, conflicting node lists, locks without
+//! an expiry, and clock offsets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::facts::{Clock, NodeFacts, SetFacts};
+use super::facts::{ClockOffset, NodeFacts, SetFacts};
 use crate::node::Fault;
 use crate::protocol::quorum::quorum;
+use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::connection::probe::finding::{Finding, counted};
 
-/// In microseconds. A node whose clock is further than this from the others' starts counters from its own clock (F5).
-const CLOCKS_AGREE: i64 = 1_000_000;
-/// How many names a finding lists.
-const MOST_NAMES: usize = 3;
+/// The tolerated offset between a node's clock and the median of all nodes. Beyond it, the node starts new fencing
+/// counters from its own clock instead of the median (F5).
+const MAX_CLOCK_OFFSET_MICROS: i64 = 1_000_000;
+/// A finding lists at most this many lock names.
+const MAX_NAMES_SHOWN: usize = 3;
 
 /// Returns the findings about the set.
 pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     let target = facts.lists.target.as_deref();
-    // A group survives the loss of its master by itself.
+    let mut findings = Vec::new();
+    // A single Sentinel group needs no further nodes: it survives the loss of its master by a fail-over.
     let is_one_group = target.is_none() && matches!(&facts.nodes[..], [node] if node.is_group);
-    let number = number(target.map_or(facts.nodes.len() / facts.partitions, <[_]>::len));
-    let mut findings = Vec::from_iter(number.filter(|_| !is_one_group));
+    if !is_one_group {
+        findings.extend(node_count(
+            target.map_or(facts.nodes.len() / facts.partitions, <[_]>::len),
+        ));
+    }
     findings.extend(target.map(unfinished_change));
     if !facts.has_restart_guard {
         findings.push(Finding::warning(
@@ -28,18 +35,18 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
             "unless the servers are for development or tests, remove restart_guard=off from the URLs, and unset QUORLOCK_NO_RESTART_GUARD",
         ));
     }
-    // The next partition has the same machines, mostly.
+    // Report shared hosts only for the first partition that has any. The other partitions mostly use the same machines.
     findings.extend(
         facts
             .by_partition()
-            .map(hosts)
+            .map(shared_hosts)
             .find(|shared| !shared.is_empty())
             .unwrap_or_default(),
     );
     findings.extend(super::shards::judge(facts));
-    findings.extend(incarnations(facts));
+    findings.extend(copied_data(facts));
     findings.extend(lists(facts));
-    findings.extend(endless(facts));
+    findings.extend(locks_without_expiry(facts));
     findings
 }
 
@@ -54,7 +61,8 @@ fn unfinished_change(target: &[Arc<str>]) -> Finding {
     )
 }
 
-fn number(nodes: usize) -> Option<Finding> {
+/// Warns if this number of nodes tolerates no failure, or is even, so that one node adds no fault tolerance.
+fn node_count(nodes: usize) -> Option<Finding> {
     let survived = nodes - quorum(nodes);
     match nodes {
         1 | 2 => Some(Finding::warning(
@@ -75,61 +83,74 @@ fn number(nodes: usize) -> Option<Finding> {
 }
 
 /// Warns about machines with several nodes.
-fn hosts(nodes: &[NodeFacts]) -> Vec<Finding> {
+fn shared_hosts(nodes: &[NodeFacts]) -> Vec<Finding> {
     let mut hosts: BTreeMap<&Arc<str>, Vec<&str>> = BTreeMap::new();
     for node in nodes {
-        // A server that is named twice has its own finding.
-        let is_told = matches!(node.down, Some(Fault::Unfit(_)));
+        // Skip unfit nodes: a server that is listed under two addresses has its own finding.
+        let is_reported = matches!(node.down, Some(Fault::Unfit(_)));
         let host = node.server.as_ref().ok().and_then(|server| server.host.as_ref());
-        if let Some(host) = host.filter(|_| !is_told) {
+        if let Some(host) = host
+            && !is_reported
+        {
             hosts.entry(host).or_default().push(&node.name);
         }
     }
     let shared = hosts.into_iter().filter(|(_, nodes)| nodes.len() > 1);
-    let finding = |(host, nodes): (&Arc<str>, Vec<&str>)| {
-        Finding::warning(
-            "same_host",
-            format!(
-                "{} nodes are on {host}, and fail together: {}",
-                nodes.len(),
-                nodes.join(", ")
-            ),
-            "run each node on a machine of its own",
-        )
-    };
-    shared.map(finding).collect()
+    shared
+        .map(|(host, nodes)| {
+            Finding::warning(
+                "same_host",
+                format!(
+                    "{} nodes are on {host}, and fail together: {}",
+                    nodes.len(),
+                    nodes.join(", ")
+                ),
+                "run each node on a machine of its own",
+            )
+        })
+        .collect()
 }
 
-/// Finds nodes that have the record of another node: one is a copy of the other.
-fn incarnations(facts: &SetFacts) -> Vec<Finding> {
-    let known = |node: &NodeFacts| {
-        Some((
-            node.server.as_ref().ok()?.incarnation?,
-            node.info()?.text("run_id")?.to_owned(),
-        ))
-    };
+/// Finds different servers with the same incarnation ID. The ID is random, so one server's data must be a copy of the
+/// other's.
+fn copied_data(facts: &SetFacts) -> Vec<Finding> {
     let mut seen: BTreeMap<_, (String, Arc<str>)> = BTreeMap::new();
     let mut findings = Vec::new();
     for node in &facts.nodes {
-        let Some((incarnation, run_id)) = known(node) else {
+        let Some((incarnation, run_id)) = incarnation_and_run_id(node) else {
             continue;
         };
         match seen.get(&incarnation) {
             Some((other_run, other)) if *other_run != run_id => findings.push(
                 Finding::warning(
                     "copied_data",
-                    format!("it has the record of {other}, so one is a copy of the other: the copy counts as a new node"),
+                    format!("its data has the same ID as that of {other}, so one is a copy of the other: the copy counts as a new node"),
                     "do not copy the data of nodes",
                 )
                 .on(&node.name),
             ),
             Some(_) => {}
-            None => drop(seen.insert(incarnation, (run_id, node.name.clone()))),
+            None => {
+ seen.insert(incarnation, (run_id, node.name.clone()));
+ }
         }
     }
     findings
 }
 
+fn incarnation_and_run_id(node: &NodeFacts) -> Option<(IncarnationId, String)> {
+    Some((
+        node.server.as_ref().ok()?.incarnation?,
+        node.info()?.text("run_id")?.to_owned(),
+    ))
+}
+
+fn bracketed(nodes: &[Arc<str>]) -> String {
+    format!("[{}]", nodes.join(", "))
+}
+
+/// Reports clients that use different node lists: an error if the lists have different servers, and a warning if they
+/// only have different addresses for the same servers.
 fn lists(facts: &SetFacts) -> Vec<Finding> {
     let conflict = facts
         .nodes
@@ -138,13 +159,12 @@ fn lists(facts: &SetFacts) -> Vec<Finding> {
             Some(Fault::OtherNodes(conflict)) => Some(conflict),
             _ => None,
         });
-    let shown = |nodes: &Vec<Arc<str>>| format!("[{}]", nodes.join(", "));
     let advice = "let all clients use the same list; `quorlock members` shows who uses which";
     let mut findings = Vec::new();
-    let several = facts.lists.in_use.len() > 1;
+    let has_several_lists = facts.lists.in_use.len() > 1;
     match conflict {
-        Some(_) if several => {
-            let lists: Vec<String> = facts.lists.in_use.iter().map(shown).collect();
+        Some(_) if has_several_lists => {
+            let lists: Vec<String> = facts.lists.in_use.iter().map(|list| bracketed(list)).collect();
             let seen = format!(
                 "{} lists of nodes are in use: {}",
                 lists.len(),
@@ -153,18 +173,18 @@ fn lists(facts: &SetFacts) -> Vec<Finding> {
             findings.push(Finding::error("several_lists", seen, advice));
         }
         Some(conflict) => {
-            let theirs = shown(&conflict.theirs);
-            let seen = format!("clients use another list of nodes than this one: {theirs}");
+            let other_list = bracketed(&conflict.theirs);
+            let seen = format!("clients use another list of nodes than this one: {other_list}");
             findings.push(Finding::error("other_list_of_nodes", seen, advice));
         }
-        None if several => findings.push(Finding::warning(
+        None if has_several_lists => findings.push(Finding::warning(
             "several_names",
             "clients call nodes by different names: a node that loses its data counts as two for a while",
             "use the same names in all clients; `quorlock members` shows who uses which",
         )),
         None => {}
     }
-    findings.extend(unread(
+    findings.extend(unchecked(
         facts,
         &facts.lists.faults,
         "the lists of nodes in use",
@@ -173,11 +193,16 @@ fn lists(facts: &SetFacts) -> Vec<Finding> {
     findings
 }
 
-fn endless(facts: &SetFacts) -> Vec<Finding> {
-    let (locks, mut findings) = (&facts.endless.locks, Vec::new());
+fn locks_without_expiry(facts: &SetFacts) -> Vec<Finding> {
+    let locks = &facts.without_expiry.locks;
+    let mut findings = Vec::new();
     if !locks.is_empty() {
-        let names: Vec<&str> = locks.iter().take(MOST_NAMES).map(|name| &**name).collect();
-        let more = if locks.len() > MOST_NAMES { ", ..." } else { "" };
+        let names: Vec<&str> = locks.iter().take(MAX_NAMES_SHOWN).map(|name| &**name).collect();
+        let more = if locks.len() > MAX_NAMES_SHOWN {
+            ", ..."
+        } else {
+            ""
+        };
         let seen = format!(
             "{} of locks without an expiry, which nobody can take: {}{more}",
             counted(locks.len() as u64, "key"),
@@ -186,59 +211,76 @@ fn endless(facts: &SetFacts) -> Vec<Finding> {
         let advice = "`quorlock locks --leaked` shows them: find out whose they are, then delete them. Under an empty key prefix, they may be your data";
         findings.push(Finding::warning("lock_without_expiry", seen, advice));
     }
-    if facts.endless.is_partial {
+    if facts.without_expiry.is_partial {
         let advice = "`quorlock locks --leaked` looks at all of them";
         findings.push(Finding::unknown("some locks", "there are too many", advice));
     }
-    findings.extend(unread(
+    findings.extend(unchecked(
         facts,
-        &facts.endless.faults,
+        &facts.without_expiry.faults,
         "locks without an expiry",
         "+scan",
     ));
     findings
 }
 
-/// Reports what could not be read from nodes. Skips a node that is down, or whose write failed for the same reason.
-fn unread(facts: &SetFacts, faults: &[(Arc<str>, Fault)], what: &str, right: &str) -> Vec<Finding> {
-    let is_new =
-        |node: &NodeFacts, fault: &Fault| node.down.is_none() && node.write.as_ref().err() != Some(fault);
-    let told = faults.iter().filter(|(name, fault)| {
-        let mut nodes = facts.nodes.iter().filter(|node| node.name == *name);
-        nodes.any(|node| is_new(node, fault))
-    });
-    let finding = |(name, fault): &(Arc<str>, Fault)| {
+/// Reports that `what` could not be checked on the nodes in `faults`. `right` is the permission that the check needs.
+///
+/// Skips a node that is down, or whose test write failed with the same fault, because that has its own finding.
+fn unchecked(facts: &SetFacts, faults: &[(Arc<str>, Fault)], what: &str, right: &str) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (name, fault) in faults {
+        let is_unreported = facts.nodes.iter().any(|node| {
+            node.name == *name && node.down.is_none() && node.write.as_ref().err() != Some(fault)
+        });
+        if !is_unreported {
+            continue;
+        }
         let (why, advice) = match fault {
             Fault::NoPermission { .. } => ("no permission".to_owned(), format!("give the user {right}")),
-            fault => (fault.to_string(), "ask again".to_owned()),
+            fault => (fault.to_string(), "run the check again".to_owned()),
         };
-        Finding::unknown(what, why, advice).on(name)
-    };
-    told.map(finding).collect()
+        findings.push(Finding::unknown(what, why, advice).on(name));
+    }
+    findings
 }
 
-/// Judges a node's clock beside those of the other nodes.
+fn clock_offset(node: &NodeFacts) -> Option<ClockOffset> {
+    node.server.as_ref().ok()?.clock
+}
+
+fn as_seconds(micros: i64) -> String {
+    format!("{:.3} s", micros as f64 / 1e6)
+}
+
+/// Compares a node's clock with the median of all nodes. Warns if the offset is certainly too large, and reports the
+/// clock as unchecked if the measurement is too imprecise to decide.
 pub(crate) fn clock(facts: &SetFacts, node: &NodeFacts) -> Option<Finding> {
-    let of = |node: &NodeFacts| node.server.as_ref().ok()?.clock;
-    let own = of(node)?;
-    let mut all: Vec<Clock> = facts.nodes.iter().filter_map(of).collect();
+    let own = clock_offset(node)?;
+    let mut all: Vec<ClockOffset> = facts.nodes.iter().filter_map(clock_offset).collect();
     all.sort_by_key(|clock| clock.ahead);
     let median = all[(all.len() - 1) / 2];
-    let (apart, within) = (own.ahead - median.ahead, own.within + median.within);
-    let shown = |micros: i64| format!("{:.3} s", micros as f64 / 1e6);
-    if apart.abs() - within > CLOCKS_AGREE {
-        let direction = if apart > 0 { "ahead of" } else { "behind" };
+    let offset = own.ahead - median.ahead;
+    let uncertainty = own.uncertainty + median.uncertainty;
+    if offset.abs() - uncertainty > MAX_CLOCK_OFFSET_MICROS {
+        let direction = if offset > 0 { "ahead of" } else { "behind" };
         let seen = format!(
-            "its clock is {} {direction} the other nodes' (known to {})",
-            shown(apart.abs()),
-            shown(within)
+            "its clock is {} {direction} the other nodes' (measured to within {})",
+            as_seconds(offset.abs()),
+            as_seconds(uncertainty)
         );
-        let advice =
-            "let NTP slew it: a step ends locks early, and tokens after a loss of data start from clocks";
+        let advice = "let NTP slew the clock gradually: a jump ends locks early, and after a loss of data fencing tokens restart from the nodes' clocks";
         return Some(Finding::warning("clock_off", seen, advice));
     }
-    (apart.abs() + within > CLOCKS_AGREE).then(|| {
-        let why = format!("answers are so slow that it is known only to {}", shown(within));
-        Finding::unknown("its clock", why, "ask from a machine that is nearer")
+    (offset.abs() + uncertainty > MAX_CLOCK_OFFSET_MICROS).then(|| {
+        let why = format!(
+            "answers are so slow that it can be measured only to within {}",
+            as_seconds(uncertainty)
+        );
+        Finding::unknown(
+            "its clock",
+            why,
+            "run the check from a machine that is nearer to the node",
+        )
     })
 }

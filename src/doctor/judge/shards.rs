@@ -1,4 +1,7 @@
-//! Judges how a cluster's slots are spread over its shards.
+//! Checks how the hash slots that act as nodes are spread over a cluster's shards.
+//!
+//! Two slots of one partition on the same shard fail together, and take the quorum with them. A shard with too many
+//! slots limits the throughput.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,43 +10,54 @@ use super::facts::{NodeFacts, SetFacts};
 use crate::protocol::set::poll::Count;
 use crate::redis::connection::probe::finding::Finding;
 
-/// A slot's name, and the poll that has found its server.
-type Placed<'a> = (&'a Arc<str>, &'a Count);
+/// A slot's name, and the result of the poll that found its master.
+type PlacedSlot<'a> = (&'a Arc<str>, &'a Count);
 
-/// Returns no findings below three shards: slots must share them there.
+/// Returns the findings about the placement of slots. There are none for a cluster with fewer than three shards, where
+/// slots have to share a shard.
 pub(super) fn judge(facts: &SetFacts) -> Vec<Finding> {
-    let lost = if facts.partitions > 1 {
-        "their partition gives no locks"
+    let consequence = if facts.partitions > 1 {
+        "their partition grants no locks"
     } else {
         "there are no locks"
     };
     let of_partitions = facts
         .by_partition()
-        .flat_map(|nodes| shared(&placed(nodes), lost));
-    let home = Vec::from_iter(facts.home_slots.iter().map(|(name, count)| (name, count)));
-    let of_home = shared(
-        &home,
-        "no partition gives locks, because these slots store the number of partitions",
+        .flat_map(|nodes| shared_shards(&placed(nodes), consequence));
+    let metadata_slots: Vec<_> = facts
+        .metadata_slots
+        .iter()
+        .map(|(name, count)| (name, count))
+        .collect();
+    let of_metadata_slots = shared_shards(
+        &metadata_slots,
+        "no partition grants locks, because these slots store the number of partitions",
     );
-    let uneven = uneven(&placed(&facts.nodes)).filter(|_| facts.partitions > 1);
-    of_partitions.chain(of_home).chain(uneven).collect()
+    let uneven = if facts.partitions > 1 {
+        uneven(&placed(&facts.nodes))
+    } else {
+        None
+    };
+    of_partitions.chain(of_metadata_slots).chain(uneven).collect()
 }
 
-fn placed(nodes: &[NodeFacts]) -> Vec<Placed<'_>> {
+/// Returns the slots among `nodes` whose master is known.
+fn placed(nodes: &[NodeFacts]) -> Vec<PlacedSlot<'_>> {
     let slots = nodes.iter().filter(|node| node.is_slot);
     slots
-        .filter_map(|node| Some((&node.name, &node.server.as_ref().ok()?.group.as_ref()?.count)))
+        .filter_map(|node| Some((&node.name, &node.server.as_ref().ok()?.discovery.as_ref()?.count)))
         .collect()
 }
 
-/// Returns the findings about slots that share their shard with an earlier one. `lost` is what the loss of that shard does.
-fn shared(slots: &[Placed<'_>], lost: &str) -> Vec<Finding> {
-    let shared = slots.iter().enumerate().filter_map(|(at, (name, count))| {
-        let (other, _) = slots[..at]
+/// Returns a finding for each slot that is on the same shard as an earlier one in `slots`. `consequence` describes what
+/// happens while that shard is down.
+fn shared_shards(slots: &[PlacedSlot<'_>], consequence: &str) -> Vec<Finding> {
+    let shared = slots.iter().enumerate().filter_map(|(index, (name, count))| {
+        let (other, _) = slots[..index]
             .iter()
             .find(|(_, other)| count.size >= 3 && other.master == count.master)?;
         let seen = format!(
-            "{name} and {other} are both on {}: while that shard is down, {lost}",
+            "{name} and {other} are both on {}: while that shard is down, {consequence}",
             count.master
         );
         let advice = format!("move {name} to a shard without another of these slots");
@@ -52,17 +66,19 @@ fn shared(slots: &[Placed<'_>], lost: &str) -> Vec<Finding> {
     shared.collect()
 }
 
-/// Returns the finding about a shard that has a quarter more slots than its share, rounded up. It limits the rate of all partitions.
-fn uneven(slots: &[Placed<'_>]) -> Option<Finding> {
+/// Returns a finding if a shard has over 25 % more slots than the average, rounded up. The busiest shard limits the
+/// throughput of all partitions.
+fn uneven(slots: &[PlacedSlot<'_>]) -> Option<Finding> {
     let mut on_shard: BTreeMap<String, usize> = BTreeMap::new();
     for (_, count) in slots {
         *on_shard.entry(count.master.to_string()).or_default() += 1;
     }
-    let (busiest, most) = on_shard.into_iter().max_by_key(|(_, slots)| *slots)?;
-    let (all, shards) = (slots.len(), slots.iter().map(|(_, count)| count.size).max()?);
-    (shards >= 3 && most > (5 * all).div_ceil(4 * shards)).then(|| {
+    let (busiest, busiest_count) = on_shard.into_iter().max_by_key(|(_, slots)| *slots)?;
+    let all = slots.len();
+    let shards = slots.iter().map(|(_, count)| count.size).max()?;
+    (shards >= 3 && busiest_count > (5 * all).div_ceil(4 * shards)).then(|| {
         let seen = format!(
-            "{busiest} has {most} of the {all} slots, among {shards} shards: it limits the rate of locks"
+            "{busiest} has {busiest_count} of the {all} slots, among {shards} shards: it limits the rate of locks"
         );
         Finding::warning(
             "uneven_shards",

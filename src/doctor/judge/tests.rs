@@ -1,4 +1,4 @@
-//! Each fact that is wrong gives its finding, and no other.
+//! Each test breaks one fact of a healthy node set, and expects exactly the matching finding.
 
 use std::time::Duration;
 
@@ -17,9 +17,9 @@ fn server() -> ServerFacts {
         info: Some(Info::read(INFO)),
         fsync: vec![("appendfsync".into(), "always".into())],
         round_trip: Duration::from_millis(1),
-        clock: Some(Clock {
+        clock: Some(ClockOffset {
             ahead: 0,
-            within: 500,
+            uncertainty: 500,
         }),
         delays: Some(Vec::new()),
         sentinels: Some(0),
@@ -27,7 +27,7 @@ fn server() -> ServerFacts {
     }
 }
 
-/// Returns three nodes on hosts of their own, without faults.
+/// Returns three healthy nodes, each on its own host.
 fn set() -> SetFacts {
     let node = |number: u128| NodeFacts {
         name: format!("n{number}").into(),
@@ -46,12 +46,12 @@ fn set() -> SetFacts {
     SetFacts {
         nodes: (0..3).map(node).collect(),
         partitions: 1,
-        home_slots: Vec::new(),
+        metadata_slots: Vec::new(),
         ttl: Duration::from_secs(30),
         has_restart_guard: true,
         prefix: "p:".into(),
-        lists: Lists::default(),
-        endless: Endless::default(),
+        lists: ListsInUse::default(),
+        without_expiry: LocksWithoutExpiry::default(),
     }
 }
 
@@ -81,12 +81,12 @@ fn with_info(fields: &str) -> SetFacts {
 }
 
 #[test]
-fn nothing_is_found_in_the_recommended_set_up() {
+fn healthy_set_has_no_findings() {
     assert_eq!(found(&set()), [""; 0]);
 }
 
 #[test]
-fn what_a_server_shows_is_judged() {
+fn reports_info_problems() {
     for (fields, code) in [
         ("aof_last_write_status:err", "n1 aof_write_failed"),
         ("aof_last_bgrewrite_status:err", "n1 aof_rewrite_failed"),
@@ -106,7 +106,7 @@ fn what_a_server_shows_is_judged() {
 }
 
 #[test]
-fn a_slow_server_is_judged_by_the_budget() {
+fn latency_is_compared_with_timeout() {
     let answers_in = |millis| with_server(|server| server.round_trip = Duration::from_millis(millis));
     let writes_in = |millis| with_node(|node| node.write = Ok(Duration::from_millis(millis)));
     let delayed_by =
@@ -125,13 +125,13 @@ fn a_slow_server_is_judged_by_the_budget() {
         (delayed_by("command", 1_001), None),
     ] {
         let findings = judge(&facts);
-        let told = findings.iter().map(|finding| (finding.code, finding.severity));
-        assert_eq!(told.collect::<Vec<_>>(), Vec::from_iter(expected));
+        let reported = findings.iter().map(|finding| (finding.code, finding.severity));
+        assert_eq!(reported.collect::<Vec<_>>(), Vec::from_iter(expected));
     }
 }
 
 #[test]
-fn what_could_not_be_asked_is_told() {
+fn reports_skipped_checks() {
     for (facts, expected) in [
         (
             with_server(|server| server.delays = None),
@@ -145,7 +145,8 @@ fn what_could_not_be_asked_is_told() {
         ),
         (
             with_node(|node| {
-                (node.down, node.server) = (Some(Fault::Busy), Err(Fault::Busy));
+                node.down = Some(Fault::Busy);
+                node.server = Err(Fault::Busy);
             }),
             &["n1 busy"],
         ),
@@ -153,36 +154,36 @@ fn what_could_not_be_asked_is_told() {
         assert_eq!(found(&facts), expected);
     }
     let mut facts = set();
-    facts.endless.is_partial = true;
-    facts.endless.faults.push(("n2".into(), Fault::Loading));
+    facts.without_expiry.is_partial = true;
+    facts.without_expiry.faults.push(("n2".into(), Fault::Loading));
     assert_eq!(found(&facts), ["n2 not_checked", "all not_checked"]);
-    // Its refusal of writes is told once.
-    facts.endless = Endless::default();
+    // A fault that fails both the test write and another check is reported only once.
+    facts.without_expiry = LocksWithoutExpiry::default();
     facts.nodes[2].write = Err(Fault::CannotPersist);
     facts.lists.faults.push(("n2".into(), Fault::CannotPersist));
     assert_eq!(found(&facts), ["n2 cannot_persist"]);
 }
 
 #[test]
-fn a_fault_is_told_once_and_lacking_rights_by_name() {
+fn faults_are_reported_once() {
     let forbidden = || Fault::NoPermission { needs: "" };
-    let of_announcing = Lack {
+    let of_announcing = MissingRight {
         name: "+publish".into(),
-        need: Need::Announcing,
+        purpose: Purpose::Announcing,
     };
-    // It explains no refused write.
+    // A missing `+publish` does not explain a rejected write, so both are reported.
     let facts = with_node(|node| {
         node.write = Err(forbidden());
         node.server = Ok(ServerFacts {
             host: Some("h1".into()),
-            lacks: vec![of_announcing],
+            missing_rights: vec![of_announcing],
             ..server()
         });
     });
     assert_eq!(found(&facts), ["n1 no_permission", "n1 cannot_publish"]);
-    let lack = Lack {
+    let lack = MissingRight {
         name: "+set".into(),
-        need: Need::Locks,
+        purpose: Purpose::Locks,
     };
     for (facts, expected) in [
         (
@@ -194,7 +195,7 @@ fn a_fault_is_told_once_and_lacking_rights_by_name() {
                 node.write = Err(forbidden());
                 node.server = Ok(ServerFacts {
                     host: Some("h1".into()),
-                    lacks: vec![lack],
+                    missing_rights: vec![lack],
                     ..server()
                 });
             }),
@@ -227,8 +228,9 @@ fn a_fault_is_told_once_and_lacking_rights_by_name() {
 }
 
 #[test]
-fn clocks_are_judged_as_far_as_they_are_known() {
-    let ahead = |ahead, within| with_server(|server| server.clock = Some(Clock { ahead, within }));
+fn clock_check_allows_for_uncertainty() {
+    let ahead =
+        |ahead, uncertainty| with_server(|server| server.clock = Some(ClockOffset { ahead, uncertainty }));
     for (facts, expected) in [
         (ahead(1_001_000, 499), &["n1 clock_off"][..]),
         (ahead(-2_000_000, 1_000), &["n1 clock_off"]),
@@ -236,13 +238,13 @@ fn clocks_are_judged_as_far_as_they_are_known() {
         (ahead(900_000, 200_000), &["n1 not_checked"]),
         (with_server(|server| server.clock = None), &[]),
     ] {
-        let within = facts.nodes[0].server.as_ref().map(|server| server.clock);
-        assert_eq!(found(&facts), expected, "{within:?}");
+        let clock = facts.nodes[0].server.as_ref().map(|server| server.clock);
+        assert_eq!(found(&facts), expected, "{clock:?}");
     }
 }
 
 #[test]
-fn nodes_are_judged_together() {
+fn reports_set_problems() {
     let mut facts = set();
     facts.nodes.truncate(2);
     assert_eq!(found(&facts), ["all too_few_nodes"]);
@@ -250,24 +252,27 @@ fn nodes_are_judged_together() {
     facts.nodes.extend(set().nodes.pop());
     assert_eq!(found(&facts), ["all even_number", "all same_host"]);
     facts = with_server(|server| server.incarnation = Some(IncarnationId::from(0)));
-    assert_eq!(found(&facts), [""; 0], "the same process: told when it connects");
+    assert_eq!(
+        found(&facts),
+        [""; 0],
+        "the same process: reported when it connects"
+    );
     facts = with_server(|server| {
-        (server.incarnation, server.info) = (
-            Some(IncarnationId::from(0)),
-            Some(Info::read(&format!("{INFO}\nrun_id:b"))),
-        );
+        server.incarnation = Some(IncarnationId::from(0));
+        server.info = Some(Info::read(&format!("{INFO}\nrun_id:b")));
     });
     assert_eq!(found(&facts), ["n1 copied_data"]);
-    facts = with_server(|server| server.elsewhere = vec!["[::1]:6379".into()]);
+    facts = with_server(|server| server.other_servers = vec!["[::1]:6379".into()]);
     assert_eq!(found(&facts), ["n1 several_servers"]);
     facts = set();
-    facts.endless.locks = vec!["a".into(), "b".into(), "c".into(), "d".into()];
+    facts.without_expiry.locks = vec!["a".into(), "b".into(), "c".into(), "d".into()];
     assert!(judge(&facts)[0].seen.contains("4 keys") && judge(&facts)[0].seen.ends_with("a, b, c, ..."));
 }
 
-/// A server with one of these faults may be cut off from a part of its deployment that still gives locks.
+/// A server with one of these faults may be cut off from a part of its deployment that still grants locks. Advice to
+/// promote or reconfigure it must state when that is safe.
 #[test]
-fn advice_that_could_split_a_set_states_its_condition() {
+fn risky_advice_states_condition() {
     let risky_steps = [
         "REPLICAOF",
         "Promote",
@@ -289,7 +294,7 @@ fn advice_that_could_split_a_set_states_its_condition() {
         Fault::Unfit(Unfit::NoCluster),
         Fault::Unfit(Unfit::UncoveredSlot),
     ] {
-        let finding = faults::of(&fault);
+        let finding = faults::finding(&fault);
         for text in [finding.seen, finding.advice] {
             let is_risky = risky_steps.iter().any(|step| text.contains(step));
             assert!(!is_risky || text.to_lowercase().contains("only "), "{text}");
@@ -297,9 +302,8 @@ fn advice_that_could_split_a_set_states_its_condition() {
     }
 }
 
-/// The document for users has a row for each code.
 #[test]
-fn a_guard_that_is_off_is_found() {
+fn reports_disabled_restart_guard() {
     let facts = SetFacts {
         has_restart_guard: false,
         ..set()
@@ -308,19 +312,20 @@ fn a_guard_that_is_off_is_found() {
 }
 
 #[test]
-fn init_is_advised_only_for_nodes_that_may_be_new() {
+fn init_is_advised_only_if_new() {
     let remaining = Duration::from_secs(35);
     let restarted = Fault::Restarted {
         ago: Duration::ZERO,
         remaining,
     };
     for (fault, may_be_new) in [(restarted, true), (Fault::Replaced { remaining }, false)] {
-        let advice = faults::of(&fault).advice;
+        let advice = faults::finding(&fault).advice;
         assert_eq!(advice.contains("quorlock init"), may_be_new, "{advice}");
         assert!(advice.contains("?restart_guard=off"), "{advice}");
     }
 }
 
+/// `docs/tool/doctor.md` must list every code. The codes are collected from the source text.
 #[test]
 fn every_code_is_documented() {
     let sources = [

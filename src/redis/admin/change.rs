@@ -1,9 +1,14 @@
-//! Runs `change.lua`: the node's part in a change of the set of nodes (N).
+//! One node's side of a change of the node set: runs `change.lua`, and decodes its replies.
+//!
+//! The script has three operations. `state` reads the node's Paxos state, and optionally replaces it by
+//! compare-and-set. `export` scans the fencing counters and the completion marks, and `import` stores completion marks.
+//! Each one fails if the node's incarnation has changed, which means that it may have lost its keys. The algorithm is
+//! in `src/change/`.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use super::inspection::mark;
+use super::inspection::parse_mark;
 use crate::node::{Agreement, Export, Fault, NodeState, StoredMark, Swap};
 use crate::options::{DONE_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::acceptor::Acceptor;
@@ -18,7 +23,7 @@ use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::schedule::period;
 
-/// What `PTTL` says of a key that never expires.
+/// The reply to `PTTL` for a key that never expires.
 const NO_EXPIRY: i64 = -1;
 
 /// Runs `change.lua` on one node.
@@ -28,10 +33,13 @@ pub(crate) struct ChangeScript {
 }
 
 impl ChangeScript {
+    /// Returns the node's Paxos state and what a proposer needs to know about the node. Applies `swap` first, if there
+    /// is one.
     pub(crate) async fn agreement(self, swap: Option<Swap>) -> Result<Agreement, Fault> {
+        // Wait for the outcome of the first connection attempt.
         if self.pipeline.link().is_none() {
             let mut status = self.pipeline.status().subscribe();
-            // The sender is in the pipeline.
+            // Waiting cannot fail: the pipeline owns the sender.
             let _ = status.wait_for(|state| *state != NodeState::Connecting).await;
         }
         let record = self.pipeline.connected()?.incarnation().clone();
@@ -40,10 +48,10 @@ impl ChangeScript {
             Some(swap) => vec![swap.expected, swap.new],
             None => Vec::new(),
         };
-        let (answer, own_lists, set_record) = tokio::try_join!(
+        let (answer, own_lists, membership_record) = tokio::try_join!(
             self.run(record.id, "state", arguments),
             self.own_lists(),
-            self.set_record()
+            self.membership_record()
         )?;
         let [
             state,
@@ -51,9 +59,9 @@ impl ChangeScript {
             Value::Integer(registered_for @ 0..),
         ] = &answer[..]
         else {
-            return Err(nonsense());
+            return Err(malformed_reply());
         };
-        let state = state.as_str().ok_or_else(nonsense)?;
+        let state = state.as_str().ok_or_else(malformed_reply)?;
         Acceptor::decode(state).ok_or_else(|| fault::unknown_format(&self.key(RECORD_SUFFIX)))?;
         Ok(Agreement {
             memory: record.id,
@@ -68,8 +76,8 @@ impl ChangeScript {
             oldest_counter: record.oldest_counter().try_into().unwrap_or(0),
             registered_for: Duration::from_millis(registered_for.unsigned_abs()),
             own_lists,
-            window: set_record.as_ref().and_then(|record| record.window),
-            used_lists: set_record
+            window: membership_record.as_ref().and_then(|record| record.window),
+            used_lists: membership_record
                 .iter()
                 .flat_map(SetRecord::used_lists)
                 .map(View::addresses)
@@ -77,25 +85,33 @@ impl ChangeScript {
         })
     }
 
-    async fn set_record(&self) -> Result<Option<SetRecord>, Fault> {
+    /// Reads the node's membership record, which has the node lists that clients have used, and the stored guard
+    /// window.
+    async fn membership_record(&self) -> Result<Option<SetRecord>, Fault> {
         let key = self.key(SET_SUFFIX);
         let stored = self.pipeline.ask_one(resp::command(&["GET", &key])).await?;
         let record = stored.as_str().map(str::parse).transpose();
         record.map_err(|()| fault::unknown_format(&key))
     }
 
+    /// Returns the node lists of the registered clients that still use their configured list, and not one that a change
+    /// has decided.
     async fn own_lists(&self) -> Result<Vec<Vec<Arc<str>>>, Fault> {
         let command = resp::eval(LISTS, &[self.key(VIEWS_SUFFIX)], &[]);
         let Value::List(entries) = self.pipeline.ask_one(command).await? else {
-            return Err(nonsense());
+            return Err(malformed_reply());
         };
-        let view = |entry: &Value| entry.as_str()?.parse::<View>().ok();
-        let views: Option<Vec<View>> = entries.iter().step_by(2).map(view).collect();
+        let views: Option<Vec<View>> = entries
+            .iter()
+            .step_by(2)
+            .map(|entry| entry.as_str()?.parse().ok())
+            .collect();
         let views = views.ok_or_else(|| fault::unknown_format(&self.key(VIEWS_SUFFIX)))?;
         let own = views.into_iter().filter(|view| !view.is_agreed);
         Ok(own.map(|view| view.addresses()).collect())
     }
 
+    /// Returns one page of fencing counters and completion marks, starting at the `SCAN` cursor `from`.
     pub(crate) async fn export(self, incarnation: IncarnationId, from: u64) -> Result<Export, Fault> {
         let pattern = format!("{}*#*", literal(&self.prefix));
         let answer = self
@@ -103,50 +119,56 @@ impl ChangeScript {
             .await
             .map_err(fault::of_scan)?;
         let [next, Value::List(counters), Value::List(marks), seconds] = &answer[..] else {
-            return Err(nonsense());
+            return Err(malformed_reply());
         };
-        let number = |value: &Value| value.as_str()?.parse::<u64>().ok();
-        let now = number(seconds).and_then(|seconds| period::moment(seconds.checked_mul(1_000)?));
-        let now = now.ok_or_else(nonsense)?;
-        let stored = |entries: &[Value]| {
-            let mark = mark(entries[1].as_str()?).filter(|mark| mark.is_plausible(now))?;
-            Some(StoredMark {
-                key: entries[0]
-                    .as_str()
-                    .filter(|key| key.starts_with(&*self.prefix) && key.ends_with(DONE_SUFFIX))?
-                    .into(),
-                mark,
-                ttl: match entries[2].as_i64()? {
-                    NO_EXPIRY => mark.ttl(now),
-                    left @ 1.. => Duration::from_millis(left.unsigned_abs()),
-                    _ => return None,
-                },
-            })
-        };
+        let now = parse_number(seconds).and_then(|seconds| period::moment(seconds.checked_mul(1_000)?));
+        let now = now.ok_or_else(malformed_reply)?;
         Ok(Export {
-            counters: counters.iter().filter_map(number).collect(),
-            marks: marks.chunks_exact(3).filter_map(stored).collect(),
-            next: Some(number(next).ok_or_else(nonsense)?).filter(|next| *next != 0),
+            counters: counters.iter().filter_map(parse_number).collect(),
+            marks: marks
+                .chunks_exact(3)
+                .filter_map(|entries| self.parse_exported_mark(entries, now))
+                .collect(),
+            next: Some(parse_number(next).ok_or_else(malformed_reply)?).filter(|next| *next != 0),
         })
     }
 
+    /// Parses a completion mark's key, value and `PTTL`. `None` if the mark is malformed, implausible or expired.
+    fn parse_exported_mark(&self, entries: &[Value], now: SystemTime) -> Option<StoredMark> {
+        let mark = parse_mark(entries[1].as_str()?).filter(|mark| mark.is_plausible(now))?;
+        Some(StoredMark {
+            key: entries[0]
+                .as_str()
+                .filter(|key| key.starts_with(&*self.prefix) && key.ends_with(DONE_SUFFIX))?
+                .into(),
+            mark,
+            ttl: match entries[2].as_i64()? {
+                NO_EXPIRY => mark.ttl(now),
+                left @ 1.. => Duration::from_millis(left.unsigned_abs()),
+                _ => return None,
+            },
+        })
+    }
+
+    /// Stores completion marks that were exported from other nodes.
     pub(crate) async fn import(
         self,
         incarnation: IncarnationId,
         marks: Vec<StoredMark>,
     ) -> Result<(), Fault> {
-        let words = |StoredMark { key, mark, ttl }| {
-            [
+        let mut arguments = Vec::new();
+        for StoredMark { key, mark, ttl } in marks {
+            arguments.extend([
                 key.to_string(),
                 format!("{}:{}", mark.end_ms, mark.length_ms),
                 ttl.as_millis().to_string(),
                 backup_key(&self.prefix, &key),
-            ]
-        };
-        let arguments = marks.into_iter().flat_map(words).collect();
+            ]);
+        }
         self.run(incarnation, "import", arguments).await.map(drop)
     }
 
+    /// Runs one `operation` of the script. Fails with `OtherMemory` unless the node still has this `incarnation`.
     async fn run(
         &self,
         incarnation: IncarnationId,
@@ -162,7 +184,7 @@ impl ChangeScript {
         {
             Value::List(answer) => Ok(answer),
             Value::Integer(OTHER_INCARNATION) => Err(Fault::OtherMemory),
-            _ => Err(nonsense()),
+            _ => Err(malformed_reply()),
         }
     }
 
@@ -171,8 +193,12 @@ impl ChangeScript {
     }
 }
 
-fn nonsense() -> Fault {
+fn parse_number(value: &Value) -> Option<u64> {
+    value.as_str()?.parse().ok()
+}
+
+fn malformed_reply() -> Fault {
     Fault::Protocol {
-        detail: "not an answer about a change of the set of nodes".into(),
+        detail: "a malformed reply during a change of the node set".into(),
     }
 }

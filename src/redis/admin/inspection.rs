@@ -1,4 +1,6 @@
-//! Reads the state of locks on a node, and lists its keys (H4). Deletes implausibly high counters (F5).
+//! Reads the state of locks on one node with `inspect.lua`, and scans the node's keys (H4).
+//!
+//! The only write here deletes a fencing counter that is implausibly high, at an operator's request (F5).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -13,17 +15,19 @@ use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::schedule::period::{self, DoneMark};
 
-/// Deletes the counter `KEYS[1]` if it is `ARGV[1]` or more. Data of another format stays.
+/// A script that deletes the counter `KEYS[1]` if its value is at least `ARGV[1]`. A value that is not a number is
+/// kept.
 const DELETE_COUNTER: &str = "\
     local count = tonumber((redis.call('GET', KEYS[1]) or ''):match('^%d+$') or '0') \
     return count >= tonumber(ARGV[1]) and redis.call('DEL', KEYS[1]) or 0";
-/// The script's word for data that it cannot read.
-const UNKNOWN: &str = "?";
-/// Stands for the value of a lock that another library keeps as a hash, or as another type.
-const NO_STRING: &str = "(not a string)";
-const ENTRIES: usize = 7;
-/// The size of a page, approximately: reading it takes the server well below a tenth of a millisecond.
-const PAGE: &str = "64";
+/// What `inspect.lua` returns in place of a value that it cannot parse.
+const UNKNOWN_FORMAT: &str = "?";
+/// Shown as the value of a lock that another library stores as a hash or another non-string type.
+const NOT_A_STRING: &str = "(not a string)";
+/// `inspect.lua` returns a flat list with this many entries for each key.
+const ENTRIES_PER_KEY: usize = 7;
+/// The `COUNT` hint for `SCAN`. A page of this size blocks the server for well under 0.1 ms.
+const SCAN_COUNT: &str = "64";
 
 /// Reads the state of each key.
 pub(crate) async fn inspect(
@@ -33,10 +37,10 @@ pub(crate) async fn inspect(
 ) -> Result<Vec<KeyState>, Fault> {
     pipeline.check_readable()?;
     let names: Vec<String> = keys.iter().map(|key| key.to_string()).collect();
-    let backups = Vec::from_iter(
-        keys.iter()
-            .map(|key| backup_key(prefix, &format!("{key}{DONE_SUFFIX}"))),
-    );
+    let backups: Vec<String> = keys
+        .iter()
+        .map(|key| backup_key(prefix, &format!("{key}{DONE_SUFFIX}")))
+        .collect();
     states(
         keys,
         pipeline.ask_one(resp::eval(INSPECT, &names, &backups)).await?,
@@ -44,84 +48,90 @@ pub(crate) async fn inspect(
     )
 }
 
-/// Decodes the script's answer for these keys. `now` tells which marks are plausible.
+/// Decodes the reply of `inspect.lua` for `keys`. Completion marks that are implausibly far ahead of `now` are ignored.
 pub(crate) fn states(keys: &[Arc<str>], answer: Value, now: SystemTime) -> Result<Vec<KeyState>, Fault> {
     let Value::List(entries) = answer else {
-        return Err(nonsense());
+        return Err(malformed_reply());
     };
     entries
-        .chunks(ENTRIES)
+        .chunks(ENTRIES_PER_KEY)
         .enumerate()
         .map(|(number, entries)| {
             keys.get(number)
-                .and_then(|key| state(key, entries, now))
-                .ok_or_else(nonsense)
+                .and_then(|key| parse_state(key, entries, now))
+                .ok_or_else(malformed_reply)
         })
         .collect()
 }
 
-/// Deletes a lock's counter if it is `least` or more. Returns whether it was deleted.
-pub(crate) async fn delete_counter(pipeline: &Pipeline, key: &str, least: u64) -> Result<bool, Fault> {
+/// Deletes a lock's fencing counter if its value is at least `threshold`. Returns whether it was deleted.
+pub(crate) async fn delete_counter(pipeline: &Pipeline, key: &str, threshold: u64) -> Result<bool, Fault> {
     let command = resp::eval(
         DELETE_COUNTER,
         &[format!("{key}{COUNTER_SUFFIX}")],
-        &[least.to_string()],
+        &[threshold.to_string()],
     );
-    let deleted = pipeline.ask_one(command).await?.as_i64().ok_or_else(nonsense)?;
+    let deleted = pipeline
+        .ask_one(command)
+        .await?
+        .as_i64()
+        .ok_or_else(malformed_reply)?;
     Ok(deleted > 0)
 }
 
-/// Lists one page of the keys that match a pattern.
+/// Returns one page of the keys that match `pattern`, starting at the `SCAN` cursor `from`.
 pub(crate) async fn scan(pipeline: &Pipeline, pattern: &str, from: u64) -> Result<KeyPage, Fault> {
     pipeline.check_readable()?;
     let from = from.to_string();
-    let command = resp::command(&["SCAN", &from, "MATCH", pattern, "COUNT", PAGE]);
+    let command = resp::command(&["SCAN", &from, "MATCH", pattern, "COUNT", SCAN_COUNT]);
     let Value::List(answer) = pipeline.ask_one(command).await.map_err(fault::of_scan)? else {
-        return Err(nonsense());
+        return Err(malformed_reply());
     };
     let [cursor, Value::List(keys)] = &answer[..] else {
-        return Err(nonsense());
+        return Err(malformed_reply());
     };
     let next: u64 = cursor
         .as_str()
         .and_then(|text| text.parse().ok())
-        .ok_or_else(nonsense)?;
-    // No lock has a name that is not UTF-8.
+        .ok_or_else(malformed_reply)?;
+    // Skip keys that are not UTF-8: they cannot be locks.
     let keys = keys.iter().filter_map(Value::as_str).map(Arc::from).collect();
     Ok(KeyPage::new(keys, Some(next).filter(|next| *next != 0)))
 }
 
-fn state(key: &str, entries: &[Value], now: SystemTime) -> Option<KeyState> {
+/// Decodes the entries of `inspect.lua` for one key. `None` if they are malformed.
+fn parse_state(key: &str, entries: &[Value], now: SystemTime) -> Option<KeyState> {
     let [kind, text, remaining, counter, counter_remaining, done, term] = entries else {
         return None;
     };
-    let beside = [
+    let companions = [
         (counter, COUNTER_SUFFIX),
         (done, DONE_SUFFIX),
         (term, TERM_SUFFIX),
     ];
-    let unknown = beside
+    let unknown = companions
         .into_iter()
-        .filter(|(value, _)| value.as_str() == Some(UNKNOWN));
+        .filter(|(value, _)| value.as_str() == Some(UNKNOWN_FORMAT));
     let unknown_format = unknown
         .map(|(_, suffix)| format!("{key}{suffix}").into())
         .collect();
     let value = match kind.as_i64()? {
         0 => KeyValue::Free,
-        1 => value(text, lifetime(remaining)?)?,
-        // As in lock.lua, the expiry tells another library's lock from data.
-        2 if lifetime(remaining)?.is_some() => KeyValue::Other(NO_STRING.into()),
+        1 => parse_value(text, parse_pttl(remaining)?)?,
+        // A key of another type: with an expiry it is taken for another library's lock, and without one for unrelated
+        // data. `lock.lua` decides the same way.
+        2 if parse_pttl(remaining)?.is_some() => KeyValue::Other(NOT_A_STRING.into()),
         2 => KeyValue::WrongType,
         _ => return None,
     };
     let counter = match counter.as_str()? {
         "" => None,
-        count => Some(Counter::new(count.parse().ok(), lifetime(counter_remaining)?)),
+        count => Some(Counter::new(count.parse().ok(), parse_pttl(counter_remaining)?)),
     };
-    let done_until = mark(done.as_str()?)
+    let done_until = parse_mark(done.as_str()?)
         .filter(|mark| mark.is_plausible(now))
         .and_then(|mark| period::moment(mark.end_ms));
-    let state = KeyState::new(value, lifetime(remaining)?, counter);
+    let state = KeyState::new(value, parse_pttl(remaining)?, counter);
     let term = term.as_str()?.parse().ok();
     Some(KeyState {
         done_until,
@@ -131,8 +141,8 @@ fn state(key: &str, entries: &[Value], now: SystemTime) -> Option<KeyState> {
     })
 }
 
-/// Reads the mark of a period. `None` for other text.
-pub(crate) fn mark(text: &str) -> Option<DoneMark> {
+/// Parses a completion mark, stored as `END:LENGTH` of its period in milliseconds. `None` for any other text.
+pub(crate) fn parse_mark(text: &str) -> Option<DoneMark> {
     let (end, length) = text.split_once(':')?;
     Some(DoneMark {
         end_ms: end.parse().ok()?,
@@ -140,28 +150,27 @@ pub(crate) fn mark(text: &str) -> Option<DoneMark> {
     })
 }
 
-fn value(text: &Value, remaining: Option<Duration>) -> Option<KeyValue> {
+/// Classifies the string in a lock's key: an owner token, a group of readers or permits, or foreign text, of which 64
+/// bytes are kept.
+fn parse_value(text: &Value, remaining: Option<Duration>) -> Option<KeyValue> {
     let Value::Text(bytes) = text else { return None };
-    let other = || KeyValue::Other(String::from_utf8_lossy(&bytes[..bytes.len().min(64)]).into());
     let known = text.as_str().and_then(|text| {
         let owner = OwnerToken::from_value(text).map(KeyValue::Owner);
-        owner.or_else(|| group(text, remaining?))
+        owner.or_else(|| parse_group(text, remaining?))
     });
-    Some(known.unwrap_or_else(other))
+    Some(
+        known.unwrap_or_else(|| {
+            KeyValue::Other(String::from_utf8_lossy(&bytes[..bytes.len().min(64)]).into())
+        }),
+    )
 }
 
-/// Reads a group, without its expired entries. Its key lives as long as the last entry (B2), which stands in for the node's clock.
-fn group(text: &str, remaining: Duration) -> Option<KeyValue> {
-    let entry = |entry: &str| {
-        let (owner, rest) = entry.split_once(':')?;
-        let (share, expires) = rest.split_once(':')?;
-        Some((
-            OwnerToken::from_value(owner)?,
-            Share::read(share)?,
-            expires.parse().ok()?,
-        ))
-    };
-    let entries = text.strip_prefix("v2 group ")?.split(' ').map(entry);
+/// Parses the value of a lock that readers or semaphore permits share, and drops the expired entries.
+///
+/// Entries store their expiry in the node's clock, which is not known here. But the key expires together with its last
+/// entry (B2), so the key's `remaining` time gives that of every entry.
+fn parse_group(text: &str, remaining: Duration) -> Option<KeyValue> {
+    let entries = text.strip_prefix("v2 group ")?.split(' ').map(parse_group_entry);
     let entries: Vec<(OwnerToken, Share, u64)> = entries.collect::<Option<_>>()?;
     let latest = entries.iter().map(|(.., expires)| *expires).max()?;
     let live = entries.into_iter().filter_map(|(owner, share, expires)| {
@@ -175,15 +184,27 @@ fn group(text: &str, remaining: Duration) -> Option<KeyValue> {
     Some(KeyValue::Group(live.collect()))
 }
 
-/// Returns the time of a PTTL. `Some(None)` for a key that never expires, or is missing.
-fn lifetime(pttl: &Value) -> Option<Option<Duration>> {
+/// Parses `OWNER:SHARE:EXPIRY`.
+fn parse_group_entry(entry: &str) -> Option<(OwnerToken, Share, u64)> {
+    let (owner, rest) = entry.split_once(':')?;
+    let (share, expires) = rest.split_once(':')?;
+    Some((
+        OwnerToken::from_value(owner)?,
+        Share::read(share)?,
+        expires.parse().ok()?,
+    ))
+}
+
+/// Parses a reply to `PTTL`. `Some(None)` for a key that is missing or never expires; `None` if the reply is not a
+/// number.
+fn parse_pttl(pttl: &Value) -> Option<Option<Duration>> {
     let millis = pttl.as_i64()?;
     Some(u64::try_from(millis).ok().map(Duration::from_millis))
 }
 
-fn nonsense() -> Fault {
+fn malformed_reply() -> Fault {
     Fault::Protocol {
-        detail: "not an answer to an inspection".into(),
+        detail: "a malformed reply to the inspection of a lock".into(),
     }
 }
 
@@ -198,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_read_as_they_are() {
+    fn parses_key_states() {
         let owner = OwnerToken::random();
         let ms = |millis| Some(Duration::from_millis(millis));
         for (entries, expected) in [
@@ -223,7 +244,7 @@ mod tests {
                     Value::Integer(5),
                     text("17"),
                     Value::Integer(-1),
-                    // No clock is so far ahead.
+                    // A mark in the year 9999 is implausible, and is ignored.
                     text("253402300799000:1000"),
                 ],
                 KeyState::new(KeyValue::Owner(owner), ms(5), Some(Counter::new(Some(17), None))),
@@ -260,14 +281,14 @@ mod tests {
         ] {
             let entries = [&entries[..], &[text("")]].concat();
             assert_eq!(
-                state("k", &entries, SystemTime::now()),
+                parse_state("k", &entries, SystemTime::now()),
                 Some(expected),
                 "{entries:?}"
             );
         }
         let mut short = vec![Value::Integer(0), text("")];
-        assert_eq!(state("k", &short, SystemTime::now()), None);
+        assert_eq!(parse_state("k", &short, SystemTime::now()), None);
         short.extend([text("x"), text(""), text(""), text(""), text("")]);
-        assert_eq!(state("k", &short, SystemTime::now()), None);
+        assert_eq!(parse_state("k", &short, SystemTime::now()), None);
     }
 }

@@ -1,8 +1,11 @@
-//! Lists the marks of a lock on a node, and deletes one (L7).
+//! Lists and deletes a lock's completion marks on one node.
+//!
+//! A completion mark is a key which records that a scheduled job has run, or how often it was attempted. An operator
+//! deletes a mark to let the job run again (L7).
 
 use std::time::Duration;
 
-use super::inspection::mark;
+use super::inspection::parse_mark;
 use crate::node::{Fault, MarkPage, MarkState};
 use crate::options::{DONE_SUFFIX, literal};
 use crate::redis::connection::pipeline::Pipeline;
@@ -13,7 +16,7 @@ use crate::redis::wire::resp::{self, Value};
 use crate::schedule::mark_name;
 use crate::schedule::occurrence::Progress;
 
-/// Lists one page of the marks of the lock with this key.
+/// Returns one page of the completion marks of the lock with this `key`, starting at the `SCAN` cursor `from`.
 pub(crate) async fn list(pipeline: &Pipeline, prefix: &str, key: &str, from: u64) -> Result<MarkPage, Fault> {
     pipeline.check_readable()?;
     let command = resp::eval(LIST_MARKS, &[key.to_owned()], &list_arguments(prefix, from));
@@ -28,27 +31,30 @@ pub(crate) fn list_arguments(prefix: &str, from: u64) -> [String; 2] {
 /// Decodes the answer of `list_marks.lua` for the lock with this key.
 pub(crate) fn page(key: &str, answer: Value) -> Result<MarkPage, Fault> {
     let Value::List(answer) = answer else {
-        return Err(nonsense());
+        return Err(malformed_reply());
     };
     let [cursor, Value::List(found)] = &answer[..] else {
-        return Err(nonsense());
+        return Err(malformed_reply());
     };
     let next: u64 = cursor
         .as_str()
         .and_then(|text| text.parse().ok())
-        .ok_or_else(nonsense)?;
-    let marks = found.chunks_exact(3).filter_map(|entries| state(key, entries));
+        .ok_or_else(malformed_reply)?;
+    let marks = found
+        .chunks_exact(3)
+        .filter_map(|entries| parse_state(key, entries));
     Ok(MarkPage {
         marks: marks.collect(),
         next: (next != 0).then_some(next),
     })
 }
 
-/// Reads a mark's key, value and life. `None` for a key that tells of no work, such as a note (L8).
-fn state(lock_key: &str, entries: &[Value]) -> Option<MarkState> {
+/// Parses a completion mark's key, value and `PTTL`. `None` for a key that is stored like a mark but records no work,
+/// such as a host's note of its time zone (L8).
+fn parse_state(lock_key: &str, entries: &[Value]) -> Option<MarkState> {
     let infix = entries[0].as_str()?.strip_prefix(lock_key)?;
     let name = mark_name::from_infix(infix.strip_suffix(DONE_SUFFIX)?)?;
-    let (occurrence, progress) = mark_name::describe(name, mark(entries[1].as_str()?)?)?;
+    let (occurrence, progress) = mark_name::describe(name, parse_mark(entries[1].as_str()?)?)?;
     Some(MarkState {
         name: name.into(),
         occurrence: occurrence.into(),
@@ -68,7 +74,7 @@ pub(crate) async fn delete(pipeline: &Pipeline, prefix: &str, key: &str, name: &
     was_deleted(&pipeline.ask_one(command).await?)
 }
 
-/// Returns the keys of `delete_mark.lua`.
+/// Returns the keys for `delete_mark.lua`: the mark, and the key with its backup copy.
 pub(crate) fn delete_keys(prefix: &str, key: &str, name: &str) -> [String; 2] {
     let mark_key = format!("{key}{}{DONE_SUFFIX}", mark_name::to_infix(name));
     let backup = backup_key(prefix, &mark_key);
@@ -77,11 +83,11 @@ pub(crate) fn delete_keys(prefix: &str, key: &str, name: &str) -> [String; 2] {
 
 /// Decodes the answer of `delete_mark.lua`.
 pub(crate) fn was_deleted(answer: &Value) -> Result<bool, Fault> {
-    Ok(answer.as_i64().ok_or_else(nonsense)? > 0)
+    Ok(answer.as_i64().ok_or_else(malformed_reply)? > 0)
 }
 
-fn nonsense() -> Fault {
+fn malformed_reply() -> Fault {
     Fault::Protocol {
-        detail: "not an answer about marks".into(),
+        detail: "a malformed reply about completion marks".into(),
     }
 }

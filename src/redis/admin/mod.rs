@@ -1,7 +1,12 @@
-//! Requests of operators. No acquire, renewal or release passes through here.
+//! Administrative requests to one node. No acquire, renewal or release passes through this folder.
 //!
-//! `inspection.rs` reads locks, `registrations.rs` the lists of nodes in use. `change.rs` is a node's part in a change of the set.
-//! `marks.rs` lists and deletes marks. `write_probe.rs` tests whether a node accepts writes.
+//! | file | job |
+//! |---|---|
+//! | `inspection.rs` | reads the state of locks, scans keys, and deletes a corrupt fencing counter |
+//! | `marks.rs` | lists and deletes the completion marks of scheduled jobs |
+//! | `registrations.rs` | reads which node lists the running clients use |
+//! | `change.rs` | reads and writes a node's state during a change of the node set |
+//! | `write_probe.rs` | tests whether a node accepts writes |
 
 pub(crate) mod change;
 pub(crate) mod inspection;

@@ -1,4 +1,8 @@
-//! Reads the lists of nodes in use, without registering one.
+//! Reads which node lists the running clients use.
+//!
+//! With each heartbeat, a client *registers* its node list on every node, so that clients with conflicting lists detect
+//! each other. This file reads and merges those registrations over short-lived connections, without registering a list
+//! itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,13 +28,14 @@ use crate::redis::scripts::client_info::{readable, window};
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault;
 
-/// The name of the connections to witnesses.
+/// The name of the connections to sentinels and cluster masters, as `CLIENT LIST` shows it.
 const CLIENT_NAME: &str = "quorlock/members";
 const SCAN_COUNT: i64 = 1_000;
-/// Listing the clients may take this many answer timeouts. `SCAN` walks over all keys, also those of other programs.
-const LISTING: u32 = 12;
+/// The scan for clients may take this multiple of the request timeout in total. `SCAN` visits all keys, including those
+/// of other programs.
+const SCAN_TIMEOUT_FACTOR: u32 = 12;
 
-/// The lists of nodes that clients use, as far as the queried nodes know.
+/// The node lists that clients use, according to the queried nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Registrations {
@@ -40,7 +45,7 @@ pub struct Registrations {
     pub has_conflict: bool,
     /// Nodes that could not be queried, and why.
     pub faults: Vec<(Arc<str>, Fault)>,
-    /// Nodes that did not list their clients, and why: mostly, the user lacks the right `+scan`.
+    /// Nodes that did not list their clients, and why. Usually the ACL user lacks `+scan`.
     pub unlisted: Vec<(Arc<str>, Fault)>,
 }
 
@@ -54,7 +59,7 @@ pub struct NodeList {
     pub partition: usize,
     /// How long the list counts as in use, unless a client confirms it again.
     pub remaining: Duration,
-    /// The queried nodes that know of it.
+    /// The queried nodes on which the list is registered.
     pub registered_on: Vec<Arc<str>>,
     /// The clients that use it: executable, host, process id. [`unlisted`](Registrations::unlisted) nodes contribute none.
     pub clients: Vec<Arc<str>>,
@@ -63,28 +68,32 @@ pub struct NodeList {
     pub windows: Vec<Option<Duration>>,
 }
 
-/// A client's list, its description for people, and its guard window.
-type Described = (View, String, Option<Duration>);
+/// One registered client: its node list, its description (executable, host and process ID), and its guard window.
+type ClientEntry = (View, String, Option<Duration>);
 
-struct Known {
+/// The registrations on one node.
+struct NodeRegistrations {
+    /// Each registered node list, and the time until its registration expires.
     lists: Vec<(View, Duration)>,
-    clients: Result<Vec<Described>, Fault>,
+    clients: Result<Vec<ClientEntry>, Fault>,
 }
 
+/// The registrations of one node list, merged across all nodes.
 #[derive(Default)]
-struct Merged {
+struct MergedList {
     remaining: Duration,
     registered_on: BTreeSet<Arc<str>>,
     clients: BTreeMap<Arc<str>, Option<Duration>>,
-    /// The list's views, as the nodes store them. Some may name fewer incarnations than others.
+    /// The list as each node stores it. A `View` also has the incarnation of each node, but only where the registering
+    /// client had reached that node.
     views: Vec<View>,
 }
 
-/// Queries the nodes of all partitions.
+/// Reads and merges the registrations on the nodes of all partitions.
 pub(crate) async fn registrations(
     books: &[AddressBook],
     prefix: &str,
-    answer_timeout: Duration,
+    request_timeout: Duration,
 ) -> Registrations {
     let mut nodes = books.iter().flat_map(|book| &book.own);
     let cluster = nodes
@@ -92,20 +101,24 @@ pub(crate) async fn registrations(
         .map(|node| WitnessLinks::new(node, CLIENT_NAME));
     let asked = books.iter().map(|book| {
         join_all(book.own.iter().map(|config| {
-            ask(config, cluster.as_ref(), prefix, answer_timeout)
+            query_node(config, cluster.as_ref(), prefix, request_timeout)
                 .map(|answer| (config.name().clone(), answer))
         }))
     });
     let mut found = Registrations::default();
     for (partition, answers) in join_all(asked).await.into_iter().enumerate() {
-        add(&mut found, partition, answers);
+        add_partition(&mut found, partition, answers);
     }
     found
 }
 
-/// Adds the answers of one partition's nodes.
-fn add(found: &mut Registrations, partition: usize, answers: Vec<(Arc<str>, Result<Known, Fault>)>) {
-    let mut lists: BTreeMap<Vec<Arc<str>>, Merged> = BTreeMap::new();
+/// Merges the registrations on one partition's nodes into `found`.
+fn add_partition(
+    found: &mut Registrations,
+    partition: usize,
+    answers: Vec<(Arc<str>, Result<NodeRegistrations, Fault>)>,
+) {
+    let mut lists: BTreeMap<Vec<Arc<str>>, MergedList> = BTreeMap::new();
     for (name, answer) in answers {
         match answer {
             Ok(known) => {
@@ -128,85 +141,104 @@ fn add(found: &mut Registrations, partition: usize, answers: Vec<(Arc<str>, Resu
             Err(fault) => found.faults.push((name, fault)),
         }
     }
-    let differs = |one: &Merged| lists.values().any(|other| differ(&one.views, &other.views));
-    // Once the set has an agreed view, its nodes refuse other lists. Their registrations merely expire.
+    // Once a change has decided a node list, the nodes reject all other lists. Their registrations are then no conflict:
+    // they only have yet to expire.
     let is_agreed = lists
         .values()
         .flat_map(|list| &list.views)
         .any(|view| view.is_agreed);
-    found.has_conflict |= !is_agreed && lists.values().any(differs);
-    let list = |(nodes, list): (Vec<Arc<str>>, Merged)| NodeList {
-        nodes,
-        partition,
-        remaining: list.remaining,
-        registered_on: Vec::from_iter(list.registered_on),
-        windows: list.clients.values().copied().collect(),
-        clients: list.clients.into_keys().collect(),
-    };
-    found.lists.extend(lists.into_iter().map(list));
+    found.has_conflict |= !is_agreed
+        && lists.values().any(|one| {
+            lists
+                .values()
+                .any(|other| have_different_nodes(&one.views, &other.views))
+        });
+    for (nodes, list) in lists {
+        found.lists.push(NodeList {
+            nodes,
+            partition,
+            remaining: list.remaining,
+            registered_on: list.registered_on.into_iter().collect(),
+            windows: list.clients.values().copied().collect(),
+            clients: list.clients.into_keys().collect(),
+        });
+    }
 }
 
-/// Returns whether two lists have different nodes, judged by the fullest view of each. A list that appears only in clients'
-/// descriptions does not count.
-fn differ(one: &[View], other: &[View]) -> bool {
-    let fullest = |views: &[View]| views.iter().max_by_key(|view| view.known()).cloned();
-    match (fullest(one), fullest(other)) {
-        (Some(one), Some(other)) => one.compare(&other) == Difference::OtherNodes,
+/// Returns whether two lists lead to different servers, and do not merely use different addresses for the same ones.
+/// Compares, for each list, the view with the most known incarnations. A list without views, which only a client's
+/// entry mentions, differs from no other.
+fn have_different_nodes(one: &[View], other: &[View]) -> bool {
+    let one = one.iter().max_by_key(|view| view.known());
+    let other = other.iter().max_by_key(|view| view.known());
+    match (one, other) {
+        (Some(one), Some(other)) => one.compare(other) == Difference::OtherNodes,
         _ => false,
     }
 }
 
-async fn ask(
+/// Connects to one node, and reads its registrations.
+async fn query_node(
     config: &NodeConfig,
     cluster: Option<&Arc<WitnessLinks>>,
     prefix: &str,
-    answer_timeout: Duration,
-) -> Result<Known, Fault> {
+    request_timeout: Duration,
+) -> Result<NodeRegistrations, Fault> {
     let prefix = &config.key_prefix(prefix);
     let open = async {
-        let witnesses = Witnesses::of(config, CLIENT_NAME, cluster);
-        let route = Route::find(config, &Addresses::new(config.config()), witnesses.as_ref()).await?;
-        let client = fred_client::client(route.for_fred(), answer_timeout);
+        let peers = Witnesses::of(config, CLIENT_NAME, cluster);
+        let route = Route::find(config, &Addresses::new(config.config()), peers.as_ref()).await?;
+        let client = fred_client::client(route.for_fred(), request_timeout);
         Ok((fred_client::start(&client).await?, client))
     };
-    let (mut task, client) = in_time(answer_timeout, open).await?;
+    let (mut task, client) = with_timeout(request_timeout, open).await?;
     tokio::select! {
         biased;
-        known = read(&client, prefix, answer_timeout) => known,
+        known = read(&client, prefix, request_timeout) => known,
         fault = task.ended() => Err(fault),
     }
 }
 
-async fn in_time<T>(limit: Duration, answer: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
-    let late = |_| Err(fault::disconnected("no answer in time".into()));
-    timeout(limit, answer).await.unwrap_or_else(late)
+async fn with_timeout<T>(
+    limit: Duration,
+    answer: impl Future<Output = Result<T, Fault>>,
+) -> Result<T, Fault> {
+    timeout(limit, answer)
+        .await
+        .unwrap_or_else(|_| Err(fault::disconnected("no answer in time".into())))
 }
 
-async fn read(client: &Client, prefix: &str, answer_timeout: Duration) -> Result<Known, Fault> {
+async fn read(client: &Client, prefix: &str, request_timeout: Duration) -> Result<NodeRegistrations, Fault> {
     let key = format!("{prefix}{VIEWS_SUFFIX}");
-    let answer = in_time(answer_timeout, fred_client::run(client, LISTS, key.clone())).await?;
+    let answer = with_timeout(request_timeout, fred_client::run(client, LISTS, key.clone())).await?;
     let entries = answer
         .convert::<Vec<String>>()
         .map_err(|error| fred_client::refusal(&error))?;
-    let list = |entry: &[String]| {
-        let remaining = entry[1].parse().map(Duration::from_millis).ok()?;
-        Some((entry[0].parse().ok()?, remaining))
-    };
-    let lists: Option<_> = entries.chunks_exact(2).map(list).collect();
-    Ok(Known {
+    let lists: Option<_> = entries
+        .chunks_exact(2)
+        .map(|entry| {
+            let remaining = entry[1].parse().map(Duration::from_millis).ok()?;
+            Some((entry[0].parse().ok()?, remaining))
+        })
+        .collect();
+    Ok(NodeRegistrations {
         lists: lists.ok_or_else(|| fault::unknown_format(&key))?,
-        clients: clients(client, prefix, answer_timeout).await,
+        clients: clients(client, prefix, request_timeout).await,
     })
 }
 
-/// Returns the registered clients.
-async fn clients(client: &Client, prefix: &str, answer_timeout: Duration) -> Result<Vec<Described>, Fault> {
-    let refusal = |error| fred_client::refusal(&error);
+/// Scans the node for the keys in which clients describe themselves, and returns the clients.
+async fn clients(
+    client: &Client,
+    prefix: &str,
+    request_timeout: Duration,
+) -> Result<Vec<ClientEntry>, Fault> {
     let pattern = format!("{}*{CLIENT_SUFFIX}", literal(prefix));
     let mut found = Vec::new();
     let mut cursor = "0".to_owned();
-    let (since, longest) = (Instant::now(), answer_timeout.saturating_mul(LISTING));
-    while since.elapsed() < longest {
+    let started = Instant::now();
+    let scan_timeout = request_timeout.saturating_mul(SCAN_TIMEOUT_FACTOR);
+    while started.elapsed() < scan_timeout {
         let args = vec![
             Value::from(cursor),
             Value::from_static_str("MATCH"),
@@ -214,32 +246,40 @@ async fn clients(client: &Client, prefix: &str, answer_timeout: Duration) -> Res
             Value::from_static_str("COUNT"),
             Value::Integer(SCAN_COUNT),
         ];
-        let scan = client.custom(command("SCAN"), args).map_err(refusal);
-        let answer: Value = in_time(answer_timeout, scan).await.map_err(fault::of_scan)?;
-        let (next, keys): (String, Vec<String>) = answer.convert().map_err(refusal)?;
-        let get = |key| client.custom(command("GET"), vec![Value::from(key)]);
-        let all = try_join_all(keys.into_iter().map(get)).map_err(refusal);
-        let descriptions: Vec<Option<String>> = in_time(answer_timeout, all).await?;
+        let scan = client
+            .custom(command("SCAN"), args)
+            .map_err(|error| fred_client::refusal(&error));
+        let answer: Value = with_timeout(request_timeout, scan)
+            .await
+            .map_err(fault::of_scan)?;
+        let (next, keys): (String, Vec<String>) =
+            answer.convert().map_err(|error| fred_client::refusal(&error))?;
+        let gets = keys
+            .into_iter()
+            .map(|key| client.custom(command("GET"), vec![Value::from(key)]));
+        let all = try_join_all(gets).map_err(|error| fred_client::refusal(&error));
+        let descriptions: Vec<Option<String>> = with_timeout(request_timeout, all).await?;
         found.extend(
             descriptions
                 .iter()
                 .flatten()
-                .filter_map(|description| parse(description)),
+                .filter_map(|description| parse_client(description)),
         );
         if next == "0" {
             return Ok(found);
         }
         cursor = next;
     }
-    let longest = humantime::format_duration(longest);
-    let message = format!("too many keys to scan within {longest}: allow a longer connect timeout");
+    let scan_timeout = humantime::format_duration(scan_timeout);
+    let message = format!("too many keys to scan within {scan_timeout}: allow a longer connect timeout");
     Err(Fault::Server {
         message: message.into(),
     })
 }
 
-/// Reads a client's list and description. `None` if they are damaged.
-fn parse(description: &str) -> Option<Described> {
+/// Parses the value of a client's key: a timestamp, the client's description, and its node list. `None` if it is
+/// malformed.
+fn parse_client(description: &str) -> Option<ClientEntry> {
     let (_, rest) = description.split_once(' ')?;
     let (client, view) = rest.split_once(' ')?;
     Some((view.parse().ok()?, readable(client), window(client)))
@@ -251,7 +291,7 @@ mod tests {
     use crate::protocol::set::incarnation::IncarnationId;
 
     #[test]
-    fn lists_differ_by_what_is_known_of_their_nodes() {
+    fn lists_differ_by_incarnations() {
         let views = |texts: &[&str]| {
             let view = |text: &&str| {
                 let members = text.split(' ').map(|member| {
@@ -265,25 +305,26 @@ mod tests {
         for (one, other, expected) in [
             (&["1@a 2@b 3@c"][..], &["1@x 2@y 3@z"][..], false),
             (&["1@a 2@b 3@c"], &["1@a 2@b 4@d"], true),
-            // A client that never reached c may mean d.
+            // The first client never reached c, so c may be another address of d.
             (&["1@a 2@b ?@c"], &["1@a 2@b 4@d"], false),
             (&["1@a 2@b ?@c", "1@a 2@b 3@c"], &["1@a 2@b 4@d"], true),
             (&["1@a"], &["2@b"], true),
             (&["1@a"], &[], false),
         ] {
             let (one, other) = (views(one), views(other));
-            assert_eq!(differ(&one, &other), expected, "{one:?} {other:?}");
-            assert_eq!(differ(&other, &one), expected, "{one:?} {other:?}");
+            assert_eq!(have_different_nodes(&one, &other), expected, "{one:?} {other:?}");
+            assert_eq!(have_different_nodes(&other, &one), expected, "{one:?} {other:?}");
         }
     }
 
     #[test]
-    fn clients_are_read_as_they_tell_of_themselves() {
-        let (view, client, _) = parse("1700000000000 worker%20on%20a%20(pid%201) ?@b:1 ?@a:1").unwrap();
+    fn parses_client_entry() {
+        let (view, client, _) =
+            parse_client("1700000000000 worker%20on%20a%20(pid%201) ?@b:1 ?@a:1").unwrap();
         assert_eq!(client, "worker on a (pid 1)");
         assert_eq!(view.addresses(), [Arc::from("a:1"), Arc::from("b:1")]);
         for damaged in ["", "1", "1 who", "1 who damaged"] {
-            assert!(parse(damaged).is_none(), "{damaged}");
+            assert!(parse_client(damaged).is_none(), "{damaged}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Finds out whether a node accepts writes now, by a write that disturbs nothing.
+//! Tests whether a node accepts writes, by setting and deleting a short-lived key with a random name.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::options::PROBE_SUFFIX;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::wire::resp;
 
-/// The life of a key whose deletion is lost, in milliseconds.
-const LIFE: &str = "10000";
+/// The expiry of the probe key, in case its deletion fails.
+const PROBE_TTL_MILLIS: &str = "10000";
 
-/// A key that nobody else uses. Lists of locks leave it out.
+/// A key with a random name for test writes. Listings of locks skip it, by its suffix.
 pub(crate) struct ProbeKey(String);
 
 impl ProbeKey {
@@ -28,9 +28,10 @@ impl ProbeKey {
         &self.0
     }
 
-    /// Encodes the write. A server that refuses locks refuses it for the same reason: out of memory, no replicas, a full disk.
+    /// Encodes the `SET`. A server that cannot store locks rejects it with the same error: out of memory, too few
+    /// replicas, or a full disk.
     pub(crate) fn write(&self) -> BytesMut {
-        resp::command(&["SET", &self.0, "x", "PX", LIFE])
+        resp::command(&["SET", &self.0, "x", "PX", PROBE_TTL_MILLIS])
     }
 
     pub(crate) fn delete(&self) -> BytesMut {
@@ -41,9 +42,9 @@ impl ProbeKey {
 /// Writes a key that expires, then deletes it. Returns how long the write took.
 pub(crate) async fn check(pipeline: &Pipeline, prefix: &str) -> Result<Duration, Fault> {
     let key = ProbeKey::new(prefix);
-    let begin = Instant::now();
+    let started = Instant::now();
     pipeline.ask_one(key.write()).await?;
-    let took = begin.elapsed();
+    let took = started.elapsed();
     // If the deletion fails, the key expires.
     let _ = pipeline.ask_one(key.delete()).await;
     Ok(took)

@@ -1,4 +1,7 @@
-//! The nodes that a client may connect to.
+//! The nodes that a client may connect to, looked up by name.
+//!
+//! A change of the node set tells clients only the names of the new nodes. The address book supplies their credentials
+//! and TLS options.
 
 use std::sync::Arc;
 
@@ -6,66 +9,88 @@ use super::node_config::NodeConfig;
 use super::slots::SLOTS_IN_A_PARTITION;
 use crate::options::ConfigError;
 
-/// The nodes of one set, and those that may join it.
+/// The configurations of one node set, and of the nodes that may join it.
 #[derive(Clone)]
 pub(crate) struct AddressBook {
+    /// The configured node list.
     pub(crate) own: Vec<NodeConfig>,
+    /// Nodes that the client uses only once a change adds them to the set.
     pub(crate) spare: Vec<NodeConfig>,
-    /// Whether an unknown address gets the credentials and settings of the first node in `own`.
+    /// Whether the client also connects to added nodes that are in neither list. They get the credentials and settings
+    /// of the first node in `own`.
     pub(crate) follows: bool,
 }
 
 impl AddressBook {
-    /// Returns a book for each partition of a cluster, with its slots. Other nodes are one partition. Fails if a cluster stands beside
-    /// other nodes, or if the key prefix would decide on the keys' slot.
+    /// Splits a cluster into one address book for each partition, with that partition's hash slots as its nodes. Any other
+    /// node set is a single partition.
+    ///
+    /// Fails if a cluster is combined with other nodes, or if `prefix` would start a hash tag.
     pub(crate) fn partitions(self, prefix: &str) -> Result<Vec<AddressBook>, ConfigError> {
-        let all = || self.own.iter().chain(&self.spare);
-        let Some(cluster) = all().find(|node| node.is_on_cluster()) else {
+        let Some(cluster) = self.all().find(|node| node.is_on_cluster()) else {
             return Ok(vec![self]);
         };
-        // Slots are given one by one to measure them.
-        let is_alone = all().count() == 1 || all().all(|node| node.slot().is_some());
-        let reason = match () {
-            () if !is_alone => {
-                "a cluster is a whole set: it takes no other node, and its slots are not changed. Further seeds are ?node=HOST:PORT&node=HOST:PORT"
-            }
-            () if prefix.contains('{') => {
-                "on a cluster, a key prefix cannot contain '{': it would choose the slot"
-            }
-            () => {
-                let slots = Vec::from_iter(self.own.iter().flat_map(NodeConfig::nodes));
-                let book = |own: &[NodeConfig]| AddressBook {
-                    own: own.into(),
-                    spare: Vec::new(),
-                    follows: false,
-                };
-                let is_whole = slots.len() == 1 || is_in_order(&slots, cluster.partitions());
-                if is_whole {
-                    return Ok(slots.chunks(SLOTS_IN_A_PARTITION).map(book).collect());
-                }
-                "these are only some of a cluster's slots: give the cluster's own configuration"
-            }
-        };
-        Err(ConfigError::Url {
-            shown: cluster.name().clone(),
-            reason: reason.into(),
-        })
+        // Several entries are allowed if they are all slots: a benchmark passes the slots one by one.
+        let is_only_cluster = self.all().count() == 1 || self.all().all(|node| node.slot().is_some());
+        if !is_only_cluster {
+            return Err(url_error(
+                cluster,
+                "a cluster is a whole set: it takes no other node, and its slots are not changed. Further seeds are ?node=HOST:PORT&node=HOST:PORT",
+            ));
+        }
+        if prefix.contains('{') {
+            return Err(url_error(
+                cluster,
+                "on a cluster, a key prefix cannot contain '{': it would choose the slot",
+            ));
+        }
+        let slots: Vec<_> = self.own.iter().flat_map(NodeConfig::nodes).collect();
+        if slots.len() != 1 && !is_complete_and_in_order(&slots, cluster.partitions()) {
+            return Err(url_error(
+                cluster,
+                "these are only some of a cluster's slots: give the cluster's own configuration",
+            ));
+        }
+        let books = slots.chunks(SLOTS_IN_A_PARTITION).map(|own| AddressBook {
+            own: own.into(),
+            spare: Vec::new(),
+            follows: false,
+        });
+        Ok(books.collect())
     }
 
+    fn all(&self) -> impl Iterator<Item = &NodeConfig> {
+        self.own.iter().chain(&self.spare)
+    }
+
+    /// Returns the names of the configured nodes.
     pub(crate) fn own_list(&self) -> Vec<Arc<str>> {
         self.own.iter().map(|config| config.name().clone()).collect()
     }
 
+    /// Returns the configuration of the node called `name`. `None` if the client may not connect to it.
     pub(crate) fn find(&self, name: &str) -> Option<NodeConfig> {
-        let mut known = self.own.iter().chain(&self.spare);
-        let known = known.find(|config| **config.name() == *name).cloned();
-        known.or_else(|| self.own.first().filter(|_| self.follows)?.at(name))
+        if let Some(known) = self.all().find(|config| **config.name() == *name) {
+            return Some(known.clone());
+        }
+        if !self.follows {
+            return None;
+        }
+        self.own.first()?.at(name)
     }
 }
 
-/// Returns whether these are the slots of so many partitions, one partition after the other.
-fn is_in_order(slots: &[NodeConfig], partitions: usize) -> bool {
-    let expected = (0..partitions * SLOTS_IN_A_PARTITION).map(|at| (at / SLOTS_IN_A_PARTITION, partitions));
+fn url_error(node: &NodeConfig, reason: &str) -> ConfigError {
+    ConfigError::Url {
+        shown: node.name().clone(),
+        reason: reason.into(),
+    }
+}
+
+/// Returns whether `slots` has all slots of a cluster with this many `partitions`, ordered by partition.
+fn is_complete_and_in_order(slots: &[NodeConfig], partitions: usize) -> bool {
+    let expected =
+        (0..partitions * SLOTS_IN_A_PARTITION).map(|index| (index / SLOTS_IN_A_PARTITION, partitions));
     slots
         .iter()
         .map(|slot| (slot.partition(), slot.partitions()))

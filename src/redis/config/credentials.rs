@@ -1,4 +1,7 @@
-//! User names and passwords that change while connections live.
+//! Credentials that can change at run time, such as rotated passwords and expiring tokens.
+//!
+//! A [`CredentialsProvider`] is called for each new connection, and again before the credentials of an open connection
+//! expire.
 
 use std::env::VarError;
 use std::fmt;
@@ -13,12 +16,12 @@ use crate::redis::wire::blocking::{on_a_thread, read_file};
 
 const LOG_TARGET: &str = "quorlock::redis::config::credentials";
 
-/// The longest password file, in megabytes.
-const LONGEST_FILE: u64 = 1;
-/// The shortest time between two renewals, however short the validity.
+/// The size limit for a password file.
+const MAX_PASSWORD_FILE_MEGABYTES: u64 = 1;
+/// The minimum interval between two refreshes of the credentials, however short their validity.
 pub(crate) const SHORTEST_PERIOD: Duration = Duration::from_secs(1);
 
-/// Returns after how long credentials with this validity are renewed.
+/// Returns when to refresh credentials that are valid for `valid_for`: after four fifths of that time.
 pub(crate) fn renewed_after(valid_for: Duration) -> Duration {
     (valid_for / 5 * 4).max(SHORTEST_PERIOD)
 }
@@ -69,13 +72,14 @@ impl fmt::Debug for Credentials {
     }
 }
 
-type Answer = Result<Credentials, String>;
+type ProviderResult = Result<Credentials, String>;
 
 /// Returns a node's credentials for each new connection. Use it for passwords that are rotated, and tokens that expire.
 ///
-/// If the provider fails, the node is out of reach for that reason. The next attempt to connect calls the provider again. A
-/// provider also fails if it panics, or takes longer than the [`connect_timeout`](crate::RedlockBuilder::connect_timeout). If a
-/// live connection cannot get new credentials, it stays in use, and a warning is logged.
+/// If the provider fails, the node counts as unreachable, with the provider's error as the reason. The next attempt to
+/// connect calls the provider again. A provider also fails if it panics, or takes longer than the
+/// [`connect_timeout`](crate::RedlockBuilder::connect_timeout). If a live connection cannot get new credentials, it
+/// stays in use, and a warning is logged.
 ///
 /// ```
 /// use std::time::Duration;
@@ -95,8 +99,8 @@ type Answer = Result<Credentials, String>;
 /// ```
 #[derive(Clone)]
 pub struct CredentialsProvider {
-    provide: Arc<dyn Fn() -> BoxFuture<'static, Answer> + Send + Sync>,
-    /// Limits the warning about an odd password to one, across nodes and connections.
+    provide: Arc<dyn Fn() -> BoxFuture<'static, ProviderResult> + Send + Sync>,
+    /// Ensures that a suspicious password is logged only once, across all nodes and connections.
     warning: Arc<Once>,
 }
 
@@ -130,7 +134,7 @@ impl CredentialsProvider {
             let path = path.clone();
             async move {
                 let shown = path.display().to_string();
-                let read = on_a_thread(move || read_file(&path, LONGEST_FILE)).await?;
+                let read = on_a_thread(move || read_file(&path, MAX_PASSWORD_FILE_MEGABYTES)).await?;
                 let bytes = read.map_err(|error| format!("{shown}: {error}"))?;
                 let text = str::from_utf8(&bytes).map_err(|_| format!("{shown} is not UTF-8"))?;
                 match text.trim_end_matches(['\r', '\n']) {
@@ -149,36 +153,40 @@ impl CredentialsProvider {
                 Ok(password) if password.is_empty() => Err(format!("{name} is empty")),
                 Ok(password) => Ok(Credentials::password(password)),
                 Err(VarError::NotPresent) => Err(format!("{name} is not set")),
-                // The error's own text would show the value.
+                // Do not format the `VarError`: its message includes the password.
                 Err(VarError::NotUnicode(_)) => Err(format!("{name} is not UTF-8")),
             };
             std::future::ready(read)
         })
     }
 
-    pub(crate) async fn provide(&self) -> Answer {
-        // A panic must not end the node's task.
+    /// Calls the provider, and logs a warning if the password looks mistyped.
+    pub(crate) async fn provide(&self) -> ProviderResult {
+        // A panic in the user's provider must not kill the task that keeps the node connected.
         let given = AssertUnwindSafe(async { (self.provide)().await })
             .catch_unwind()
             .await;
         let given = given.unwrap_or_else(|_| Err("the provider panicked".into()))?;
-        if let Some(oddity) = oddity(&given.password) {
+        if let Some(likely_mistake) = likely_mistake(&given.password) {
             self.warning.call_once(|| {
-                tracing::warn!(target: LOG_TARGET, "the password {oddity}, and is sent like that: if the nodes refuse it, correct it where it is stored");
+                tracing::warn!(target: LOG_TARGET, "the password {likely_mistake}, and is sent like that: if the nodes refuse it, correct it where it is stored");
             });
         }
         Ok(given)
     }
 }
 
-/// Says what an editor may have added to a password. The addition stays, because it may be intended.
-fn oddity(password: &str) -> Option<&'static str> {
-    let is_within = |quote| password.starts_with(quote) && password.ends_with(quote);
+/// Describes what an editor or a shell may have added to a password by accident. The password is still sent unchanged,
+/// because the addition may be intended.
+fn likely_mistake(password: &str) -> Option<&'static str> {
+    let is_quoted = ['"', '\'']
+        .into_iter()
+        .any(|quote| password.starts_with(quote) && password.ends_with(quote));
     Some(match password {
         _ if password.starts_with('\u{feff}') => "begins with a byte-order mark",
         _ if password.contains(['\r', '\n']) => "contains a line break",
         _ if password.trim() != password => "begins or ends with a blank",
-        _ if is_within('"') || is_within('\'') => "is in quotes",
+        _ if is_quoted => "is in quotes",
         _ => return None,
     })
 }
@@ -194,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_are_renewed_before_they_expire_and_at_most_once_a_second() {
+    fn refresh_precedes_expiry() {
         let seconds = Duration::from_secs;
         assert_eq!(renewed_after(seconds(900)), seconds(720));
         assert_eq!(renewed_after(Duration::ZERO), seconds(1));
@@ -202,8 +210,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_provider_that_panics_has_failed() {
-        let at_once = CredentialsProvider::from_fn(|| -> std::future::Ready<Answer> { panic!("at once") });
+    async fn provider_panic_is_error() {
+        let at_once =
+            CredentialsProvider::from_fn(|| -> std::future::Ready<ProviderResult> { panic!("at once") });
         let later = CredentialsProvider::from_fn(|| async {
             tokio::task::yield_now().await;
             match std::env::args().count() {
@@ -217,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_without_an_end_is_refused() {
+    async fn endless_file_is_rejected() {
         let error = CredentialsProvider::file("/dev/zero")
             .provide()
             .await

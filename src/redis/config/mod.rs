@@ -1,7 +1,13 @@
-//! How to reach a node, and the settings that all nodes share. Nothing here talks to a server.
+//! The configuration of nodes: how to reach each one, and the settings that they share. This folder sends no requests.
 //!
-//! `node_config/` and `credentials.rs` are for one node, `address_book.rs` and `settings.rs` for the set, and `rules.rs` for the
-//! restart guard. `slots.rs` turns a cluster into nodes.
+//! | file | job |
+//! |---|---|
+//! | `node_config/` | the address, credentials and TLS options of one node |
+//! | `credentials.rs` | providers for passwords that rotate or expire |
+//! | `slots.rs` | the hash slots that act as nodes on a cluster, and the partition of a lock's name |
+//! | `address_book.rs` | all nodes that a client may connect to |
+//! | `settings.rs` | the key prefix and the timeouts that all nodes share |
+//! | `rules.rs` | the settings for the restart guard |
 
 pub(crate) mod address_book;
 pub(crate) mod credentials;

@@ -1,20 +1,24 @@
-//! A client's settings for the rules M, and how they combine with a guard window that the nodes store.
+//! A client's settings for the restart guard, and how they combine with a guard window that the nodes store.
+//!
+//! The restart guard keeps a node that may have lost its keys from granting locks until all earlier leases have expired
+//! (M2). The *guard window* is the longest TTL that this wait allows for.
 
 use std::time::Duration;
 
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 
-/// With a longer window, a client registers alone and withdraws when it ends. Other clients share one registration per list.
-const LONGEST_SHARED: Duration = Duration::from_secs(300);
+/// Clients with the same node list share one registration on each node, up to this guard window. A client with a longer
+/// window registers separately, so that it can withdraw its long-lived registration at shutdown.
+const MAX_SHARED_REGISTRATION_WINDOW: Duration = Duration::from_secs(300);
 
-/// The part that a client takes among the clients of the same nodes.
+/// Whether a client registers its node list on the nodes, so that clients with conflicting lists detect each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Participation {
-    /// It registers its list of nodes, and takes no locks if another list is in use.
+    /// The client registers its node list, and takes no locks while a conflicting list is in use.
     Full,
-    /// It takes no locks, so other clients need not know of it.
+    /// The client takes no locks, so it does not register.
     Observer,
-    /// It takes locks that no other client can want.
+    /// The client takes only locks that no other client uses, so it does not register.
     Alone,
 }
 
@@ -24,25 +28,28 @@ impl Participation {
     }
 }
 
+/// A client's own settings for the restart guard. The methods take the window that the nodes store, if any.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
-    /// The guard window, and whether the user has set it.
+    /// This client's guard window.
     pub(crate) window: Duration,
+    /// Whether the user has set `window`. A default window yields to the stored one.
     pub(crate) is_window_set: bool,
     /// The longer of `window` and the manager's TTL.
     pub(crate) longest_ttl: Duration,
+    /// Whether the restart guard is on.
     pub(crate) is_guarded: bool,
     pub(crate) accepts_eviction: bool,
     pub(crate) participation: Participation,
 }
 
 impl Rules {
-    /// Returns the heartbeat period (P). A window that the nodes store takes precedence.
+    /// Returns the heartbeat period. It derives from the stored guard window, or else from this client's.
     pub(crate) fn heartbeat_period(&self, stored: Option<Window>) -> Duration {
         heartbeat_period(stored.map_or(self.window, |stored| stored.longest))
     }
 
-    /// Returns how long a lease of this client may live (W).
+    /// Returns the longest TTL that this client may use.
     pub(crate) fn longest_ttl(&self, stored: Option<Window>) -> Duration {
         stored.map_or(self.longest_ttl, |stored| stored.shortest)
     }
@@ -56,13 +63,16 @@ impl Rules {
         }
     }
 
-    /// Returns `window`, or `None` if the guard is off.
+    /// Returns the guard window, or `None` if the restart guard is off.
     pub(crate) fn guard(&self, stored: Option<Window>) -> Option<Duration> {
         self.is_guarded.then(|| self.window(stored))
     }
 
-    /// Returns whether the client has a registration of its own, which it may take back.
+    /// Returns whether this client has its own registration, which it can withdraw, instead of sharing one with other
+    /// clients.
     pub(crate) fn registers_alone(&self, stored: Option<Window>) -> bool {
-        self.participation.registers() && stored.is_none() && self.longest_ttl > LONGEST_SHARED
+        self.participation.registers()
+            && stored.is_none()
+            && self.longest_ttl > MAX_SHARED_REGISTRATION_WINDOW
     }
 }

@@ -1,4 +1,4 @@
-//! The settings that the nodes of a set share.
+//! The connection settings that all nodes of a client share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,17 +6,18 @@ use std::time::Duration;
 use super::rules::Rules;
 use crate::node::LocalClient;
 
-/// The settings that the nodes of a set share.
+/// The builder's settings that apply to every node.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
+    /// The prefix of all keys.
     pub(crate) prefix: Arc<str>,
-    /// How long connecting and probing may take.
+    /// The connect timeout: the limit for opening and probing one connection.
     pub(crate) timeout: Duration,
-    /// How long the first quorum may take, if longer than `timeout`.
+    /// How long to wait for the first quorum of nodes, if that is longer than `timeout`.
     pub(crate) connect_within: Duration,
-    /// Whether the wait for a quorum ends once too many nodes have refused the connection.
+    /// Whether to stop waiting for a quorum as soon as too many nodes have refused the TCP connection.
     pub(crate) fails_when_refused: bool,
-    /// How long the other nodes may take once a quorum is there.
+    /// Grace period for the remaining nodes to connect, once a quorum is connected.
     pub(crate) grace: Duration,
     pub(crate) rules: Rules,
     pub(crate) client: LocalClient,

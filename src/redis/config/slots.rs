@@ -1,33 +1,39 @@
-//! The hash slots that are the nodes of a cluster (G4), and the partition of a name (G7).
+//! Maps a Redis Cluster to nodes, and a lock's name to a partition.
+//!
+//! On a cluster, three hash slots act as the three nodes of a node set (G4). A slot's keys carry a hash tag that hashes
+//! to that slot. To spread the load, a cluster can have several *partitions*, each with three slots of its own; a
+//! lock's name is hashed to one of them (G7).
 
 use std::sync::Arc;
 
 use fred::util::redis_keyslot;
 
 /// The number of a cluster's hash slots.
-const ALL_SLOTS: usize = 16_384;
+const CLUSTER_SLOT_COUNT: usize = 16_384;
 /// The number of nodes in a partition.
 pub(crate) const SLOTS_IN_A_PARTITION: usize = 3;
 
-/// A hash slot that is a node.
+/// A hash slot that acts as a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Slot {
     pub(crate) number: u16,
     pub(crate) partition: usize,
+    /// The cluster's number of partitions.
     partitions: usize,
-    /// The smallest number with which the slot's tag hashes to it.
+    /// The number in the slot's hash tag: the smallest one that makes the tag hash to this slot.
     tag: u32,
 }
 
 impl Slot {
-    /// The slots of a cluster with one partition. They store the number of partitions, whatever it is (G8).
-    pub(crate) const HOME: [Slot; SLOTS_IN_A_PARTITION] = [
-        Slot::home(2_730, 21_418),
-        Slot::home(8_192, 8_209),
-        Slot::home(13_653, 16_418),
+    /// The metadata slots, which store the partition count on every cluster (G8). On a cluster with one partition, they
+    /// are also its nodes.
+    pub(crate) const METADATA: [Slot; SLOTS_IN_A_PARTITION] = [
+        Slot::metadata(2_730, 21_418),
+        Slot::metadata(8_192, 8_209),
+        Slot::metadata(13_653, 16_418),
     ];
 
-    const fn home(number: u16, tag: u32) -> Slot {
+    const fn metadata(number: u16, tag: u32) -> Slot {
         Slot {
             number,
             partition: 0,
@@ -39,40 +45,48 @@ impl Slot {
     /// Returns the slots of all partitions, one partition after the other.
     pub(crate) fn all(partitions: usize) -> Vec<Slot> {
         match partitions {
-            // The search for tags would be a tenth of a short job's time.
-            1 => Slot::HOME.into(),
+            // Precomputed, because the search for hash tags would take a tenth of a short CLI run.
+            1 => Slot::METADATA.into(),
             _ => Slot::search(partitions),
         }
     }
 
-    /// Cuts the range into equal parts, and takes the middle of each: a rebalance takes slots from the beginning of a shard's range.
-    /// The slots of one partition are a third of the range apart.
+    /// Computes the slots and their hash tags.
+    ///
+    /// Divides the slot range into equal parts, and takes the middle slot of each. That slot is the least likely to
+    /// move, because a rebalance takes slots from the start of a shard's range. The three slots of a partition are a
+    /// third of the range apart, so they are on different shards.
     fn search(partitions: usize) -> Vec<Slot> {
         let count = SLOTS_IN_A_PARTITION * partitions;
-        let slot = |at: usize| {
-            let (partition, third) = (at / SLOTS_IN_A_PARTITION, at % SLOTS_IN_A_PARTITION);
+        let mut slots = Vec::with_capacity(count);
+        // For each slot number that still needs a hash tag: its index in `slots`.
+        let mut untagged = vec![None; CLUSTER_SLOT_COUNT];
+        for index in 0..count {
+            let partition = index / SLOTS_IN_A_PARTITION;
+            let third = index % SLOTS_IN_A_PARTITION;
             let part = third * partitions + partition;
-            Slot {
-                number: ((2 * part + 1) * ALL_SLOTS / (2 * count)) as u16,
+            let number = ((2 * part + 1) * CLUSTER_SLOT_COUNT / (2 * count)) as u16;
+            untagged[usize::from(number)] = Some(index);
+            slots.push(Slot {
+                number,
                 partition,
                 partitions,
                 tag: 0,
-            }
-        };
-        let mut slots = Vec::from_iter((0..count).map(slot));
-        let mut wanted = vec![None; ALL_SLOTS];
-        for (at, slot) in slots.iter().enumerate() {
-            wanted[usize::from(slot.number)] = Some(at);
+            });
         }
-        let (mut text, mut digits) = (head(partitions), itoa::Buffer::new());
-        let head = text.len();
+        // Try the tags 0, 1, 2, ... until each slot has one.
+        let mut text = tag_prefix(partitions);
+        let prefix_length = text.len();
+        let mut digits = itoa::Buffer::new();
         let found = (0_u32..).filter_map(|tag| {
-            text.truncate(head);
+            text.truncate(prefix_length);
             text.push_str(digits.format(tag));
             let number = redis_keyslot(text.as_bytes());
-            Some((wanted[usize::from(number)].take()?, tag))
+            Some((untagged[usize::from(number)].take()?, tag))
         });
-        found.take(count).for_each(|(at, tag)| slots[at].tag = tag);
+        for (index, tag) in found.take(count) {
+            slots[index].tag = tag;
+        }
         slots
     }
 
@@ -81,14 +95,17 @@ impl Slot {
         format!("slot:{}", self.number).into()
     }
 
-    /// Returns what the slot's keys have behind their prefix, with its braces.
+    /// Returns the slot's hash tag, with its braces. Keys have it directly after their prefix.
     pub(crate) fn tag(self) -> String {
-        format!("{{{}{}}}", head(self.partitions), self.tag)
+        format!("{{{}{}}}", tag_prefix(self.partitions), self.tag)
     }
 }
 
-/// Returns what tags begin with. Two numbers of partitions may share a slot, but no record: each must wait out its own guard (G8).
-fn head(partitions: usize) -> String {
+/// Returns the start of every hash tag, which names the partition count.
+///
+/// Two partition counts may use the same slot, but must not share its keys. With its own incarnation record, a new
+/// count has to wait for the restart guard, during which the locks of the old count expire (G8).
+fn tag_prefix(partitions: usize) -> String {
     match partitions {
         1 => String::new(),
         _ => format!("{partitions}/"),
@@ -111,12 +128,12 @@ mod tests {
     use crate::redis::wire::node_url::MAX_PARTITIONS;
 
     #[test]
-    fn one_partition_has_the_home_slots() {
-        assert_eq!(Slot::search(1), Slot::HOME);
+    fn search_matches_metadata_slots() {
+        assert_eq!(Slot::search(1), Slot::METADATA);
     }
 
     #[test]
-    fn each_tag_leads_to_its_slot() {
+    fn tags_hash_to_their_slots() {
         for slot in (1..=MAX_PARTITIONS).step_by(7).flat_map(Slot::all) {
             assert_eq!(
                 redis_keyslot(format!("p:{}job", slot.tag()).as_bytes()),
@@ -126,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_shards_have_equally_many_slots_and_no_two_of_one_partition() {
+    fn slots_spread_evenly_over_shards() {
         for (shards, partitions) in [
             (3, 1),
             (3, 5),
@@ -137,20 +154,20 @@ mod tests {
             (12, 64),
             (96, 32),
         ] {
-            let shard = |slot: &Slot| usize::from(slot.number) * shards / ALL_SLOTS;
+            let shard = |slot: &Slot| usize::from(slot.number) * shards / CLUSTER_SLOT_COUNT;
             let slots = Slot::all(partitions);
             for number in 0..shards {
                 let own = slots.iter().filter(|slot| shard(slot) == number);
                 assert_eq!(own.count() * shards, slots.len(), "{shards} {partitions}");
             }
             for partition in slots.chunks(SLOTS_IN_A_PARTITION) {
-                assert_eq!(BTreeSet::from_iter(partition.iter().map(shard)).len(), 3);
+                assert_eq!(partition.iter().map(shard).collect::<BTreeSet<_>>().len(), 3);
             }
         }
     }
 
     #[test]
-    fn numbered_names_are_spread_evenly_and_a_hash_tag_keeps_names_together() {
+    fn names_spread_evenly_and_honour_tags() {
         for partitions in [2, 3, 4, 16, MAX_PARTITIONS] {
             let mut counts = vec![0; partitions];
             for number in 0..500 * partitions {
@@ -165,7 +182,7 @@ mod tests {
                 partition_of("b{7}", partitions)
             );
         }
-        // Stored locks depend on this.
+        // The mapping must never change: clients of different releases have to agree on a lock's partition.
         assert_eq!(partition_of("123456789", 10), 12_739 % 10);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! A partition is an independent node set, and a lock's name is hashed to one partition. Two clients with different
 //! counts could both acquire the same lock, in different partitions. So the count is stored in three fixed hash slots,
-//! the *metadata slots*. A client takes locks only while a majority of these slots stores_if_missing its own count. The first
-//! client stores_if_missing the count, and no client overwrites it (G8).
+//! the *metadata slots*. A client takes locks only while a majority of these slots stores its own count. The first
+//! client stores the count, and no client overwrites it (G8).
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -40,7 +40,7 @@ pub(crate) struct PartitionCount {
     store_grace_period: Duration,
     connections: Arc<WitnessLinks>,
     /// For each metadata slot: its discovery peers, and the key that stores the count.
-    slots: [(Witnesses, String); Slot::HOME.len()],
+    slots: [(Witnesses, String); Slot::METADATA.len()],
     /// Whether this client stores the count if it is missing, and fails until a majority stores it. False for an
     /// observer, which takes no locks.
     must_store: AtomicBool,
@@ -100,7 +100,7 @@ impl PartitionCount {
             own: node.partitions(),
             store_grace_period: GRACE_PERIOD.max(timeout / 4),
             connections: connections.clone(),
-            slots: Slot::HOME.map(|slot| {
+            slots: Slot::METADATA.map(|slot| {
                 let key = format!("{prefix}{}{PARTITIONS_SUFFIX}", slot.tag());
                 (Witnesses::of_slot(node, slot, connections), key)
             }),
@@ -118,7 +118,7 @@ impl PartitionCount {
 
     /// Returns each metadata slot with its discovery peers.
     pub(crate) fn metadata_slots(&self) -> impl Iterator<Item = (Slot, &Witnesses)> {
-        Slot::HOME
+        Slot::METADATA
             .into_iter()
             .zip(self.slots.iter().map(|(peers, _)| peers))
     }
@@ -288,7 +288,7 @@ impl SlotReplies {
         if let Some(fault) = self.format_fault().or(specific.cloned()) {
             return fault;
         }
-        let problems: Vec<String> = (0..Slot::HOME.len())
+        let problems: Vec<String> = (0..Slot::METADATA.len())
             .filter_map(|slot| self.problem(slot))
             .collect();
         Fault::HomeSlots {
@@ -308,6 +308,6 @@ impl SlotReplies {
             (None, Some((_, fault))) => fault.to_string(),
             (None, None) => "no answer".to_owned(),
         };
-        Some(format!("{}: {problem}", Slot::HOME[slot].name()))
+        Some(format!("{}: {problem}", Slot::METADATA[slot].name()))
     }
 }

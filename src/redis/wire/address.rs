@@ -192,7 +192,7 @@ pub(crate) fn pinned(config: &Config, address: Option<SocketAddr>) -> Config {
 }
 
 fn look_up(host: Arc<str>, port: u16) -> BoxFuture<'static, LookUpResult> {
-    let resolved = on_a_thread(move || (&*host, port).to_socket_addrs().map(Vec::from_iter));
+    let resolved = on_a_thread(move || (&*host, port).to_socket_addrs().map(Iterator::collect::<Vec<_>>));
     Box::pin(async {
         match resolved.await? {
             Ok(found) if found.is_empty() => Err("the name has no IP address".into()),

@@ -1,4 +1,7 @@
-//! How to reach a server: from a URL, or from a ready-made configuration of the client library.
+//! [`NodeConfig`]: the address, credentials and TLS options of one node.
+//!
+//! A configuration comes from a URL, or from a configuration of the client library, fred. Credentials and certificate
+//! files may change, so they are fetched again for each connection. `tests.rs` tests the parsing of URLs.
 
 use std::fmt;
 use std::sync::Arc;
@@ -40,23 +43,26 @@ pub struct NodeConfig {
     config: Config,
     credentials: Option<CredentialsProvider>,
     sentinel_login: Login,
-    /// Set for one of the nodes that a cluster stands for.
+    /// The hash slot, if this is one of the nodes into which `nodes` has split a cluster.
     slot: Option<Slot>,
     partitions: usize,
-    /// What the URL says of the restart guard, if anything.
+    /// The value of the URL's parameter `restart_guard`, if it has one.
     pub(crate) restart_guard: Option<bool>,
     pub(crate) acknowledgement: Option<Acknowledgement>,
+    /// Set only if the options name files, which are read again for each connection.
     #[cfg(feature = "tls")]
     tls: Option<TlsOptions>,
-    /// Why the system's authorities could not be read. That is an error only if no others are given.
+    /// Why the system's certificate authorities could not be loaded. `check` reports this error, unless `with_tls` has
+    /// supplied other authorities.
     #[cfg(feature = "tls")]
-    untrusting: Option<Arc<str>>,
-    /// The name that certificates must show, in place of each host's.
+    system_roots_error: Option<Arc<str>>,
+    /// The name to verify in the servers' certificates, instead of their host names.
     #[cfg(feature = "tls")]
     server_name: Option<String>,
 }
 
-/// How many replicas must have a vote before it counts.
+/// A grant or renewal counts only if this many `replicas` acknowledge it `within` the timeout. `on_disk` selects
+/// `WAITAOF` instead of `WAIT`.
 #[derive(Clone, Copy)]
 pub(crate) struct Acknowledgement {
     pub(crate) replicas: u32,
@@ -84,7 +90,7 @@ impl NodeConfig {
         };
         #[cfg(feature = "tls")]
         let node = (node.clone().with_tls(&TlsOptions::new())).unwrap_or_else(|error| NodeConfig {
-            untrusting: Some(error.to_string().into()),
+            system_roots_error: Some(error.to_string().into()),
             ..node
         });
         Ok(node)
@@ -118,7 +124,7 @@ impl NodeConfig {
             #[cfg(feature = "tls")]
             tls: None,
             #[cfg(feature = "tls")]
-            untrusting: None,
+            system_roots_error: None,
             #[cfg(feature = "tls")]
             server_name: None,
         }
@@ -134,11 +140,11 @@ impl NodeConfig {
     /// Lets this node's grants and renewals count only once `replicas` replicas have them
     /// ([`WAIT`](https://redis.io/docs/latest/commands/wait/)). For a single master with a fail-over. Off by default.
     ///
-    /// A vote that is not acknowledged `within` this time (1 ms to an hour) is [`Fault::NotReplicated`]. Keep it below the node
-    /// budget, which limits the whole answer and reports only a timeout.
+    /// A vote that is not acknowledged `within` this time (1 ms to an hour) is [`Fault::NotReplicated`]. Keep it below the request
+    /// timeout (the node budget), which covers the whole request and reports only a timeout.
     ///
-    /// This costs a connection, a second round trip to the master, and one to its replicas. The user needs the right `+wait`.
-    /// [The manual](crate::docs::deployments#one-master-with-replicas) says what it buys.
+    /// This costs a connection, a second round trip to the master, and one to its replicas. The ACL user needs `+wait`.
+    /// [The manual](crate::docs::deployments#one-master-with-replicas) explains what this guarantees.
     ///
     /// ```no_run
     /// # use {quorlock::{NodeConfig, Redlock}, std::time::Duration};
@@ -159,7 +165,7 @@ impl NodeConfig {
     }
 
     /// As [`acknowledged_by`](Self::acknowledged_by), but the replicas must have the vote on their disks
-    /// ([`WAITAOF`](https://redis.io/docs/latest/commands/waitaof/)). Needs Redis 7.2 or Valkey, the right `+waitaof`, and replicas
+    /// ([`WAITAOF`](https://redis.io/docs/latest/commands/waitaof/)). Needs Redis 7.2 or Valkey, the permission `+waitaof`, and replicas
     /// with `appendonly yes` and `appendfsync always`.
     pub fn persisted_by(self, replicas: u32, within: Duration) -> Self {
         NodeConfig {
@@ -183,9 +189,10 @@ impl NodeConfig {
         crate::redis::wire::socket::DIAL.set(Some(Box::new(move |host| Box::new(dial(host)))));
     }
 
-    /// Refuses a user name without a password, TLS without authorities, and an acknowledgement that is out of bounds.
+    /// Rejects a user name without a password, TLS without certificate authorities, and replica acknowledgement
+    /// settings that are out of bounds.
     pub(crate) fn check(self) -> Result<Self, ConfigError> {
-        // To a server, a limit of 0 ms is no limit.
+        // The lower bound is 1 ms, because `WAIT` treats a timeout of 0 as infinite.
         let limits = Duration::from_millis(1)..=Duration::from_secs(3_600);
         if let Some(Acknowledgement { replicas, within, .. }) = self.acknowledgement
             && (replicas == 0 || !limits.contains(&within))
@@ -193,7 +200,7 @@ impl NodeConfig {
             return Err(ConfigError::Acknowledgement { replicas, within });
         }
         #[cfg(feature = "tls")]
-        if let Some(reason) = self.untrusting {
+        if let Some(reason) = self.system_roots_error {
             let shown = self.name;
             return Err(ConfigError::Url { shown, reason });
         }
@@ -228,35 +235,36 @@ impl NodeConfig {
     pub fn with_tls(mut self, options: &TlsOptions) -> Result<Self, TlsError> {
         if self.uses_tls() {
             self.config.tls = Some(options.connector()?.into());
-            self.untrusting = None;
+            self.system_roots_error = None;
             self.server_name = options.checked_server_name()?;
             self.tls = Some(options.clone()).filter(TlsOptions::has_files);
         }
         Ok(self)
     }
 
-    /// Returns whether the node's URL says `restart_guard=off`. For the tool.
+    /// Returns whether the node's URL has `restart_guard=off`. For the CLI.
     #[doc(hidden)]
     pub fn is_disposable(&self) -> bool {
         self.restart_guard == Some(false)
     }
 
-    /// Returns the same credentials and settings for another node. `None` if `name` is no address.
+    /// Returns a configuration for the node called `name`, with the credentials and settings of `self`. For nodes that
+    /// join the set without a configured URL. `None` unless `name` is exactly in the form that `name_of` writes.
     pub(super) fn at(&self, name: &str) -> Option<NodeConfig> {
         let with_database = name
             .rsplit_once('/')
             .and_then(|(address, database)| Some((address, Some(database.parse().ok()?))));
         let (address, database) = with_database.unwrap_or((name, None));
-        let server = match address.starts_with('/') {
-            true => unix::server_at(address).ok()?,
-            false => {
-                let group = address.rsplit_once('@');
-                let (host, port) = group.map_or(address, |(_, sentinel)| sentinel).rsplit_once(':')?;
-                let (host, port) = (host.trim_matches(['[', ']']), port.parse().ok()?);
-                match group {
-                    Some((service, _)) => ServerConfig::new_sentinel(vec![(host, port)], service),
-                    None => ServerConfig::new_centralized(host, port),
-                }
+        let server = if address.starts_with('/') {
+            unix::server_at(address).ok()?
+        } else {
+            let group = address.rsplit_once('@');
+            let (host, port) = group.map_or(address, |(_, sentinel)| sentinel).rsplit_once(':')?;
+            let host = host.trim_matches(['[', ']']);
+            let port = port.parse().ok()?;
+            match group {
+                Some((service, _)) => ServerConfig::new_sentinel(vec![(host, port)], service),
+                None => ServerConfig::new_centralized(host, port),
             }
         };
         let config = Config {
@@ -271,7 +279,8 @@ impl NodeConfig {
         })
     }
 
-    /// Returns the settings from the URL. The credentials and certificates in them may be outdated.
+    /// Returns fred's configuration as it was given. Its credentials and certificates may be outdated; use `current` to
+    /// connect.
     pub(crate) fn config(&self) -> &Config {
         &self.config
     }
@@ -279,15 +288,17 @@ impl NodeConfig {
     /// Returns the nodes that this configuration stands for: the hash slots of a cluster, one partition after the other,
     /// or else itself.
     pub fn nodes(&self) -> Vec<NodeConfig> {
-        let at = |slot: Slot| NodeConfig {
-            name: slot.name(),
-            slot: Some(slot),
-            ..self.clone()
-        };
-        match self.is_on_cluster() && self.slot.is_none() {
-            true => Slot::all(self.partitions).into_iter().map(at).collect(),
-            false => vec![self.clone()],
+        if !self.is_on_cluster() || self.slot.is_some() {
+            return vec![self.clone()];
         }
+        Slot::all(self.partitions)
+            .into_iter()
+            .map(|slot| NodeConfig {
+                name: slot.name(),
+                slot: Some(slot),
+                ..self.clone()
+            })
+            .collect()
     }
 
     /// Returns the number of [partitions](crate::docs::deployments#partitions) of a cluster. Other nodes have one.
@@ -308,12 +319,12 @@ impl NodeConfig {
         self.slot
     }
 
-    /// Returns what this node's keys begin with.
+    /// Returns the prefix of this node's keys: `prefix`, followed on a cluster by the hash tag of the node's slot.
     pub(crate) fn key_prefix(&self, prefix: &str) -> Arc<str> {
         format!("{prefix}{}", self.slot.map(Slot::tag).unwrap_or_default()).into()
     }
 
-    /// Returns the name of a Sentinel group's master. `None` if the node is no group.
+    /// Returns the name under which the sentinels monitor the master. `None` unless the node is a Sentinel group.
     pub(crate) fn service(&self) -> Option<&str> {
         match &self.config.server {
             ServerConfig::Sentinel { service_name, .. } => Some(service_name),
@@ -321,7 +332,8 @@ impl NodeConfig {
         }
     }
 
-    /// Returns the listed sentinels, or the listed servers of a cluster.
+    /// Returns the addresses in the URL, from which the discovery of the master starts: sentinels, or a cluster's
+    /// servers.
     pub(crate) fn seeds(&self) -> impl Iterator<Item = HostAndPort> {
         self.config
             .server
@@ -330,8 +342,8 @@ impl NodeConfig {
             .map(|server| host_and_port(&server))
     }
 
-    /// Returns the configuration with current credentials and certificates, and how long the credentials are valid. A group or a slot needs the
-    /// address of its `master`.
+    /// Returns the configuration for a new connection, with fresh credentials and certificates, and how long the
+    /// credentials are valid. For a Sentinel group or a hash slot, pass the address of its `master`.
     pub(crate) async fn current(
         &self,
         master: Option<&HostAndPort>,
@@ -343,7 +355,8 @@ impl NodeConfig {
         Ok((self.with_current_tls(config).await?, valid_for))
     }
 
-    /// Returns the configuration for a sentinel of the group, or a server of the cluster.
+    /// Returns the configuration for connecting to a sentinel or a cluster server in a poll. A sentinel gets its own
+    /// credentials, and no database.
     pub(crate) async fn for_discovery_peer(
         &self,
         address @ (host, port): &HostAndPort,
@@ -386,13 +399,13 @@ impl NodeConfig {
         let mut config = self.config.clone();
         let mut valid_for = None;
         if let Some(provider) = &self.credentials {
-            let given = provider.provide().await.map_err(|reason| {
+            let provided = provider.provide().await.map_err(|reason| {
                 let reason = format!("no credentials: {reason}");
                 fault::disconnected(reason.into())
             })?;
-            config.username = given.username.or(config.username);
-            config.password = Some(given.password);
-            valid_for = given.valid_for;
+            config.username = provided.username.or(config.username);
+            config.password = Some(provided.password);
+            valid_for = provided.valid_for;
         }
         Ok((config, valid_for))
     }
@@ -410,10 +423,12 @@ fn host_and_port(server: &Server) -> HostAndPort {
     ((*server.host).into(), server.port)
 }
 
+/// Returns a node's name: its address and database, without credentials. `None` if `config` lists no server.
 fn name_of(config: &Config) -> Option<Arc<str>> {
     let address = match &config.server {
         ServerConfig::Centralized { server } => shown(&host_and_port(server)),
-        // Many groups have the same service name, so a sentinel is a part of the name: the same one in any order.
+        // Many groups share a service name, such as "mymaster", so the node's name includes a sentinel. Taking the
+        // smallest address makes the name independent of the order in the URL.
         ServerConfig::Sentinel {
             hosts, service_name, ..
         } => {

@@ -1,4 +1,4 @@
-//! How URLs are read, and why they are refused.
+//! Tests of URL parsing: the accepted forms, and the error for each rejected form.
 
 use super::*;
 
@@ -30,7 +30,7 @@ fn addresses() {
 }
 
 #[test]
-fn credentials_are_decoded_and_never_shown() {
+fn credentials_are_decoded_and_hidden() {
     let url = "redis://us%65r:p%40ss%3Aw@h:1";
     let parsed = config(url);
     assert_eq!(parsed.username.as_deref(), Some("user"));
@@ -63,7 +63,7 @@ fn sockets() {
 }
 
 #[test]
-fn unusable_urls_are_refused_with_the_reason_and_without_secrets() {
+fn bad_urls_fail_without_secrets() {
     for (url, reason) in [
         ("", "empty"),
         ("10.0.0.1:6379", "no scheme; write redis://host:port"),
@@ -138,7 +138,7 @@ fn unusable_urls_are_refused_with_the_reason_and_without_secrets() {
 }
 
 #[test]
-fn errors_name_only_the_character_at_fault() {
+fn errors_name_offending_character() {
     for (url, ending) in [
         ("redis://:SECRET#x@h", "write %23 for '#'"),
         ("redis://u:SECRET?x@h/1?restart_guard=off", "write %3F for '?'"),
@@ -167,7 +167,7 @@ fn errors_name_only_the_character_at_fault() {
 
 #[cfg(not(feature = "tls"))]
 #[test]
-fn tls_without_the_feature_says_so() {
+fn tls_needs_feature() {
     assert!(
         NodeConfig::from_url("rediss://h")
             .unwrap_err()
@@ -177,7 +177,7 @@ fn tls_without_the_feature_says_so() {
 }
 
 #[test]
-fn ready_made_configurations_name_one_server() {
+fn fred_config_needs_server() {
     assert_eq!(
         &**NodeConfig::from_fred(Config::default()).unwrap().name(),
         "127.0.0.1:6379"

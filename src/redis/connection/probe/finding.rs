@@ -1,4 +1,6 @@
-//! A finding: a fault of a node or of the set, and the advice against it.
+//! [`Finding`]: a problem with a node or with the node set, and advice on how to fix it.
+//!
+//! The probe logs findings when it connects, and `quorlock doctor` prints them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,7 +27,7 @@ pub struct Finding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Severity {
-    /// The node gives no locks, and waiting does not help; or two holders of one lock are possible.
+    /// The node grants no locks, and waiting does not help; or two holders of one lock are possible.
     Error,
     /// Locks work, but they are slower, or fewer failures are survived.
     Warning,
@@ -68,12 +70,13 @@ impl Finding {
         Finding::new(Severity::Warning, code, seen, advice)
     }
 
-    /// `what` could not be checked, for the reason `why`.
+    /// Returns a finding that `what` could not be checked, for the reason `why`.
     pub(crate) fn unknown(what: &str, why: impl fmt::Display, advice: impl Into<String>) -> Finding {
         let seen = format!("could not be checked: {what} ({why})");
         Finding::new(Severity::Unknown, "not_checked", seen, advice)
     }
 
+    /// Attributes this finding to the node with this name.
     pub(crate) fn on(mut self, node: &Arc<str>) -> Finding {
         self.node = Some(node.clone());
         self

@@ -1,4 +1,5 @@
-//! Reads a server's `INFO`.
+//! Parses the reply to `INFO`, which has one `name:value` field per line, and hides the differences between Redis and
+//! Valkey.
 
 use std::collections::HashMap;
 
@@ -21,7 +22,7 @@ impl Info {
         self.0.get(name).map(String::as_str)
     }
 
-    /// Returns a field that is a number. `None` for anything else.
+    /// Returns a numeric field. `None` if it is missing or is not a number.
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
         self.text(name)?.parse().ok()
     }

@@ -1,12 +1,20 @@
-//! Checks from a server's `INFO` whether it may vote (R1). No I/O: `link/` sends the commands.
+//! Checks from a server's `INFO` whether it can be a node (R1).
 //!
-//! `info.rs` parses the answer. `settings.rs` finds settings that are allowed but risky. `finding.rs` describes such a problem.
+//! A node must be a master of a supported version, and no server may be two nodes of one set. Each new connection is
+//! probed before it carries lock requests. This folder does no I/O; the caller sends the commands.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod.rs` | rejects unfit servers, identifies the server process, and detects duplicate servers |
+//! | `info.rs` | parses the reply to `INFO` |
+//! | `settings.rs` | finds server settings that are allowed but risky |
+//! | `finding.rs` | describes such a problem, with advice |
 
 pub(crate) mod finding;
 pub(crate) mod info;
 pub(crate) mod settings;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use crate::node::Unfit;
@@ -14,36 +22,32 @@ use crate::protocol::set::incarnation::{IncarnationId, Process};
 use crate::sys::mutex::lock;
 use info::Info;
 
-/// Major and minor version. Older servers cannot restrict channels, and the tests do not run on them.
-const OLDEST_VERSION: (u32, u32) = (6, 2);
+/// The oldest supported major and minor version. Older servers have no ACL rules for channels, and are not tested.
+const MIN_VERSION: (u32, u32) = (6, 2);
 
-/// Reads which process the server is. Fails if it is of a kind that may not vote.
+/// Identifies the server process from its `INFO`. Fails if the server cannot be a node, for example because it is a
+/// replica. `epoch` is the configuration epoch under which the sentinels named this master, if any.
 pub(crate) fn process(info: &Info, epoch: Option<u64>, is_slot: bool) -> Result<Process, Unfit> {
-    let field = |name: &str| info.text(name);
-    let need = |name: &str| {
-        field(name).ok_or_else(|| Unfit::Unreadable {
-            detail: format!("{name} is missing").into(),
-        })
-    };
-
     if info.mode() == Some("sentinel") {
         return Err(Unfit::Sentinel);
     }
-    if !is_slot && (info.mode() == Some("cluster") || field("cluster_enabled") == Some("1")) {
+    if !is_slot && (info.mode() == Some("cluster") || info.text("cluster_enabled") == Some("1")) {
         return Err(Unfit::ClusterMember);
     }
-    if need("role")? != "master" {
+    if required(info, "role")? != "master" {
         return Err(Unfit::Replica);
     }
-    let version = info.version().map_or_else(|| need("redis_version"), Ok)?;
-    if numbers(version).is_none_or(|version| version < OLDEST_VERSION) {
+    let version = info
+        .version()
+        .map_or_else(|| required(info, "redis_version"), Ok)?;
+    if major_and_minor(version).is_none_or(|version| version < MIN_VERSION) {
         return Err(Unfit::TooOld {
             version: version.into(),
         });
     }
-    let run_id = need("run_id")?;
+    let run_id = required(info, "run_id")?;
     let former_master = former_master(info);
-    // Both ids go into the record, which is split at spaces.
+    // Both IDs are stored in the node's incarnation record, whose fields are separated by spaces.
     if !is_id(run_id) || !former_master.as_deref().is_none_or(is_id) {
         return Err(Unfit::Unreadable {
             detail: "its run_id or master_replid2 is not an id".into(),
@@ -56,6 +60,13 @@ pub(crate) fn process(info: &Info, epoch: Option<u64>, is_slot: bool) -> Result<
     })
 }
 
+/// Returns a field of `INFO` without which the server cannot be checked.
+fn required<'a>(info: &'a Info, name: &str) -> Result<&'a str, Unfit> {
+    info.text(name).ok_or_else(|| Unfit::Unreadable {
+        detail: format!("{name} is missing").into(),
+    })
+}
+
 /// Returns whether the text can be an id. Redis and Valkey use 40 hexadecimal digits; other servers may differ.
 fn is_id(text: &str) -> bool {
     (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
@@ -63,34 +74,38 @@ fn is_id(text: &str) -> bool {
 
 /// Returns the replication id of a promoted server's former master. `None` if there is none, which `INFO` shows as zeros.
 fn former_master(info: &Info) -> Option<Arc<str>> {
-    let history = info.text("master_replid2")?;
-    history.bytes().any(|digit| digit != b'0').then(|| history.into())
+    let replication_id = info.text("master_replid2")?;
+    replication_id
+        .bytes()
+        .any(|digit| digit != b'0')
+        .then(|| replication_id.into())
 }
 
-/// Returns whether `INFO` shows the same process, still a master, and with no data from another server since the probe. A proxy may
-/// keep a connection while the server behind it changes.
+/// Returns whether `info` still shows the probed `process`: the same run ID, still a master, and not resynchronised
+/// from another server since. An open connection does not prove that, because a proxy can switch servers behind it.
 pub(crate) fn is_still(info: &Info, process: &Process) -> bool {
     let former = former_master(info);
     let has_same_data = former.is_none() || former == process.former_master;
     info.text("run_id") == Some(&process.run_id) && info.text("role") == Some("master") && has_same_data
 }
 
-/// Returns whether the server knows `SPUBLISH`, as Redis 7 and Valkey do.
+/// Returns whether the server supports sharded Pub/Sub (`SPUBLISH`), as Redis 7 and Valkey do.
 pub(crate) fn has_sharded_channels(info: &Info) -> bool {
     info.version()
-        .and_then(numbers)
+        .and_then(major_and_minor)
         .is_some_and(|(major, _)| major >= 7)
 }
 
 /// Returns the major and the minor version. `None` if they are not numbers.
-fn numbers(version: &str) -> Option<(u32, u32)> {
+fn major_and_minor(version: &str) -> Option<(u32, u32)> {
     let mut parts = version.split('.').map(|part| part.parse().ok());
     Some((parts.next()??, parts.next()??))
 }
 
-/// The server of each node of a set, by run id, so that no server votes twice.
+/// The run ID of the server behind each node, by node number. It detects two addresses that lead to one server, which
+/// would otherwise vote twice.
 #[derive(Debug, Default)]
-pub(crate) struct RunIds(Mutex<HashMap<usize, Entry>>);
+pub(crate) struct RunIds(Mutex<BTreeMap<usize, Entry>>);
 
 #[derive(Debug)]
 struct Entry {
@@ -100,12 +115,13 @@ struct Entry {
 }
 
 impl RunIds {
-    /// Refuses a server that already belongs to a node other than `node`.
+    /// Fails if the server with this run ID already belongs to a node other than `node`.
     pub(crate) fn check(&self, node: usize, run_id: &Arc<str>) -> Result<(), Unfit> {
-        refuse_twice(&lock(&self.0), node, run_id)
+        reject_duplicate(&lock(&self.0), node, run_id)
     }
 
-    /// Enters the server behind node number `node`, in place of the one that was there before.
+    /// Records the server behind `node`, replacing the previous one. Fails if the server already belongs to another
+    /// node.
     pub(crate) fn enter(
         &self,
         node: usize,
@@ -114,7 +130,7 @@ impl RunIds {
         incarnation: IncarnationId,
     ) -> Result<(), Unfit> {
         let mut entries = lock(&self.0);
-        refuse_twice(&entries, node, run_id)?;
+        reject_duplicate(&entries, node, run_id)?;
         entries.insert(
             node,
             Entry {
@@ -131,8 +147,10 @@ impl RunIds {
         lock(&self.0).remove(&node);
     }
 
-    /// Returns whether another node's server has this incarnation. Then this node is a copy, or the other has changed since its probe.
-    /// One server under two names is no copy: it is refused, and keeps its incarnation.
+    /// Returns whether another node has the same incarnation ID on a different server. Then this server's data is a
+    /// copy of that server's, or the other entry is stale.
+    ///
+    /// The same server under two addresses is not a copy: `check` rejects it, and it keeps its incarnation.
     pub(crate) fn is_taken(&self, node: usize, run_id: &Arc<str>, incarnation: IncarnationId) -> bool {
         let entries = lock(&self.0);
         let mut others = entries.iter().filter(|(number, _)| **number != node);
@@ -140,7 +158,7 @@ impl RunIds {
     }
 }
 
-fn refuse_twice(entries: &HashMap<usize, Entry>, node: usize, run_id: &Arc<str>) -> Result<(), Unfit> {
+fn reject_duplicate(entries: &BTreeMap<usize, Entry>, node: usize, run_id: &Arc<str>) -> Result<(), Unfit> {
     let mut others = entries.iter().filter(|(number, _)| **number != node);
     match others.find(|(_, entry)| entry.run_id == *run_id) {
         Some((_, entry)) => Err(Unfit::Duplicate {
@@ -178,14 +196,14 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_master_may_vote() {
+    fn accepts_plain_master() {
         let found = process(&info(&[]), None, false).unwrap();
         assert_eq!(&*found.run_id, "abc");
         assert_eq!(found.former_master, None);
     }
 
     #[test]
-    fn a_server_that_is_no_independent_master_may_not_vote() {
+    fn rejects_unfit_servers() {
         let cases = [
             (("role", "slave"), Unfit::Replica),
             (("cluster_enabled", "1"), Unfit::ClusterMember),
@@ -238,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_compared_as_numbers_and_valkey_by_its_own() {
+    fn compares_versions_numerically() {
         for version in ["6.2.0", "6.10.1", "7.0.15", "10.0.0", "255.255.255"] {
             assert!(
                 process(&info(&[("redis_version", version)]), None, false).is_ok(),
@@ -251,28 +269,31 @@ mod tests {
     }
 
     #[test]
-    fn a_master_whose_data_came_from_another_server_is_told() {
+    fn detects_resynchronised_master() {
         let facts = |former| process(&info(&[("master_replid2", former)]), None, false).unwrap();
         let replication = |role: &str, former: &str| info(&[("role", role), ("master_replid2", former)]);
-        let (never, once) = (facts("000"), facts("0ab0"));
-        assert_eq!(once.former_master.as_deref(), Some("0ab0"));
+        let never_promoted = facts("000");
+        let promoted = facts("0ab0");
+        assert_eq!(promoted.former_master.as_deref(), Some("0ab0"));
         for (info, process, still) in [
-            (replication("master", "000"), &never, true),
-            (replication("slave", "000"), &never, false),
-            (info(&[("run_id", "other")]), &never, false),
-            (replication("master", "0ab0"), &never, false),
-            (replication("master", "0ab0"), &once, true),
-            (replication("master", "cd"), &once, false),
-            // The server forgets the history after an hour without replicas.
-            (replication("master", "000"), &once, true),
+            (replication("master", "000"), &never_promoted, true),
+            (replication("slave", "000"), &never_promoted, false),
+            (info(&[("run_id", "other")]), &never_promoted, false),
+            (replication("master", "0ab0"), &never_promoted, false),
+            (replication("master", "0ab0"), &promoted, true),
+            (replication("master", "cd"), &promoted, false),
+            // A server clears `master_replid2` after an hour without replicas.
+            (replication("master", "000"), &promoted, true),
         ] {
             assert_eq!(is_still(&info, process), still, "{info:?}");
         }
     }
 
     #[test]
-    fn an_incarnation_is_taken_while_another_node_is_known_to_be_it() {
-        let (run_ids, one, other) = (RunIds::default(), IncarnationId::from(7), IncarnationId::from(8));
+    fn detects_copied_incarnation() {
+        let run_ids = RunIds::default();
+        let one = IncarnationId::from(7);
+        let other = IncarnationId::from(8);
         let enter = |node, name: &str, id| run_ids.enter(node, &name.into(), &name.into(), id).unwrap();
         enter(0, "a:1", one);
         enter(1, "b:1", other);
@@ -284,9 +305,10 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_entered_once_and_a_restarted_one_again() {
+    fn rejects_duplicate_until_restart() {
         let run_ids = RunIds::default();
-        let (a, b): (Arc<str>, Arc<str>) = ("a:1".into(), "b:1".into());
+        let a: Arc<str> = "a:1".into();
+        let b: Arc<str> = "b:1".into();
         let enter = |node, name, run: &str| run_ids.enter(node, name, &run.into(), IncarnationId::from(7));
         enter(0, &a, "run1").unwrap();
         enter(0, &a, "run1").unwrap();

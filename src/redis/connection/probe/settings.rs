@@ -1,46 +1,54 @@
-//! Server settings that are allowed but risky. Each probe checks them (R1).
+//! Finds server settings that are allowed but risky: weak persistence, and key eviction.
+//!
+//! The probe checks them on every new connection (R1), and `quorlock doctor` reports them. The main risk is to
+//! completion marks, the long-lived keys which record that a scheduled job has run.
 
 use super::finding::Finding;
 use super::info::Info;
 use crate::protocol::set::incarnation::Durability;
 
-/// Returns whether the server keeps everything that it acknowledges. If that is not certain, also returns why.
+/// Returns whether every acknowledged write survives a crash of the server, and a finding if that is not certain.
 ///
-/// `fsync` has the settings with `appendfsync` in their name. It is empty if the server does not show them.
+/// `fsync` has the settings with `appendfsync` in their name. It is empty if the server rejected `CONFIG GET`.
 pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability, Option<Finding>) {
-    // A server that starts with `appendonly yes` but has no AOF ignores its snapshot.
+    // The advice uses `CONFIG SET`, which writes the append-only file at once. A server that restarts with `appendonly
+    // yes` and without that file ignores its snapshot, and starts empty.
     const SWITCH_ON: &str = "run CONFIG SET appendonly yes, CONFIG SET appendfsync always and CONFIG REWRITE; \
                              if only its file is changed, the server restarts empty";
-    let partial = |code, seen: String, advice: &str| {
-        let finding = Finding::warning(code, seen, advice);
-        (Durability::Partial, Some(finding))
-    };
     if info.text("aof_enabled") == Some("0") {
-        let seen =
-            "appendonly is off: a restart loses the marks of periods, and the result of a change of the set";
+        let seen = "appendonly is off: a restart loses the completion marks of scheduled jobs, and the result of a change of the node set";
         return partial("appendonly_off", seen.to_owned(), SWITCH_ON);
     }
-    let setting = |name| {
-        let mut settings = fsync.iter().filter(|(setting, _)| setting == name);
-        settings.next().map(|(_, value)| value.as_str())
-    };
-    match (setting("appendfsync"), setting("no-appendfsync-on-rewrite")) {
+    match (
+        setting(fsync, "appendfsync"),
+        setting(fsync, "no-appendfsync-on-rewrite"),
+    ) {
         (Some("always"), Some("yes")) => partial(
             "no_appendfsync_on_rewrite",
-            "no-appendfsync-on-rewrite is yes: a crash may lose the latest marks of periods".to_owned(),
+            "no-appendfsync-on-rewrite is yes: a crash may lose the latest completion marks of scheduled jobs".to_owned(),
             "use no-appendfsync-on-rewrite no",
         ),
         (Some("always"), _) => (Durability::Full, None),
         (Some(policy), _) => partial(
             "appendfsync_not_always",
-            format!("appendfsync is {policy}: a crash may lose the latest marks of periods"),
+            format!("appendfsync is {policy}: a crash may lose the latest completion marks of scheduled jobs"),
             "use appendfsync always",
         ),
         (None, _) => (Durability::Unknown, Some(fsync_unreadable())),
     }
 }
 
-/// The server's `appendfsync` is not known.
+/// Returns partial durability, with a warning that explains it.
+fn partial(code: &'static str, seen: String, advice: &str) -> (Durability, Option<Finding>) {
+    (Durability::Partial, Some(Finding::warning(code, seen, advice)))
+}
+
+fn setting<'a>(settings: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    let (_, value) = settings.iter().find(|(setting, _)| setting == name)?;
+    Some(value)
+}
+
+/// Returns the finding for a server whose `appendfsync` setting cannot be read.
 pub(crate) fn fsync_unreadable() -> Finding {
     Finding::warning(
         "appendfsync_unreadable",
@@ -49,25 +57,27 @@ pub(crate) fn fsync_unreadable() -> Finding {
     )
 }
 
-/// Returns the policy of a server that may delete keys before they expire.
+/// Returns the server's `maxmemory-policy`, unless that is `noeviction`.
 pub(crate) fn eviction_policy(info: &Info) -> Option<&str> {
     info.text("maxmemory_policy")
         .filter(|policy| *policy != "noeviction")
 }
 
-/// Returns whether the server may also delete keys without an expiry.
+/// Returns whether the server can evict even keys without an expiry. That includes the backup copies of completion
+/// marks.
 pub(crate) fn may_evict_marks(info: &Info) -> bool {
     eviction_policy(info).is_some_and(|policy| !policy.starts_with("volatile-"))
 }
 
-/// Returns the finding about a server that may delete locks before they expire.
+/// Returns a finding if the server can evict lock keys before they expire.
 pub(crate) fn eviction(info: &Info) -> Option<Finding> {
     let policy = eviction_policy(info)?;
-    let marks = match may_evict_marks(info) {
-        true => ", and can evict the marks of periods",
-        false => "",
+    let marks = if may_evict_marks(info) {
+        ", and can evict the completion marks of scheduled jobs"
+    } else {
+        ""
     };
-    let seen = format!("maxmemory-policy is {policy}: once it is full, the node gives no locks{marks}");
+    let seen = format!("maxmemory-policy is {policy}: once it is full, the node grants no locks{marks}");
     let advice = "use noeviction";
     Some(match info.number("maxmemory") {
         // Without a limit, nothing is evicted until somebody sets one.
@@ -76,7 +86,7 @@ pub(crate) fn eviction(info: &Info) -> Option<Finding> {
     })
 }
 
-/// The user may not announce releases (W2).
+/// Returns the finding for an ACL user that may not publish the messages which wake waiters after a release (W2).
 pub(crate) fn cannot_publish(command: &str, prefix: &str) -> Finding {
     Finding::warning(
         "cannot_publish",
@@ -91,7 +101,7 @@ mod tests {
     use crate::redis::connection::probe::finding::Severity;
 
     #[test]
-    fn the_advice_to_switch_appendonly_on_keeps_the_data() {
+    fn appendonly_advice_keeps_data() {
         let (_, finding) = durability(&Info::read("aof_enabled:0\r\n"), &[]);
         assert!(
             finding
@@ -102,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn durability_needs_every_write_on_disk() {
+    fn full_durability_needs_fsync_always() {
         for (info, fsync, durability, code) in [
             (
                 "aof_enabled:1",
@@ -144,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn eviction_matters_more_with_a_limit() {
+    fn eviction_is_error_with_maxmemory() {
         for (info, severity) in [
             ("maxmemory_policy:noeviction\nmaxmemory:1", None),
             (

@@ -1,0 +1,132 @@
+//! Finds the ACL permissions that the user lacks on a server.
+//!
+//! Only administrators can read a user's ACL rules. So the doctor sends a harmless form of each command in [`RIGHTS`],
+//! and looks for permission errors.
+
+use tokio_util::bytes::BytesMut;
+
+use super::judge::{CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS};
+use crate::node::Fault;
+use crate::options::literal;
+use crate::redis::admin::write_probe::ProbeKey;
+use crate::redis::wire::fault;
+use crate::redis::wire::resp::{self, Value};
+use crate::redis::wire::socket::Setup;
+
+/// Tries every command that the library needs, and returns the permissions that are missing. `is_sharded` selects the
+/// commands of sharded Pub/Sub. May leave the connection in subscriber mode.
+pub(super) async fn missing_rights(
+    connection: &mut Setup,
+    prefix: &str,
+    is_sharded: bool,
+) -> Result<Vec<MissingRight>, Fault> {
+    let key = ProbeKey::new(prefix);
+    let missing = ProbeKey::new(prefix);
+    let written = connection.exchange(vec![key.write()]).await?;
+    // If the write was rejected, skip the commands on that key: `INCR` would create it without an expiry.
+    let is_written = !matches!(written[..], [Value::Error(_)]);
+    let rights = RIGHTS
+        .iter()
+        .map(|right| if is_sharded { right.sharded() } else { right })
+        .filter(|right| is_written || !right.trial.contains(&EXISTING_KEY));
+    let rights: Vec<_> = rights.collect();
+    // Write the key again and delete it in the same batch as the trials. Between two batches it could expire, and
+    // `INCR` would then recreate it without an expiry. The deletion goes before the Pub/Sub commands, because a
+    // subscribed connection accepts few other commands.
+    let first_subscriber_command = rights
+        .iter()
+        .position(|right| right.purpose == Purpose::Listening);
+    let first_subscriber_command = first_subscriber_command.unwrap_or(rights.len());
+    let mut commands: Vec<BytesMut> = rights
+        .iter()
+        .map(|right| encode_trial(right.trial, &key, &missing))
+        .collect();
+    commands.insert(first_subscriber_command, key.delete());
+    commands.insert(0, key.write());
+    let mut replies = connection.exchange(commands).await?;
+    // Drop the replies to the write and the deletion.
+    if replies.len() == rights.len() + 2 {
+        replies.remove(first_subscriber_command + 1);
+        replies.remove(0);
+    }
+    let missing_rights = rights.iter().zip(&replies).filter_map(|(right, reply)| {
+        Some(MissingRight {
+            name: right_denied_by(reply, right.name, prefix)?,
+            purpose: right.purpose,
+        })
+    });
+    Ok(missing_rights.collect())
+}
+
+/// Encodes a trial command, with real names in place of its placeholders.
+fn encode_trial(trial: &[&str], existing: &ProbeKey, missing: &ProbeKey) -> BytesMut {
+    let words: Vec<&str> = trial
+        .iter()
+        .map(|word| match *word {
+            EXISTING_KEY => existing.name(),
+            MISSING_KEY | CHANNEL => missing.name(),
+            word => word,
+        })
+        .collect();
+    resp::command(&words)
+}
+
+/// If `reply` is a permission error, returns the ACL rule that the user lacks: `right` itself, or access to the keys or
+/// the channels under `prefix`.
+fn right_denied_by(reply: &Value, right: &str, prefix: &str) -> Option<String> {
+    let Value::Error(message) = reply else { return None };
+    // A command that the server has renamed or removed is just as unusable as a forbidden one.
+    if message.starts_with("ERR unknown command") {
+        return Some(format!("{right} (renamed or removed on the server)"));
+    }
+    let prefix = literal(prefix);
+    let Some(Fault::NoPermission { .. }) = fault::named(message) else {
+        return None;
+    };
+    let (_, forbidden) = message.split_once(" to access ").unwrap_or_default();
+    Some(match forbidden {
+        "" => right.to_owned(),
+        channel if channel.contains("channel") => format!("&{prefix}*"),
+        _ => format!("~{prefix}*"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_names_missing_right() {
+        for (message, right) in [
+            (
+                "NOPERM this user has no permissions to run the 'get' command or its subcommand",
+                Some("+get"),
+            ),
+            (
+                "NOPERM User app has no permissions to run the 'get' command",
+                Some("+get"),
+            ),
+            (
+                "ERR unknown command 'GET', with args beginning with: 'x' ",
+                Some("+get (renamed or removed on the server)"),
+            ),
+            (
+                "NOPERM this user has no permissions to access one of the keys used as arguments",
+                Some("~p:*"),
+            ),
+            ("NOPERM No permissions to access a key", Some("~p:*")),
+            (
+                "NOPERM this user has no permissions to access one of the channels used as arguments",
+                Some("&p:*"),
+            ),
+            ("NOPERM No permissions to access a channel", Some("&p:*")),
+            ("NOSCRIPT No matching script. Please use EVAL.", None),
+            ("ERR value is not an integer or out of range", None),
+            ("OOM command not allowed when used memory > 'maxmemory'.", None),
+        ] {
+            let found = right_denied_by(&Value::Error(message.to_owned()), "+get", "p:");
+            assert_eq!(found.as_deref(), right, "{message}");
+        }
+        assert_eq!(right_denied_by(&Value::Nil, "+get", "p:"), None);
+    }
+}
