@@ -2,10 +2,8 @@
 //!
 //! A malformed URL can have its password anywhere, so a message quotes only text that cannot be part of a password.
 
-use super::{CLUSTER_URL, SENTINEL_URL, parse};
-
-/// The characters that end a URL's user name or password prematurely, and their percent-encodings.
-const ESCAPES: [(char, &str); 3] = [('/', "%2F"), ('?', "%3F"), ('#', "%23")];
+pub(super) const CLUSTER_URL: &str = "redis-cluster://HOST:PORT?node=HOST:PORT";
+pub(super) const SENTINEL_URL: &str = "redis-sentinel://HOST:PORT?sentinelServiceName=NAME";
 
 /// Rejects frequent mistakes that the URL parser would accept, or would report with an unhelpful message.
 pub(super) fn reject_common_typos(text: &str) -> Result<(), String> {
@@ -52,32 +50,6 @@ fn has_bare_ipv6(text: &str) -> bool {
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
     host.matches(':').count() > 1 && host.chars().all(|c| c == ':' || c.is_ascii_hexdigit())
-}
-
-/// Returns advice on the characters that must be percent-encoded in the user name or the password. `None` unless
-/// encoding them makes the URL valid.
-pub(super) fn unescaped_characters(text: &str) -> Option<String> {
-    let (scheme, rest) = text.split_once("://")?;
-    let (login, address) = rest.rsplit_once('@')?;
-    // In these URLs the '@' belongs to a socket's path or to a parameter's value, and does not end a password.
-    if scheme.contains("unix") || login.to_lowercase().contains("password=") {
-        return None;
-    }
-    let mut escaped = login.to_owned();
-    let mut advice = Vec::new();
-    for (character, escape) in ESCAPES {
-        if login.contains(character) {
-            escaped = escaped.replace(character, escape);
-            advice.push(format!("{escape} for '{character}'"));
-        }
-    }
-    if advice.is_empty() || parse(&format!("{scheme}://{escaped}@{address}")).is_err() {
-        return None;
-    }
-    Some(format!(
-        "the user name or password has a character that must be escaped; write {}",
-        advice.join(", ")
-    ))
 }
 
 /// Returns advice on a character that is invalid in a host or a port. `None` if there is no such character, or if it

@@ -6,8 +6,9 @@
 use fred::types::config::{Config, ServerConfig};
 use url::Url;
 
-use super::advice::unknown_parameter;
-use super::{DEFAULT_PORT, Login, MAX_PARTITIONS, NodeUrl, SENTINEL_URL, host, tcp_config};
+use super::advice::{SENTINEL_URL, unknown_parameter};
+use super::parsed::{Login, MAX_PARTITIONS, NodeUrl};
+use super::standalone::{DEFAULT_PORT, host, tcp_config};
 
 const SENTINEL_PORT: u16 = 26379;
 const SENTINEL_PARAMETERS: &str =

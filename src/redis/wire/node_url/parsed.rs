@@ -1,0 +1,24 @@
+//! The result of parsing a node's URL: fred's configuration, and the settings that fred has no place for.
+
+use fred::types::config::Config;
+
+/// The limit for `?partitions=`. Each partition has its own heartbeats, so more partitions would put a noticeable load
+/// on the cluster.
+pub(crate) const MAX_PARTITIONS: usize = 64;
+
+/// A parsed node URL.
+pub(crate) struct NodeUrl {
+    pub(crate) config: Config,
+    pub(crate) sentinel_login: Login,
+    /// A cluster's number of partitions. 1 for other nodes.
+    pub(crate) partitions: usize,
+    /// `None` if the URL has no parameter `restart_guard`.
+    pub(crate) restart_guard: Option<bool>,
+}
+
+/// The user name and the password for a group's sentinels, which may differ from the master's.
+#[derive(Clone, Default)]
+pub(crate) struct Login {
+    pub(crate) username: Option<String>,
+    pub(crate) password: Option<String>,
+}
