@@ -2,6 +2,7 @@
 
 mod calls;
 mod cold;
+mod latency;
 mod mock;
 mod node_model;
 mod randomised;

@@ -84,7 +84,7 @@ impl World {
             self.pass_until(10 * self.plan.window, World::is_quiet);
         }
         if let Some(index) = self.processes.iter().position(|it| it.host.number == proposer) {
-            self.processes.remove(index);
+            self.kill(index);
             self.note("proposer killed", "");
         }
         self.change(target);

@@ -51,7 +51,7 @@ impl World {
     pub(super) fn inflict(&mut self, fault: Fault, number: usize) {
         let (mut new, clock, spare) = (
             self.plan.server(&mut self.rng),
-            self.clock(number),
+            self.nodes[number].clock.read(self.now),
             self.spare(number),
         );
         if fault == Fault::MoveToChecked {

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use quorlock::DetachedLease;
+use quorlock::simulation::OwnerToken;
 
 /// A time in which a client may rely on a lease. Times are in milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -25,9 +27,47 @@ pub(super) struct Ledger {
     pub(super) holds: Vec<Hold>,
     /// Leases that wait for their next client, each with its grant.
     pub(super) detached: Vec<(usize, DetachedLease)>,
+    /// For each owner token: its client, and when the client last sent a request that sets or extends a key.
+    pub(super) last_sent: BTreeMap<OwnerToken, (usize, u64)>,
+    /// A running hash of all requests and replies, with their times.
+    traffic: DefaultHasher,
+    /// Whether requests and replies also go into the log.
+    pub(super) logs_traffic: bool,
 }
 
 impl Ledger {
+    /// Updates `last_sent` from the bytes that a client has written. `lock.lua` describes the format of a request.
+    pub(super) fn note_sent(&mut self, time: u64, client: usize, bytes: &[u8]) {
+        for line in bytes.split(|byte| *byte == b'\n') {
+            if let [b'a' | b'A' | b's' | b'S' | b'e', rest @ ..] = line
+                && let Some(Ok(token)) = rest.get(..36).map(str::from_utf8)
+                && let Some(owner) = OwnerToken::from_value(token)
+            {
+                self.last_sent.insert(owner, (client, time));
+            }
+        }
+    }
+
+    /// Records that a node has executed `requests` from a client.
+    pub(super) fn trace(&mut self, time: u64, client: usize, node: usize, requests: &[u8], replies: &[u8]) {
+        (time, client, node, requests, replies).hash(&mut self.traffic);
+        if self.logs_traffic {
+            let (requests, replies) = (readable(requests), readable(replies));
+            let detail = format_args!("client {client} to node {node}: {requests} => {replies}");
+            self.note(time, "traffic", detail);
+        }
+    }
+
+    /// Returns a hash of the whole run: every byte on the wire with its time, all events and all violations.
+    pub(super) fn digest(&self) -> u64 {
+        let mut hasher = self.traffic.clone();
+        for entry in self.log.iter().filter(|(_, event, _)| *event != "traffic") {
+            entry.hash(&mut hasher);
+        }
+        self.violations.hash(&mut hasher);
+        hasher.finish()
+    }
+
     pub(super) fn note(&mut self, time: u64, event: &'static str, detail: impl Display) {
         self.log.push((time, event, detail.to_string()));
     }
@@ -76,4 +116,15 @@ impl Ledger {
             self.violations.push(format!("{what}: {}; {}", show(a), show(b)));
         }
     }
+}
+
+/// Renders RESP on one line, without the lengths and the texts of scripts.
+fn readable(resp: &[u8]) -> String {
+    let text = String::from_utf8_lossy(resp);
+    let words: Vec<&str> = text
+        .split("\r\n")
+        .filter(|word| !word.starts_with(['*', '$']) || *word == "$-1")
+        .map(|word| if word.contains('\n') { "<script>" } else { word })
+        .collect();
+    words.join(" ")
 }

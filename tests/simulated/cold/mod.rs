@@ -1,22 +1,31 @@
-//! Simulates all of the library, down to its bytes and scripts, in a world where clients seldom run: most live for one lock.
+//! A deterministic simulation of the whole library. Only the sockets are simulated: the real connections, heartbeats and Lua
+//! scripts run. A run follows exactly from its seed, down to the bytes on the wire.
 //!
 //! ```text
-//! make simulate SECONDS=600                                              optimised, and longer
-//! QUORLOCK_SIM_SEED=7 scripts/test --test simulated --no-capture cold::  one run, with its log
+//! make simulate SECONDS=600                                                     optimised, and longer
+//! QUORLOCK_SIM_SEED=7 scripts/test --test simulated --no-capture cold::without  one run, with its log
 //! ```
 //!
-//! `plan.rs` and `faults.rs` have the faults, `scenes.rs` the course of a run, `ledger.rs` the invariants on leases.
+//! With `QUORLOCK_SIM_TRAFFIC=1`, the log includes every request and reply.
 //!
-//! The seed decides all that the world does, and what the library draws from `fastrand`. Two things are not seeded: the random
-//! bits of owner tokens, which settle a split vote (W3), and the order in which tokio serves wake-ups of one millisecond. So a run
-//! may differ in its details when it is repeated, and a failure comes with its log.
+//! | files | |
+//! |---|---|
+//! | `world.rs`, `process.rs`, `network.rs`, `wire.rs`, `server.rs`, `clock.rs` | the simulator |
+//! | `scenes.rs`, `changes.rs`, `plan.rs`, `faults.rs`, `jobs.rs` | the scenario that gives `cold` its name: most clients live for one lock, so often no client is running when a server loses data |
+//! | `busy.rs` | a scenario with long-running clients under network and clock faults |
+//! | `ledger.rs` | the log of a run, and the invariants on its leases |
+//! | `replay.rs` | checks that runs repeat |
 
+mod busy;
 mod changes;
+mod clock;
 mod faults;
 mod jobs;
 mod ledger;
+mod network;
 mod plan;
 mod process;
+mod replay;
 mod scenes;
 mod server;
 mod wire;
@@ -25,131 +34,129 @@ mod world;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::env;
-use std::process::Command;
 use std::rc::Rc;
 use std::time::Instant;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
 use crate::seeds::{self, number};
 use ledger::Ledger;
-use plan::THEMES;
-use world::World;
 
-/// The number of seeds, unless the environment sets a time or a number.
-const SEEDS: u64 = 32;
+type SharedLedger = Rc<RefCell<Ledger>>;
 
-/// What has to occur in so many seeds.
-const EVENTS: &[&str] = &[
-    "granted",
-    "released",
-    "refused",
-    "lost",
-    "died with a lease",
-    "detached",
-    "detached lease extended",
-    "detached lease released",
-    "killed",
-    "frozen",
-    "thawed",
-    "long-running client",
-    "cut off for good",
-    "observed",
-    "spell without clients",
-    "durable restart",
-    "empty restart",
-    "restart from an image",
-    "promotion",
-    "snapshot",
-    "hidden fail-over",
-    "eviction",
-    "hung",
-    "partition",
-    "move to a new server",
-    "move to a checked server",
-    "wrong clock",
-    "member emptied",
-    "node emptied and used again",
-    "proposer killed",
-];
+/// Runs one seed, and records its events and violations.
+type Scenario = fn(u64, SharedLedger);
+
+struct Simulation {
+    scenario: Scenario,
+    /// The number of seeds, unless the environment sets a time or a number.
+    seeds: u64,
+    /// The events that must occur in that many seeds. Otherwise the runs prove nothing about these events.
+    events: &'static [&'static str],
+}
+
+const SHORT_LIVED: Simulation = Simulation {
+    scenario: scenes::run,
+    seeds: 32,
+    events: &[
+        "granted",
+        "released",
+        "refused",
+        "lost",
+        "died with a lease",
+        "detached",
+        "detached lease extended",
+        "detached lease released",
+        "killed",
+        "frozen",
+        "thawed",
+        "long-running client",
+        "cut off for good",
+        "observed",
+        "spell without clients",
+        "durable restart",
+        "empty restart",
+        "restart from an image",
+        "promotion",
+        "snapshot",
+        "hidden fail-over",
+        "eviction",
+        "hung",
+        "partition",
+        "move to a new server",
+        "move to a checked server",
+        "wrong clock",
+        "drifting clocks",
+        "request after its connection was closed",
+        "member emptied",
+        "node emptied and used again",
+        "proposer killed",
+    ],
+};
 
 #[test]
 fn without_running_clients_the_invariants_hold() {
-    if !forbid_sockets() {
-        return;
-    }
-    if let Some(seed) = number("QUORLOCK_SIM_SEED") {
-        return println!(
-            "{}",
-            check(seed).unwrap_or_else(|failure| panic!("{failure}")).text()
-        );
-    }
-    let (mut tally, started) = (BTreeMap::new(), Instant::now());
-    let failures = seeds::many(SEEDS, check, |ledger| ledger.add_to(&mut tally));
-    tally
-        .iter()
-        .for_each(|(event, count)| println!("{count:>8} {event}"));
-    println!("in {:.1} s", started.elapsed().as_secs_f64());
-    let summary = Vec::from_iter(
-        failures
-            .iter()
-            .map(|failure| failure.split("\n\n").next().unwrap()),
-    );
-    assert!(
-        failures.is_empty(),
-        "{}\nAll failures:\n{}",
-        failures[0],
-        summary.join("\n")
-    );
-    let missing = Vec::from_iter(EVENTS.iter().filter(|event| !tally.contains_key(**event)));
-    let runs = tally.get("run").copied().unwrap_or(0);
-    assert!(missing.is_empty() || runs < SEEDS, "never occurred: {missing:?}");
+    SHORT_LIVED.run_many();
 }
 
-/// Runs one seed. An error has the violations, and the log behind an empty line.
-fn check(seed: u64) -> Result<Ledger, String> {
-    let ledger = Rc::new(RefCell::new(Ledger::default()));
-    let (_, panics) = seeds::with_panics(|| World::new(seed, ledger.clone()).run());
+impl Simulation {
+    /// Runs the seeds that the environment asks for (`seeds.rs`). Panics on a violation, or if an event is missing.
+    fn run_many(&self) {
+        if let Some(seed) = number("QUORLOCK_SIM_SEED") {
+            let ledger = self.check(seed).unwrap_or_else(|failure| panic!("{failure}"));
+            println!("{}", ledger.text());
+            return;
+        }
+        let (mut tally, started) = (BTreeMap::new(), Instant::now());
+        let failures = seeds::many(
+            self.seeds,
+            |seed| self.check(seed),
+            |ledger| ledger.add_to(&mut tally),
+        );
+        for (event, count) in &tally {
+            println!("{count:>8} {event}");
+        }
+        println!("in {:.1} s", started.elapsed().as_secs_f64());
+        let summary: Vec<_> = failures
+            .iter()
+            .map(|failure| failure.split("\n\n").next().unwrap())
+            .collect();
+        assert!(
+            failures.is_empty(),
+            "{}\nAll failures:\n{}",
+            failures[0],
+            summary.join("\n")
+        );
+        let missing: Vec<_> = self
+            .events
+            .iter()
+            .filter(|event| !tally.contains_key(**event))
+            .collect();
+        let runs = tally.get("run").copied().unwrap_or(0);
+        assert!(
+            missing.is_empty() || runs < self.seeds,
+            "never occurred: {missing:?}"
+        );
+    }
+
+    /// Runs one seed. An error has the violations, then an empty line, then the log.
+    fn check(&self, seed: u64) -> Result<Ledger, String> {
+        let ledger = simulate(seed, self.scenario, env::var_os("QUORLOCK_SIM_TRAFFIC").is_some());
+        if ledger.violations.is_empty() {
+            return Ok(ledger);
+        }
+        let violations = ledger.violations.join("\n  ");
+        Err(format!(
+            "seed {seed} (repeat with QUORLOCK_SIM_SEED={seed}):\n  {violations}\n\n{}",
+            ledger.text()
+        ))
+    }
+}
+
+/// Runs one seed. Panics, including those of the library's tasks, count as violations.
+fn simulate(seed: u64, scenario: Scenario, logs_traffic: bool) -> Ledger {
+    let ledger = SharedLedger::default();
+    ledger.borrow_mut().logs_traffic = logs_traffic;
+    let (_, panics) = seeds::with_panics(|| scenario(seed, ledger.clone()));
     let mut ledger = ledger.take();
     ledger.violations.extend(panics);
-    if ledger.violations.is_empty() {
-        return Ok(ledger);
-    }
-    let (theme, violations) = (
-        THEMES[seed as usize % THEMES.len()].name,
-        ledger.violations.join("\n  "),
-    );
-    Err(format!(
-        "seed {seed} ({theme}):\n  {violations}\n\n{}",
-        ledger.text()
-    ))
-}
-
-/// Lets this process open no further file or socket. Each client would open one, to find out whether its runtime has I/O.
-///
-/// If other tests share the process, runs this test in one of its own instead, and returns `false`.
-fn forbid_sockets() -> bool {
-    const ALONE: [&str; 2] = ["NEXTEST", "QUORLOCK_SIM_ALONE"];
-    let is_alone = ALONE.iter().any(|name| env::var_os(name).is_some());
-    if is_alone {
-        setrlimit(
-            Resource::Nofile,
-            Rlimit {
-                current: Some(0),
-                ..getrlimit(Resource::Nofile)
-            },
-        )
-        .unwrap();
-    } else {
-        let mut alone = Command::new(env::current_exe().unwrap());
-        assert!(
-            alone
-                .args(["--nocapture", "cold::"])
-                .env(ALONE[1], "1")
-                .status()
-                .unwrap()
-                .success()
-        );
-    }
-    is_alone
+    ledger
 }

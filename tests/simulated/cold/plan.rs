@@ -2,6 +2,7 @@
 
 use fastrand::Rng;
 
+use super::clock::Clock;
 use super::faults::Fault::{self, *};
 use super::server::Server;
 
@@ -42,8 +43,15 @@ pub(super) const THEMES: [Theme; 8] = [
     ),
 ];
 
-/// How far a right clock may be off, in milliseconds.
+/// How far a correct clock may be from the true time, in milliseconds.
 pub(super) const SKEW: i64 = 10;
+/// The largest rate of drift, in parts per million: the 1 % that docs/guarantees.md allows between a client and a server.
+const MAX_PPM: i64 = 10_000;
+/// How far a drifting clock gets from the true time before its drift reverses, in milliseconds. That takes longer than any TTL.
+const MAX_DRIFT: i64 = 400;
+
+/// What the wall clocks of clients show when a run begins, in milliseconds since 1970: a day in 2027.
+pub(super) const CLIENT_EPOCH: u64 = 1_800_000_000_000;
 
 pub(super) struct Plan {
     pub(super) theme: &'static Theme,
@@ -53,6 +61,8 @@ pub(super) struct Plan {
     pub(super) window: u64,
     /// How far the clock of node 0 is off, in milliseconds. No clock is set during a run.
     pub(super) wrong_clock: i64,
+    /// Whether each server's clock runs at its own rate.
+    pub(super) has_drift: bool,
 }
 
 impl Plan {
@@ -64,12 +74,54 @@ impl Plan {
             nodes,
             window: [3_000, 6_000, 12_000, 30_000][rng.usize(..4)],
             wrong_clock: 0,
+            has_drift: rng.bool(),
         };
         // Right clocks must outvote the wrong one, in every list.
         if nodes >= 3 && !plan.has_changes() && rng.u8(..4) == 0 {
             plan.wrong_clock = [-7_200_000, -3_000, 3_000, 7_200_000][rng.usize(..4)];
         }
         plan
+    }
+
+    /// Returns a plan for a scenario that injects its own faults.
+    pub(super) fn without_faults(nodes: usize, window: u64) -> Plan {
+        Plan {
+            theme: &Theme {
+                name: "none",
+                faults: &[],
+            },
+            nodes,
+            window,
+            wrong_clock: 0,
+            has_drift: false,
+        }
+    }
+
+    /// Returns the clock of a node.
+    pub(super) fn clock(&self, node: usize, rng: &mut Rng) -> Clock {
+        let error = if node == 0 { self.wrong_clock } else { 0 };
+        let (offset, max_drift) = if self.has_drift && self.has_unseen_loss() {
+            // The order of tokens rests on the clocks alone, so offset and drift together stay within `SKEW`.
+            (rng.i64(-SKEW / 2..=SKEW / 2), SKEW / 2)
+        } else {
+            (rng.i64(-SKEW..=SKEW), MAX_DRIFT)
+        };
+        let ppm = if self.has_drift {
+            [-MAX_PPM, MAX_PPM, rng.i64(-MAX_PPM..=MAX_PPM)][rng.usize(..3)]
+        } else {
+            0
+        };
+        Clock {
+            base: (self.epoch() + offset + error) * 1_000,
+            ppm,
+            max_drift: Some(max_drift * 1_000),
+        }
+    }
+
+    /// Returns the true time after which the slowest clock has advanced by `millis`.
+    pub(super) fn on_slowest_clock(&self, millis: u64) -> u64 {
+        let ppm = if self.has_drift { MAX_PPM as u64 } else { 0 };
+        (millis * 1_000_000).div_ceil(1_000_000 - ppm)
     }
 
     pub(super) fn has_changes(&self) -> bool {
@@ -104,9 +156,9 @@ impl Plan {
 
     /// Returns the time at which the run begins, in milliseconds since 1970.
     ///
-    /// Clients read the real wall clock, which decides between two nodes' clocks (F5). So the run is in 2020 or in 2100,
-    /// whichever puts the real clock on the side of the right node.
-    pub(super) fn epoch(&self) -> i64 {
+    /// The clients' wall clocks are years off, which must do no harm. But a client uses its clock to choose between the clocks
+    /// of two nodes (F5). So the run is in 2020 or in 2100, whichever puts [`CLIENT_EPOCH`] on the side of the correct node.
+    fn epoch(&self) -> i64 {
         if self.wrong_clock > 0 {
             4_100_000_000_000
         } else {

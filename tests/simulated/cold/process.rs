@@ -1,22 +1,26 @@
-//! A client process: a runtime with a paused clock of its own, so that it can be frozen and killed.
+//! A simulated client process: a tokio runtime with its own paused clock, so that the simulation can freeze and kill it.
 
 use std::cell::{Cell, RefCell};
 use std::future::pending;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
+use fastrand::Rng;
 use futures_util::future::{FutureExt, LocalBoxFuture};
-use quorlock::{NodeConfig, RedlockBuilder};
+use quorlock::simulation::simulate_host_on_this_thread;
+use quorlock::{NodeConfig, Redlock, RedlockBuilder};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 use tokio::time::{Instant, advance, sleep_until};
 
-use super::ledger::Ledger;
+use super::SharedLedger;
+use super::network::Routes;
+use super::plan::CLIENT_EPOCH;
 use super::wire::Wire;
 
-/// Returns a node's address. It is no name, so nothing is resolved.
+/// Returns a node's address. It is an IP address, so that the library resolves no name.
 pub(super) fn address(node: usize) -> String {
     format!("127.0.0.{node}:6379")
 }
@@ -30,15 +34,16 @@ pub(super) fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// What a job knows of its process. Times are true ones, in milliseconds since the run began.
+/// A job's handle to its process. Times are true times, in milliseconds since the run began.
 pub(super) struct Host {
     pub(super) number: usize,
-    pub(super) ledger: Rc<RefCell<Ledger>>,
+    pub(super) ledger: SharedLedger,
+    /// When the process started, in true time and on its runtime's clock.
     born: (u64, Instant),
     /// How long the machine has been suspended.
     slept: Arc<AtomicU64>,
     has_ended: Cell<bool>,
-    /// Returns control to the world.
+    /// Notified to return control to the world.
     yields: Arc<Notify>,
 }
 
@@ -57,7 +62,17 @@ impl Host {
         self.ledger.borrow_mut().note(self.now(), event, detail);
     }
 
-    /// Ends the process. What it drops afterwards reaches no node.
+    /// Returns a builder for a client of these nodes, which sees the suspensions of this process.
+    pub(super) fn builder(&self, nodes: &[usize]) -> RedlockBuilder {
+        let slept = self.slept.clone();
+        Redlock::builder()
+            .urls(nodes.iter().map(|node| format!("redis://{}", address(*node))))
+            // The default is the name of the executable, which differs between builds.
+            .name("simulated")
+            .suspended_time(move || ms(slept.load(Relaxed)))
+    }
+
+    /// Ends the process. Destructors that run afterwards cannot send anything.
     pub(super) async fn exit<T>(&self) -> T {
         self.has_ended.set(true);
         self.yields.notify_one();
@@ -67,26 +82,24 @@ impl Host {
 
 pub(super) struct Process {
     pub(super) host: Rc<Host>,
-    /// The time that it has reached.
+    /// The true time up to which the process has run.
     pub(super) time: u64,
-    pub(super) wires: Rc<RefCell<Vec<Wire>>>,
-    /// The nodes that it does not reach.
-    pub(super) cut: Vec<usize>,
-    /// Whether it is meant to end by itself.
+    /// The connections that the process has opened since the network last took them.
+    pub(super) new_wires: Rc<RefCell<Vec<Wire>>>,
+    pub(super) routes: Routes,
+    /// Whether the job is expected to end by itself.
     pub(super) is_brief: bool,
     pub(super) is_frozen: bool,
+    /// The source of everything random in this process, so that its draws do not affect other processes.
+    rng: Rng,
     job: LocalBoxFuture<'static, ()>,
     runtime: Runtime,
 }
 
 impl Process {
-    pub(super) fn new<F: Future<Output = ()> + 'static>(
-        number: usize,
-        time: u64,
-        ledger: Rc<RefCell<Ledger>>,
-        builder: RedlockBuilder,
-        job: impl FnOnce(Rc<Host>, RedlockBuilder) -> F + 'static,
-    ) -> Process {
+    /// Returns a process without a job.
+    pub(super) fn new(number: usize, time: u64, rng: Rng, ledger: SharedLedger) -> Process {
+        // Without an I/O driver, an attempt to use a real socket panics and fails the run.
         let runtime = Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -100,34 +113,48 @@ impl Process {
             has_ended: Cell::new(false),
             yields: Arc::default(),
         });
-        let (me, slept) = (host.clone(), host.slept.clone());
-        let job = async move {
-            job(
-                me.clone(),
-                builder.suspended_time(move || ms(slept.load(Relaxed))),
-            )
-            .await;
-            me.exit().await
-        };
         Process {
             host,
             time,
-            wires: Rc::default(),
-            cut: Vec::new(),
+            new_wires: Rc::default(),
+            routes: Routes::default(),
             is_brief: true,
             is_frozen: false,
-            job: job.boxed_local(),
+            rng,
+            job: pending().boxed_local(),
             runtime,
         }
+    }
+
+    /// Sets the main function of the process. The process exits when `job` returns.
+    pub(super) fn set_job(&mut self, job: impl Future<Output = ()> + 'static) {
+        let host = self.host.clone();
+        self.job = Box::pin(async move {
+            job.await;
+            host.exit().await
+        });
     }
 
     pub(super) fn has_ended(&self) -> bool {
         self.host.has_ended.get()
     }
 
-    /// Runs until `horizon`, or until it sends something.
+    pub(super) fn alive_tasks(&self) -> usize {
+        self.runtime.metrics().num_alive_tasks()
+    }
+
+    /// Calls `read` with this process's clock as tokio's clock.
+    pub(super) fn inside<T>(&self, read: impl FnOnce() -> T) -> T {
+        let _inside = self.runtime.enter();
+        read()
+    }
+
+    /// Runs the process until `horizon`, or until it sends something.
     pub(super) fn run(&mut self, horizon: u64) {
-        let (wires, yields) = (self.wires.clone(), self.host.yields.clone());
+        fastrand::seed(self.rng.u64(..));
+        let host = self.host.clone();
+        simulate_host_on_this_thread(move || UNIX_EPOCH + ms(CLIENT_EPOCH + host.now()));
+        let (wires, yields) = (self.new_wires.clone(), self.host.yields.clone());
         NodeConfig::simulate_on_this_thread(move |host| {
             let (wire, stream) = Wire::open(node_at(host), yields.clone());
             wires.borrow_mut().push(wire);
@@ -144,24 +171,23 @@ impl Process {
         });
     }
 
-    /// Ends a freeze. If the machine `was_suspended`, its timers have stood still.
+    /// Ends a freeze. If the machine `was_suspended`, its timers have not advanced meanwhile.
     pub(super) fn thaw(&mut self, now: u64, was_suspended: bool) {
-        match was_suspended {
-            true => _ = self.host.slept.fetch_add(now - self.time, Relaxed),
-            // Polled once, so that no task runs before the world is ready for it.
-            false => {
-                _ = self
-                    .runtime
-                    .block_on(async { advance(ms(now - self.time)).now_or_never() })
-            }
+        let gap = now - self.time;
+        if was_suspended {
+            self.host.slept.fetch_add(gap, Relaxed);
+        } else {
+            // Polled only once, so that no task runs outside of `run`.
+            self.runtime.block_on(async { advance(ms(gap)).now_or_never() });
         }
-        (self.time, self.is_frozen) = (now, false);
+        self.time = now;
+        self.is_frozen = false;
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Leases read this process's clock when they end.
+        // Leases read this process's clock when they are dropped.
         let _inside = self.runtime.enter();
         self.job = pending().boxed_local();
     }

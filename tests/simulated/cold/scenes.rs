@@ -1,8 +1,11 @@
 //! The course of a run. In each scene a client takes the lock, something happens, and others want the lock.
 
+use fastrand::Rng;
+
+use super::SharedLedger;
 use super::faults::Fault;
 use super::jobs::{self, Ending, Turn};
-use super::plan::SKEW;
+use super::plan::{Plan, SKEW};
 use super::world::World;
 
 const ENDINGS: [Ending; 3] = [Ending::Release, Ending::Die, Ending::Detach];
@@ -10,10 +13,25 @@ const HOUR: u64 = 3_600_000;
 /// Longer than any process takes that ends by itself, but for its wait and its hold.
 const BRIEF: u64 = 20_000;
 
+/// Runs the scenes of one seed, and checks the invariants.
+pub(super) fn run(seed: u64, ledger: SharedLedger) {
+    let mut rng = Rng::with_seed(seed);
+    let plan = Plan::new(seed, &mut rng);
+    World::new(rng, plan, ledger).run();
+}
+
 impl World {
-    pub(super) fn run(mut self) {
+    fn run(mut self) {
         let (nodes, window, off) = (self.plan.nodes, self.plan.window, self.plan.wrong_clock);
-        self.note("run", format_args!("{nodes} nodes, a window of {window} ms"));
+        let theme = self.plan.theme.name;
+        self.note(
+            "run",
+            format_args!("{theme}, {nodes} nodes, a window of {window} ms"),
+        );
+        if self.plan.has_drift {
+            let rates: Vec<i64> = self.nodes.iter().map(|node| node.clock.ppm).collect();
+            self.note("drifting clocks", format_args!("{rates:?} ppm"));
+        }
         if off != 0 {
             self.note("wrong clock", format_args!("node 0, by {off} ms"));
         }
@@ -119,7 +137,8 @@ impl World {
         };
         // The guard begins when a client meets the node.
         self.probe(false);
-        self.pass(self.plan.window + heartbeats * self.plan.heartbeat_period());
+        let guard = self.plan.window + heartbeats * self.plan.heartbeat_period();
+        self.pass(self.plan.on_slowest_clock(guard));
         self.probe(true);
     }
 
@@ -137,11 +156,12 @@ impl World {
     }
 
     pub(super) fn heal(&mut self) {
-        self.nodes.iter_mut().for_each(|node| node.is_hung = false);
-        self.processes
-            .iter_mut()
-            .filter(|it| it.is_brief)
-            .for_each(|it| it.cut.clear());
+        for node in &mut self.nodes {
+            node.is_hung = false;
+        }
+        for process in self.processes.iter_mut().filter(|it| it.is_brief) {
+            process.routes.cut(&[]);
+        }
     }
 
     /// Inflicts one of the theme's faults on one member, or on a majority.
@@ -171,7 +191,8 @@ impl World {
         self.start(&members, move |host, builder| {
             jobs::go_on(host, builder, detached, ending)
         })
-        .cut = cut;
+        .routes
+        .cut(&cut);
     }
 
     /// Does something that loses no data.
@@ -201,8 +222,9 @@ impl World {
             (8, _) => _ = self.start(&members, jobs::observe),
             (9, _) => self.take_images(),
             (10, _) => {
-                if let Some(process) = self.processes.pop() {
-                    self.note("killed", format_args!("client {}", process.host.number));
+                if let Some(last) = self.processes.len().checked_sub(1) {
+                    let number = self.kill(last);
+                    self.note("killed", format_args!("client {number}"));
                 }
             }
             _ => {}
@@ -275,7 +297,7 @@ impl World {
     fn start_turn(&mut self, list: &[usize], turn: Turn) {
         let cut = self.partition();
         let process = self.start(list, move |host, builder| jobs::once(host, builder, turn));
-        process.cut = cut;
+        process.routes.cut(&cut);
         let number = process.host.number;
         self.note(
             "client for one lock",
@@ -308,7 +330,7 @@ impl World {
         let cut = self.some_members(count);
         self.note("cut off for good", format_args!("client {number} from {cut:?}"));
         if let Some(process) = self.processes.iter_mut().find(|it| it.host.number == number) {
-            process.cut = cut;
+            process.routes.cut(&cut);
         }
     }
 }

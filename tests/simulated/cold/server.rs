@@ -4,7 +4,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::io::Write;
 
-use crate::node_model::{Keyspace, Resp, Runner};
+use quorlock::simulation::OwnerToken;
+
+use crate::node_model::{self, Keyspace, Resp, Runner};
 
 thread_local! {
     /// The compiled scripts of all servers, by digest.
@@ -82,6 +84,16 @@ impl Server {
         }
         self.keyspace.effects = Default::default();
         replies
+    }
+
+    /// Returns each key and owner of a lock that has not expired when the clock shows `now`.
+    pub(super) fn lock_owners(&mut self, now: i64) -> Vec<(String, OwnerToken)> {
+        self.keyspace.now = now;
+        let mut found = Vec::new();
+        for (key, value) in self.keyspace.strings().filter(|(key, _)| !key.contains('#')) {
+            found.extend(node_model::owners(value, now).map(|owner| (key.to_owned(), owner)));
+        }
+        found
     }
 
     fn execute(&mut self, command: &[&[u8]]) -> Resp {

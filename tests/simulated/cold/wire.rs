@@ -1,6 +1,5 @@
-//! A connection in memory. The library has one end, and the world moves the bytes.
+//! A socket in memory. The library reads and writes a `Stream`; the simulated network holds the matching `Wire`.
 
-use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -23,13 +22,9 @@ pub(super) struct Stream {
     has_sent: Arc<Notify>,
 }
 
-/// The world's end.
+/// The network's end.
 pub(super) struct Wire {
     pub(super) node: usize,
-    /// The node's count of broken connections when this one reached it.
-    pub(super) generation: Option<u32>,
-    /// Replies on their way, and when they arrive.
-    pub(super) replies: VecDeque<(u64, Vec<u8>)>,
     buffers: Arc<Mutex<Buffers>>,
 }
 
@@ -38,8 +33,6 @@ impl Wire {
         let buffers = Arc::<Mutex<Buffers>>::default();
         let wire = Wire {
             node,
-            generation: None,
-            replies: VecDeque::new(),
             buffers: buffers.clone(),
         };
         (wire, Stream { buffers, has_sent })
@@ -54,12 +47,9 @@ impl Wire {
         std::mem::take(&mut self.buffers.lock().unwrap().sent)
     }
 
-    /// Hands over the replies that have arrived.
-    pub(super) fn deliver(&mut self, now: u64) {
-        while self.replies.front().is_some_and(|(at, _)| *at <= now) {
-            let (_, bytes) = self.replies.pop_front().unwrap();
-            self.wake(|buffers| buffers.received.extend_from_slice(&bytes));
-        }
+    /// Makes bytes readable at the library's end.
+    pub(super) fn receive(&self, bytes: &[u8]) {
+        self.wake(|buffers| buffers.received.extend_from_slice(bytes));
     }
 
     pub(super) fn close(&self) {
@@ -69,7 +59,9 @@ impl Wire {
     fn wake(&self, change: impl FnOnce(&mut Buffers)) {
         let mut buffers = self.buffers.lock().unwrap();
         change(&mut buffers);
-        buffers.reader.take().into_iter().for_each(Waker::wake);
+        if let Some(reader) = buffers.reader.take() {
+            reader.wake();
+        }
     }
 }
 

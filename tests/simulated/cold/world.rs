@@ -1,73 +1,74 @@
-//! Nodes and client processes, and the passing of time.
+//! The nodes and client processes of one run, and the scheduler that advances their time.
 //!
-//! A node only answers, so a process needs no other to run on until it sends. The process that is furthest behind goes next,
-//! and nodes so get all requests in the order of time. A request arrives at once, and its reply takes a few milliseconds.
+//! Servers only reply, so a process can run on its own until it sends a request or a reply is due. The process that is furthest
+//! behind runs next, so the servers execute all requests in the order of time.
 
-use std::cell::RefCell;
 use std::fmt::Display;
 use std::rc::Rc;
 
 use fastrand::Rng;
-use quorlock::{Backoff, Redlock, RedlockBuilder};
+use quorlock::{Backoff, RedlockBuilder};
 
-use super::ledger::Ledger;
-use super::plan::{Plan, SKEW};
-use super::process::{Host, Process, address, ms};
+use super::SharedLedger;
+use super::clock::Clock;
+use super::network::Connection;
+use super::plan::Plan;
+use super::process::{Host, Process, ms};
 use super::server::Server;
 use crate::node_model::Snapshot;
 
 const ADDRESSES: usize = 16;
 
-/// An address, and the server behind it.
+/// An address, and the server that is behind it at the moment.
 pub(super) struct Node {
     pub(super) server: Server,
     /// Earlier states of the server, oldest first.
     pub(super) images: Vec<Snapshot>,
-    /// Rises when its connections break.
+    /// Incremented to break all connections to the node.
     pub(super) generation: u32,
+    /// The node refuses connections until this time.
     pub(super) down_until: u64,
+    /// Whether the server accepts connections but executes nothing, like a stopped process.
     pub(super) is_hung: bool,
-    /// What its clock shows when the run begins, in milliseconds.
-    epoch: i64,
-    latency: u64,
+    pub(super) clock: Clock,
+    /// How long a reply takes, in milliseconds, unless the client's routes have their own latencies.
+    pub(super) latency: u64,
 }
 
 pub(super) struct World {
-    seed: u64,
     pub(super) rng: Rng,
     pub(super) plan: Plan,
-    /// In milliseconds.
+    /// The true time, in milliseconds since the run began.
     pub(super) now: u64,
     pub(super) nodes: Vec<Node>,
-    /// The list that new clients are given.
+    /// The node list that new clients are configured with.
     pub(super) members: Vec<usize>,
     pub(super) processes: Vec<Process>,
+    pub(super) connections: Vec<Connection>,
+    /// The number of processes started so far.
     started: usize,
-    pub(super) ledger: Rc<RefCell<Ledger>>,
+    pub(super) ledger: SharedLedger,
 }
 
 impl World {
-    pub(super) fn new(seed: u64, ledger: Rc<RefCell<Ledger>>) -> World {
-        let mut rng = Rng::with_seed(seed);
-        let plan = Plan::new(seed, &mut rng);
-        let node = |number| Node {
+    pub(super) fn new(mut rng: Rng, plan: Plan, ledger: SharedLedger) -> World {
+        let nodes = (0..ADDRESSES).map(|number| Node {
             server: plan.server(&mut rng),
             images: Vec::new(),
             generation: 0,
             down_until: 0,
             is_hung: false,
-            epoch: plan.epoch() + rng.i64(-SKEW..=SKEW) + if number == 0 { plan.wrong_clock } else { 0 },
+            clock: plan.clock(number, &mut rng),
             latency: rng.u64(1..=2),
-        };
-        let (nodes, members) = ((0..ADDRESSES).map(node).collect(), (0..plan.nodes).collect());
+        });
         World {
-            seed,
+            nodes: nodes.collect(),
+            members: (0..plan.nodes).collect(),
             rng,
             plan,
             now: 0,
-            nodes,
-            members,
             processes: Vec::new(),
+            connections: Vec::new(),
             started: 0,
             ledger,
         }
@@ -77,102 +78,80 @@ impl World {
         self.ledger.borrow_mut().note(self.now, event, detail);
     }
 
+    /// Returns `true` with a probability of one in `count`.
     pub(super) fn one_in(&mut self, count: u8) -> bool {
         self.rng.u8(..count) == 0
     }
 
-    /// Returns a node's time in microseconds.
-    pub(super) fn clock(&self, node: usize) -> i64 {
-        (self.nodes[node].epoch + self.now as i64) * 1_000
+    /// Adds a process without a job.
+    pub(super) fn spawn(&mut self) -> &mut Process {
+        self.started += 1;
+        let process = Process::new(self.started, self.now, self.rng.fork(), self.ledger.clone());
+        self.processes.push(process);
+        self.processes.last_mut().unwrap()
     }
 
-    /// Starts a process whose client has this list.
+    /// Starts a process whose client is configured with this node list.
     pub(super) fn start<F: Future<Output = ()> + 'static>(
         &mut self,
         list: &[usize],
         job: impl FnOnce(Rc<Host>, RedlockBuilder) -> F + 'static,
     ) -> &mut Process {
         let window = self.plan.window;
-        let builder = Redlock::builder()
-            .urls(list.iter().map(|node| format!("redis://{}", address(*node))))
+        let process = self.spawn();
+        let host = process.host.clone();
+        let builder = host
+            .builder(list)
             .follow_changes(true)
             .guard_window(ms(window))
-            // Waiters poll, and each poll takes real time.
+            // Waiters poll, and simulating each poll takes real time.
             .backoff(Backoff::new(ms(window / 30), ms(window / 8)));
-        self.started += 1;
-        self.processes.push(Process::new(
-            self.started,
-            self.now,
-            self.ledger.clone(),
-            builder,
-            job,
-        ));
-        self.processes.last_mut().unwrap()
+        process.set_job(async move { job(host, builder).await });
+        process
     }
 
-    /// Lets time pass.
+    /// Removes a process, without giving it a chance to send anything more. Returns its number.
+    pub(super) fn kill(&mut self, process: usize) -> usize {
+        let number = self.processes.remove(process).host.number;
+        self.disconnect(number);
+        number
+    }
+
+    /// Runs all processes that are not frozen for `millis`.
     pub(super) fn pass(&mut self, millis: u64) {
         let end = self.now + millis;
         loop {
-            let due = self
-                .processes
-                .iter()
-                .enumerate()
-                .filter(|(_, it)| !it.is_frozen && it.time < end);
-            let Some((index, _)) = due.min_by_key(|(_, it)| it.time) else {
+            let running = self.processes.iter().enumerate().filter(|(_, it)| !it.is_frozen);
+            let Some((time, index)) = running.map(|(index, it)| (it.time, index)).min() else {
                 break;
             };
-            self.now = self.processes[index].time;
-            let horizon = self.exchange(index).min(end);
-            let process = &mut self.processes[index];
-            if process.has_ended() {
-                self.processes.remove(index);
-                continue;
+            if time >= end {
+                break;
             }
-            // Anew for each step, so that what one process draws changes nothing for the others.
-            fastrand::seed(Rng::with_seed((self.seed << 32) ^ self.now).u64(..) ^ process.host.number as u64);
-            process.run(horizon);
+            self.execute_requests(time);
+            self.now = time;
+            self.send_requests(index);
+            self.execute_requests(time);
+            let horizon = self.deliver_replies(index).min(end);
+            if self.processes[index].has_ended() {
+                self.kill(index);
+            } else {
+                self.processes[index].run(horizon);
+            }
         }
+        self.execute_requests(end);
         self.now = end;
+        // So that no request waits in a socket's buffer while its process is frozen.
+        for index in 0..self.processes.len() {
+            self.send_requests(index);
+        }
     }
 
-    /// Lets time pass until the condition holds, but no longer than `most`.
-    pub(super) fn pass_until(&mut self, most: u64, is_over: impl Fn(&World) -> bool) {
-        let (start, end) = (self.now, self.now + most);
+    /// Lets time pass until `is_over` holds, but for no longer than `limit`.
+    pub(super) fn pass_until(&mut self, limit: u64, is_over: impl Fn(&World) -> bool) {
+        let (start, end) = (self.now, self.now + limit);
         while self.now < end && !is_over(self) {
             self.pass(((self.now - start) / 4).max(30).min(end - self.now));
         }
-    }
-
-    /// Moves the bytes of a process. Returns when its next reply arrives.
-    fn exchange(&mut self, index: usize) -> u64 {
-        let (process, mut next) = (&self.processes[index], u64::MAX);
-        process.wires.borrow_mut().retain_mut(|wire| {
-            let clock = (self.nodes[wire.node].epoch + self.now as i64) * 1_000;
-            let node = &mut self.nodes[wire.node];
-            // Bytes wait for the end of a partition or a hang, unless the client gives the connection up.
-            if process.cut.contains(&wire.node) {
-                return wire.is_used();
-            }
-            if *wire.generation.get_or_insert(node.generation) != node.generation
-                || self.now < node.down_until
-            {
-                wire.close();
-                return false;
-            }
-            let sent = if node.is_hung {
-                Vec::new()
-            } else {
-                wire.take_sent()
-            };
-            if !sent.is_empty() {
-                wire.replies
-                    .push_back((self.now + node.latency, node.server.serve(clock, &sent)));
-            }
-            wire.deliver(self.now);
-            next = wire.replies.front().map_or(next, |(at, _)| next.min(*at));
-            wire.is_used()
-        });
-        next
     }
 }

@@ -4,3 +4,19 @@
 pub(crate) mod change;
 
 pub(crate) use quorlock::mock::server::{Keyspace, Resp, Runner, Snapshot, Trouble, run};
+use quorlock::simulation::OwnerToken;
+
+/// Returns the owner in the value of a lock's key. For a shared lock or a semaphore, returns the owners whose entries have not
+/// expired at `micros`.
+pub(crate) fn owners(value: &str, micros: i64) -> impl Iterator<Item = OwnerToken> {
+    value.split(' ').filter_map(move |entry| {
+        let (owner, rest) = entry.split_at_checked(36)?;
+        let expires = rest
+            .rsplit_once(':')
+            .and_then(|(_, millis)| millis.parse::<i64>().ok());
+        if expires.is_some_and(|expires| expires < micros / 1_000) {
+            return None;
+        }
+        OwnerToken::from_value(owner)
+    })
+}

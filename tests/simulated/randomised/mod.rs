@@ -8,17 +8,17 @@
 //!
 //! `plan.rs` has the faults, `check.rs` the invariants.
 
-mod check;
-mod client;
-mod connections;
+pub(crate) mod check;
+pub(crate) mod client;
+pub(crate) mod connections;
 mod heap;
-mod ledger;
+pub(crate) mod ledger;
 mod log;
-mod plan;
+pub(crate) mod plan;
 mod report;
-mod server;
-mod store;
-mod workload;
+pub(crate) mod server;
+pub(crate) mod store;
+pub(crate) mod workload;
 mod world;
 
 /// The library's own modules, not copies.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+use crate::latency::Latency;
 use crate::randomised::server::{Incarnation, ServerClock};
 
 /// The servers' time at the beginning of every run, in microseconds since 1970.
@@ -50,37 +51,6 @@ impl fmt::Display for Profile {
             Profile::Clocks => "clocks",
             Profile::Everything => "everything",
         })
-    }
-}
-
-/// The one-way latency of messages, in milliseconds.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Latency {
-    Constant(u64),
-    Jitter(u64, u64),
-    /// The usual latency; one message in so many takes up to the third number longer.
-    Tail(u64, u64, u64),
-}
-
-impl Latency {
-    fn choose(rng: &mut Rng, calm: bool) -> Latency {
-        match rng.u8(..if calm { 2 } else { 4 }) {
-            0 => Latency::Constant(rng.u64(1..=6)),
-            1 => Latency::Jitter(1, rng.u64(2..=12)),
-            2 => Latency::Tail(rng.u64(1..=4), rng.u64(5..=60), rng.u64(20..=200)),
-            _ => Latency::Tail(rng.u64(1..=8), rng.u64(10..=40), rng.u64(200..=900)),
-        }
-    }
-
-    pub(crate) fn draw(self, rng: &mut Rng) -> u64 {
-        match self {
-            Latency::Constant(latency) => latency,
-            Latency::Jitter(low, high) => rng.u64(low..=high),
-            Latency::Tail(usual, one_in, most) => match rng.u64(..one_in) {
-                0 => rng.u64(usual..=usual + most),
-                _ => usual + rng.u64(..=1),
-            },
-        }
     }
 }
 
