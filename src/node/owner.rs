@@ -1,4 +1,7 @@
-//! Owner tokens: the values of lock keys. They tell when an attempt began, and which client made it (H1).
+//! Owner tokens: the unique value that an attempt stores in a lock's key, and must present to extend or delete the key.
+//!
+//! A token is a version 7 UUID. Besides random bits, it encodes when the attempt began and the client's ID, so that an operator can
+//! identify the holder of a lock (H1).
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -17,7 +20,7 @@ use crate::sys::host;
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct OwnerToken(Uuid);
 
-// The parts of a token after its time: 74 bits, around version and variant.
+// After the 48-bit timestamp, a version 7 UUID has 74 free bits, which the version and variant fields interrupt. They hold, in order:
 const CLIENT_BITS: u32 = 40;
 const COUNT_BITS: u32 = 12;
 const RANDOM_BITS: u32 = 22;
@@ -28,25 +31,28 @@ impl OwnerToken {
         OwnerToken(host::random_uuid())
     }
 
-    /// Returns the value as it stands on the nodes: 36 characters.
+    /// Returns the value as it is stored on the nodes: 36 characters.
     pub fn value(&self) -> String {
         self.0.hyphenated().to_string()
     }
 
-    /// Returns the token with this value; `None` if it is no token.
+    /// Returns the token with this value; `None` if the value is not a lower-case, hyphenated UUID.
     pub fn from_value(value: &str) -> Option<Self> {
-        // In lower case only, so that `value` returns the same text.
-        let is_written_so = value.len() == 36 && !value.bytes().any(|byte| byte.is_ascii_uppercase());
-        let token = is_written_so.then(|| Uuid::try_parse(value).ok())??;
-        Some(OwnerToken(token))
+        // Accept only the form that `value` produces, because the servers compare tokens as strings.
+        if value.len() != 36 || value.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            return None;
+        }
+        Uuid::try_parse(value).ok().map(OwnerToken)
     }
 
-    /// Returns when the attempt began, by its client's clock. `None` if the token is no UUID of version 7: it comes from quorlock 0.1,
+    /// Returns when the attempt began, by its client's clock. `None` if the token is not a UUID of version 7: it comes from quorlock 0.1,
     /// or another library. For another library's UUID of version 7, the result means nothing.
     pub fn began(&self) -> Option<SystemTime> {
-        let millis = (self.0.as_u128() >> 80) as u64;
-        // A time after the year 9999 does not come from this library.
-        self.is_ours().then(|| period::moment(millis))?
+        if !self.is_version_7() {
+            return None;
+        }
+        // `None` for a time after the year 9999, which cannot come from this library.
+        period::moment((self.0.as_u128() >> 80) as u64)
     }
 
     /// Returns the client that made the attempt. `None`, or without meaning, as for [`began`](Self::began).
@@ -54,21 +60,21 @@ impl OwnerToken {
         let bits = self.0.as_u128();
         let high = (bits >> 64) as u64 & 0xfff;
         let low = (bits as u64 & (u64::MAX >> 2)) >> (COUNT_BITS + RANDOM_BITS);
-        self.is_ours()
+        self.is_version_7()
             .then(|| ClientId::new(high << (CLIENT_BITS - 12) | low))
     }
 
-    /// Returns this token with a permit's number in place of its last random bits (B4).
+    /// Returns this token with its last 8 random bits replaced by the number of a semaphore's permit (B4).
     pub(crate) fn with_permit(self, number: u16) -> OwnerToken {
         OwnerToken::from(self.0.as_u128() & !0xff | u128::from(number & 0xff))
     }
 
-    /// Returns the number of the permit, if this is the token of one.
+    /// Returns the permit number that [`with_permit`](Self::with_permit) has stored. Meaningless for other tokens.
     pub(crate) fn permit(&self) -> u16 {
         (self.0.as_u128() & 0xff) as u16
     }
 
-    fn is_ours(&self) -> bool {
+    fn is_version_7(&self) -> bool {
         self.0.get_version_num() == 7 && self.0.get_variant() == Variant::RFC4122
     }
 
@@ -80,7 +86,8 @@ impl OwnerToken {
     }
 }
 
-/// Compares the random bits first. Otherwise a client whose clock is behind would win all split votes (W3).
+/// The order of tokens breaks the tie when contenders split the votes (W3). It compares the random bits first. If it compared the
+/// timestamps first, a client whose clock is behind would win every tie.
 impl Ord for OwnerToken {
     fn cmp(&self, other: &Self) -> Ordering {
         let spread = |token: &Self| token.0.as_u128().rotate_right(RANDOM_BITS);
@@ -107,7 +114,7 @@ impl fmt::Debug for OwnerToken {
     }
 }
 
-/// Makes the owner tokens of one client. No two are equal.
+/// Generates unique owner tokens for one client.
 pub(crate) struct OwnerTokens {
     client: ClientId,
     /// Distinguishes attempts of the same millisecond.
@@ -124,7 +131,8 @@ impl OwnerTokens {
 
     pub(crate) fn next(&self) -> OwnerToken {
         let now = host::wall_time().duration_since(UNIX_EPOCH).unwrap_or_default();
-        // Ask the system each time: if a machine's snapshot is resumed twice, all other parts may be equal.
+        // Use the operating system's randomness, not a generator in this process. If a snapshot of a virtual machine is resumed
+        // twice, both copies may have the same time, client ID, count and generator state.
         let random = host::random_uuid().as_u128() as u64;
         self.token(now.as_millis() as u64, random)
     }

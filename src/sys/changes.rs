@@ -1,7 +1,7 @@
-//! A count of changes that tasks can wait for.
+//! A counter that tasks can wait on until it is incremented.
 //!
-//! Tasks are woken in the order in which they began to wait. A `watch` channel wakes them in random order, so a simulated run would
-//! not follow from its seed.
+//! Tasks are woken in the order in which they began to wait. tokio's `watch` channel wakes tasks in random order, so a simulated
+//! run could not be replayed from its seed.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
@@ -18,6 +18,7 @@ impl ChangeCount {
         self.count.load(SeqCst)
     }
 
+    /// Increments the count, and wakes all waiting tasks.
     pub(crate) fn add(&self) {
         self.count.fetch_add(1, SeqCst);
         self.changed.notify_waiters();
@@ -26,12 +27,13 @@ impl ChangeCount {
     /// Waits until the count is above `known`, and returns it. Cancel safe.
     pub(crate) async fn after(&self, known: u64) -> u64 {
         loop {
-            // Made before the count is read, so that no change is missed.
+            // Register before reading the count, so that an increment between the two steps is not missed.
             let changed = self.changed.notified();
-            match self.count() {
-                count if count > known => return count,
-                _ => changed.await,
+            let count = self.count();
+            if count > known {
+                return count;
             }
+            changed.await;
         }
     }
 }

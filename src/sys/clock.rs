@@ -1,6 +1,8 @@
-//! A clock for leases, which goes on while the machine is suspended (R4).
+//! The clock for lease deadlines. It keeps running while the machine is suspended (R4).
 //!
-//! On Linux, [`Instant`] and all timers stand still meanwhile, but keys expire on the nodes.
+//! On Linux, [`Instant`] and all timers stop during a suspension, but the lock's keys still expire on the servers. So [`Clock`] adds
+//! the time spent suspended to each `Instant`. While leases are held, a background task polls for suspensions and wakes the tasks
+//! whose timers would otherwise fire too late.
 
 use std::fmt;
 use std::ops::Add;
@@ -14,25 +16,26 @@ use tokio::time::{Instant, sleep};
 use super::changes::ChangeCount;
 use super::host;
 
-/// The interval of checks for a suspension. Timers are corrected up to this late; [`Clock::now`] is right at once.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often to check whether the machine was suspended. After a suspension, timers may fire up to this late, whereas
+/// [`Clock::now`] is correct at once.
+const SUSPENSION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A moment on a clock that goes on while the machine is suspended.
+/// A point in time like an [`Instant`], but on a clock that keeps running while the machine is suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Moment(Instant);
 
 impl Moment {
-    /// Returns the time since `earlier`; zero if that is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is after `self`.
     pub(crate) fn since(self, earlier: Moment) -> Duration {
         self.0.saturating_duration_since(earlier.0)
     }
 
-    /// Returns the moment that much later. `None` if it cannot be represented.
+    /// Returns `self + duration`, or `None` on overflow.
     pub(crate) fn checked_add(self, duration: Duration) -> Option<Moment> {
         self.0.checked_add(duration).map(Moment)
     }
 
-    /// Returns the moment that much earlier. `None` if it cannot be represented.
+    /// Returns `self - duration`, or `None` on underflow.
     pub(crate) fn checked_sub(self, duration: Duration) -> Option<Moment> {
         self.0.checked_sub(duration).map(Moment)
     }
@@ -46,22 +49,26 @@ impl Add<Duration> for Moment {
     }
 }
 
-/// Returns how long the machine has been suspended since a fixed point. Never falls.
+/// Returns the total time for which the machine has been suspended since a fixed point. The result never decreases.
 pub(crate) type Slept = Arc<dyn Fn() -> Duration + Send + Sync>;
 
+/// Returns the date and time.
 pub(crate) type WallClock = Arc<dyn Fn() -> SystemTime + Send + Sync>;
 
-/// The clock of one manager, its nodes and its leases.
+/// The clock that one client shares with its nodes and leases. It also counts the client's leases, because suspensions only need
+/// to be detected while a lease is held.
 #[derive(Clone)]
 pub(crate) struct Clock {
     slept: Slept,
-    /// A mock's date and time. `None`: the system's.
+    /// Replaces the system's date and time in a mock.
     wall_clock: Option<WallClock>,
     /// The last result of `slept`, in milliseconds.
     last_slept: Arc<AtomicU64>,
-    /// The number of clock jumps noticed. After each, deadlines must be computed anew.
+    /// Incremented when the machine was suspended or a server's clock jumped. Tasks must then recompute their deadlines.
     jumps: Arc<ChangeCount>,
+    /// The number of leases that are held. The receiver is only notified of changes to and from zero.
     leases: Arc<watch::Sender<usize>>,
+    /// Whether a lease was ever detached. Another process may still be using that lease.
     has_detached: Arc<AtomicBool>,
     has_had_lease: Arc<AtomicBool>,
 }
@@ -84,19 +91,19 @@ impl Clock {
         self
     }
 
-    /// Returns the date and time. Periods go by it, and no deadline does.
+    /// Returns the date and time, for calendar periods. Lease deadlines never use the wall clock, because it can be set.
     pub(crate) fn wall_time(&self) -> SystemTime {
         self.wall_clock.as_ref().map_or_else(host::wall_time, |now| now())
     }
 
     pub(crate) fn now(&self) -> Moment {
-        // In this order, a suspension between the two readings does no harm.
+        // Read the suspended time last, so that the result includes a suspension between the two readings.
         let now = Instant::now();
         Moment(now + self.slept())
     }
 
-    /// Converts an instant without reading a clock, for use with each request; [`now`](Self::now) takes four readings.
-    /// The result omits any suspension that is not noticed yet.
+    /// Converts an instant using the cached suspended time, so the result misses a suspension that has not been detected yet.
+    /// This is for the request path, where the four clock readings of [`now`](Self::now) would cost too much.
     pub(crate) fn roughly(&self, now: Instant) -> Moment {
         Moment(now + Duration::from_millis(self.last_slept.load(Relaxed)))
     }
@@ -109,17 +116,17 @@ impl Clock {
         slept
     }
 
-    /// Returns the timers' instant of `moment`. A later suspension makes it wrong.
+    /// Converts `moment` to an instant for a timer. After the next suspension, the result is too late and must be recomputed.
     pub(crate) fn instant(&self, moment: Moment) -> Instant {
         moment.0.checked_sub(self.slept()).unwrap_or(moment.0)
     }
 
-    /// Reports that a clock has jumped: a node's, or this one.
+    /// Reports that a server's clock has jumped or this machine was suspended. Wakes the tasks that wait on [`jumps`](Self::jumps).
     pub(crate) fn jumped(&self) {
         self.jumps.add();
     }
 
-    /// Returns a count that rises when a clock has jumped.
+    /// Returns the counter that is incremented when a server's clock has jumped or this machine was suspended.
     pub(crate) fn jumps(&self) -> &ChangeCount {
         &self.jumps
     }
@@ -143,22 +150,22 @@ impl Clock {
         self.leases() > 0
     }
 
-    /// Returns whether this manager has ever held a lease.
+    /// Returns whether this client has ever held a lease.
     pub(crate) fn has_had_lease(&self) -> bool {
         self.has_had_lease.load(Relaxed)
     }
 
-    /// Records that a lease goes on without being counted.
+    /// Records that a lease was detached. The lease stays valid, but [`leases`](Self::leases) does not count it.
     pub(crate) fn lease_detached(&self) {
         self.has_detached.store(true, Relaxed);
     }
 
-    /// Returns whether a lease of this manager may be valid, here or in another process.
+    /// Returns whether a lease of this client may still be valid, in this process or detached to another process.
     pub(crate) fn may_have_leases(&self) -> bool {
         self.has_leases() || self.has_detached.load(Relaxed)
     }
 
-    /// Checks for suspensions while there are leases. Ends when the manager and all its leases are gone.
+    /// Returns a task that polls for suspensions while leases are held. The task ends when the client and all its leases are dropped.
     pub(crate) fn watch_for_suspension(&self) -> impl Future<Output = ()> + Send + use<> {
         let slept = self.slept.clone();
         let jumps = Arc::downgrade(&self.jumps);
@@ -166,7 +173,7 @@ impl Clock {
         let mut before = slept();
         async move {
             while leases.wait_for(|leases| *leases > 0).await.is_ok() {
-                sleep(CHECK_INTERVAL).await;
+                sleep(SUSPENSION_CHECK_INTERVAL).await;
                 let now = slept();
                 if now > before {
                     before = now;
@@ -186,6 +193,7 @@ impl fmt::Debug for Clock {
     }
 }
 
+/// Keeps one lease counted in its [`Clock`] until dropped.
 pub(crate) struct LeaseCount(Arc<watch::Sender<usize>>);
 
 impl Drop for LeaseCount {
@@ -197,11 +205,11 @@ impl Drop for LeaseCount {
     }
 }
 
-/// Returns the function that measures this machine's suspensions. Its result is zero where the system hides them.
+/// Returns the function that measures how long this machine has been suspended. On systems other than Linux, the result is always zero.
 pub(crate) fn machine() -> Slept {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     return linux::slept();
-    // On Windows, `Instant` includes suspensions. On macOS, nothing shows them.
+    // On Windows, `Instant` already includes suspensions. On macOS, suspensions are not detected.
     #[cfg(not(any(target_os = "linux", target_os = "android")))]
     Arc::new(|| Duration::ZERO)
 }
@@ -216,36 +224,40 @@ mod linux {
 
     use super::Slept;
 
-    /// Longest time in nanoseconds for three readings, unless the thread is interrupted.
-    const CLOSE: i64 = 50_000;
-    const TRIES: usize = 5;
+    /// Three clock readings take less than this, unless the thread is preempted. A slower sample is imprecise and is retried.
+    const MAX_SAMPLE_NANOS: i64 = 50_000;
+    const MAX_SAMPLES: usize = 5;
     const NANOS_PER_MILLI: i64 = 1_000_000;
 
-    /// Measures how far the boot-time clock gains on the monotonic one, in whole milliseconds: the readings take time.
+    /// `CLOCK_BOOTTIME` keeps running during a suspension and `CLOCK_MONOTONIC` stops, so their difference grows by the suspended
+    /// time. The result is rounded to milliseconds to hide the jitter of the readings.
     pub(super) fn slept() -> Slept {
-        let base = ahead();
-        let most = AtomicU64::new(0);
+        let base = boottime_lead();
+        let largest = AtomicU64::new(0);
         Arc::new(move || {
-            let slept = (ahead() - base + NANOS_PER_MILLI / 2) / NANOS_PER_MILLI;
+            let slept = (boottime_lead() - base + NANOS_PER_MILLI / 2) / NANOS_PER_MILLI;
             let slept = u64::try_from(slept).unwrap_or(0);
-            Duration::from_millis(most.fetch_max(slept, Relaxed).max(slept))
+            Duration::from_millis(largest.fetch_max(slept, Relaxed).max(slept))
         })
     }
 
-    fn ahead() -> i64 {
-        let (mut ahead, mut closest) = (0, i64::MAX);
-        for _ in 0..TRIES {
+    /// Returns `CLOCK_BOOTTIME - CLOCK_MONOTONIC` in nanoseconds, from the fastest of a few samples.
+    fn boottime_lead() -> i64 {
+        let mut lead = 0;
+        let mut fastest = i64::MAX;
+        for _ in 0..MAX_SAMPLES {
             let before = nanos(clock_gettime(ClockId::Boottime));
             let monotonic = nanos(clock_gettime(ClockId::Monotonic));
             let took = nanos(clock_gettime(ClockId::Boottime)) - before;
-            if took < closest {
-                (ahead, closest) = (before - monotonic, took);
+            if took < fastest {
+                lead = before - monotonic;
+                fastest = took;
             }
-            if took < CLOSE {
+            if took < MAX_SAMPLE_NANOS {
                 break;
             }
         }
-        ahead
+        lead
     }
 
     fn nanos(time: Timespec) -> i64 {
@@ -260,7 +272,7 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-    fn sleeper() -> (Clock, Arc<AtomicU64>) {
+    fn suspendable_clock() -> (Clock, Arc<AtomicU64>) {
         let seconds = Arc::new(AtomicU64::new(0));
         let slept = seconds.clone();
         let clock = Clock::new(Arc::new(move || Duration::from_secs(slept.load(SeqCst))));
@@ -269,7 +281,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_suspension_counts_as_time() {
-        let (clock, seconds) = sleeper();
+        let (clock, seconds) = suspendable_clock();
         let end = clock.now() + Duration::from_secs(10);
         assert_eq!(clock.instant(end), Instant::now() + Duration::from_secs(10));
         seconds.store(7, SeqCst);
@@ -282,7 +294,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_suspension_is_noticed_while_there_is_a_lease() {
-        let (clock, seconds) = sleeper();
+        let (clock, seconds) = suspendable_clock();
         let watching = tokio::spawn(clock.watch_for_suspension());
         let lease = clock.count_lease();
         seconds.store(7, SeqCst);
@@ -291,7 +303,11 @@ mod tests {
         sleep(Duration::from_secs(1)).await;
         seconds.store(8, SeqCst);
         sleep(Duration::from_secs(60)).await;
-        assert_eq!(clock.jumps().count(), 1, "nobody is interested");
+        assert_eq!(
+            clock.jumps().count(),
+            1,
+            "suspensions are not polled without a lease"
+        );
         drop(clock);
         watching.await.unwrap();
     }
@@ -302,7 +318,7 @@ mod tests {
         let first = slept();
         assert!(
             first < Duration::from_secs(1),
-            "counted from when it is first asked"
+            "suspended time counts from the call of `machine`"
         );
         assert!(slept() >= first);
     }

@@ -1,13 +1,13 @@
 //! The library's metrics. `docs/metrics.md` describes them for users.
 //!
-//! They do nothing without the feature `metrics`.
+//! All metric names are defined here. Without the feature `metrics`, every function is a no-op.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The label of a request.
+/// The label that the user gave a lock request, reported as `lock_label`.
 pub(crate) type Label = Option<&'static str>;
 type Labels<'a> = &'a [(&'static str, &'static str)];
 
@@ -48,7 +48,7 @@ fn label_pair(label: Label) -> (&'static str, &'static str) {
     ("lock_label", label.unwrap_or_default())
 }
 
-/// Reports an outcome when it is dropped, so that a future that is dropped is counted, too.
+/// Records an operation's outcome when dropped, so that a cancelled future is counted too.
 #[derive(Debug)]
 pub(crate) struct OutcomeGuard {
     label: Label,
@@ -58,7 +58,7 @@ pub(crate) struct OutcomeGuard {
 }
 
 impl OutcomeGuard {
-    /// An acquire, from the call on.
+    /// Starts timing an acquire. The outcome is "cancelled" unless [`ended`](Self::ended) is called.
     pub(crate) fn acquire(label: Label) -> OutcomeGuard {
         OutcomeGuard::new(label, "cancelled", |label, outcome, took| {
             let labels = [("outcome", outcome), label_pair(label)];
@@ -67,7 +67,7 @@ impl OutcomeGuard {
         })
     }
 
-    /// A release that a caller waits for. If the caller stops waiting, it goes on in the background.
+    /// Tracks an explicit release. If the caller stops waiting, the outcome is "dropped", and the release continues in the background.
     pub(crate) fn release(label: Label) -> OutcomeGuard {
         OutcomeGuard::new(label, "dropped", |label, outcome, _| released(label, outcome))
     }
@@ -85,6 +85,7 @@ impl OutcomeGuard {
         }
     }
 
+    /// Records `outcome` instead of the default.
     pub(crate) fn ended(mut self, outcome: &'static str) {
         self.outcome = outcome;
     }
@@ -96,7 +97,7 @@ impl Drop for OutcomeGuard {
     }
 }
 
-/// Adds one to a gauge until it is dropped.
+/// Increments a gauge when created, and decrements the gauge when dropped.
 #[derive(Debug)]
 pub(crate) struct GaugeGuard {
     #[cfg(feature = "metrics")]
@@ -104,17 +105,17 @@ pub(crate) struct GaugeGuard {
 }
 
 impl GaugeGuard {
-    /// An acquire that waits: for another holder, here or elsewhere, or for nodes.
+    /// Counts an acquire that is waiting for another holder to release the lock, or for nodes to become available.
     pub(crate) fn waiter(label: Label) -> GaugeGuard {
         GaugeGuard::new("quorlock_waiters", &[label_pair(label)])
     }
 
-    /// A lease.
+    /// Counts a lease that is held.
     pub(crate) fn lease(label: Label) -> GaugeGuard {
         GaugeGuard::new("quorlock_leases_held", &[label_pair(label)])
     }
 
-    /// A key that an attempt or a lease has left, until its node confirms that it is gone.
+    /// Counts a key that a failed attempt or an ended lease has left on a node, until the node confirms the deletion.
     pub(crate) fn leftover() -> GaugeGuard {
         GaugeGuard::new("quorlock_leftover_keys", &[])
     }
@@ -144,19 +145,19 @@ impl GaugeGuard {
     }
 }
 
-/// An acquire has found the lock held, here or elsewhere. Each acquire counts once.
+/// Counts an acquire that found the lock held, by this process or another. Call at most once per acquire.
 pub(crate) fn contended(label: Label) {
     count("quorlock_contended_acquires_total", &[label_pair(label)]);
 }
 
-/// One attempt has ended.
+/// Records the outcome and duration of one attempt to acquire a lock.
 pub(crate) fn attempt(label: Label, outcome: &'static str, took: Duration) {
     let labels = [("outcome", outcome), label_pair(label)];
     count("quorlock_attempts_total", &labels);
     measure("quorlock_attempt_seconds", took, &labels);
 }
 
-/// The nodes' counters differed, so that a token took a second round of requests.
+/// Counts an attempt that needed a second round of requests because the nodes' fencing counters differed.
 pub(crate) fn token_raised(label: Label) {
     count("quorlock_token_second_rounds_total", &[label_pair(label)]);
 }
@@ -168,12 +169,12 @@ pub(crate) fn renewal(label: Label, outcome: &'static str) {
     );
 }
 
-/// The key of a lease was sent again to a node that had lost it.
+/// Counts a repair: an attempt to set a held lock's key again on a node that lacks the key.
 pub(crate) fn heal(outcome: &'static str) {
     count("quorlock_heals_total", &[("outcome", outcome)]);
 }
 
-/// A lease was lost: each is counted once.
+/// Counts a lost lease. Call at most once per lease.
 pub(crate) fn lost(label: Label, reason: &'static str) {
     count(
         "quorlock_leases_lost_total",
@@ -188,18 +189,18 @@ pub(crate) fn released(label: Label, outcome: &'static str) {
     );
 }
 
-/// A lease has ended, in whichever way.
+/// Records how long a lease was held, whether it was released, dropped or lost.
 pub(crate) fn hold_ended(label: Label, time: Duration) {
     measure("quorlock_hold_seconds", time, &[label_pair(label)]);
 }
 
-/// The client has moved to a view of this version.
+/// Records the version of the node set that the client uses. `is_joint` is true while a membership change is in progress.
 pub(crate) fn view(version: u64, is_joint: bool) {
     set("quorlock_set_version", version);
     set("quorlock_set_changing", is_joint.into());
 }
 
-/// A request to a node ended with a fault.
+/// Counts a failed request to a node.
 pub(crate) fn fault(node: &Arc<str>, reason: &'static str) {
     count_of_node("quorlock_node_faults_total", node, reason);
 }
@@ -251,25 +252,26 @@ impl NodeMeter {
         }
     }
 
-    /// Records whether the node gives locks, how long it is still left out if only time is missing, and its clock (µs since 1970).
+    /// Records the result of a heartbeat: whether the node grants locks, the time left in its restart guard, and the server's clock
+    /// in microseconds since 1970.
     pub(crate) fn record_heartbeat(&self, gives_locks: bool, left_out: Duration, clock: Option<u64>) {
         self.handles.gives_locks.set(f64::from(u8::from(gives_locks)));
         self.handles.left_out.set(left_out);
-        let here = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        if let (Some(there), Ok(here)) = (clock, here) {
+        let local = super::host::wall_time().duration_since(std::time::UNIX_EPOCH);
+        if let (Some(server), Ok(local)) = (clock, local) {
             self.handles
                 .clock_offset
-                .set(there as f64 / 1e6 - here.as_secs_f64());
+                .set(server as f64 / 1e6 - local.as_secs_f64());
         }
     }
 
-    /// The node has left the set. A series cannot be removed, and zero would raise alerts.
+    /// Marks a node that has left the node set. Its gauges become NaN, because a series cannot be removed and zero would trigger alerts.
     pub(crate) fn left(&self) {
         self.handles.up.set(f64::NAN);
         self.handles.gives_locks.set(f64::NAN);
     }
 
-    /// A request was answered.
+    /// Records the round-trip time of a request.
     pub(crate) fn answered(&self, took: Duration) {
         self.handles.request.record(took);
     }
@@ -287,8 +289,8 @@ impl NodeMeter {
     pub(crate) fn answered(&self, _: Duration) {}
 }
 
-/// Gives each metric its unit and description. Starts the counters of these `losses`, these `failures` and stale writes at zero:
-/// otherwise an alert on an increase would miss the first one.
+/// Registers the unit and description of each metric. Also initialises the counters for the given loss reasons and acquire failures,
+/// and for stale writes, to zero. Otherwise an alert on a counter's increase would miss the first event.
 #[cfg(feature = "metrics")]
 pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
     use metrics::Unit::{Count, Seconds};

@@ -1,6 +1,13 @@
-//! Wraps what the machine and the runtime provide: clocks, timers, mutexes, spans of the log, metrics.
+//! Thin wrappers around the operating system and the async runtime. Nothing here makes decisions about locks or nodes.
 //!
-//! Entry points: [`clock::Clock`], [`timer::sleep_until`], [`runtime::Runtime`]. Nothing here decides about locks or nodes.
+//! * `changes.rs`: a counter that tasks can wait on.
+//! * `clock.rs`: the clock for lease deadlines, which keeps running while the machine is suspended.
+//! * `host.rs`: random IDs, the wall clock and the process ID, which a simulation can replace.
+//! * `metrics.rs`, `spans.rs`: the library's metrics and tracing spans.
+//! * `mutex.rs`: locking that ignores poisoning.
+//! * `running_calls.rs`: futures that a shutdown can cancel from outside.
+//! * `runtime.rs`: a handle to the client's tokio runtime.
+//! * `timer/`: timers that also work outside that runtime.
 
 pub(crate) mod changes;
 pub(crate) mod clock;
@@ -14,7 +21,7 @@ pub(crate) mod timer;
 
 use std::time::Duration;
 
-/// Returns a duration in whole milliseconds.
+/// Returns a duration in whole milliseconds, saturating at `u64::MAX`.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,6 +1,7 @@
-//! Tracks the acquires under way, so that a shutdown can end them even if nobody polls them (L3).
+//! A registry of the acquires in progress, so that a shutdown can cancel them even if their callers have stopped polling (L3).
 //!
-//! A future that is kept and not polled may have set keys. Only dropping it deletes them.
+//! A suspended acquire may already have set keys on some servers, and only dropping its future deletes those keys. So the registry
+//! shares ownership of each future with its caller.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -11,7 +12,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 
 use crate::sys::mutex::lock;
 
-/// Running calls that return a `T`, and that can be ended together.
+/// The running futures with output `T`, which [`end`](Self::end) cancels all at once.
 pub(crate) struct RunningCalls<T>(Mutex<Calls<T>>);
 
 struct Calls<T> {
@@ -20,13 +21,14 @@ struct Calls<T> {
     ended: Option<End>,
 }
 
+/// Why the calls were cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     ShutDown,
     RuntimeEnded,
 }
 
-/// A call. It is locked while it is polled, so that `end` waits for the poll.
+/// One future. The mutex is held during each poll, so that a cancellation from another thread waits for the poll to finish.
 struct Call<T>(Mutex<State<T>>);
 
 enum State<T> {
@@ -34,7 +36,7 @@ enum State<T> {
     Ended(End),
 }
 
-/// Takes a call off the list when it is dropped.
+/// Removes a call from the registry when dropped.
 struct Entry<'a, T> {
     calls: &'a RunningCalls<T>,
     number: u64,
@@ -50,20 +52,22 @@ impl<T> RunningCalls<T> {
         }))
     }
 
-    /// Runs `call`. Fails if all calls are ended before it completes, or were ended before. Dropping the future drops the call.
+    /// Runs `call`. Fails if [`end`](Self::end) is called before `call` completes. Dropping the returned future drops `call`.
     pub(crate) async fn run(&self, call: BoxFuture<'static, T>) -> Result<T, End> {
         let entry = self.enter(call)?;
         poll_fn(|cx| entry.call.poll(cx)).await
     }
 
-    /// Drops all calls, and refuses every later one.
+    /// Drops all running futures and wakes their callers. Later calls fail at once.
     pub(crate) fn end(&self, end: End) {
         let running = {
             let mut calls = lock(&self.0);
             calls.ended.get_or_insert(end);
             std::mem::take(&mut calls.running)
         };
-        running.into_values().for_each(|call| call.end(end));
+        for call in running.into_values() {
+            call.end(end);
+        }
     }
 
     fn enter(&self, call: BoxFuture<'static, T>) -> Result<Entry<'_, T>, End> {
@@ -106,7 +110,7 @@ impl<T> Call<T> {
 impl<T> Drop for Entry<'_, T> {
     fn drop(&mut self) {
         let call = lock(&self.calls.0).running.remove(&self.number);
-        // Not under the lock: this may drop the future.
+        // Drop outside the registry's lock: this may run the future's destructor.
         drop(call);
     }
 }

@@ -1,4 +1,4 @@
-//! The runtime that a manager lives on: its connections, watchdogs and clean-ups run there.
+//! A handle to the tokio runtime on which a client was created. The client's connections, renewals and key deletions run there.
 
 use std::net;
 use std::ops::Deref;
@@ -10,20 +10,20 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::runtime::Handle;
 
-/// Why a manager cannot live on the current runtime.
+/// Why a client cannot use the current runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unfit {
-    /// There is none.
+    /// The caller is not inside a tokio runtime.
     Missing,
     /// The runtime was built without calling this builder method.
     BuiltWithout(&'static str),
 }
 
-/// A handle to the runtime that also knows whether it has ended.
+/// A runtime handle that also tracks whether the runtime has shut down.
 #[derive(Clone, Debug)]
 pub(crate) struct Runtime {
     handle: Handle,
-    ended: Arc<AtomicBool>,
+    has_ended: Arc<AtomicBool>,
 }
 
 impl Runtime {
@@ -35,40 +35,40 @@ impl Runtime {
         }
         Ok(Runtime {
             handle,
-            ended: Arc::default(),
+            has_ended: Arc::default(),
         })
     }
 
     /// Returns the current runtime, which must have timers and I/O.
     pub(crate) fn current_with_io() -> Result<Runtime, Unfit> {
         let runtime = Runtime::current()?;
-        match has_io() {
-            true => Ok(runtime),
-            false => Err(Unfit::BuiltWithout("enable_io")),
+        if !has_io() {
+            return Err(Unfit::BuiltWithout("enable_io"));
         }
+        Ok(runtime)
     }
 
-    /// Runs `work`. When it completes, or is dropped because the runtime ends, marks the runtime as ended and calls `then`.
+    /// Spawns `work`. When `work` completes, or is dropped because the runtime shuts down, marks the runtime as ended and calls `on_end`.
     pub(crate) fn watch(
         &self,
         work: impl Future<Output = ()> + Send + 'static,
-        then: impl Fn() + Send + 'static,
+        on_end: impl Fn() + Send + 'static,
     ) {
-        let sentinel = Sentinel {
-            ended: self.ended.clone(),
-            then,
+        let guard = ShutdownGuard {
+            has_ended: self.has_ended.clone(),
+            on_end,
         };
         self.handle.spawn(async move {
             work.await;
-            drop(sentinel);
+            drop(guard);
         });
     }
 
-    /// Returns whether this is called on the runtime, and the runtime's timers work.
+    /// Returns whether the caller is running on this runtime, and the runtime has not shut down. Only then can tokio's timers be used.
     pub(crate) fn is_current(&self) -> bool {
-        let is_it = |current: Handle| current.id() == self.handle.id();
-        // A handle can be entered although its runtime has ended.
-        Handle::try_current().is_ok_and(is_it) && !self.ended.load(SeqCst)
+        // A handle can still be entered after its runtime has shut down.
+        Handle::try_current().is_ok_and(|current| current.id() == self.handle.id())
+            && !self.has_ended.load(SeqCst)
     }
 }
 
@@ -80,24 +80,26 @@ impl Deref for Runtime {
     }
 }
 
-/// Notices the end of a runtime in time: a runtime drops its tasks first, and its timers after that.
-struct Sentinel<F: Fn()> {
-    ended: Arc<AtomicBool>,
-    then: F,
+/// Detects that a runtime shuts down. tokio drops its tasks before it stops its timers, so this guard is dropped before polling a
+/// timer would panic.
+struct ShutdownGuard<F: Fn()> {
+    has_ended: Arc<AtomicBool>,
+    on_end: F,
 }
 
-impl<F: Fn()> Drop for Sentinel<F> {
+impl<F: Fn()> Drop for ShutdownGuard<F> {
     fn drop(&mut self) {
-        self.ended.store(true, SeqCst);
-        (self.then)();
+        self.has_ended.store(true, SeqCst);
+        (self.on_end)();
     }
 }
 
-/// Returns whether the current runtime has timers. tokio shows that by a panic only, which is caught here.
+/// Returns whether the current runtime has timers. tokio has no query for this, so create a timer and catch the panic.
 fn has_timers() -> bool {
     catch_unwind(|| drop(tokio::time::sleep(Duration::ZERO))).is_ok()
 }
 
+/// Returns whether the current runtime has an I/O driver, by registering a socket and catching the panic.
 fn has_io() -> bool {
     // Simulated connections are streams in memory, which need no I/O driver.
     #[cfg(feature = "simulation")]
@@ -105,7 +107,7 @@ fn has_io() -> bool {
         return true;
     }
     let Ok(socket) = net::UdpSocket::bind((net::Ipv4Addr::LOCALHOST, 0)) else {
-        // Unknown; connecting to nodes will show it.
+        // Without a socket there is no way to check. A missing driver then shows when the client connects.
         return true;
     };
     if socket.set_nonblocking(true).is_err() {

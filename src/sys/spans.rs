@@ -1,6 +1,6 @@
-//! The spans of the log. `docs/logging.md` describes them for users.
+//! The library's `tracing` spans. `docs/logging.md` describes them for users.
 //!
-//! Each lock has two spans below its caller's: `acquire`, with its attempts, and `hold`, with its renewals and its release.
+//! Each lock has two spans under its caller's span: `acquire`, with its attempts, and `hold`, with its renewals and its release.
 //! Background work on a lease belongs to `hold`.
 
 use tracing::field::Empty;
@@ -8,28 +8,28 @@ use tracing::{Span, debug_span, info_span};
 
 use super::metrics::Label;
 
-/// From the call until the lock is acquired, or not.
+/// Returns the span of an acquire, from the call until it succeeds or fails.
 pub(crate) fn acquire(resource: &str, label: Label) -> Span {
     info_span!(target: "quorlock::acquire", "acquire", resource, label, outcome = Empty, attempts = Empty, wait_ms = Empty)
 }
 
-/// One attempt: a child of the current span.
+/// Returns the span of one attempt to acquire a lock, as a child of the current span.
 pub(crate) fn attempt() -> Span {
     debug_span!(target: "quorlock::acquire", "attempt", outcome = Empty, yes = Empty, no = Empty, faults = Empty)
 }
 
-/// From the attempt that acquired the lock until the lease has ended: a part of the caller's span. It does not show the owner
-/// token, with which a reader of the log could delete the lock.
+/// Returns the span of a lease, from the grant until the lease ends. `token` is the fencing token. The owner token is left out,
+/// because anyone who reads it in a log could delete the lock.
 pub(crate) fn hold(caller: &Span, resource: &str, label: Label, token: Option<u64>) -> Span {
     info_span!(target: "quorlock::lease", parent: caller, "hold", resource, label, token)
 }
 
-/// One renewal or extension.
+/// Returns the span of one renewal or manual extension of a lease.
 pub(crate) fn renew(hold: &Span) -> Span {
     debug_span!(target: "quorlock::lease", parent: hold, "renew", outcome = Empty)
 }
 
-/// A release that somebody waits for.
+/// Returns the span of an explicit release, whose result the caller awaits.
 pub(crate) fn release(hold: &Span) -> Span {
     debug_span!(target: "quorlock::lease", parent: hold, "release", outcome = Empty)
 }

@@ -1,4 +1,7 @@
-//! Timers that work on any runtime, and without one.
+//! Timers that work on any executor.
+//!
+//! Users may poll the library's futures outside the client's tokio runtime. There the timers fall back to a background thread
+//! (`thread.rs`).
 
 mod thread;
 
@@ -11,9 +14,10 @@ use tokio::time::{Instant, Sleep};
 
 use crate::sys::runtime::Runtime;
 
-/// Waits until `at`. Uses the timers of the manager's runtime if polled there, and a thread otherwise.
+/// Waits until `at`. Uses tokio's timers while polled on the client's runtime, and the timer thread otherwise.
 ///
-/// Elsewhere, timers may not run: the runtime lacks them, there is none, or the manager's has ended or is not driven.
+/// Elsewhere, tokio's timers might never fire: the caller may have no runtime or a runtime without timers, and the client's runtime
+/// may have shut down or may not be driven.
 pub(crate) fn sleep_until(runtime: &Runtime, at: Instant) -> impl Future<Output = ()> + Send + use<> {
     let runtime = runtime.clone();
     async move {
@@ -39,13 +43,13 @@ pub(crate) fn sleep_until(runtime: &Runtime, at: Instant) -> impl Future<Output 
     }
 }
 
-/// Returns the output of `work`, or drops it after `limit` and returns `None`.
+/// Returns the output of `work`. If `limit` elapses first, drops `work` and returns `None`.
 pub(crate) async fn timeout<W: Future>(runtime: &Runtime, limit: Duration, work: W) -> Option<W::Output> {
-    let over = sleep_until(runtime, Instant::now() + limit);
+    let expired = sleep_until(runtime, Instant::now() + limit);
     tokio::select! {
         biased;
         done = work => Some(done),
-        () = over => None,
+        () = expired => None,
     }
 }
 
@@ -60,7 +64,7 @@ mod tests {
         sleep.poll(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 
-    /// Without a runtime, and with the handle of one that has ended.
+    /// The timer fires both outside any runtime and inside the handle of a runtime that has shut down.
     #[test]
     fn a_timer_outlives_its_runtime() {
         for is_entered in [false, true] {
@@ -70,7 +74,7 @@ mod tests {
                 .unwrap();
             let handle = runtime.block_on(async { Runtime::current().unwrap() });
             handle.watch(std::future::pending(), || {});
-            // Polled first on the runtime, and elsewhere after that.
+            // The first poll is on the runtime, so the timer has to switch to the thread later.
             let mut sleep = pin!(sleep_until(&handle, Instant::now() + Duration::from_millis(100)));
             runtime.block_on(async {
                 let _ = is_over(sleep.as_mut());

@@ -1,4 +1,5 @@
-//! Timers without a runtime: one thread for the whole process, while there are any timers.
+//! Timers that need no runtime. One background thread per process keeps the wakers ordered by deadline and wakes each when due.
+//! The thread starts on demand and exits when idle.
 
 use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -7,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use crate::sys::mutex::lock;
 
-/// How long the thread outlives its last timer.
-const KEPT: Duration = Duration::from_secs(5);
+/// The timer thread exits after this long without any timers.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 static TIMERS: Timers = Timers {
     state: Mutex::new(State {
@@ -21,17 +22,18 @@ static TIMERS: Timers = Timers {
 
 struct Timers {
     state: Mutex<State>,
-    /// Notified when a new timer is the earliest.
+    /// Wakes the thread when a new timer is due before all others.
     changed: Condvar,
 }
 
 struct State {
+    /// The wakers by deadline. The number distinguishes timers with the same deadline.
     due: BTreeMap<(Instant, u64), Waker>,
     next: u64,
     has_thread: bool,
 }
 
-/// A moment to be woken at. Dropping it takes it off the list.
+/// A timer on the timer thread. Dropping the timer cancels it.
 pub(super) struct Alarm {
     at: Instant,
     number: Option<u64>,
@@ -56,9 +58,9 @@ impl Alarm {
         let is_first = state.due.keys().next() == Some(&(self.at, number));
         if !state.has_thread {
             let thread = std::thread::Builder::new().name("quorlock-timers".to_owned());
-            state.has_thread = thread.spawn(keep_time).is_ok();
+            state.has_thread = thread.spawn(run_timer_thread).is_ok();
             if !state.has_thread {
-                // No thread could be started: poll again at once.
+                // The thread could not be spawned. Ask to be polled again at once, which retries.
                 waker.wake_by_ref();
             }
         } else if is_first {
@@ -72,13 +74,14 @@ impl Drop for Alarm {
     fn drop(&mut self) {
         if let Some(number) = self.number {
             let waker = lock(&TIMERS.state).due.remove(&(self.at, number));
-            // Not under the lock: this may drop a task.
+            // Drop the waker outside the lock: it may own a task, whose destructor may cancel other timers.
             drop(waker);
         }
     }
 }
 
-fn keep_time() {
+/// The main function of the timer thread.
+fn run_timer_thread() {
     let mut state = lock(&TIMERS.state);
     loop {
         let now = Instant::now();
@@ -92,7 +95,7 @@ fn keep_time() {
         let first = state.due.keys().next().map(|(at, _)| *at - now);
         let (next, waited) = TIMERS
             .changed
-            .wait_timeout(state, first.unwrap_or(KEPT))
+            .wait_timeout(state, first.unwrap_or(IDLE_TIMEOUT))
             .unwrap_or_else(PoisonError::into_inner);
         state = next;
         if first.is_none() && waited.timed_out() && state.due.is_empty() {
@@ -113,7 +116,7 @@ mod tests {
         poll_fn(move |cx| alarm.poll(cx.waker()))
     }
 
-    /// On a runtime without timers of its own.
+    /// Runs `future` on a runtime without timers.
     fn block_on<T>(future: impl Future<Output = T>) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(future)
