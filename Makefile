@@ -16,7 +16,7 @@ TRIAL := scripts/test --profile longest --no-capture
 
 .PHONY: help demo demo-fencing quick test test-all test-long test-computing short-trials long-trials release-check portability examples benches-run compat \
 	install-test stress matrix model simulate \
-	fairness ordering chaos commands-chaos shares-chaos cold-chaos fail-overs elections transfers changes connections resources mutants lint options docs bench bench-quick compose-test \
+	fairness ordering chaos commands-chaos shares-chaos cold-chaos fail-overs elections transfers changes connections resources mutants mutants-rust lint options docs bench bench-quick compose-test \
 	setup setup-nextest setup-tests setup-long setup-bench
 
 help:
@@ -143,13 +143,24 @@ model: setup-nextest
 SECONDS ?= 180
 
 simulate: setup-nextest
-	QUORLOCK_SIM_SECONDS=$(SECONDS) $(SIMULATED) --profile longest --no-capture invariants_hold they_also_hold cold::
+	QUORLOCK_SIM_SECONDS=$(SECONDS) $(SIMULATED) --profile longest --no-capture invariants_hold they_also_hold
 
 fairness: setup-nextest
 	$(SIMULATED) --profile longest --no-capture --run-ignored only figures_of_many_worlds
 
+# The hand-written mutants of the Lua scripts and of src/protocol/.
 mutants: setup-tests
 	scripts/mutants
+
+# Generated mutants of the files in MUTATE. ARGS go to cargo-mutants: `--in-place` reuses this build instead of building a copy of
+# the tree, and `--shard 0/4` takes a quarter of the mutants.
+MUTATE ?= src/protocol/node/** src/lock/lease/state/**
+MUTANT_TESTS ?= kind(lib) | test(/^scripted::/)
+
+mutants-rust: setup-nextest
+	@scripts/tools cargo-mutants
+	@mkdir -p target
+	$(CARGO) mutants $(foreach glob,$(MUTATE),--file '$(glob)') $(ARGS) -- --filterset '$(MUTANT_TESTS)'
 
 # The two trials of chaos that empty nodes without the restart guard.
 ordering: setup-long

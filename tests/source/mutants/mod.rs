@@ -1,5 +1,8 @@
-//! Deliberate faults, each of which the tests must notice (`scripts/mutants`). The TOML files in this folder list them. The test
-//! here checks that each entry still applies.
+//! Hand-written mutants: deliberate faults that the tests must catch (`scripts/mutants`). The TOML files in this folder list them as
+//! text replacements, and the test here checks that each replacement still applies.
+//!
+//! A mutant that quotes source text breaks whenever that text is refactored. So these mutants may only edit Lua scripts, which
+//! cargo-mutants cannot mutate, and `src/protocol/`. For other Rust code, use `make mutants-rust`.
 //!
 //! With `QUORLOCK_MUTANTS_INTO=DIR`, it writes the script's input into `DIR/<name>/`: the changed files under `tree/`, the
 //! suites in `suites`, the reason in `why`.
@@ -52,38 +55,40 @@ fn each_still_applies() {
             let entries: BTreeMap<String, Mutant> =
                 toml::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
             for (name, mutant) in entries {
-                let twice = mutants.insert(name.clone(), mutant).is_some();
-                assert!(!twice, "two mutants are called {name}");
+                let is_duplicate = mutants.insert(name.clone(), mutant).is_some();
+                assert!(!is_duplicate, "two mutants are called {name}");
             }
         }
     }
     assert!(!mutants.is_empty());
-    let failure = |(name, mutant): (String, Mutant)| {
-        let into = into.as_ref().map(|into| into.join(&name));
-        let error = mutant.apply(into.as_deref()).err()?;
-        Some(format!("{name}: {error}"))
-    };
-    let failures: Vec<String> = mutants.into_iter().filter_map(failure).collect();
-    assert!(
-        failures.is_empty(),
-        "{}",
-        failures.join(
-            "
+    let mut failures = Vec::new();
+    for (name, mutant) in mutants {
+        let folder = into.as_ref().map(|into| into.join(&name));
+        if let Err(error) = mutant.apply(folder.as_deref()) {
+            failures.push(format!("{name}: {error}"));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
 
-"
-        )
-    );
+#[test]
+fn mutant_outside_lua_and_protocol_is_rejected() {
+    let mutant = Mutant {
+        why: String::new(),
+        file: "src/sys/mutex.rs".into(),
+        old: "mutex.lock()".into(),
+        new: "mutex.try_lock()".into(),
+        also: Vec::new(),
+        suites: vec!["unit".into()],
+    };
+    let error = mutant.apply(None).unwrap_err().to_string();
+    assert!(error.contains("make mutants-rust"), "{error}");
 }
 
 impl Mutant {
-    /// Makes the edits, and writes them if there is a folder for them.
+    /// Applies the edits in memory. If `into` is given, writes the result there.
     fn apply(self, into: Option<&Path>) -> Result<(), Box<dyn Error>> {
-        let is_there = |suite: &String| {
-            let suite = suite.split(':').next().unwrap();
-            let paths = ["", "simulated/", "servers/"].map(|binary| format!("tests/{binary}{suite}"));
-            suite == "unit" || paths.iter().any(|path| root().join(path).exists())
-        };
-        if let Some(suite) = self.suites.iter().find(|suite| !is_there(suite)) {
+        if let Some(suite) = self.suites.iter().find(|suite| !suite_exists(suite)) {
             return Err(format!("there is no suite {suite}").into());
         }
         let first = Edit {
@@ -93,6 +98,10 @@ impl Mutant {
         };
         let mut changed: BTreeMap<String, String> = BTreeMap::new();
         for Edit { file, old, new } in [first].into_iter().chain(self.also) {
+            if !file.ends_with(".lua") && !file.starts_with("src/protocol/") {
+                let advice = "use `make mutants-rust` for other code";
+                return Err(format!("{file} is neither a Lua script nor in src/protocol/: {advice}").into());
+            }
             let text = match changed.remove(&file) {
                 Some(text) => text,
                 None => fs::read_to_string(root().join(&file)).map_err(|error| format!("{file}: {error}"))?,
@@ -121,7 +130,13 @@ impl Mutant {
     }
 }
 
-/// Returns where the text contains these words, with any white space between them; nothing without words.
+fn suite_exists(suite: &str) -> bool {
+    let suite = suite.split(':').next().unwrap();
+    let paths = ["", "simulated/", "servers/"].map(|binary| format!("tests/{binary}{suite}"));
+    suite == "unit" || paths.iter().any(|path| root().join(path).exists())
+}
+
+/// Returns the ranges of `text` that match `words`, ignoring differences in white space. Empty `words` match nowhere.
 fn places(text: &str, words: &str) -> Vec<Range<usize>> {
     let first = words.split_whitespace().next();
     let starts = first
