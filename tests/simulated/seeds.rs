@@ -1,9 +1,9 @@
-//! Runs a simulation for many seeds, as the environment says.
+//! Runs a simulation for many seeds in parallel. Environment variables select the seeds.
 //!
 //! | variable | |
 //! |---|---|
-//! | `QUORLOCK_SIM_SECONDS` | for so long |
-//! | `QUORLOCK_SIM_FIRST`, `QUORLOCK_SIM_SEEDS` | from this seed on; the seeds below this one |
+//! | `QUORLOCK_SIM_SECONDS` | run seeds for this many seconds |
+//! | `QUORLOCK_SIM_FIRST`, `QUORLOCK_SIM_SEEDS` | the first seed, and the seed at which to stop |
 
 use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
@@ -12,14 +12,15 @@ use std::sync::{Mutex, Once};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-const MOST_THREADS: usize = 2;
-const MOST_FAILURES: usize = 10;
+const MAX_THREADS: usize = 2;
+const MAX_FAILURES: usize = 10;
 
 thread_local! {
-    /// `None` outside of runs.
+    /// The panic messages of the run on this thread. `None` outside of runs.
     static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
+/// Returns the value of a numeric environment variable, if it is set.
 pub(crate) fn number(name: &str) -> Option<u64> {
     let text = env::var(name).ok()?;
     Some(
@@ -28,7 +29,8 @@ pub(crate) fn number(name: &str) -> Option<u64> {
     )
 }
 
-/// Returns the result of `run`, unless it panics, and all panics. Nothing else would show those of the library's tasks.
+/// Returns the result of `run`, or `None` if it panics, and the messages of all panics on this thread. tokio catches the panics of
+/// spawned tasks, so they would otherwise go unnoticed.
 pub(crate) fn with_panics<T>(run: impl FnOnce() -> T) -> (Option<T>, Vec<String>) {
     static HOOKED: Once = Once::new();
     HOOKED.call_once(|| {
@@ -45,7 +47,8 @@ pub(crate) fn with_panics<T>(run: impl FnOnce() -> T) -> (Option<T>, Vec<String>
     (result.ok(), PANICS.take().unwrap_or_default())
 }
 
-/// Checks seeds, and adds up their outcomes. Returns the failures. `count` applies if the environment sets no time and no number.
+/// Calls `check` for each seed, and passes each successful outcome to `add`. Returns the failures. `count` is the number of seeds
+/// unless the environment sets a time or a number.
 pub(crate) fn many<T>(
     count: u64,
     check: impl Fn(u64) -> Result<T, String> + Sync,
@@ -57,7 +60,7 @@ pub(crate) fn many<T>(
     let next = AtomicU64::new(number("QUORLOCK_SIM_FIRST").unwrap_or(0));
     let (add, failures, started) = (Mutex::new(add), Mutex::new(Vec::new()), Instant::now());
     let worker = || {
-        while started.elapsed() < time && failures.lock().unwrap().len() < MOST_FAILURES {
+        while started.elapsed() < time && failures.lock().unwrap().len() < MAX_FAILURES {
             let seed = next.fetch_add(1, SeqCst);
             if seed >= end {
                 break;
@@ -69,13 +72,13 @@ pub(crate) fn many<T>(
         }
     };
     thread::scope(|scope| {
-        let threads = thread::available_parallelism().map_or(1, |count| count.get().min(MOST_THREADS));
+        let threads = thread::available_parallelism().map_or(1, |count| count.get().min(MAX_THREADS));
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
-        let mut told = Instant::now();
+        let mut last_report = Instant::now();
         while workers.iter().any(|worker| !worker.is_finished()) {
             thread::park_timeout(Duration::from_millis(20));
-            if told.elapsed() >= Duration::from_secs(5) {
-                told = Instant::now();
+            if last_report.elapsed() >= Duration::from_secs(5) {
+                last_report = Instant::now();
                 println!(
                     "{:>4} s: {} seeds",
                     started.elapsed().as_secs(),

@@ -1,4 +1,4 @@
-//! Runs in which the set of nodes changes, while some clients still have the first list.
+//! Runs in which the node set changes, while some clients are still configured with the initial node list.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -23,15 +23,15 @@ impl World {
             left.extend(before);
             self.compete(&first);
         }
-        // Only the members forget, so they found another set; or only nodes that have left, which join again.
+        // Empty the former members that are about to rejoin. Usually empty the current members too, which then start a new node set.
         let (target, founds) = (self.target(), !self.one_in(4));
         let joining = target
             .iter()
             .filter(|node| left.contains(node) && !self.members.contains(node));
         let forgetting = self.members.iter().filter(|_| founds);
         let emptied = Vec::from_iter(joining.chain(forgetting).copied());
-        // A quorum of an earlier list may have no trace of a change now (N, "Limits"). So no client with such a list runs until
-        // the emptied nodes store a view again.
+        // After that, a quorum of an old node list may have no record of a change, which the design does not cover (N, "Limits").
+        // So clients with an old list stay frozen until the emptied nodes store the current node set again.
         self.spell();
         for node in emptied {
             self.inflict(Fault::Empty, node);
@@ -65,7 +65,7 @@ impl World {
         [&self.members[..kept], &others[..count - kept]].concat()
     }
 
-    /// Begins a change among clients and faults, and kills its proposer or lets it finish.
+    /// Begins a membership change while clients run and faults occur. The proposer either finishes or is killed.
     fn change_under_load(&mut self, target: &[usize]) {
         let members = self.members.clone();
         self.start_holder(&members);
@@ -104,7 +104,7 @@ impl World {
         self.settle();
     }
 
-    /// Returns the number of its process, and whether it has succeeded.
+    /// Starts a process that changes the node set to `target`. Returns its number, and a flag that it sets on success.
     fn start_proposer(&mut self, target: &[usize]) -> (usize, Rc<Cell<bool>>) {
         let (target, is_done) = (
             Vec::from_iter(target.iter().copied().map(address)),

@@ -1,4 +1,4 @@
-//! What happens to servers.
+//! Server faults: the ways in which a server can lose data, or be replaced by another server at the same address.
 
 use super::jobs;
 use super::server::Server;
@@ -6,33 +6,37 @@ use super::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// With all data if the server is durable, otherwise empty.
+    /// A restart with all data if the server is durable, and otherwise without data.
     Restart,
+    /// A restart without data.
     Empty,
-    /// A restart from an image of any age.
+    /// A restart from a backup of any age.
     Image,
-    /// A replica that lags takes over.
+    /// A lagging replica is promoted.
     Promote,
-    /// The data goes back within one process.
+    /// The data is rolled back without a restart, as when a virtual machine is restored from a snapshot.
     Snapshot,
-    /// A replica that lags takes over, behind a proxy that keeps connections and hides the replication.
+    /// A lagging replica is promoted behind a proxy, which keeps the connections open and hides the replication.
     HiddenFailOver,
+    /// The server evicts keys under memory pressure.
     Evict,
-    /// An address never leads back, and breaks its connections when it moves: otherwise clients must meet on a node (M, "Limits").
+    /// The address moves to a new, empty server. All its connections break, and it never moves back. Otherwise two clients could
+    /// use different servers, which is only safe while they share a node (M, "Limits").
     MoveToNew,
-    /// An observer has met the server under another address.
+    /// The address moves to a server that an observing client has already probed under another address.
     MoveToChecked,
 }
 
 impl World {
-    /// Returns the address of the server that stands by for a member.
+    /// Returns the address of a member's spare server.
     fn spare(&self, node: usize) -> usize {
         self.plan.nodes + node
     }
 
-    /// Has each spare server checked under its own address: alone, or in its member's place in the list.
+    /// Starts a client that probes each spare server under the spare's own address: alone, or in its member's place in the node list.
     ///
-    /// No check is cut short. A server with a record and no list would pass for one that only version 0.2.0 has used (M8).
+    /// These clients are never interrupted. A server with an incarnation record but no node list would look like a server that only
+    /// version 0.2.0 has used (M8).
     pub(super) fn check_spares(&mut self) {
         for node in 0..self.plan.nodes {
             let mut list = self.members.clone();
@@ -100,7 +104,7 @@ impl World {
             Fault::HiddenFailOver => {
                 node.server.keyspace.restore(latest);
                 node.server.scripts.clear();
-                // Some proxies show one id for all their servers.
+                // Some proxies report the same run ID for all their servers; others pass the new ID through.
                 if rng.u8(..3) == 0 {
                     node.server.run_id = new.run_id;
                 }
@@ -110,7 +114,7 @@ impl World {
             Fault::Evict => {
                 let (takes_any, share) = (node.server.policy == "allkeys-lru", rng.u8(2..=4));
                 node.server.keyspace.now = clock;
-                // Chosen by the suffix, so that random parts of names have no effect.
+                // The suffix of a key decides, so that all keys of one kind are evicted together.
                 let keys = node.server.keyspace.evict(|key, expires| {
                     let kind = key.rsplit(|byte| *byte == b'#').next().unwrap();
                     let draw = kind
@@ -118,7 +122,7 @@ impl World {
                         .fold(new.run_id, |sum, byte| sum.rotate_left(7) ^ u64::from(*byte));
                     (expires || takes_any) && fastrand::Rng::with_seed(draw).u8(..4) < share
                 });
-                // One of them was another program's.
+                // The server also evicts a key of another application, so the count always rises.
                 node.server.evicted += keys + 1;
                 ("eviction", None)
             }

@@ -1,4 +1,4 @@
-//! What client processes do.
+//! The main functions of client processes in the short-lived scenario.
 
 use std::future::pending;
 use std::rc::Rc;
@@ -27,7 +27,7 @@ pub(super) struct Turn {
     pub(super) ending: Ending,
 }
 
-/// Lives for one lock.
+/// Connects, takes the lock once, and exits.
 pub(super) async fn once(host: Rc<Host>, builder: RedlockBuilder, turn: Turn) {
     if let Some(redlock) = connect(&host, builder).await {
         take_turn(&host, &redlock, turn).await;
@@ -52,7 +52,7 @@ pub(super) async fn idle(host: Rc<Host>, builder: RedlockBuilder) {
     }
 }
 
-/// Does to the nodes what `quorlock doctor` does over connections for locks.
+/// Probes the nodes and lists their locks, as `quorlock doctor` does.
 pub(super) async fn observe(host: Rc<Host>, builder: RedlockBuilder) {
     if let Some(redlock) = connect(&host, builder.observe()).await {
         redlock.check_writes().await;
@@ -83,7 +83,7 @@ pub(super) async fn go_on(
     redlock.shutdown().await;
 }
 
-/// Asks for a lock that no other client wants. It `must` get it, once the nodes have had their time.
+/// Acquires a lock that no other client uses. With `must`, a failure is a violation: the restart guard should be over by then.
 pub(super) async fn probe(host: Rc<Host>, builder: RedlockBuilder, must: bool) {
     let resource = format!("probe {}", host.number);
     let outcome = async {
@@ -124,7 +124,7 @@ async fn take_turn(host: &Rc<Host>, redlock: &Redlock, turn: Turn) {
     }
 }
 
-/// Holds a new lease, or one that goes on with an earlier `grant`.
+/// Holds a lease for `time`, and records the hold. For an attached lease, `grant` is the index of the hold that first acquired it.
 async fn hold(host: &Rc<Host>, lease: Lease, grant: Option<usize>, time: u64, ending: Ending) {
     let (token, deadline) = (
         lease.fencing_token().unwrap().get(),
@@ -182,7 +182,8 @@ fn give_up(host: &Host, grant: usize) {
     }
 }
 
-/// Writes down the end of a hold, also if its process is killed. The work may outlive the process until the deadline.
+/// Records the end of a hold when dropped, even if the process is killed. A lease that is still valid counts as held until its
+/// deadline, because the protected work may outlive the process.
 struct Held<'a> {
     host: &'a Host,
     index: usize,

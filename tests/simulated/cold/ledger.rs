@@ -1,4 +1,4 @@
-//! What has happened in a run, and the invariants on its leases.
+//! The record of a run (events, traffic and leases), and the checks of mutual exclusion and token order.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -7,14 +7,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use quorlock::DetachedLease;
 use quorlock::simulation::OwnerToken;
 
-/// A time in which a client may rely on a lease. Times are in milliseconds.
+/// An interval in which a client may rely on a lease. Times are in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hold {
     pub(super) client: usize,
     pub(super) token: u64,
-    /// The hold that got the grant. An attached lease shares it with the one that was detached.
+    /// The index of the hold that acquired the lock. An attached lease has the same index as the lease that was detached.
     pub(super) grant: usize,
-    /// When the attempt began, at the earliest.
+    /// A lower bound on when the attempt began.
     pub(super) asked: u64,
     pub(super) from: u64,
     pub(super) to: u64,
@@ -25,7 +25,7 @@ pub(super) struct Ledger {
     pub(super) log: Vec<(u64, &'static str, String)>,
     pub(super) violations: Vec<String>,
     pub(super) holds: Vec<Hold>,
-    /// Leases that wait for their next client, each with its grant.
+    /// Detached leases that no client has attached yet, each with the index of its grant.
     pub(super) detached: Vec<(usize, DetachedLease)>,
     /// For each owner token: its client, and when the client last sent a request that sets or extends a key.
     pub(super) last_sent: BTreeMap<OwnerToken, (usize, u64)>,
@@ -36,21 +36,28 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Updates `last_sent` from the bytes that a client has written. `lock.lua` describes the format of a request.
+    /// Updates `last_sent` from the bytes that a client has written.
     pub(super) fn note_sent(&mut self, time: u64, client: usize, bytes: &[u8]) {
-        for line in bytes.split(|byte| *byte == b'\n') {
-            if let [b'a' | b'A' | b's' | b'S' | b'e', rest @ ..] = line
-                && let Some(Ok(token)) = rest.get(..36).map(str::from_utf8)
-                && let Some(owner) = OwnerToken::from_value(token)
-            {
-                self.last_sent.insert(owner, (client, time));
-            }
+        for owner in acquiring_or_extending_owners(bytes) {
+            self.last_sent.insert(owner, (client, time));
         }
     }
 
     /// Records that a node has executed `requests` from a client.
     pub(super) fn trace(&mut self, time: u64, client: usize, node: usize, requests: &[u8], replies: &[u8]) {
         (time, client, node, requests, replies).hash(&mut self.traffic);
+        if acquiring_or_extending_owners(requests).next().is_some() {
+            for line in replies.split(|byte| *byte == b'\n') {
+                // The codes of `lock.lua`.
+                let event = match line {
+                    b":-1\r" => "late request rejected",
+                    b":-4\r" => "rejected by another incarnation",
+                    b":-5\r" => "rejected by the restart guard",
+                    _ => continue,
+                };
+                self.note(time, event, format_args!("client {client} at node {node}"));
+            }
+        }
         if self.logs_traffic {
             let (requests, replies) = (readable(requests), readable(replies));
             let detail = format_args!("client {client} to node {node}: {requests} => {replies}");
@@ -100,7 +107,7 @@ impl Ledger {
         });
     }
 
-    /// Reports the first two holds that are wrong together. `is_wrong` is told whether the later one is a grant.
+    /// Reports the first pair of holds for which `is_wrong` returns true. Its first argument is whether the later hold is a new grant.
     fn check(&mut self, what: &str, is_wrong: impl Fn(bool, &Hold, &Hold) -> bool) {
         let holds = || self.holds.iter().enumerate();
         let mut pairs = holds().flat_map(|b| holds().map(move |a| (a, b)));
@@ -116,6 +123,18 @@ impl Ledger {
             self.violations.push(format!("{what}: {}; {}", show(a), show(b)));
         }
     }
+}
+
+/// Returns the owner tokens of the acquires and extensions in RESP commands. `lock.lua` describes the format of a request.
+fn acquiring_or_extending_owners(commands: &[u8]) -> impl Iterator<Item = OwnerToken> {
+    commands
+        .split(|byte| *byte == b'\n')
+        .filter_map(|line| match line {
+            [b'a' | b'A' | b's' | b'S' | b'e', rest @ ..] => {
+                OwnerToken::from_value(str::from_utf8(rest.get(..36)?).ok()?)
+            }
+            _ => None,
+        })
 }
 
 /// Renders RESP on one line, without the lengths and the texts of scripts.

@@ -1,4 +1,4 @@
-//! What a seed decides before its run begins.
+//! The settings of a run, drawn from its seed: the kinds of faults, the number of nodes, the guard window and the clocks.
 
 use fastrand::Rng;
 
@@ -6,7 +6,8 @@ use super::clock::Clock;
 use super::faults::Fault::{self, *};
 use super::server::Server;
 
-/// The faults of a run. Each theme but the last two leaves others out, so that no guard for one fault hides the lack of another.
+/// The kinds of server faults in a run. Most themes have only one kind, so that the protection against one fault cannot hide a
+/// missing protection against another.
 pub(super) struct Theme {
     pub(super) name: &'static str,
     pub(super) faults: &'static [Fault],
@@ -22,7 +23,8 @@ pub(super) const THEMES: [Theme; 8] = [
     theme("proxies", &[HiddenFailOver]),
     theme("evictions", &[Evict]),
     theme("moves", &[MoveToChecked, MoveToChecked, MoveToNew]),
-    // A member that loses data may forget a promise, or be an earlier list's only trace of a change (N, "Limits").
+    // Only durable restarts: a member that loses data during a membership change may forget a promise, or the only record of the
+    // change among the old nodes. The design does not cover that (N, "Limits").
     theme("changes", &[Restart]),
     theme(
         "seen losses",
@@ -55,7 +57,7 @@ pub(super) const CLIENT_EPOCH: u64 = 1_800_000_000_000;
 
 pub(super) struct Plan {
     pub(super) theme: &'static Theme,
-    /// The length of the first list.
+    /// The number of nodes in the initial node list.
     pub(super) nodes: usize,
     /// The guard window of all clients, in milliseconds.
     pub(super) window: u64,
@@ -76,7 +78,7 @@ impl Plan {
             wrong_clock: 0,
             has_drift: rng.bool(),
         };
-        // Right clocks must outvote the wrong one, in every list.
+        // The correct clocks must be a majority in every node list of the run.
         if nodes >= 3 && !plan.has_changes() && rng.u8(..4) == 0 {
             plan.wrong_clock = [-7_200_000, -3_000, 3_000, 7_200_000][rng.usize(..4)];
         }
@@ -132,12 +134,13 @@ impl Plan {
         self.theme.faults.contains(&fault)
     }
 
-    /// Returns whether data may go back without a sign. Only tokens are promised then.
+    /// Returns whether a server may lose data in a way that no client can detect. Then only the order of tokens is guaranteed, and
+    /// mutual exclusion is not.
     pub(super) fn has_unseen_loss(&self) -> bool {
         self.has(Snapshot) || self.has(HiddenFailOver)
     }
 
-    /// Returns a new server. Its policy never changes: a client would learn of that late (M, "Limits").
+    /// Returns a new server. Its eviction policy never changes, because clients detect such a change late (M, "Limits").
     pub(super) fn server(&self, rng: &mut Rng) -> Server {
         let is_mixed = self.has(Empty);
         let evicts = self.has(Evict) && (!is_mixed || rng.bool());
@@ -149,7 +152,7 @@ impl Plan {
         Server::new(rng.u64(1..), !is_mixed || rng.bool(), policy)
     }
 
-    /// Returns P.
+    /// Returns the heartbeat period that the library derives from the guard window, in milliseconds.
     pub(super) fn heartbeat_period(&self) -> u64 {
         (self.window / 6).clamp(500, 5_000)
     }

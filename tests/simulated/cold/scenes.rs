@@ -1,4 +1,5 @@
-//! The course of a run. In each scene a client takes the lock, something happens, and others want the lock.
+//! The short-lived scenario. A run is a sequence of scenes: a client acquires the lock, servers fail, and other clients try to
+//! acquire the same lock.
 
 use fastrand::Rng;
 
@@ -10,8 +11,8 @@ use super::world::World;
 
 const ENDINGS: [Ending; 3] = [Ending::Release, Ending::Die, Ending::Detach];
 const HOUR: u64 = 3_600_000;
-/// Longer than any process takes that ends by itself, but for its wait and its hold.
-const BRIEF: u64 = 20_000;
+/// An upper bound on the life of a short-lived process in milliseconds, not counting the time it waits for or holds the lock.
+const MAX_BRIEF_LIFE: u64 = 20_000;
 
 /// Runs the scenes of one seed, and checks the invariants.
 pub(super) fn run(seed: u64, ledger: SharedLedger) {
@@ -35,7 +36,7 @@ impl World {
         if off != 0 {
             self.note("wrong clock", format_args!("node 0, by {off} ms"));
         }
-        // Otherwise the first faults meet a set that is being founded.
+        // Without this, the first faults hit the node set while clients use it for the first time.
         if self.plan.has_changes() || !self.one_in(6) {
             self.settle();
         }
@@ -74,7 +75,7 @@ impl World {
             self.go_on();
             self.pause();
         }
-        // A waiter that is connected already meets the fault before its next heartbeat.
+        // A waiter that is already connected sends requests to the failed server before its next heartbeat can detect the fault.
         if self.plan.has(Fault::Evict) || self.one_in(2) {
             self.start_once(&members, window);
             self.pause();
@@ -91,9 +92,9 @@ impl World {
         self.pass_until(window, World::is_quiet);
     }
 
-    /// What comes between two scenes.
+    /// Runs between two scenes: usually ends all faults, and sometimes lets hours pass.
     fn interval(&mut self) {
-        // Mostly, the next scene begins on nodes that vote.
+        // Usually, the next scene begins after the restart guard is over.
         if !self.one_in(4) {
             self.settle();
         }
@@ -102,7 +103,7 @@ impl World {
         }
     }
 
-    /// Lets a time pass that is short beside the guard window. The shortest ones end while a client connects.
+    /// Lets up to half a guard window pass. The shortest pauses end while a client is still connecting.
     pub(super) fn pause(&mut self) {
         let window = self.plan.window;
         let most = [window / 2, window / 6, window / 60, 20][self.rng.usize(..4)];
@@ -110,7 +111,7 @@ impl World {
         self.pass(pause);
     }
 
-    /// Lets hours pass in which no client runs. Counters expire in the longest spells.
+    /// Lets hours pass in which no client runs. Fencing counters expire in the longest of these spells.
     pub(super) fn spell(&mut self) {
         for process in &mut self.processes {
             process.is_frozen = true;
@@ -120,22 +121,23 @@ impl World {
         self.pass(hours * HOUR);
     }
 
-    /// Ends all faults, and checks that locks return by themselves. Long-running clients stay, also those that are cut off.
+    /// Ends all faults, and checks that locks become available without an operator. Long-running clients keep running, and their
+    /// partitions remain.
     pub(super) fn settle(&mut self) {
         self.heal();
-        self.pass_until(2 * self.plan.window + BRIEF, World::is_quiet);
+        self.pass_until(2 * self.plan.window + MAX_BRIEF_LIFE, World::is_quiet);
         let up = self.nodes.iter().map(|node| node.down_until).max().unwrap();
         self.pass(up.saturating_sub(self.now));
         if self.plan.has(Fault::MoveToChecked) {
             self.check_spares();
         }
-        // A running client takes up to P to notice what has happened.
+        // A running client takes up to one heartbeat period to detect a fault.
         let heartbeats = if self.processes.iter().all(|it| it.is_frozen || it.is_brief) {
             1
         } else {
             2
         };
-        // The guard begins when a client meets the node.
+        // The restart guard only begins when a client connects to the node.
         self.probe(false);
         let guard = self.plan.window + heartbeats * self.plan.heartbeat_period();
         self.pass(self.plan.on_slowest_clock(guard));
@@ -146,11 +148,11 @@ impl World {
         self.start(&self.members.clone(), move |host, builder| {
             jobs::probe(host, builder, must)
         });
-        self.pass_until(BRIEF, World::is_quiet);
+        self.pass_until(MAX_BRIEF_LIFE, World::is_quiet);
         assert!(self.is_quiet(), "a client hangs at {}", self.now);
     }
 
-    /// Returns whether no process runs that ends by itself.
+    /// Returns whether all short-lived processes have ended or are frozen.
     pub(super) fn is_quiet(&self) -> bool {
         self.processes.iter().all(|it| it.is_frozen || !it.is_brief)
     }
@@ -195,7 +197,7 @@ impl World {
         .cut(&cut);
     }
 
-    /// Does something that loses no data.
+    /// Takes a random step that loses no data: freezes, thaws or kills a client, hangs a node, and so on.
     pub(super) fn disturb(&mut self) {
         if self.one_in(2) {
             self.go_on();
@@ -232,7 +234,9 @@ impl World {
     }
 
     fn hang(&mut self) {
-        self.nodes.iter_mut().for_each(|node| node.is_hung = false);
+        for node in &mut self.nodes {
+            node.is_hung = false;
+        }
         for node in self.minority() {
             self.nodes[node].is_hung = true;
             self.note("hung", format_args!("node {node}"));
@@ -265,7 +269,7 @@ impl World {
     /// Starts a client for one lock, and waits until it has the lock.
     pub(super) fn start_holder(&mut self, list: &[usize]) {
         let before = self.ledger.borrow().holds.len();
-        // Mostly one that leaves its lease alone: no renewal then notices a loss, or heals it.
+        // Usually the holder dies or detaches its lease, so that no renewal detects or repairs a lost key.
         match [0, 1, 1, 2, 2][self.rng.usize(..5)] {
             0 => self.start_once(list, self.plan.window),
             kind => self.start_turn(
@@ -277,7 +281,7 @@ impl World {
                 },
             ),
         }
-        self.pass_until(self.plan.window + BRIEF, |world| {
+        self.pass_until(self.plan.window + MAX_BRIEF_LIFE, |world| {
             world.is_quiet()
                 || world
                     .ledger
@@ -320,7 +324,7 @@ impl World {
         self.note("long-running client", format_args!("client {number}"));
     }
 
-    /// Starts a client that meets all nodes, and then loses some of them for good.
+    /// Starts a client that connects to all nodes, and is then permanently partitioned from some of them.
     fn start_cut_off(&mut self) {
         let process = self.start(&self.members.clone(), jobs::idle);
         process.is_brief = false;

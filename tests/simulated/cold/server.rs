@@ -1,4 +1,4 @@
-//! A server in memory. It speaks RESP, and runs any script on a keyspace.
+//! An in-memory Redis server. It parses RESP, and runs the Lua scripts that clients send.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
@@ -15,15 +15,15 @@ thread_local! {
 
 pub(super) struct Server {
     pub(super) keyspace: Keyspace,
-    /// Whether it says that each write is on its disk.
+    /// Whether the server reports `appendonly yes` with `appendfsync always`.
     pub(super) is_durable: bool,
     /// Its `maxmemory-policy`.
     pub(super) policy: &'static str,
     pub(super) run_id: u64,
-    /// Zero unless it was a replica.
+    /// The replication ID of the former master if the server is a promoted replica, and otherwise zero.
     pub(super) former_master: u64,
     pub(super) evicted: usize,
-    /// The digests that this process knows.
+    /// The digests in the server's script cache.
     pub(super) scripts: BTreeSet<String>,
 }
 
@@ -42,7 +42,7 @@ impl Server {
         server
     }
 
-    /// Makes `INFO` show the fields as they are now.
+    /// Updates the reply to `INFO` from the fields. Call this after changing a field.
     pub(super) fn write_info(&mut self) {
         let Server {
             run_id,
@@ -132,14 +132,14 @@ impl Server {
         let (keys, args) = words[1..].split_at(number(words[0]));
         let (keys, args) = (keys.iter().copied(), args.iter().copied());
         match SCRIPTS.with_borrow(|scripts| scripts[digest].run(&mut self.keyspace, keys, args)) {
-            // Only this library writes here, and it has all rights.
+            // A script error is a bug: no other application writes to this server, and there are no ACLs.
             Resp::Error(error) => panic!("a script has failed: {error}"),
             reply => reply,
         }
     }
 }
 
-/// Takes the line in front of a list or a word. Returns its number.
+/// Consumes the header of a RESP array or bulk string, and returns the length in it.
 fn length(bytes: &mut &[u8]) -> usize {
     let end = bytes
         .iter()

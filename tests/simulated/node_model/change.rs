@@ -1,4 +1,4 @@
-//! A node's part in a change of the set. The suites on real servers run `change.lua` itself.
+//! A Rust model of what a server does in a membership change. `cold` and the suites on real servers run `change.lua` itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use quorlock::simulation::{Agreement, Export, Fault, IncarnationId, StoredMark, 
 
 use super::{Keyspace, Resp};
 
-/// Returns the record's first line, and the lines behind it.
+/// Returns the first line of the node's incarnation record, and the remaining lines, which hold the membership state.
 pub(crate) fn record(keyspace: &Keyspace) -> (&str, &str) {
     let record = keyspace.string(&record_key()).unwrap_or_default();
     record.split_at(record.find('\n').unwrap_or(record.len()))
@@ -51,9 +51,10 @@ pub(crate) fn agreement(keyspace: &mut Keyspace, swap: Option<Swap>) -> Result<A
     })
 }
 
-/// Clients of the model do not register. This is the least that registrations would last: as long as the keys of locks.
+/// Returns a lower bound on how long clients' registrations would last. Modelled clients do not register, so this is the longest
+/// remaining TTL of any lock.
 fn registered_for(keyspace: &mut Keyspace) -> Duration {
-    // During a change, the proposer's own window must suffice.
+    // During a change, the proposer must be safe with its own guard window alone.
     if view(keyspace).is_none_or(|view| view.target().is_some()) {
         return Duration::ZERO;
     }
@@ -66,10 +67,10 @@ fn registered_for(keyspace: &mut Keyspace) -> Duration {
     Duration::from_millis(locks.iter().map(left).max().unwrap_or(0))
 }
 
-/// Returns one counter in each page, and the marks in the first.
+/// Returns one page of an export: one fencing counter, and in the first page also all completion marks.
 pub(crate) fn export(keyspace: &Keyspace, incarnation: IncarnationId, from: u64) -> Result<Export, Fault> {
     check(keyspace, incarnation)?;
-    // As with SCAN, a key's place does not depend on other keys.
+    // As with SCAN, a key's cursor position does not depend on other keys.
     let place = |key: &str| {
         key.bytes()
             .fold(0, |place: u64, byte| place.wrapping_mul(31) ^ u64::from(byte))

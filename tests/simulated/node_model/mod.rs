@@ -1,4 +1,4 @@
-//! A model of a node for simulations: the mock's server, and its part in a change of the set.
+//! An in-memory server for simulations: the mock's keyspace and Lua runner, plus the operations of a membership change (`change.rs`).
 #![allow(dead_code)]
 
 pub(crate) mod change;

@@ -6,8 +6,9 @@
 //! * I4: no lease is held beyond its deadline, and its loss is reported by then.
 //! * I5: a shutdown ends in time, and leaves neither keys nor tasks.
 //! * I6: after all faults, every lock can be acquired.
-//! * I7: without faults, a set of resources is acquired within a bound (`workload/sets.rs`).
-//! * I8: a version has one view, and each change can be ended. Without faults, it ends no lease (`workload/changes.rs`).
+//! * I7: without faults, a multi-lock is acquired within a bound (`workload/sets.rs`).
+//! * I8: each version of the node set has one content, and each membership change can be finished or undone. Without faults, a
+//!   change ends no lease (`workload/changes.rs`).
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ const CHECK_INTERVAL: i64 = 100_000;
 /// Checks the writes that the store accepts (I3).
 #[derive(Debug, Default)]
 pub(crate) struct Accepted {
-    /// Of the leases whose writes were accepted: the latest start of an acquire, and its grant, by resource.
+    /// For each resource, the lease with an accepted write whose acquire began last: the start time, and the index of the grant.
     youngest: BTreeMap<usize, (u64, usize)>,
 }
 
@@ -54,7 +55,7 @@ impl Accepted {
 }
 
 impl Grant {
-    /// Returns until when the holder could take the lease for valid, in microseconds.
+    /// Returns the time until which the holder could consider the lease valid, in microseconds.
     fn end(&self) -> i64 {
         let announced = [self.ended.map(|(at, _)| at), self.lost.map(|(at, _)| at)];
         announced
@@ -146,7 +147,7 @@ fn order(records: &mut Records, mut grants: Vec<Grant>) {
 /// Checks when the end of a lease was reported (I4).
 fn announcement(records: &mut Records, grant: &Grant, plan: &Plan, pauses: &[Pause]) {
     if grant.lowered || matches!(grant.lost, Some((_, true))) {
-        // Then the deadline may have passed before any answer showed the step.
+        // A server's clock jumped forward, so the deadline may have passed before any reply revealed the jump.
         if plan.clocks_behave {
             records.violated(format!(
                 "no clock was put forward, but the deadline of {grant:?} became earlier"

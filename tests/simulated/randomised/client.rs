@@ -1,4 +1,4 @@
-//! One client process: a runtime with its own clock, which can be frozen.
+//! A simulated client process: a tokio runtime with its own paused clock, so that the simulation can freeze it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

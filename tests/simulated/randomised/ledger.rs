@@ -31,10 +31,10 @@ pub(crate) struct Grant {
     pub(crate) validity_micros: i64,
     /// The last deadline seen, in microseconds.
     pub(crate) deadline: i64,
-    /// The deadline was seen to become earlier.
+    /// Whether the deadline has ever moved to an earlier time.
     pub(crate) lowered: bool,
     pub(crate) ended: Option<(u64, End)>,
-    /// When the loss was reported, and whether because a clock was put forward.
+    /// When the loss was reported, and whether the reason was that a server's clock jumped forward.
     pub(crate) lost: Option<(u64, bool)>,
 }
 
@@ -80,7 +80,8 @@ pub(crate) struct Records {
     pub(crate) leaky: BTreeSet<usize>,
     /// The views that were installed on any server, in the order in which that first happened.
     pub(crate) views: Vec<Arc<AgreedView>>,
-    /// A loss of data has left a quorum of an earlier list without a trace of the change: the limit of the rules N.
+    /// Whether data loss has left a quorum of an old node list without any record of a membership change. The design does not
+    /// guarantee exclusion then (N, "Limits").
     pub(crate) change_is_forgotten: bool,
     pub(crate) violations: Vec<String>,
     acquires: u32,

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-const MOST: usize = 200_000;
+const MAX_LINES: usize = 200_000;
 
 #[derive(Debug)]
 pub(crate) struct Log {
@@ -19,7 +19,7 @@ impl Log {
         }
     }
 
-    /// `numbers` must not contain owner tokens: they are random.
+    /// Adds an event. The hash covers `now` and `numbers`; `text` is only called if the log keeps text.
     pub(crate) fn note(&mut self, now: u64, numbers: &[u64], text: impl FnOnce() -> String) {
         for number in [now].iter().chain(numbers) {
             self.hash = (self.hash ^ number)
@@ -27,7 +27,7 @@ impl Log {
                 .rotate_left(23);
         }
         if let Some(lines) = &mut self.lines {
-            if lines.len() == MOST {
+            if lines.len() == MAX_LINES {
                 lines.pop_front();
             }
             lines.push_back(format!("{now:>6} {}", text()));

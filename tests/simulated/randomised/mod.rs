@@ -1,5 +1,8 @@
-//! Simulates the whole protocol: clients of the library and servers, each on its own clock, with faults between them. The seed
-//! determines the run.
+//! A deterministic simulation of the protocol: the library's clients and simulated servers, each with its own clock, under random
+//! faults. The seed determines the run. The connections are a model (`connections/`, `world/`), not the library's.
+//!
+//! `cold/busy.rs` runs the same plans, workload and invariants over the real connections. Only the model here has announcements,
+//! membership changes under these faults, and the runs that `seeds.txt` names.
 //!
 //! ```text
 //! make simulate SECONDS=600           optimised, and longer
@@ -21,7 +24,7 @@ pub(crate) mod store;
 pub(crate) mod workload;
 mod world;
 
-/// The library's own modules, not copies.
+/// The model of the connections uses these private modules of the library.
 #[allow(dead_code, unreachable_pub, unused_imports)]
 #[path = "../../../src/protocol/set/incarnation.rs"]
 mod incarnation;
@@ -41,7 +44,7 @@ const SEEDS: u64 = 40;
 #[test]
 fn whatever_goes_wrong_the_invariants_hold() {
     match number("QUORLOCK_SIM_SEED") {
-        Some(seed) => tell(seed),
+        Some(seed) => print_run(seed),
         None => many(|seed| seed, false),
     }
 }
@@ -53,7 +56,7 @@ fn they_also_hold_while_the_set_of_nodes_changes() {
     }
 }
 
-/// Every other run changes the set, too.
+/// Every other run also changes the node set.
 #[test]
 fn they_also_hold_for_readers_and_permits() {
     if number("QUORLOCK_SIM_SEED").is_none() {
@@ -86,7 +89,7 @@ fn check(seed: u64) -> Result<Outcome, String> {
     ))
 }
 
-fn tell(seed: u64) {
+fn print_run(seed: u64) {
     let outcome = run(seed, true).unwrap();
     println!("{:#?}\n{}", outcome.plan, outcome.log);
     for (what, count) in &outcome.records.tally.0 {

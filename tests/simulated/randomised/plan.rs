@@ -11,9 +11,9 @@ use crate::randomised::server::{Incarnation, ServerClock};
 /// The servers' time at the beginning of every run, in microseconds since 1970.
 const EPOCH: i64 = 1_795_000_000_000_000;
 pub(crate) const LONGEST_TTL: u64 = 2_000;
-/// From this seed on, the set of nodes is changed during a run.
+/// Runs with this seed or a larger one also change the node set.
 pub(crate) const CHANGES_FROM: u64 = 1_000_000_000;
-/// From so many seeds after the first of either kind, resources are shared locks and semaphores.
+/// Runs use shared locks and semaphores if their seed, modulo `CHANGES_FROM`, is at least this.
 pub(crate) const SHARES_FROM: u64 = CHANGES_FROM / 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,7 +110,7 @@ pub(crate) struct Plan {
     /// The number of servers in the first list.
     pub(crate) first_members: usize,
     pub(crate) ttl: (u64, u64),
-    /// The end of faults and new acquires.
+    /// The time after which no fault occurs and no acquire begins, in milliseconds.
     pub(crate) until: u64,
     pub(crate) guard: Option<Duration>,
     pub(crate) retention: Duration,
@@ -123,7 +123,7 @@ pub(crate) struct Plan {
     pub(crate) clocks_behave: bool,
     /// No server loses data.
     pub(crate) incarnation_intact: bool,
-    /// Tokens rise: lost counters start anew ahead of the old ones.
+    /// Whether tokens must rise: no fencing counter is lost, or a lost counter restarts above its old value.
     pub(crate) counters_keep_order: bool,
 }
 
@@ -134,7 +134,7 @@ impl Plan {
         let calm = profile == Profile::Calm;
         let changes = seed >= CHANGES_FROM;
         let servers = [3, 3, 3, 4, 5, 5][rng.usize(..6)] + usize::from(changes);
-        // With few tasks, a run is cheap, and clients learn of a view late.
+        // With few tasks, a run is cheap, and clients learn of a membership change late.
         let is_small = changes && seed % 5 != 2;
         let (most_clients, most_tasks) = if is_small { (3, 1) } else { (4, 3) };
         let clients = rng.usize(2..=most_clients);
@@ -163,7 +163,7 @@ impl Plan {
             clients,
             tasks: (0..clients).map(|_| rng.usize(1..=most_tasks)).collect(),
             fenced: (0..rng.usize(1..=3)).map(|_| rng.u8(..5) > 0).collect(),
-            // Not drawn, so that the seeds in `seeds.txt` stay the runs that they were.
+            // Derived from the seed without a draw, which would change the runs that `seeds.txt` names.
             has_sets: seed % 9 == 5,
             semaphores: (seed % CHANGES_FROM >= SHARES_FROM && seed % 9 != 5)
                 .then_some(seed as usize / 2 % 2),

@@ -7,8 +7,8 @@ use crate::randomised::ledger::Tally;
 use crate::randomised::plan::Profile;
 use crate::randomised::world::Outcome;
 
-/// What must occur now and then: otherwise, the runs prove nothing about it.
-const SOMETIMES: [&str; 31] = [
+/// The events that must occur in some run. Otherwise the runs prove nothing about these events.
+const REQUIRED_EVENTS: [&str; 31] = [
     "set: acquired together",
     "set: acquired one by one",
     "set: nested",
@@ -43,7 +43,7 @@ const SOMETIMES: [&str; 31] = [
 ];
 
 /// Events that must also occur in runs that change the set of nodes.
-const WITH_CHANGES: [&str; 6] = [
+const REQUIRED_WITH_CHANGES: [&str; 6] = [
     "change: carried out",
     "change: finish succeeded",
     "change: undo succeeded",
@@ -52,8 +52,8 @@ const WITH_CHANGES: [&str; 6] = [
     "change: earlier view refused",
 ];
 
-/// In so many runs, all of that occurs.
-const MANY: u64 = 2_000;
+/// The number of runs after which all required events must have occurred.
+const MIN_RUNS_FOR_ALL_EVENTS: u64 = 2_000;
 
 #[derive(Default)]
 pub(crate) struct Report {
@@ -72,17 +72,17 @@ impl Report {
         self.events += outcome.events;
     }
 
-    /// Returns an error if a run has failed, or if something is missing after [`MANY`] runs.
+    /// Returns an error if a run has failed, or if something is missing after [`MIN_RUNS_FOR_ALL_EVENTS`] runs.
     pub(crate) fn verdict(&self, has_changes: bool) -> Result<(), String> {
         if !self.failures.is_empty() {
             return Err(self.failures.join("\n\n"));
         }
-        if self.runs.values().sum::<u64>() < MANY {
+        if self.runs.values().sum::<u64>() < MIN_RUNS_FOR_ALL_EVENTS {
             return Ok(());
         }
-        let missing: Vec<&str> = SOMETIMES
+        let missing: Vec<&str> = REQUIRED_EVENTS
             .into_iter()
-            .chain(WITH_CHANGES.into_iter().filter(|_| has_changes))
+            .chain(REQUIRED_WITH_CHANGES.into_iter().filter(|_| has_changes))
             .filter(|what| !self.tally.0.contains_key(what))
             .collect();
         match missing.is_empty() {
@@ -99,7 +99,7 @@ impl fmt::Display for Report {
             writeln!(f, "{runs:>12} runs: {profile}")?;
         }
         for (what, count) in &self.tally.0 {
-            let sometimes = if SOMETIMES.contains(what) { "*" } else { "" };
+            let sometimes = if REQUIRED_EVENTS.contains(what) { "*" } else { "" };
             writeln!(f, "{count:>12} {what}{sometimes}")?;
         }
         write!(

@@ -1,5 +1,5 @@
-//! Tests of the protocol against simulated nodes, on tokio's paused clock: each test decides when every answer comes, and
-//! compares moments exactly.
+//! Tests of the protocol against simulated nodes, on tokio's paused clock: each test scripts when every reply arrives, and
+//! asserts exact times.
 
 pub(crate) mod acquiring;
 mod changing;

@@ -1,4 +1,7 @@
-//! One client's connections to the servers, and what it sends to the simulation. Each of the library's nodes uses them.
+//! A model of one client's connections to the servers, and the client's outbox to the simulation.
+//!
+//! `node.rs` implements the library's `Node` trait on top of this model. The workload also uses [`Connections`] for its clock, its
+//! writes to the store, and the list of leases that the simulation inspects.
 
 pub(crate) mod node;
 
@@ -25,7 +28,7 @@ pub(crate) struct Call {
     pub(crate) server: usize,
     /// The number of the client's connection to that server.
     pub(crate) connection: u32,
-    /// The server's run to which the connection leads.
+    /// Which start of the server the connection belongs to.
     pub(crate) run: u32,
     pub(crate) id: u64,
     pub(crate) request: Request,
@@ -76,7 +79,7 @@ struct Link {
     connection: u32,
     run: u32,
     clock: Option<NodeClock>,
-    /// How far the server's clock was put forward, in microseconds.
+    /// How far the server's clock has jumped forward in total, in microseconds.
     advanced: u64,
     /// The incarnation found at the last connect.
     incarnation: Option<(IncarnationId, Incarnation)>,
@@ -113,7 +116,7 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    /// To be called on the client's runtime.
+    /// Must be called inside the client's runtime, whose clock it reads.
     pub(crate) fn new(servers: usize, heartbeat_period: Duration) -> Arc<Connections> {
         let link = |_| Link {
             up: false,
@@ -150,7 +153,7 @@ impl Connections {
         self.awake() + self.slept()
     }
 
-    /// Returns the time without suspensions, by which timers go.
+    /// Returns the time that timers measure, which excludes suspensions.
     pub(crate) fn awake(&self) -> u64 {
         self.start.elapsed().as_millis() as u64
     }

@@ -1,4 +1,4 @@
-//! The nodes that the library uses.
+//! Implements the library's `Node` trait on the modelled connections.
 
 use std::fmt;
 use std::pin::Pin;
@@ -206,7 +206,7 @@ impl Drop for StopListening {
     }
 }
 
-/// An acquire. Requests that are sent while it is polled belong to it.
+/// Wraps the future of an acquire, and attributes the requests that are sent during its polls to that acquire.
 pub(crate) struct Tagged<F> {
     pub(crate) connections: Arc<Connections>,
     pub(crate) acquire: u32,

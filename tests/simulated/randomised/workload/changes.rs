@@ -1,4 +1,4 @@
-//! Operators who change the set of nodes, get in each other's way, and are killed (I8).
+//! Proposers that change the node set concurrently, and are sometimes killed part way (I8).
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! What the clients do with locks.
+//! The workload of a client: tasks that acquire, hold, extend, release, drop and leak locks at random. `sets.rs` adds multi-locks,
+//! and `changes.rs` membership changes.
 
 mod changes;
 mod sets;

@@ -1,4 +1,5 @@
-//! Announcements (W2), over connections of their own. Nothing may depend on them, so some get lost.
+//! Pub/sub announcements of releases and waiters (W2), which use separate connections. Correctness must not depend on
+//! announcements, so the simulation drops some.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The incarnations that clients see: a client reads a node's record when it connects, and with each heartbeat (M1, M3).
+//! Modelled heartbeats. A client reads a node's incarnation record when it connects and with each heartbeat, to detect that the
+//! server may have lost its keys (M1, M3).
 
 use super::World;
 use super::event::Event;

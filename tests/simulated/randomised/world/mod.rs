@@ -1,4 +1,5 @@
-//! One run: clients, servers and the network, event by event.
+//! The discrete-event loop of one run. The other files of this folder handle the events of the network, the faults, heartbeats,
+//! announcements and membership changes.
 
 mod announcements;
 mod changes;
@@ -28,9 +29,9 @@ use event::Event;
 use network::Wire;
 
 /// How long after its end a client is audited: the library checks for suspensions every 100 ms.
-const SETTLES_IN: u64 = 110;
-/// A run that takes longer will not end.
-const GIVE_UP: u64 = 60_000;
+const AUDIT_DELAY: u64 = 110;
+/// A run that is not over this many milliseconds after its last fault has a client that hangs.
+const RUN_TIMEOUT: u64 = 60_000;
 
 pub(crate) struct World {
     plan: Arc<Plan>,
@@ -114,7 +115,7 @@ impl World {
             self.now = time;
             self.events += 1;
             self.handle(event);
-            if self.now > self.plan.until + GIVE_UP {
+            if self.now > self.plan.until + RUN_TIMEOUT {
                 self.violated("I5: the clients do not end".into());
             }
             if !self.ledger.records().violations.is_empty() {
@@ -146,7 +147,7 @@ impl World {
         self.ledger.records().tally.count(what);
     }
 
-    /// Runs a client up to the next event. What it sends may bring that nearer.
+    /// Runs a client up to the next event. A request that the client sends may schedule an earlier event.
     fn run_client(&mut self, client: usize) {
         let mut turns = 0;
         while self.clients[client].frozen.is_none() {
@@ -180,7 +181,7 @@ impl World {
                 Message::StopListening(server, id) => self.servers[server]
                     .subscriptions
                     .retain(|subscription| (subscription.client, subscription.id) != (client, id)),
-                Message::Done => self.push(now + SETTLES_IN, Event::Audit { client }),
+                Message::Done => self.push(now + AUDIT_DELAY, Event::Audit { client }),
             }
         }
         let local = self.clients[client].inside(|connections| connections.local());
@@ -335,7 +336,7 @@ impl World {
                 );
             }
         } else if self.clients.iter().all(|client| client.phases == 1) {
-            // By then, leftovers have expired, and servers give locks again.
+            // By then, leftovers have expired, and servers grant locks again.
             let guard = self.plan.guard.unwrap_or_default() + self.plan.heartbeat_period();
             let ready =
                 (self.last_record + guard.as_millis() as u64 + 2_500).max(self.now + LONGEST_TTL + 500);

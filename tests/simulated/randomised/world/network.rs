@@ -1,4 +1,4 @@
-//! Connections between clients and servers: in order, until they break.
+//! The modelled network. A connection delivers requests and replies in order until it breaks.
 
 use std::collections::VecDeque;
 
@@ -10,10 +10,11 @@ use super::event::Event;
 use crate::randomised::connections::{Answer, Call};
 use crate::randomised::heap::Tail;
 
-/// How long a connection may leave a call unanswered, in milliseconds (T4): half a budget within these bounds, as in the library.
-const SHORTEST_PATIENCE: u64 = 50;
-const LONGEST_PATIENCE: u64 = 500;
-/// How long an attempt to connect takes that is not answered.
+/// As in the library, a client abandons a connection that has not replied after half the request timeout (T4). These are the bounds
+/// on that time, in milliseconds.
+const MIN_REPLY_TIMEOUT: u64 = 50;
+const MAX_REPLY_TIMEOUT: u64 = 500;
+/// How long an unanswered attempt to connect takes to fail, in milliseconds.
 const CONNECT_TIMEOUT: u64 = 500;
 
 #[derive(Default)]
@@ -42,7 +43,7 @@ impl World {
         {
             self.tally("split vote: asked again");
         }
-        let patience = (call.budget / 2).clamp(SHORTEST_PATIENCE, LONGEST_PATIENCE);
+        let patience = (call.budget / 2).clamp(MIN_REPLY_TIMEOUT, MAX_REPLY_TIMEOUT);
         self.push(now + patience, Event::Dispute(client, call.clone()));
         let tail = &mut self.wires[client][call.server].there;
         self.heap

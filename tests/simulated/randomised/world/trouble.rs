@@ -1,4 +1,4 @@
-//! The faults.
+//! Injects the faults of the plan.
 
 use super::World;
 use super::event::Event;

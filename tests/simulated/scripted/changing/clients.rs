@@ -1,4 +1,4 @@
-//! Leases, tokens and waiters while the set changes.
+//! Leases, tokens and waiters while the node set changes.
 
 use std::time::{Duration, SystemTime};
 

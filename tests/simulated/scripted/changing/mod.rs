@@ -1,5 +1,5 @@
-//! Changes of the set of nodes (N): what clients see (`clients.rs`), what proposers do (`proposers.rs`), and how a stuck
-//! set gets back to locks (`ways_out.rs`).
+//! Membership changes (N): what clients see (`clients.rs`), what proposers do (`proposers.rs`), and how an operator recovers a
+//! node set whose change is stuck (`ways_out.rs`).
 
 mod clients;
 mod proposers;
@@ -41,7 +41,7 @@ struct Network {
 #[derive(Debug, Default)]
 struct Faults {
     cut_off: Mutex<Vec<usize>>,
-    /// A proposer's requests are lost once this has run out.
+    /// How many more requests of a proposer get through. Later requests are lost.
     requests_left: AtomicI64,
     /// How much longer each page of an export takes.
     page_time: Mutex<Duration>,
@@ -57,7 +57,7 @@ impl Network {
         .without(&[])
     }
 
-    /// Returns the same servers for another process, which does not reach some.
+    /// Returns the same servers for another process, from which some of them are unreachable.
     fn without(&self, cut_off: &[usize]) -> Network {
         let faults = Faults {
             cut_off: cut_off.to_vec().into(),

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::{NEW, Network, OLD, TTL, addresses, builder, carry_out};
 use crate::scripted::nodes::ms;
 
-/// Lets a change to the new nodes send so many requests. Returns whether that was enough.
+/// Runs a change to the new nodes with a limit on the number of its requests. Returns whether the change completed.
 async fn killed_after(requests: i64, network: Network) -> bool {
     network.faults.requests_left.store(requests, SeqCst);
     network.change(&NEW).await.is_ok() && network.faults.requests_left.load(SeqCst) >= 0
@@ -24,7 +24,7 @@ fn assert_one_view_of_each_version(mut views: Vec<Arc<AgreedView>>) {
     );
 }
 
-/// The second proposer does not reach the node that the first one tells first.
+/// The second proposer cannot reach the node that the first proposer contacts first.
 #[tokio::test(start_paused = true)]
 async fn a_change_that_is_killed_at_any_request_is_finished_or_undone() {
     for undoes in [false, true] {

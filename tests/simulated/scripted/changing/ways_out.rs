@@ -1,4 +1,5 @@
-//! Each state of a set has a step that leads back to locks, and no step drops a mark that a node still has (N15).
+//! From every state of an interrupted membership change, some operator command makes locks available again. No such command
+//! loses a completion mark that a node still stores (N15).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ const STEPS: [WayOut; 5] = [
     WayOut::ForcedChange,
 ];
 
-/// What becomes of the first so many nodes of a list.
+/// A fault, and the number of nodes at the start of a node list that it hits.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Intact,
@@ -125,7 +126,7 @@ async fn stages(is_pinned: bool, target: &[usize]) -> Vec<i64> {
     stages
 }
 
-/// Takes any step first. The way out that the survey then names must succeed.
+/// Runs an arbitrary recovery command first. The command that the survey recommends afterwards must succeed.
 async fn check(network: Network, first: WayOut, case: &str) {
     let had_mark = network
         .answering()

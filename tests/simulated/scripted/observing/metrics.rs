@@ -1,4 +1,4 @@
-//! What is counted and measured: each event once, however it comes about.
+//! The metrics. Each event is counted exactly once, whichever code path detects it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ async fn a_lock_that_was_held_at_first() {
     );
 }
 
-/// Once for all: by the timer, by a renewal, or by the release, which may be the first to learn of it.
+/// A loss is counted once, whether the timer, a renewal or the release detects it first.
 #[tokio::test(start_paused = true)]
 async fn each_loss_is_counted_once() {
     let (out, gone) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
@@ -162,7 +162,7 @@ async fn what_is_given_up_is_counted() {
     );
 }
 
-/// Gauges tell what there is now.
+/// Gauges show the current numbers of leases, waiters and leftover keys.
 #[tokio::test(start_paused = true)]
 async fn leases_waiters_and_leftovers_are_counted_while_there_are_any() {
     let held = Arc::new(AtomicBool::new(false));
@@ -181,7 +181,7 @@ async fn leases_waiters_and_leftovers_are_counted_while_there_are_any() {
         let first = redlock.lock("a").acquire().await.unwrap();
         stays = Some(redlock.lock("b").acquire().await.unwrap());
         held.store(true, SeqCst);
-        // One asks the nodes, and two are behind it.
+        // The head of the queue polls the nodes, and two waiters are queued behind it.
         waits = Some([(); 3].map(|()| tokio::spawn(redlock.lock("b").forever().acquire())));
         let given_up = timeout(ms(100), redlock.lock("b").acquire()).await;
         assert!(given_up.is_err());

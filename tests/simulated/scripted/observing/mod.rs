@@ -1,4 +1,4 @@
-//! What the library tells of its work.
+//! The library's logs, metrics and traces.
 
 pub(crate) mod logging;
 pub(crate) mod metrics;

@@ -261,7 +261,7 @@ async fn a_release_while_nobody_listens_yet_is_not_missed() {
     }
 }
 
-/// Otherwise it would not hear that the other process waits, and would not take turns with it.
+/// Without a subscription, the process would miss that the other process is waiting, and would not take turns with it.
 #[tokio::test(start_paused = true)]
 async fn a_process_subscribes_when_its_dropped_lease_has_notified_a_waiter() {
     let servers = servers(5);
@@ -306,7 +306,7 @@ async fn a_leaked_lease_of_the_same_process_is_waited_for_until_its_keys_expire(
     }
 }
 
-/// Otherwise the process would keep connections for nothing.
+/// A process that stayed subscribed would keep its pub/sub connections open for nothing.
 #[tokio::test(start_paused = true)]
 async fn a_process_without_waiters_unsubscribes() {
     let servers = servers(5);

@@ -102,7 +102,7 @@ async fn a_lock_is_handed_over_in_one_round_trip() {
     assert!(at_once > 30, "{at_once} of 40");
 }
 
-/// Whoever leaves, in front or behind, holding or not: the others get it, in time and without a gap of more than a back-off.
+/// Whichever task leaves the queue or drops its lease, the other waiters get the lock, and it is never idle for more than a back-off.
 #[tokio::test(start_paused = true)]
 async fn a_waiter_may_give_up_at_any_time() {
     for seed in 0..100 {
@@ -243,7 +243,7 @@ async fn waiters_with_other_settings_do_not_share_a_failure() {
         assert!(started.elapsed() < ms(1_500), "{:?}", started.elapsed());
         let _ = lease.release().await;
     }
-    // Too short to become the first waiter. The first waiter's attempts may be in the way, but no node is out of reach.
+    // Too short to become the first waiter. The first waiter's attempts may be in the way, but no node is unreachable.
     for _ in 0..1_000 {
         let outcome = redlock.lock("job").within(ms(5)).acquire().await;
         assert!(

@@ -179,7 +179,7 @@ fn nobody_starves(world: &World, figures: &Figures) {
     }
 }
 
-/// A process that drops its leases would go on for ever, and not hear of the other.
+/// A process that drops its leases instead of releasing them must still notice the other process, or it would keep the lock for ever.
 #[tokio::test(start_paused = true)]
 async fn a_process_that_never_has_to_wait_hears_of_one_that_has_to() {
     let world = World {
@@ -189,7 +189,7 @@ async fn a_process_that_never_has_to_wait_hears_of_one_that_has_to() {
     nobody_starves(&world, &world.run().await);
 }
 
-/// They have announced that they wait. After the first slot that passes unused, all slots are shortened.
+/// The stopped processes have announced that they wait. After the first slot that passes unused, all slots are shortened.
 #[tokio::test(start_paused = true)]
 async fn stopped_processes_cost_hardly_anything() {
     let world = |frozen| World {
