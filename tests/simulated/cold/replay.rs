@@ -47,7 +47,9 @@ fn a_run_repeats_in_another_process() {
         return;
     }
     let child = Command::new(env::current_exe().unwrap())
-        .args(["--nocapture", "cold::replay::a_run_repeats_in_another_process"])
+        .args(["--nocapture", "--include-ignored"])
+        // The test harness names this thread after the test.
+        .arg(thread::current().name().unwrap())
         .env(PRINT_DIGESTS, "1")
         .output()
         .unwrap();
