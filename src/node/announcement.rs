@@ -1,4 +1,6 @@
-//! Announcements about a lock: it was released, or a process waits for it.
+//! Announcements: pub/sub messages about a lock, which say that it was released or that a process is waiting for it.
+//!
+//! They let waiters retry without polling, and let processes take turns. They may be lost or forged, so safety never depends on them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,27 +10,29 @@ use super::owner::OwnerToken;
 
 /// The announcement of a deleted key.
 ///
-/// It only ever shortens a wait, or lets another process go first for a moment. No client relies on it.
+/// It is only a hint: it shortens a wait, or lets another process go first for a moment. No client relies on receiving it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReleaseNotice {
-    /// Whether the lock is free for all.
+    /// Who may take the lock next.
     pub kind: ReleaseKind,
     /// Which process released it, and which is next. `None` where processes do not take turns.
     pub turn: Option<Turn>,
 }
 
-/// What an owner or an operator says without releasing anything. It is announced as an abandoned attempt of process 0, with the
-/// number as its count, and only while the key is that owner's.
+/// A message to the subscribers of a lock that releases nothing. [`Operation::SendControlMessage`](super::Operation) sends it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ControlMessage {
-    /// An operator asks the holder to stop, and the holder agrees (H5).
+    /// An operator asks the holder to stop its work (H5).
     Stop = 1,
+    /// The holder acknowledges `Stop`, and will release the lock.
     Stopping = 2,
-    /// The process that was named has taken the permit (B10).
+    /// The process that a release named as the next in turn has taken the permit (B10).
     Taken = 3,
 }
 
 impl ControlMessage {
+    /// Encodes the message as the notice of an abandoned attempt by process 0, with the message's number as its count. A client that
+    /// does not know control messages just retries once.
     pub(crate) fn notice(self) -> ReleaseNotice {
         let from = Sender {
             id: WaiterId(0),
@@ -41,7 +45,7 @@ impl ControlMessage {
     }
 }
 
-/// Whether a released lock is free for all.
+/// Who may take a released lock next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReleaseKind {
     /// Any process may take it.
@@ -62,12 +66,12 @@ pub struct Turn {
     pub next: Option<Successor>,
 }
 
-/// A process that has said that it waits.
+/// The announcement that a process is waiting for the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaitNotice {
     /// The process.
     pub from: Sender,
-    /// How long the others wait for it when it is next.
+    /// When it is this process's turn, other processes hold back for this long.
     pub slot: Duration,
 }
 
@@ -76,24 +80,24 @@ pub struct WaitNotice {
 pub struct Sender {
     /// The process.
     pub id: WaiterId,
-    /// Larger in each of its announcements.
+    /// Increases with each announcement by this process.
     pub count: u32,
 }
 
-/// A process that is next.
+/// The process whose turn is next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Successor {
     /// The process.
     pub id: WaiterId,
-    /// How long the others wait for it.
+    /// How long other processes hold back, so that this process can take the lock.
     pub slot: Duration,
 }
 
-/// A random number for each process and lock. It proves nothing.
+/// Identifies a process among the waiters for one lock. It is random, and is not a proof of ownership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaiterId(pub u64);
 
-/// The longest time that the others wait for a process that is next.
+/// The longest time for which other processes hold back for the process whose turn is next.
 pub(crate) const LONGEST_SLOT: Duration = Duration::from_millis(500);
 
 /// One announcement.
@@ -107,7 +111,7 @@ pub enum Announcement {
     Term,
 }
 
-/// Receives what a node announces of one key.
+/// Receives one node's announcements about one key.
 ///
 /// Handed to [`Node::listen`](crate::node::Node::listen).
 #[derive(Clone)]
@@ -116,7 +120,7 @@ pub struct Listener {
     sink: Arc<dyn ReleaseSink>,
 }
 
-/// Receives what all nodes announce of one lock.
+/// Receives all nodes' announcements about one lock.
 pub(crate) trait ReleaseSink: Send + Sync {
     fn set_subscribed(&self, node: usize, subscribed: bool);
     fn released(&self, node: usize, owner: OwnerToken, notice: ReleaseNotice);
@@ -129,18 +133,18 @@ impl Listener {
         Listener { node, sink }
     }
 
-    /// From now on, the node delivers every announcement, until [`unsubscribed`](Self::unsubscribed). Call it again after each
+    /// Reports that the node delivers every announcement from here on, until [`unsubscribed`](Self::unsubscribed). Call it again after each
     /// interruption.
     pub fn subscribed(&self) {
         self.sink.set_subscribed(self.node, true);
     }
 
-    /// From now on, announcements may be missing.
+    /// Reports that the subscription is interrupted, so announcements may be missed.
     pub fn unsubscribed(&self) {
         self.sink.set_subscribed(self.node, false);
     }
 
-    /// The node has announced this.
+    /// Delivers an announcement that the node has published.
     pub fn announced(&self, announcement: Announcement) {
         match announcement {
             Announcement::Release(owner, notice) => self.sink.released(self.node, owner, notice),

@@ -1,4 +1,4 @@
-//! How nodes that were written for 0.1 announce a release.
+//! Deprecated names from version 0.1, kept so that `Node` implementations written for that version still compile.
 #![allow(deprecated)]
 
 use super::announcement::{Announcement, Listener, ReleaseKind, ReleaseNotice};

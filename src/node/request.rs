@@ -1,4 +1,6 @@
-//! Requests to a node, and its replies.
+//! The requests that the lock algorithm sends to a node, and the node's replies. Each request is one atomic operation on one lock's key.
+//!
+//! `operation.rs` has the internal operations that are encoded as these requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,24 +26,27 @@ pub struct Request {
     pub owner: OwnerToken,
     /// The operation.
     pub action: Action,
-    /// The view of the request's round (N2). `origin` names that view's set, and `floor` is its floor for tokens (N7).
+    /// The version of the node set that the sender uses. A node rejects the request if it stores a newer one (N2).
     pub(crate) view: ViewId,
+    /// Identifies the node set across all its versions.
     pub(crate) origin: u64,
+    /// The lower bound for fencing tokens that the last change of the node set has recorded (N7).
     pub(crate) floor: u64,
-    /// For [`Action::Mark`]: the key of an occurrence's mark (L6).
+    /// For [`Action::Mark`]: the key of an occurrence's completion mark (L6). `None` selects the resource's mark for periods.
     pub(crate) mark_key: Option<Arc<MarkKey>>,
-    /// For the extension of a detached lease: the client's guard window (G6).
+    /// For the extension of a detached lease: the window of the client's restart guard. A promoted replica may have missed the lease's
+    /// release, so it confirms the extension only after that window (G6).
     pub(crate) guard_of_handle: Option<Duration>,
-    /// The owner's entry in a group, instead of the whole key (B1).
+    /// For a reader, a permit or a reservation: the owner's entry in the key, which it shares with other owners (B1).
     pub(crate) share: Option<Share>,
-    /// Whether the lease's owner sends the request. An operator who deletes a key does not know its `share`.
+    /// Whether the lease's owner sends the request. An operator who deletes a key does not know the owner's `share`.
     pub(crate) is_from_owner: bool,
-    /// Whether a reader passes reservations (B7).
+    /// Whether a reader may acquire the lock although a waiting writer has a reservation (B7).
     pub(crate) overtakes: bool,
 }
 
 impl Request {
-    /// Returns a request without a view. The round gives it one.
+    /// Returns a request with default options. `view`, `origin` and `floor` are filled in when it is sent.
     pub(crate) fn new(key: Arc<str>, owner: OwnerToken, action: Action) -> Request {
         Request {
             key,
@@ -58,7 +63,7 @@ impl Request {
         }
     }
 
-    /// Returns whether this is a deletion, which a node executes under any view and in any incarnation.
+    /// Returns whether this is a deletion, which a node executes even if the node set has changed or the node has lost data.
     pub(crate) fn is_deletion(&self) -> bool {
         matches!(self.action, Action::Release { .. })
     }
@@ -67,18 +72,18 @@ impl Request {
 /// An operation on a lock's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Set the key to the owner token if it is free. If the own token is there already, that counts as granted.
+    /// Set the key to the owner token if it is free. If the key already holds this token, that counts as granted.
     Acquire {
         /// Expiry to set.
         ttl: Duration,
         /// How to count the grant. The key and its counter change in one step. `None` counts nothing.
         fencing: Option<Fencing>,
-        /// A node that started within this time (plus up to 5 s) may have forgotten a held lock, so it answers [`Fault::Restarted`].
+        /// A node that started within this time (plus up to 5 s) may have lost a held lock, so it answers [`Fault::Restarted`].
         /// `None` turns the restart guard off.
         guard: Option<Duration>,
     },
-    /// Set the key to the owner token if it is free, for a lease that a quorum of other nodes is known to hold. This is no grant, so
-    /// it is not counted. Refused when late, like an acquire.
+    /// Repair a lease that a quorum of other nodes is known to hold: set the key to the owner token if it is free. This is not a grant,
+    /// so the counter is not incremented. Like an acquire, it is rejected if it arrives after its timeout.
     Heal {
         /// Expiry to set.
         ttl: Duration,
@@ -107,8 +112,8 @@ pub enum Action {
         /// Until when the key stays, but never beyond its expiry. `None`, or a past moment, deletes it now.
         keep_until: Option<Instant>,
     },
-    /// Return the mark of the last period in which the resource's work was done. Only a node whose key holds the owner token sets a
-    /// mark, or says that it has none.
+    /// Return the completion mark, which names the last period in which the resource's work was done. A node sets a mark, or replies
+    /// that it has none, only if its key holds the owner token.
     Mark {
         /// The mark to set first. `None` only reads.
         set: Option<SetMark>,
@@ -125,7 +130,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Returns for how long from now a release keeps its key. `None` if it keeps none.
+    /// For a release that keeps the key: returns how much longer it stays. `None` for an immediate deletion, and for other actions.
     pub(crate) fn keeps_for(&self) -> Option<Duration> {
         match self {
             Action::Release { keep_until, .. } => keep_until.and_then(time_left),
@@ -139,7 +144,7 @@ pub(crate) fn time_left(until: Instant) -> Option<Duration> {
     Some(until.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero())
 }
 
-/// A mark to set.
+/// A completion mark to set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SetMark {
     /// The mark.
@@ -167,7 +172,7 @@ pub(crate) type Answer = Result<Reply, Fault>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reply {
-    /// Acquire, heal: the key is ours.
+    /// Acquire, heal: the key holds the owner token.
     Granted {
         /// The counter after this grant; `None` if the request asked for none.
         counter: Option<FencingToken>,
@@ -176,32 +181,33 @@ pub enum Reply {
     Held {
         /// Until it expires; `None` if it never does.
         remaining: Option<Duration>,
-        /// That token; `None` if it is none of this library's.
+        /// That token; `None` if the value was not written by this library.
         holder: Option<OwnerToken>,
     },
-    /// Raise: the key is ours.
+    /// Raise: the key holds the owner token.
     Raised {
         /// The counter: at least the token that it was to be raised to.
         counter: FencingToken,
     },
     /// Extend: done.
     Extended,
-    /// Release: the key was ours, and is deleted or kept as asked.
+    /// Release: the key held the owner token, and is deleted or kept as asked.
     Released {
         /// Whether any subscriber received the announcement.
         notified: bool,
     },
-    /// Mark: the key is ours.
+    /// Mark: the key holds the owner token.
     Mark {
         /// The mark that is there now. `None` if there is none. For an [`Occurrence`](crate::Occurrence) with a mark of its own, the
         /// length is the time until the mark expires.
         mark: Option<DoneMark>,
     },
-    /// Announce: done, or not allowed. Proclaim: stored.
+    /// Announce: published, or the user may not publish. Proclaim: stored.
     Announced,
     /// Raise, extend, release, mark or proclaim: there is no such key. Raise: or there is no counter.
     Missing,
-    /// Raise, extend, release, mark or proclaim: the key holds another token. Release: or a group that excludes the owner.
+    /// Raise, extend, release, mark or proclaim: the key holds another token. Release: or readers or permits that rule out
+    /// the owner's entry.
     Foreign,
     /// `Held`, with the reason why readers, a reservation or a semaphore refused the request. It is normalised to `Held` on arrival,
     /// so [`Votes`](crate::Votes) never contain it.

@@ -1,4 +1,4 @@
-//! The nodes' answers in one round.
+//! [`Votes`]: a snapshot of every node's answer to one request. Errors include it, so that a user can see what each node replied.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,12 +10,17 @@ use crate::protocol::quorum::{Lists, Tallies, Vote, quorum};
 use crate::protocol::tie_break;
 use crate::sys::millis;
 
-/// Each node's answer in one round.
+/// Each node's answer to one request that was sent to all nodes.
 ///
 /// `Display` writes one line: the counts, then each node's fault. Nodes in the restart guard share one entry. `Debug` writes the same
 /// line, so that an error from `main` can be read; `{:#?}` lists each answer.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Votes(Box<[NodeVote]>, Lists, Option<Barrier>);
+pub struct Votes {
+    votes: Box<[NodeVote]>,
+    /// Which of the nodes are members, and which are joining the node set.
+    lists: Lists,
+    barrier: Option<Barrier>,
+}
 
 /// One node's answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +28,7 @@ pub struct Votes(Box<[NodeVote]>, Lists, Option<Barrier>);
 pub struct NodeVote {
     /// The node's name: an address without credentials.
     pub node: Arc<str>,
-    /// Its answer; `None` if the round was decided before it came.
+    /// Its answer; `None` if the other nodes decided the outcome before it arrived.
     pub answer: Option<Result<Reply, Fault>>,
 }
 
@@ -32,9 +37,13 @@ impl NodeVote {
     pub(crate) fn vote(&self) -> Option<Vote> {
         self.answer.as_ref().map(vote)
     }
+
+    fn fault(&self) -> Option<&Fault> {
+        self.answer.as_ref()?.as_ref().err()
+    }
 }
 
-/// Returns how an answer counts in any round: "yes" if the node did what was asked.
+/// Returns how an answer counts towards a quorum: "yes" if the node did what was asked.
 pub(crate) fn vote(answer: &Result<Reply, Fault>) -> Vote {
     match answer {
         Ok(Reply::Granted { .. } | Reply::Joined { .. } | Reply::Raised { .. } | Reply::Extended) => {
@@ -53,16 +62,20 @@ impl Votes {
     }
 
     pub(crate) fn of_lists(votes: Vec<NodeVote>, lists: Lists) -> Self {
-        Votes(votes.into(), lists, None)
+        Votes {
+            votes: votes.into(),
+            lists,
+            barrier: None,
+        }
     }
 
     pub(crate) fn set_barrier(&mut self, barrier: Option<Barrier>) {
-        self.2 = barrier;
+        self.barrier = barrier;
     }
 
-    /// Returns in words how readers, a waiting writer or the holders of permits have stopped the attempt. `None` if they have not.
+    /// Returns a description of the refusal if readers, a waiting writer or a full semaphore caused it.
     pub fn group_refusal(&self) -> Option<&'static str> {
-        match self.2? {
+        match self.barrier? {
             Barrier::Readers => Some("readers have it"),
             Barrier::Reservation => Some("a writer waits for its readers, and goes first"),
             Barrier::Permit { .. } => Some("no permit is free"),
@@ -70,20 +83,20 @@ impl Votes {
         }
     }
 
-    /// Returns what has stopped the attempt, where a group is involved.
+    /// Returns why the attempt was refused, if readers, a reservation or a semaphore are the cause.
     pub(crate) fn barrier(&self) -> Option<Barrier> {
-        self.2
+        self.barrier
     }
 
-    /// Returns the votes without those of nodes that are joining the set.
+    /// Returns the votes without those of nodes that are joining the node set.
     pub(crate) fn of_members(&self) -> &[NodeVote] {
-        &self.0[self.1.members()]
+        &self.votes[self.lists.members()]
     }
 
-    /// Returns these votes as they are `age` later: held keys have that much less time left.
+    /// Returns a copy in which the remaining TTL of each held key is reduced by `age`.
     pub(crate) fn aged(&self, age: Duration) -> Votes {
         let mut votes = self.clone();
-        for vote in &mut votes.0 {
+        for vote in &mut votes.votes {
             if let Some(Ok(Reply::Held {
                 remaining: Some(left),
                 ..
@@ -101,7 +114,7 @@ impl Votes {
         mut is_own_leftover: impl FnMut(usize, OwnerToken) -> bool,
     ) -> bool {
         let mut own = 0;
-        for (node, vote) in self.0.iter_mut().enumerate() {
+        for (node, vote) in self.votes.iter_mut().enumerate() {
             if let Some(Ok(Reply::Held {
                 holder: Some(holder), ..
             })) = vote.answer
@@ -111,47 +124,44 @@ impl Votes {
                 own += 1;
             }
         }
-        let may_grant = |vote: &NodeVote| {
-            matches!(
-                vote.answer,
-                None | Some(Ok(Reply::Granted { .. }) | Err(Fault::OwnLeftover))
-            )
-        };
-        own > 0 && self.1.have_quorum(|node| may_grant(&self.0[node]))
+        own > 0
+            && self.lists.have_quorum(|node| {
+                matches!(
+                    self.votes[node].answer,
+                    None | Some(Ok(Reply::Granted { .. }) | Err(Fault::OwnLeftover))
+                )
+            })
     }
 
     /// Replaces a node's answer by a later one.
     pub(crate) fn replace_answer(&mut self, node: usize, answer: Result<Reply, Fault>) {
-        self.0[node].answer = Some(answer);
+        self.votes[node].answer = Some(answer);
     }
 
     /// Returns whether a quorum of nodes answered, with yes or no (R5).
     pub(crate) fn responsive(&self) -> bool {
-        let mut tally = Tallies::new(self.1);
-        for (node, vote) in self.0.iter().enumerate() {
+        let mut tally = Tallies::new(self.lists);
+        for (node, vote) in self.votes.iter().enumerate() {
             tally.record(node, vote.vote().unwrap_or(Vote::Fault));
         }
         tally.responsive() == Some(true)
     }
 
-    /// Returns whether so many nodes have failed that no quorum is left. Nodes that are left out for a while, by the restart
-    /// guard for instance, have not failed (R2).
+    /// Returns whether so many nodes have failed that no quorum is left. A node that is only excluded for a while, for example by the
+    /// restart guard, does not count as failed (R2).
     pub(crate) fn out_of_reach(&self) -> bool {
-        let failed = |vote: &NodeVote| {
-            let answer = vote.answer.as_ref();
-            answer.is_some_and(|answer| matches!(answer, Err(fault) if !fault.is_temporary()))
-        };
-        !self.1.have_quorum(|node| !failed(&self.0[node]))
+        !self
+            .lists
+            .have_quorum(|node| self.votes[node].fault().is_none_or(Fault::is_temporary))
     }
 
-    pub(crate) fn any_fault(&self, is_it: impl Fn(&Fault) -> bool) -> bool {
-        let answers = self.0.iter().filter_map(|vote| vote.answer.as_ref());
-        answers.filter_map(|answer| answer.as_ref().err()).any(is_it)
+    pub(crate) fn any_fault(&self, predicate: impl Fn(&Fault) -> bool) -> bool {
+        self.iter().filter_map(NodeVote::fault).any(predicate)
     }
 
-    /// Returns the other list of nodes in use; `None` if no node refused for that reason.
+    /// Returns the conflict if a node refused because other clients use a different node list.
     pub(crate) fn conflict(&self) -> Option<Arc<ListConflict>> {
-        self.0.iter().find_map(|vote| match &vote.answer {
+        self.votes.iter().find_map(|vote| match &vote.answer {
             Some(Err(Fault::OtherNodes(conflict))) => Some(conflict.clone()),
             _ => None,
         })
@@ -159,7 +169,7 @@ impl Votes {
 
     /// Returns the nodes' votes, in the configured order of the nodes.
     pub fn iter(&self) -> impl Iterator<Item = &NodeVote> {
-        self.0.iter()
+        self.votes.iter()
     }
 
     /// Returns how many nodes did what was asked.
@@ -177,12 +187,12 @@ impl Votes {
         self.count(Some(Vote::Fault))
     }
 
-    /// Returns how many nodes had not answered when the others had decided the round.
+    /// Returns how many nodes had not answered when the others had decided the outcome.
     pub fn outstanding(&self) -> usize {
         self.count(None)
     }
 
-    /// Returns how many "yes" are needed: N/2 + 1 of the N nodes. While the set is [changing](crate::change), N counts the old nodes,
+    /// Returns how many "yes" are needed: N/2 + 1 of the N nodes. While the node set is [changing](crate::change), N counts the old nodes,
     /// and a quorum of the new ones is needed, too.
     pub fn quorum(&self) -> usize {
         quorum(self.of_members().len())
@@ -190,12 +200,12 @@ impl Votes {
 
     /// Returns the owner token that a quorum of nodes holds. `None` if there is none.
     pub(crate) fn holder(&self) -> Option<OwnerToken> {
-        let token = |vote: &NodeVote| match vote.answer {
+        let members = self.of_members();
+        let holders = members.iter().filter_map(|vote| match vote.answer {
             Some(Ok(Reply::Held { holder, .. })) => holder,
             _ => None,
-        };
-        let members = self.of_members();
-        tie_break::holder(members.iter().filter_map(token).collect(), members.len())
+        });
+        tie_break::holder(holders.collect(), members.len())
     }
 
     /// Returns whether a quorum of the members has answered that the key is another client's.
@@ -203,7 +213,7 @@ impl Votes {
         self.members_with(Some(Ok(Reply::Foreign))) >= self.quorum()
     }
 
-    /// Returns whether the outstanding answers can still complete such a quorum.
+    /// Returns whether [`show_rival`](Self::show_rival) is false, but could become true with the outstanding answers.
     pub(crate) fn may_yet_show_rival(&self) -> bool {
         !self.show_rival()
             && self.members_with(Some(Ok(Reply::Foreign))) + self.members_with(None) >= self.quorum()
@@ -216,24 +226,23 @@ impl Votes {
             .count()
     }
 
-    /// Returns how many nodes hold a key without an expiry, which never ends by itself.
+    /// Returns how many nodes hold a key without an expiry. Such a key blocks the lock until somebody deletes it.
     pub(crate) fn endless(&self) -> usize {
-        let is_endless =
-            |vote: &&NodeVote| matches!(vote.answer, Some(Ok(Reply::Held { remaining: None, .. })));
-        self.0.iter().filter(is_endless).count()
+        self.iter()
+            .filter(|vote| matches!(vote.answer, Some(Ok(Reply::Held { remaining: None, .. }))))
+            .count()
     }
 
-    /// Returns the answer of a node that has met data of an unknown format. `None` if there is none.
+    /// Returns the fault of a node that stores data in a format that this version cannot read, if there is such a node.
     pub(crate) fn unknown_format(&self) -> Option<&Fault> {
-        let mut faults = self
-            .iter()
-            .filter_map(|vote| vote.answer.as_ref()?.as_ref().err());
-        faults.find(|fault| matches!(fault, Fault::UnknownFormat { .. }))
+        self.iter()
+            .filter_map(NodeVote::fault)
+            .find(|fault| matches!(fault, Fault::UnknownFormat { .. }))
     }
 
     /// Returns the longest time until a holder's key expires; `None` if no such key was seen.
     pub fn longest_remaining(&self) -> Option<Duration> {
-        self.0
+        self.votes
             .iter()
             .filter_map(|vote| match vote.answer {
                 Some(Ok(Reply::Held { remaining, .. })) => remaining,
@@ -242,15 +251,21 @@ impl Votes {
             .max()
     }
 
+    fn count_replies(&self, predicate: fn(Reply) -> bool) -> usize {
+        self.iter()
+            .filter(|vote| matches!(vote.answer, Some(Ok(reply)) if predicate(reply)))
+            .count()
+    }
+
     fn count(&self, wanted: Option<Vote>) -> usize {
-        self.0.iter().filter(|vote| vote.vote() == wanted).count()
+        self.votes.iter().filter(|vote| vote.vote() == wanted).count()
     }
 }
 
 impl fmt::Debug for Votes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if f.alternate() {
-            return f.debug_tuple("Votes").field(&self.0).finish();
+            return f.debug_tuple("Votes").field(&self.votes).finish();
         }
         write!(f, "Votes({self})")
     }
@@ -258,29 +273,28 @@ impl fmt::Debug for Votes {
 
 impl fmt::Display for Votes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let declined = |wanted: fn(Reply) -> bool| {
-            self.0
-                .iter()
-                .filter(|vote| matches!(vote.answer, Some(Ok(reply)) if wanted(reply)))
-                .count()
-        };
-        let faults = self
-            .iter()
-            .filter_map(|vote| Some((&*vote.node, vote.answer.as_ref()?.as_ref().err()?)));
+        let faults = self.iter().filter_map(|vote| Some((&*vote.node, vote.fault()?)));
         let (guarded, others): (Vec<_>, Vec<_>) = faults.partition(|(_, fault)| fault.is_restart_guard());
         let counts = [
             (self.yes(), "yes"),
-            (declined(|reply| matches!(reply, Reply::Held { .. })), "held"),
-            (declined(|reply| reply == Reply::Missing), "missing"),
-            (declined(|reply| reply == Reply::Foreign), "taken over"),
+            (
+                self.count_replies(|reply| matches!(reply, Reply::Held { .. })),
+                "held",
+            ),
+            (self.count_replies(|reply| reply == Reply::Missing), "missing"),
+            (self.count_replies(|reply| reply == Reply::Foreign), "taken over"),
             (guarded.len(), "in the restart guard"),
             (self.faults() - guarded.len(), "faulty"),
             (self.outstanding(), "not waited for"),
         ];
-        let plural = if self.0.len() == 1 { "" } else { "s" };
-        write!(f, "{} node{plural}, quorum {}", self.0.len(), self.quorum())?;
-        if self.1.is_joint() {
-            write!(f, " of the old and {} of the new", quorum(self.1.target().len()))?;
+        let plural = if self.votes.len() == 1 { "" } else { "s" };
+        write!(f, "{} node{plural}, quorum {}", self.votes.len(), self.quorum())?;
+        if self.lists.is_joint() {
+            write!(
+                f,
+                " of the old and {} of the new",
+                quorum(self.lists.target().len())
+            )?;
         }
         let mut separator = ": ";
         for (count, what) in counts.into_iter().filter(|(count, _)| *count > 0) {
@@ -302,7 +316,7 @@ impl fmt::Display for Votes {
             write!(f, "; {node}: {fault}")?;
         }
         if let Some((_, longest)) = guarded.iter().max_by_key(|(_, fault)| fault.gives_locks_in()) {
-            let nodes = Vec::from_iter(guarded.iter().map(|(node, _)| *node));
+            let nodes: Vec<_> = guarded.iter().map(|(node, _)| *node).collect();
             write!(f, "; {}: {longest}", nodes.join(", "))?;
         }
         Ok(())
@@ -330,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_are_summed_up_in_words_that_fit_their_number() {
+    fn summary_uses_singular_and_plural() {
         for (votes, words) in [
             (held(&[0]), "1 node, quorum 1: 1 held"),
             (

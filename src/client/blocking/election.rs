@@ -1,4 +1,4 @@
-//! Elections for programs without async.
+//! Leader election for the blocking client.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl Leadership {
         self.term
     }
 
-    /// Returns whether the term goes on. The answer may be out of date when the caller reads it.
+    /// Returns whether this process is still the leader. The answer may be out of date when the caller reads it.
     pub fn is_leader(&self) -> bool {
         self.is_held()
     }

@@ -1,4 +1,4 @@
-//! The guards of a blocking client's locks.
+//! The blocking client's leases. Each wraps an async lease, and blocks in its destructor until the lock is released.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -10,25 +10,70 @@ use crate::lock::lease::LeaseHandle;
 use crate::lock::lease::multi::MultiLeaseHandle;
 use crate::options::ConfigError;
 
-/// A blocking [`Lease`](crate::Lease). Dropping it releases the lock, and waits for a quorum's answer. In async code, the release goes
-/// on in the background.
+/// An async lease of one resource or of several.
+trait AsyncLease {
+    async fn release(self) -> ReleaseOutcome;
+}
+
+impl AsyncLease for crate::Lease {
+    async fn release(self) -> ReleaseOutcome {
+        crate::Lease::release(self).await
+    }
+}
+
+impl AsyncLease for crate::MultiLease {
+    async fn release(self) -> ReleaseOutcome {
+        crate::MultiLease::release(self).await
+    }
+}
+
+/// Releases an async lease when it is dropped, and keeps the client's background thread running until then.
+#[derive(Debug)]
+struct ReleaseGuard<L: AsyncLease> {
+    /// `None` once it is released.
+    lease: Option<L>,
+    _driver: Arc<Driver>,
+}
+
+impl<L: AsyncLease> ReleaseGuard<L> {
+    fn new(lease: L, driver: Arc<Driver>) -> Self {
+        ReleaseGuard {
+            lease: Some(lease),
+            _driver: driver,
+        }
+    }
+
+    fn release(&mut self) -> Result<ReleaseOutcome, ConfigError> {
+        match self.lease.take() {
+            Some(lease) => wait(lease.release()),
+            None => Ok(ReleaseOutcome::AlreadyGone),
+        }
+    }
+}
+
+impl<L: AsyncLease> Drop for ReleaseGuard<L> {
+    fn drop(&mut self) {
+        // The release logs its own outcome.
+        let _ = self.release();
+    }
+}
+
+/// A blocking [`Lease`](crate::Lease). Dropping it releases the lock, and waits for a quorum's answer. In async code, the release
+/// continues in the background.
 ///
-/// Its token, its deadline and its other facts are on [`LeaseHandle`], to which it dereferences.
+/// Its fencing token, deadline and other properties are on [`LeaseHandle`], to which it dereferences.
 #[derive(Debug)]
 #[must_use = "dropping a lease releases the lock"]
 pub struct Lease {
-    /// `None` once it is released.
-    lease: Option<crate::Lease>,
     handle: LeaseHandle,
-    _driver: Arc<Driver>,
+    guard: ReleaseGuard<crate::Lease>,
 }
 
 impl Lease {
     pub(super) fn new(lease: crate::Lease, driver: Arc<Driver>) -> Lease {
         Lease {
             handle: lease.handle(),
-            lease: Some(lease),
-            _driver: driver,
+            guard: ReleaseGuard::new(lease, driver),
         }
     }
 
@@ -50,14 +95,7 @@ impl Lease {
     /// # Errors
     /// [`ConfigError::InAsyncCode`] within a task. The lock is then released in the background.
     pub fn release(mut self) -> Result<ReleaseOutcome, ConfigError> {
-        self.end()
-    }
-
-    fn end(&mut self) -> Result<ReleaseOutcome, ConfigError> {
-        let lease = self.lease.take();
-        lease.map_or(Ok(ReleaseOutcome::AlreadyGone), |lease| {
-            wait(async { lease.release().await })
-        })
+        self.guard.release()
     }
 }
 
@@ -69,30 +107,20 @@ impl Deref for Lease {
     }
 }
 
-impl Drop for Lease {
-    fn drop(&mut self) {
-        // The release logs its outcome.
-        let _ = self.end();
-    }
-}
-
 /// A blocking [`MultiLease`](crate::MultiLease). Dropping it releases the locks, as dropping a [`Lease`] does. It dereferences to
 /// [`MultiLeaseHandle`].
 #[derive(Debug)]
 #[must_use = "dropping a lease releases the locks"]
 pub struct MultiLease {
-    /// `None` once it is released.
-    lease: Option<crate::MultiLease>,
     handle: MultiLeaseHandle,
-    _driver: Arc<Driver>,
+    guard: ReleaseGuard<crate::MultiLease>,
 }
 
 impl MultiLease {
     pub(super) fn new(lease: crate::MultiLease, driver: Arc<Driver>) -> MultiLease {
         MultiLease {
             handle: lease.handle(),
-            lease: Some(lease),
-            _driver: driver,
+            guard: ReleaseGuard::new(lease, driver),
         }
     }
 
@@ -114,14 +142,7 @@ impl MultiLease {
     /// # Errors
     /// [`ConfigError::InAsyncCode`] within a task. The locks are then released in the background.
     pub fn release(mut self) -> Result<ReleaseOutcome, ConfigError> {
-        self.end()
-    }
-
-    fn end(&mut self) -> Result<ReleaseOutcome, ConfigError> {
-        match self.lease.take() {
-            Some(lease) => wait(lease.release()),
-            None => Ok(ReleaseOutcome::AlreadyGone),
-        }
+        self.guard.release()
     }
 }
 
@@ -130,11 +151,5 @@ impl Deref for MultiLease {
 
     fn deref(&self) -> &MultiLeaseHandle {
         &self.handle
-    }
-}
-
-impl Drop for MultiLease {
-    fn drop(&mut self) {
-        let _ = self.end();
     }
 }

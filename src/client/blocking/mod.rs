@@ -14,7 +14,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Within a task of tokio, a call that would block fails with [`ConfigError::InAsyncCode`]. Calls within `spawn_blocking` work.
+//! Within a tokio task, a call that would block fails with [`ConfigError::InAsyncCode`]. Calls within `spawn_blocking` work.
 
 mod driver;
 mod election;
@@ -45,7 +45,7 @@ impl RedlockBuilder {
     /// Connects as [`connect`](Self::connect) does, for a program without async.
     ///
     /// # Errors
-    /// As `connect`. [`ConnectError::NoThread`] if the system has no room for a thread; [`ConfigError::InAsyncCode`] within a task.
+    /// As `connect`. [`ConnectError::NoThread`] if the thread cannot be spawned; [`ConfigError::InAsyncCode`] within a task.
     pub fn connect_blocking(self) -> Result<Redlock, ConnectError> {
         Ok(Redlock(Arc::new(Driver::start(self)?)))
     }
@@ -68,7 +68,7 @@ impl Redlock {
         Redlock::connect(split_urls(urls)?)
     }
 
-    /// Connects as the tool's variables say: see [`RedlockBuilder::from_env`].
+    /// Connects with the settings in the CLI's environment variables: see [`RedlockBuilder::from_env`].
     ///
     /// # Errors
     /// As [`connect`](Self::connect).
@@ -76,7 +76,7 @@ impl Redlock {
         RedlockBuilder::from_env().connect_blocking()
     }
 
-    /// Waits until a quorum of nodes gives locks: see [`crate::Redlock::ready`].
+    /// Waits until a quorum of nodes grants locks: see [`crate::Redlock::ready`].
     ///
     /// # Errors
     /// As there, and [`NotReady::InAsyncCode`].

@@ -1,4 +1,4 @@
-//! A blocking client's request for locks.
+//! The blocking client's lock request: a wrapper that forwards the settings to the async request, and blocks on its futures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,9 +6,10 @@ use std::time::Duration;
 use super::driver::{Driver, wait};
 use super::lease::{Lease, MultiLease};
 use crate::client::manager::{One, Several};
-use crate::error::{AcquireError, Lost, RunError};
+use crate::error::{AcquireError, RunError};
 use crate::lock::lease::LeaseHandle;
 use crate::lock::lease::multi::MultiLeaseHandle;
+use crate::lock::lease::scoped::LossCheck;
 use crate::options::ConfigError;
 use crate::schedule::occurrence::Occurrence;
 
@@ -20,7 +21,7 @@ pub struct LockRequest<R = One> {
     driver: Arc<Driver>,
 }
 
-/// Hands settings on to the async request.
+/// Defines builder methods that forward to the async request.
 macro_rules! settings {
     ($($name:ident($($value:ident: $kind:ty)?)),* $(,)?) => {$(
         #[doc = concat!("See [`crate::LockRequest::", stringify!($name), "`].")]
@@ -86,8 +87,10 @@ impl LockRequest<One> {
     pub fn run<T>(self, work: impl FnOnce(&Lease) -> T) -> Result<T, RunError> {
         let lease = self.acquire()?;
         let output = work(&lease);
-        let handle = LeaseHandle::clone(&lease);
-        release_after_work(lease, &[handle])?;
+        let handles = [LeaseHandle::clone(&lease)];
+        let check = LossCheck::before_release(&handles);
+        drop(lease);
+        check.after_release()?;
         Ok(output)
     }
 
@@ -171,7 +174,9 @@ impl LockRequest<Several> {
         let lease = self.acquire()?;
         let output = work(&lease);
         let handle = MultiLeaseHandle::clone(&lease);
-        release_after_work(lease, handle.leases())?;
+        let check = LossCheck::before_release(handle.leases());
+        drop(lease);
+        check.after_release()?;
         Ok(output)
     }
 
@@ -204,14 +209,6 @@ impl LockRequest<Several> {
     ) -> Result<Option<T>, E> {
         self.run_unless_held(work)?.transpose()
     }
-}
-
-/// Drops the guard of `leases`, which releases them. Fails if one had ended before, or was taken over (E7).
-fn release_after_work<Guard>(guard: Guard, leases: &[LeaseHandle]) -> Result<(), Lost> {
-    let ended = leases.iter().find_map(LeaseHandle::loss_if_ended);
-    drop(guard);
-    let loss = ended.or_else(|| leases.iter().find_map(LeaseHandle::taken_over));
-    loss.map_or(Ok(()), Err)
 }
 
 fn not_started(error: ConfigError) -> RunError {

@@ -1,4 +1,7 @@
-//! One attempt, from the request to the lease (A1 to A6).
+//! One attempt to acquire a lock: the Redlock algorithm itself (A1 to A6).
+//!
+//! The attempt sends the acquire to all nodes, waits for a quorum of grants, agrees on a fencing token, and checks that validity is
+//! left. If any step fails, dropping the claim deletes the keys that were set.
 
 use std::panic::Location;
 use std::sync::{Arc, Weak};
@@ -9,164 +12,194 @@ use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use super::failure::{AttemptFailure, FailureKind, SharedFailure};
-use super::{Acquire, certify, split_vote};
-use crate::lock::keys::claim::Claim;
+use super::{Acquire, LOG_TARGET, certify, split_vote};
+use crate::lock::keys::claim::PendingClaim;
 use crate::lock::lease::Lease;
-use crate::lock::lease::state::{LeaseState, Taken};
-use crate::lock::round::{may_retry, wait_for_emptied};
+use crate::lock::lease::shared::{Grant, SharedLease};
+use crate::lock::round::{Round, may_retry, wait_for_emptied};
 use crate::lock::waiting::{HolderSlot, LocalLease};
 use crate::node::OwnerToken;
+use crate::node::votes::Votes;
+use crate::protocol::expiry::Expiries;
 use crate::protocol::group::Barrier;
-use crate::protocol::quorum::Verdict;
+use crate::protocol::quorum::{Verdict, Vote};
+use crate::sys::clock::Moment;
 use crate::sys::metrics::{self, Label};
 use crate::sys::spans;
 
 impl Acquire {
-    /// Asks for the lock, or for any permit.
+    /// Tries to acquire the lock, or any permit of the semaphore, without waiting for a holder.
     pub(super) async fn attempt(&self) -> Result<Lease, AttemptFailure> {
         match self.settings.kind.limit() {
             Some(limit) => Box::pin(self.search_permit(limit)).await,
-            None => self.attempt_twice(|owner| owner).await,
+            None => self.attempt_with_retry(|owner| owner).await,
         }
     }
 
-    /// Makes an attempt, and a second one if the cause of the failure has passed. `adapt` gets each new owner token.
-    pub(super) async fn attempt_twice(
+    /// Makes an attempt, and a second one if the first failed for a transient reason. `adapt` may modify each new owner token.
+    pub(super) async fn attempt_with_retry(
         &self,
         adapt: impl Fn(OwnerToken) -> OwnerToken,
     ) -> Result<Lease, AttemptFailure> {
-        let owner = || adapt(self.context.owner());
-        match self.attempt_as(owner()).await {
-            Err(failure) if self.is_worth_another(&failure).await => self.attempt_as(owner()).await,
+        match self.attempt_as(adapt(self.context.owner())).await {
+            Err(failure) if self.is_transient(&failure).await => {
+                self.attempt_as(adapt(self.context.owner())).await
+            }
             outcome => outcome,
         }
     }
 
-    pub(super) async fn is_worth_another(&self, failure: &AttemptFailure) -> bool {
+    /// Returns whether an immediate retry may succeed. May wait, up to the request timeout, for nodes that are reconnecting.
+    pub(super) async fn is_transient(&self, failure: &AttemptFailure) -> bool {
         match failure.kind {
-            // The clock jumps are known now. This client's leftover keys are deleted before the next attempt.
-            FailureKind::ClocksMoved | FailureKind::BlockedByOwnKeys | FailureKind::ReadByOwnKeys => true,
+            // The next attempt accounts for the clock jumps, and is executed after the deletion of this client's leftover keys.
+            FailureKind::ClocksJumped | FailureKind::BlockedByOwnKeys | FailureKind::BlockedByOwnReader => {
+                true
+            }
             FailureKind::NoQuorum => {
-                let (votes, limit) = (&failure.votes, self.settings.node_budget);
-                if self.settings.guard.is_none() && wait_for_emptied(votes, limit, &self.context).await {
+                let (votes, max_wait) = (&failure.votes, self.settings.node_budget);
+                if self.settings.guard.is_none() && wait_for_emptied(votes, max_wait, &self.context).await {
                     return true;
                 }
-                may_retry(votes, limit, &self.context).await
+                may_retry(votes, max_wait, &self.context).await
             }
             FailureKind::Held | FailureKind::TooLate => false,
         }
     }
 
-    /// Makes one attempt under this owner token. Sends its requests when it is first polled.
+    /// Makes one attempt with this owner token, and logs it. The requests are sent when the future is first polled.
     pub(super) async fn attempt_as(&self, owner: OwnerToken) -> Result<Lease, AttemptFailure> {
         let (span, began) = (spans::attempt(), Instant::now());
-        let claim = || {
-            Claim::acquire(
-                &self.context,
-                &self.cleanup,
-                self.key.clone(),
-                owner,
-                &self.settings,
-            )
-        };
         // Boxed, so that a waiter's future is small between attempts.
-        let judging = self.judge(span.in_scope(claim)).boxed();
-        let outcome = judging.instrument(span.clone()).await;
+        let outcome = self.run_attempt(owner).boxed().instrument(span.clone()).await;
         let took = began.elapsed();
         self.context.history().record_attempt(took);
-        span.in_scope(|| report_attempt(&outcome, self.settings.label, took));
+        span.in_scope(|| log_attempt(&outcome, self.settings.label, took));
         outcome
     }
 
-    /// Waits for the verdict on an attempt.
-    async fn judge(&self, mut claim: Box<Claim>) -> Result<Lease, AttemptFailure> {
-        let (cleanup, settings) = (&self.cleanup, &self.settings);
-        // A lost claim is dropped on return, and so cleaned up (A6).
+    async fn run_attempt(&self, owner: OwnerToken) -> Result<Lease, AttemptFailure> {
+        let (settings, clock) = (&self.settings, &self.context.clock);
+        // Every early return drops the claim, which deletes its keys (A6).
+        let mut claim =
+            PendingClaim::acquire(&self.context, &self.cleanup, self.key.clone(), owner, settings);
         if split_vote::verdict(&mut claim).await != Verdict::Won {
-            // More answers may be needed to tell "held" from "out of reach". Those of a quorum are enough (R5).
-            let round = claim.attempt();
-            round.settle(|tally| tally.responsive().is_some()).await;
-            let mut votes = round.votes();
-            let blocked_by_own_keys = votes.mark_own_leftovers(|node, owner| {
-                cleanup.delete_again(round.nodes(), node, &self.key, owner)
-            });
-            let barrier = claim.barrier();
-            // A node names only one of its readers, so others may well hold the lock.
-            let is_read = barrier == Some(Barrier::Readers);
-            if is_read {
-                votes = claim.attempt().votes();
-            }
-            if let Some(holder) = votes.holder() {
-                self.clients.look_up(holder);
-            }
-            let kind = match votes.responsive() {
-                true if blocked_by_own_keys && is_read => FailureKind::ReadByOwnKeys,
-                _ if blocked_by_own_keys => FailureKind::BlockedByOwnKeys,
-                true => FailureKind::Held,
-                false => FailureKind::NoQuorum,
-            };
-            votes.set_barrier(barrier.filter(|_| kind.is_held()));
-            return Err(AttemptFailure::new(kind, votes, &mut claim));
+            // More replies may be needed to distinguish a held lock from unreachable nodes. A quorum of replies is enough (R5).
+            claim.round.settle(|tally| tally.responsive().is_some()).await;
+            return Err(self.explain_refusal(&claim));
         }
-        let t0 = claim.t0();
-        let (token, votes) = match settings.fencing {
-            true => certify::certify(&mut claim, settings).await,
-            false => (None, claim.attempt().votes()),
+        let (token, votes) = if settings.fencing {
+            certify::certify(&mut claim, settings).await
+        } else {
+            (None, claim.round.votes())
         };
-        // The deadline is checked last, after every await (A5).
-        let clock = &self.context.clock;
-        if clock.now() >= t0 + settings.first_validity() {
-            return Err(AttemptFailure::new(FailureKind::TooLate, votes, &mut claim));
+        // Nothing is awaited on the way to success from here on, so this check of the deadline stays valid (A5).
+        let started = claim.round.t0;
+        if clock.now() >= started + settings.first_validity() {
+            return Err(AttemptFailure::new(FailureKind::TooLate, votes, &claim.round));
         }
         if settings.fencing && token.is_none() {
-            let kind = match votes.responsive() {
-                true => FailureKind::Held,
-                false => FailureKind::NoQuorum,
+            let kind = if votes.responsive() {
+                FailureKind::Held
+            } else {
+                FailureKind::NoQuorum
             };
-            return Err(AttemptFailure::new(kind, votes, &mut claim));
+            return Err(AttemptFailure::new(kind, votes, &claim.round));
         }
-        // A node may have been emptied or replaced since it voted.
-        if claim.attempt().void_stale_votes() {
-            let votes = claim.attempt().votes();
-            return Err(AttemptFailure::new(FailureKind::NoQuorum, votes, &mut claim));
+        // A node may have been flushed or replaced since it granted the lock.
+        if claim.round.void_stale_votes() {
+            return Err(AttemptFailure::new(
+                FailureKind::NoQuorum,
+                claim.round.votes(),
+                &claim.round,
+            ));
         }
-        // Keys expire before the deadline on nodes whose clocks jumped forward.
-        let expiries = claim.expiries(&votes, settings);
-        if clock.now() >= claim.kept_until(&expiries) {
-            let failure = AttemptFailure::new(FailureKind::ClocksMoved, votes, &mut claim);
-            // Release now, or the next attempt would meet these keys.
-            let _ = claim.release().await;
+        // On a node whose clock has jumped forward, the key expires before the deadline.
+        let expiries = key_expiries(&claim.round, &votes, settings.validity);
+        if clock.now() >= kept_until(&claim.round, &expiries) {
+            let failure = AttemptFailure::new(FailureKind::ClocksJumped, votes, &claim.round);
+            // Wait for the deletion, or these keys would block the retry.
+            claim.release().await;
             return Err(failure);
         }
-        let round_trip = claim.attempt().round_trip();
-        let (holder, slot) = self.queues.got(self.queue_id(), claim.owner(), round_trip);
-        claim.won(holder);
+
+        let (observer, slot) = self.queues.got(self.queue_id(), owner, claim.round.round_trip());
+        let (mut claim, late_grants) = claim.win(token, observer);
         if !settings.min_hold.is_zero() {
             claim.keep_for(settings.min_hold);
         }
-        let token_value = token.map(u64::from);
-        claim.hold(spans::hold(
+        claim.set_span(spans::hold(
             &self.caller,
             &self.resource,
             settings.label,
-            token_value,
+            token.map(u64::from),
         ));
-        let taken = Taken::now(self.retry.attempts() + 1, self.retry.waited(), &self.context);
-        let state = LeaseState::new(
-            self.resource.clone(),
-            *settings,
+        let grant = Grant {
+            claim,
             votes,
             token,
+            started,
             expiries,
-            claim,
-            taken,
-        );
-        Ok(start(state, slot))
+            late_grants,
+            attempts: self.retry.attempts() + 1,
+            waited: self.retry.waited(),
+        };
+        Ok(start_lease(
+            SharedLease::new(self.resource.clone(), *settings, grant),
+            slot,
+        ))
+    }
+
+    /// Classifies an attempt that got no quorum of grants. If this client's own leftover keys were in the way, resends their deletions.
+    fn explain_refusal(&self, claim: &PendingClaim) -> AttemptFailure {
+        let round = &claim.round;
+        let mut votes = round.votes();
+        let is_blocked_by_own_keys = votes.mark_own_leftovers(|node, owner| {
+            self.cleanup.delete_again(round.nodes(), node, &self.key, owner)
+        });
+        let barrier = claim.barrier();
+        let is_held_by_readers = barrier == Some(Barrier::Readers);
+        if is_held_by_readers {
+            // A node names only one of its readers. Even if that one is a leftover, others may hold the lock, so keep the refusals.
+            votes = round.votes();
+        }
+        if let Some(holder) = votes.holder() {
+            self.clients.look_up(holder);
+        }
+        let kind = if is_blocked_by_own_keys && is_held_by_readers && votes.responsive() {
+            FailureKind::BlockedByOwnReader
+        } else if is_blocked_by_own_keys {
+            FailureKind::BlockedByOwnKeys
+        } else if votes.responsive() {
+            FailureKind::Held
+        } else {
+            FailureKind::NoQuorum
+        };
+        if kind.is_held() {
+            votes.set_barrier(barrier);
+        }
+        AttemptFailure::new(kind, votes, round)
     }
 }
 
-/// Logs and counts the outcome of an attempt, in its span.
-fn report_attempt(outcome: &Result<Lease, AttemptFailure>, label: Label, took: Duration) {
+/// Returns until when each node that voted "yes" keeps the key.
+pub(super) fn key_expiries(round: &Round, votes: &Votes, validity: Duration) -> Expiries {
+    let mut expiries = Expiries::new(round.nodes().lists());
+    for (node, vote) in votes.iter().enumerate() {
+        if vote.vote() == Some(Vote::Yes) {
+            expiries.confirm(node, validity, round.baselines[node].clock_advanced);
+        }
+    }
+    expiries
+}
+
+/// Returns until when a quorum keeps the key, given the clock jumps that are known by now.
+pub(super) fn kept_until(round: &Round, expiries: &Expiries) -> Moment {
+    round.t0 + expiries.quorum_until(|node| round.nodes()[node].clock_advanced())
+}
+
+/// Logs and counts the outcome of an attempt. Call it in the attempt's span.
+fn log_attempt(outcome: &Result<Lease, AttemptFailure>, label: Label, took: Duration) {
     let (outcome, votes) = match outcome {
         Ok(lease) => ("acquired", lease.votes()),
         Err(failure) => (failure.kind.name(), &failure.votes),
@@ -178,24 +211,28 @@ fn report_attempt(outcome: &Result<Lease, AttemptFailure>, label: Label, took: D
         .record("yes", yes)
         .record("no", no)
         .record("faults", faults);
-    tracing::trace!(target: "quorlock::acquire", outcome, yes, no, faults, %votes, "attempt ended");
+    tracing::trace!(target: LOG_TARGET, outcome, yes, no, faults, %votes, "attempt ended");
 }
 
-/// Starts the lease, and enters it in this process's queue.
-pub(super) fn start(state: LeaseState, slot: HolderSlot<Arc<SharedFailure>>) -> Lease {
-    let lease = Lease::start(state);
-    let held: Weak<LeaseState> = Arc::downgrade(lease.state());
-    slot.set_lease(held);
+/// Starts the lease, and registers it as the holder in this process's queue for the lock.
+pub(super) fn start_lease(shared: Arc<SharedLease>, slot: HolderSlot<Arc<SharedFailure>>) -> Lease {
+    let lease = Lease::start(shared);
+    let holder: Weak<SharedLease> = Arc::downgrade(lease.shared());
+    slot.set_lease(holder);
     lease
 }
 
-impl LocalLease for LeaseState {
+impl LocalLease for SharedLease {
     fn until(&self) -> Instant {
-        // Not the deadline: an ended lease has no time left.
+        // This differs from the deadline for a lease that has ended early.
         self.instant(self.now() + self.remaining())
     }
 
     fn location(&self) -> Option<&'static Location<'static>> {
-        self.settings().location.filter(|_| self.is_held())
+        if self.is_held() {
+            self.settings().location
+        } else {
+            None
+        }
     }
 }

@@ -1,44 +1,44 @@
-//! From a quorum of grants to a fencing token that a quorum has certified (F2, F3).
+//! Agrees on a fencing token after a quorum has granted the lock (F2, F3).
+//!
+//! Each node increments its own counter with a grant. A token is *certified* once a quorum of nodes has had that value as its counter while
+//! holding this attempt's key. Any later quorum overlaps with that one, so later tokens are larger.
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
-use crate::lock::keys::claim::Claim;
+use crate::lock::keys::claim::PendingClaim;
 use crate::lock::round::ask;
 use crate::node::votes::Votes;
-use crate::node::{Action, Answer, Fault, Reply, Request};
+use crate::node::{Action, Answer, Fault, Reply};
 use crate::options::LockSettings;
 use crate::protocol::fencing::{Certification, Ruling};
 use crate::protocol::token::FencingToken;
 use crate::sys::metrics;
 
-/// Gets a fencing token certified by a quorum of the granting nodes. Returns the token (`None` without such a quorum), and
-/// each node's last answer.
+/// Returns the certified fencing token, or `None` if no quorum certifies one, and each node's last answer.
 ///
-/// Normally all counters agree, and this sends nothing. Otherwise it raises the counters that are behind. The nodes get one
-/// budget for that, and a new one whenever the token grows. The lease's deadline ends the wait.
+/// Normally all counters agree, and nothing is sent. Otherwise the counters that are behind are raised to the token. That may take one
+/// request timeout, which restarts whenever the token grows, but never longer than the lease would be valid.
 ///
-/// Cancel safe: a raise that was sent may be executed. It changes counters only, only upwards, and only under our key.
-pub(super) async fn certify(claim: &mut Claim, settings: &LockSettings) -> (Option<FencingToken>, Votes) {
-    let template = claim.acquire_request();
-    let request = |action| Request {
-        action,
-        ..template.clone()
-    };
-    let budget = settings.node_budget;
-    let acquire = claim.attempt();
+/// Cancel safe: a raise that was sent may still be executed, but it only increases a counter, and only while the node has this attempt's key.
+pub(super) async fn certify(
+    claim: &mut PendingClaim,
+    settings: &LockSettings,
+) -> (Option<FencingToken>, Votes) {
+    let timeout = settings.node_budget;
+    let acquire = &claim.round;
     let until = acquire.started + settings.validity;
     let nodes = acquire.answers().len();
     let mut certification = Certification::new(acquire.nodes().lists());
     for (node, answer) in acquire.answers().enumerate() {
         if let Some(answer) = answer {
-            learn(&mut certification, node, answer);
+            record_answer(&mut certification, node, answer);
         }
     }
     let mut asked: Vec<Option<FencingToken>> = vec![None; nodes];
     let mut raises = FuturesUnordered::new();
     let mut raised: Vec<(usize, Answer)> = Vec::new();
-    let timer = acquire.until(until);
+    let timer = acquire.sleep_until(until);
     tokio::pin!(timer);
     let mut target = None;
     let token = loop {
@@ -51,15 +51,21 @@ pub(super) async fn certify(claim: &mut Claim, settings: &LockSettings) -> (Opti
                         metrics::token_raised(settings.label);
                     }
                     target = Some(token);
-                    timer.set(acquire.until(until.min(Instant::now() + budget)));
+                    timer.set(claim.round.sleep_until(until.min(Instant::now() + timeout)));
                 }
                 for node in certification.behind(token) {
                     if asked[node] == target {
                         continue;
                     }
                     asked[node] = target;
-                    let raise = request(Action::Raise { token });
-                    raises.push(ask(acquire.nodes(), node, raise, budget, acquire.context()));
+                    let raise = claim.request(Action::Raise { token });
+                    raises.push(ask(
+                        claim.round.nodes(),
+                        node,
+                        raise,
+                        timeout,
+                        claim.round.context(),
+                    ));
                 }
             }
             Ruling::Wait => {}
@@ -68,40 +74,37 @@ pub(super) async fn certify(claim: &mut Claim, settings: &LockSettings) -> (Opti
             biased;
             Some((node, answer)) = raises.next() => {
                 if let Err(Fault::OtherView(view)) = &answer {
-                    acquire.context().set.learn(view);
+                    claim.round.context().set.learn(view);
                 }
-                learn(&mut certification, node, &answer);
+                record_answer(&mut certification, node, &answer);
                 raised.push((node, answer));
             }
-            // A late grant. If its counter agrees, no raise has to be waited for.
-            Some(node) = acquire.next_answer() => match acquire.answer(node) {
-                Some(answer) => learn(&mut certification, node, answer),
+            // A slow node's reply to the acquire. If its counter equals the token, it may complete the quorum before any raise does.
+            Some(node) = claim.round.next_answer() => match claim.round.answer(node) {
+                Some(answer) => record_answer(&mut certification, node, answer),
                 None => certification.exclude(node),
             },
             () = &mut timer => {
-                // Silence certifies nothing (F3). Nodes that are at the token already, or ahead of it, may still be enough.
-                for node in acquire.give_up() {
+                // Give up on nodes that have not replied (F3). Those whose counters are at or above the token may still form a quorum.
+                for node in claim.round.time_out() {
                     certification.exclude(node);
                 }
-                let silent: Vec<usize> = target.map_or_else(Vec::new, |token| certification.behind(token).collect());
-                for node in silent {
+                let unanswered: Vec<usize> = target.map_or_else(Vec::new, |token| certification.behind(token).collect());
+                for node in unanswered {
                     certification.exclude(node);
-                    raised.push((node, Err(Fault::Timeout { after: budget })));
+                    raised.push((node, Err(Fault::Timeout { after: timeout })));
                 }
             }
         }
     };
-    let mut votes = acquire.votes();
-    raised
-        .into_iter()
-        .for_each(|(node, answer)| votes.replace_answer(node, answer));
-    if let Some(token) = token {
-        claim.certified(token);
+    let mut votes = claim.round.votes();
+    for (node, answer) in raised {
+        votes.replace_answer(node, answer);
     }
     (token, votes)
 }
 
-fn learn(certification: &mut Certification, node: usize, answer: &Answer) {
+fn record_answer(certification: &mut Certification, node: usize, answer: &Answer) {
     match answer {
         Ok(
             Reply::Granted {

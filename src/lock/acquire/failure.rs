@@ -1,22 +1,23 @@
-//! Why an attempt was lost.
+//! Why an attempt to acquire a lock failed.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::error::ExtendError;
-use crate::lock::keys::claim::Claim;
+use crate::lock::round::Round;
 use crate::node::votes::Votes;
 
-/// The last failure that a queue's waiters share.
+/// The latest failure in a queue of waiters. The other waiters report it if they time out without an attempt of their own.
 pub(crate) struct SharedFailure {
     pub(super) at: Instant,
     pub(super) failure: AttemptFailure,
-    pub(super) out_of_reach_since: Option<Instant>,
+    /// Since when no quorum has been reachable, if that is the case.
+    pub(super) unreachable_since: Option<Instant>,
 }
 
 impl SharedFailure {
-    /// Returns the failure, with the keys' remaining times as of now.
+    /// Returns the failure, with the remaining TTLs in its votes reduced by the time that has passed.
     pub(super) fn failure_now(&self) -> AttemptFailure {
         AttemptFailure {
             votes: self.failure.votes.aged(self.at.elapsed()),
@@ -25,7 +26,7 @@ impl SharedFailure {
     }
 }
 
-/// A lost attempt.
+/// A failed attempt.
 #[derive(Clone)]
 pub(super) struct AttemptFailure {
     pub(super) kind: FailureKind,
@@ -36,43 +37,46 @@ pub(super) struct AttemptFailure {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FailureKind {
+    /// A quorum of nodes replied, but too few granted the lock.
     Held,
+    /// Too few nodes replied.
     NoQuorum,
-    /// A quorum is possible once the nodes have deleted this process's earlier keys (A6).
+    /// Blocked by this client's leftover keys. A quorum is possible once the nodes have deleted them (A6).
     BlockedByOwnKeys,
-    /// Held by readers, of which the one that the nodes name is being deleted by this process. It may be the last.
-    ReadByOwnKeys,
+    /// Blocked by a reader that this client is already releasing. There may or may not be other readers.
+    BlockedByOwnReader,
+    /// The grants took longer than the lease would have been valid.
     TooLate,
-    /// The lease expired during the attempt, because node clocks jumped forward, during it or unnoticed before.
-    ClocksMoved,
+    /// Nodes' clocks jumped forward, so the keys on a quorum may already have expired.
+    ClocksJumped,
 }
 
 impl FailureKind {
     pub(super) fn is_held(self) -> bool {
-        matches!(self, FailureKind::Held | FailureKind::ReadByOwnKeys)
+        matches!(self, FailureKind::Held | FailureKind::BlockedByOwnReader)
     }
 
     pub(super) fn name(self) -> &'static str {
         match self {
-            FailureKind::Held | FailureKind::ReadByOwnKeys => "held",
+            FailureKind::Held | FailureKind::BlockedByOwnReader => "held",
             FailureKind::NoQuorum => "no_quorum",
             FailureKind::BlockedByOwnKeys => "own_leftovers",
             FailureKind::TooLate => "too_late",
-            FailureKind::ClocksMoved => "clocks_moved",
+            FailureKind::ClocksJumped => "clocks_moved",
         }
     }
 }
 
 impl AttemptFailure {
-    pub(super) fn new(kind: FailureKind, votes: Votes, claim: &mut Claim) -> AttemptFailure {
+    pub(super) fn new(kind: FailureKind, votes: Votes, round: &Round) -> AttemptFailure {
         AttemptFailure {
             kind,
             votes,
-            round_trip: claim.attempt().round_trip(),
+            round_trip: round.round_trip(),
         }
     }
 
-    /// Returns the failure of an attempt that had been won.
+    /// Returns a failure that happened after the lock was granted, for example while the rest of a multi-lock was acquired.
     pub(super) fn after(kind: FailureKind, votes: &Votes) -> AttemptFailure {
         AttemptFailure {
             kind,
@@ -81,11 +85,11 @@ impl AttemptFailure {
         }
     }
 
-    /// Returns the failure of an acquire that needed this renewal of a lease. `won` are the votes that the lease began with.
-    pub(super) fn of_renewal(error: ExtendError, won: &Votes) -> AttemptFailure {
+    /// Converts the error of a renewal that an acquire depended on. `granted` are the votes with which the lease was acquired.
+    pub(super) fn of_renewal(error: ExtendError, granted: &Votes) -> AttemptFailure {
         match error {
             ExtendError::NoQuorum { votes } => AttemptFailure::after(FailureKind::NoQuorum, &votes),
-            _ => AttemptFailure::after(FailureKind::TooLate, won),
+            _ => AttemptFailure::after(FailureKind::TooLate, granted),
         }
     }
 
@@ -93,7 +97,7 @@ impl AttemptFailure {
         self.kind.is_held()
     }
 
-    /// Whether a quorum of nodes answers.
+    /// Returns `false` if the failure is an outage: so many nodes have failed that no quorum is left.
     pub(super) fn quorum_reachable(&self) -> bool {
         self.kind != FailureKind::NoQuorum || !self.votes.out_of_reach()
     }

@@ -1,9 +1,18 @@
 //! Acquires locks: makes attempts (A1 to A6), and waits between them (W1, W2).
 //!
-//! Entry point: [`Acquire::run`]. `attempt.rs` is one attempt, `split_vote.rs` its verdict, `certify.rs` its fencing token, and
-//! `failure.rs` why it was lost. `permit.rs` acquires a permit of a semaphore,
-//! `several.rs` acquires a set of resources, `reentry.rs` acquires through a scope, and
-//! `attach.rs` takes over a detached lease. This folder joins `keys/` and `lease/` with `waiting/`.
+//! [`Acquire::run`] is the entry point. This file has the retry loop. Tasks of one process that want the same lock form a queue, and only
+//! the head of the queue sends requests. This folder connects `keys/` and `lease/` with `waiting/`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `attempt.rs` | one attempt, from the request to the lease |
+//! | `split_vote.rs` | waits for the attempt's verdict, and breaks ties between contenders |
+//! | `certify.rs` | agrees on the attempt's fencing token |
+//! | `failure.rs` | why an attempt failed |
+//! | `permit.rs` | acquires a permit of a semaphore |
+//! | `several.rs` | acquires a multi-lock: several resources, all or nothing |
+//! | `reentry.rs` | acquires through a scope, which makes locks re-entrant |
+//! | `attach.rs` | resumes or releases a lease that another process has detached |
 
 pub(crate) mod attach;
 mod attempt;
@@ -40,7 +49,7 @@ use failure::{AttemptFailure, FailureKind};
 
 const LOG_TARGET: &str = "quorlock::acquire";
 
-/// One acquire.
+/// One call to acquire a resource, with its settings and its retry state.
 #[derive(Clone)]
 pub(crate) struct Acquire {
     pub(crate) context: Context,
@@ -51,7 +60,7 @@ pub(crate) struct Acquire {
     pub(crate) key: Arc<str>,
     pub(crate) settings: LockSettings,
     pub(crate) retry: Retry,
-    /// The span of the caller, to which the lease belongs.
+    /// The caller's `tracing` span, which becomes the parent of the lease's span.
     pub(crate) caller: Span,
 }
 
@@ -60,14 +69,14 @@ impl Acquire {
     pub(crate) fn run(mut self, is_queued: bool) -> BoxFuture<'static, Result<Lease, AcquireError>> {
         let label = self.settings.label;
         let span = spans::acquire(&self.resource, label);
-        match is_queued {
-            true => reported(async move { self.queued().await }, log_acquired, label, span),
-            // A single attempt does not queue.
-            false => reported(self.once(), log_acquired, label, span),
+        if is_queued {
+            instrumented(async move { self.queued().await }, log_acquired, label, span)
+        } else {
+            instrumented(self.once(), log_acquired, label, span)
         }
     }
 
-    /// Acquires in a single attempt.
+    /// Makes a single attempt, without joining this process's queue.
     async fn once(mut self) -> Result<Lease, AcquireError> {
         let failure = match self.attempt().await {
             Ok(lease) => return Ok(lease),
@@ -80,9 +89,9 @@ impl Acquire {
         Err(self.failed(failure))
     }
 
-    /// Waits for the lock. Only the first waiter of this process asks the nodes (W1).
+    /// Waits for the lock in this process's queue. Only the head of the queue sends requests (W1).
     async fn queued(&mut self) -> Result<Lease, AcquireError> {
-        // Readers and permits need not wait for each other's round trips.
+        // Readers and permits can be granted concurrently, so they skip the queue unless somebody is known to be waiting.
         if self.settings.kind != Kind::Exclusive && !self.queues.is_busy(&self.queue_id()) {
             match Box::pin(self.attempt()).await {
                 Ok(lease) => return Ok(lease),
@@ -91,33 +100,35 @@ impl Acquire {
         }
         let mut ticket = self.queues.enter(self.queue_id());
         let entered = ticket.entered();
-        let mut waits = None;
-        let in_front = {
+        let mut waiter_gauge = None;
+        let is_head = {
             let runtime = self.context.runtime.clone();
             let mut turn = pin!(ticket.wait_for_front(self.retry.end(), &runtime));
             match turn.as_mut().now_or_never() {
-                Some(in_front) => in_front,
+                Some(is_head) => is_head,
                 None => {
                     self.contended();
-                    waits = Some(GaugeGuard::waiter(self.settings.label));
+                    waiter_gauge = Some(GaugeGuard::waiter(self.settings.label));
                     match &entered {
                         None => turn.await,
                         Some(entered) => match Box::pin(self.follow(entered, turn)).await {
                             ControlFlow::Break(lease) => return Ok(lease),
-                            ControlFlow::Continue(in_front) => in_front,
+                            ControlFlow::Continue(is_head) => is_head,
                         },
                     }
                 }
             }
         };
-        // Boxed, so that the waiters behind the first one are small.
-        match in_front {
-            true => Box::pin(self.ask_until_won(&ticket, waits)).await,
-            false => Box::pin(self.final_attempt(&ticket)).await,
+        // Boxed, so that the futures of the waiters behind the head are small.
+        if is_head {
+            Box::pin(self.retry_as_head(&ticket, waiter_gauge)).await
+        } else {
+            Box::pin(self.final_attempt(&ticket)).await
         }
     }
 
-    /// Waits for a reader's `turn` in its queue, and keeps its place while it asks whenever the first reader has entered (B8).
+    /// Waits for a reader's `turn` at the head of its queue. Whenever the reader at the head gets the lock, this reader makes an attempt,
+    /// too, without losing its place (B8).
     async fn follow(
         &self,
         entered: &Notify,
@@ -126,7 +137,7 @@ impl Acquire {
         loop {
             tokio::select! {
                 biased;
-                in_front = &mut turn => return ControlFlow::Continue(in_front),
+                is_head = &mut turn => return ControlFlow::Continue(is_head),
                 () = entered.notified() => if let Ok(lease) = self.attempt().await {
                     return ControlFlow::Break(lease);
                 },
@@ -134,83 +145,80 @@ impl Acquire {
         }
     }
 
-    /// Makes attempts as the first waiter of the queue. `waits` counts it as a waiter, if it has waited already.
-    async fn ask_until_won(
+    /// Makes attempts as the head of the queue, until one succeeds or the time is up. `waiter_gauge` is set if this task has already waited.
+    async fn retry_as_head(
         &mut self,
         ticket: &Ticket<Arc<SharedFailure>>,
-        mut waits: Option<GaugeGuard>,
+        mut waiter_gauge: Option<GaugeGuard>,
     ) -> Result<Lease, AcquireError> {
         let context = self.context.clone();
         if let Some(shared) = self.recent_failure(ticket) {
-            // The last attempt was made for every waiter whose time is up.
+            // Another waiter made an attempt during this wait, so its result also serves as this waiter's last attempt.
             if self.retry.is_over() {
                 return Err(self.failed(shared.failure_now()));
             }
-            self.retry.learn(shared.out_of_reach_since);
+            self.retry.learn(shared.unreachable_since);
         }
         if self.settings.kind.limit().is_some() {
-            waits.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
+            waiter_gauge.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
             return Box::pin(self.wait_for_permit(ticket)).await;
         }
-        let (mut front, mut reservation) = (FrontWaiter::new(ticket, &context), None);
+        let mut head = FrontWaiter::new(ticket, &context);
+        let mut reservation = None;
         let has_answer = ticket.shared_failure().is_some();
-        if let Some(wait) = front.wait_to_begin(has_answer, &mut self.retry) {
-            waits.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
+        if let Some(wait) = head.wait_to_begin(has_answer, &mut self.retry) {
+            waiter_gauge.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
             wait.await;
         }
         loop {
-            front.attempt_starts();
+            head.attempt_starts();
             let failure = match self.attempt().await {
                 Ok(lease) => {
                     forget_outage(ticket);
-                    ticket.entered().inspect(|entered| entered.notify_waiters());
+                    if let Some(entered) = ticket.entered() {
+                        entered.notify_waiters();
+                    }
                     return Ok(lease);
                 }
                 Err(failure) => failure,
             };
-            let moment = self.next_attempt(&failure);
+            let retry_at = self.next_attempt(&failure);
             self.share(ticket, &failure);
             if failure.is_held() {
                 self.contended();
             }
-            let Some(moment) = moment else {
+            let Some(retry_at) = retry_at else {
                 return Err(self.failed(failure));
             };
-            waits.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
+            waiter_gauge.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
             if failure.votes.barrier() == Some(Barrier::Readers) {
-                let new = || {
-                    Box::new(Reservation::new(
-                        &context,
-                        &self.cleanup,
-                        self.key.clone(),
-                        &self.settings,
-                    ))
-                };
-                reservation.get_or_insert_with(new).renew();
+                // Keep new readers out, so that they cannot starve this writer (B7).
+                reservation
+                    .get_or_insert_with(|| {
+                        Box::new(Reservation::new(
+                            &context,
+                            &self.cleanup,
+                            self.key.clone(),
+                            &self.settings,
+                        ))
+                    })
+                    .renew();
             }
-            front.refused(&failure.votes, failure.round_trip);
-            front.wait(moment, &mut self.retry).await;
+            head.refused(&failure.votes, failure.round_trip);
+            head.wait(retry_at, &mut self.retry).await;
         }
     }
 
-    /// Makes one last attempt for all waiters of this queue whose time is up. Reuses another waiter's failure instead if that is
-    /// newer than this acquire, or the lock is still held here.
+    /// Makes the last attempt of a waiter whose time ran out behind the head of the queue. Such waiters go one at a time and share
+    /// the result, so that many timeouts cause only one request.
     async fn final_attempt(&mut self, ticket: &Ticket<Arc<SharedFailure>>) -> Result<Lease, AcquireError> {
-        let answer = |acquire: &Self| {
-            let still_held = || {
-                ticket
-                    .shared_failure()
-                    .filter(|shared| shared.failure.is_held() && ticket.held_here().is_some())
-            };
-            acquire.recent_failure(ticket).or_else(still_held)
-        };
-        if let Some(shared) = answer(self) {
+        if let Some(shared) = self.reusable_failure(ticket) {
             return Err(self.failed(shared.failure_now()));
         }
-        let _alone = ticket
+        let _exclusive = ticket
             .final_attempt(self.settings.node_budget, &self.context.runtime)
             .await;
-        if let Some(shared) = answer(self) {
+        if let Some(shared) = self.reusable_failure(ticket) {
             return Err(self.failed(shared.failure_now()));
         }
         let failure = match self.attempt().await {
@@ -225,22 +233,33 @@ impl Acquire {
         Err(self.failed(failure))
     }
 
-    /// Returns the last failure of a waiter of this queue. `None` if there was none since this acquire began.
+    /// Returns another waiter's failure if it makes an attempt unnecessary: it happened during this acquire, or it found the lock held
+    /// and a task of this process still holds it.
+    fn reusable_failure(&self, ticket: &Ticket<Arc<SharedFailure>>) -> Option<Arc<SharedFailure>> {
+        if let Some(shared) = self.recent_failure(ticket) {
+            return Some(shared);
+        }
+        let shared = ticket.shared_failure()?;
+        (shared.failure.is_held() && ticket.held_here().is_some()).then_some(shared)
+    }
+
+    /// Returns the latest failure of any waiter in this queue, if it happened after this acquire began.
     fn recent_failure(&self, ticket: &Ticket<Arc<SharedFailure>>) -> Option<Arc<SharedFailure>> {
         ticket
             .shared_failure()
             .filter(|shared| shared.at >= self.retry.started())
     }
 
+    /// Publishes a failure to the other waiters in the queue.
     fn share(&self, ticket: &Ticket<Arc<SharedFailure>>, failure: &AttemptFailure) {
         ticket.share(Some(Arc::new(SharedFailure {
             at: Instant::now(),
             failure: failure.clone(),
-            out_of_reach_since: self.retry.out_of_reach_since(),
+            unreachable_since: self.retry.out_of_reach_since(),
         })));
     }
 
-    /// Counts a failed attempt outside of a queue. Returns when to make the next one; the error if waiting ends.
+    /// Counts an attempt that failed outside of a queue. Returns when to retry, or the caller's error if the acquire gives up.
     fn record_failure(&mut self, failure: AttemptFailure) -> Result<Instant, AcquireError> {
         if failure.is_held() {
             self.contended();
@@ -248,12 +267,16 @@ impl Acquire {
         self.next_attempt(&failure).ok_or_else(|| self.failed(failure))
     }
 
-    /// Counts a failed attempt. Returns when to make the next one; `None` if waiting ends.
+    /// Counts a failed attempt. Returns when to retry, or `None` if the acquire gives up.
     fn next_attempt(&mut self, failure: &AttemptFailure) -> Option<Instant> {
-        let again = self
+        let retry_at = self
             .retry
             .next_attempt(failure.quorum_reachable(), fastrand::u32(..));
-        again.filter(|_| !failure.votes.barrier().is_some_and(Barrier::is_final))
+        if failure.votes.barrier().is_some_and(Barrier::is_final) {
+            // Waiting cannot help, for example because the name belongs to a semaphore.
+            return None;
+        }
+        retry_at
     }
 
     /// Counts this acquire as contended, at most once.
@@ -275,6 +298,7 @@ impl Acquire {
         Some(holder)
     }
 
+    /// Converts the last attempt's failure into the caller's error.
     fn failed(&self, failure: AttemptFailure) -> AcquireError {
         let (resource, retry) = (self.resource.clone(), &self.retry);
         let (attempts, waited, votes) = (retry.attempts(), retry.waited(), failure.votes);
@@ -286,7 +310,7 @@ impl Acquire {
                 conflict,
             };
         }
-        // A waiting writer holds nothing, and the holder of one permit is no more in the way than the others.
+        // Name a holder only if that is meaningful. A waiting writer holds nothing, and a full semaphore has many holders.
         let holder = match votes.barrier() {
             None | Some(Barrier::Readers) => votes.holder(),
             Some(Barrier::Reservation | Barrier::Permit { .. }) => None,
@@ -300,7 +324,7 @@ impl Acquire {
             }
         };
         match failure.kind {
-            FailureKind::Held | FailureKind::ReadByOwnKeys => AcquireError::Held {
+            FailureKind::Held | FailureKind::BlockedByOwnReader => AcquireError::Held {
                 resource,
                 attempts,
                 waited,
@@ -313,7 +337,7 @@ impl Acquire {
                 waited,
                 votes,
             },
-            FailureKind::TooLate | FailureKind::ClocksMoved => AcquireError::TooLate {
+            FailureKind::TooLate | FailureKind::ClocksJumped => AcquireError::TooLate {
                 resource,
                 attempts,
                 waited,
@@ -332,8 +356,8 @@ fn forget_outage(ticket: &Ticket<Arc<SharedFailure>>) {
     );
 }
 
-/// Logs and counts the outcome of an acquire, in its span.
-fn reported<F, T: 'static>(
+/// Runs an acquire in its span, and logs and counts the outcome.
+fn instrumented<F, T: 'static>(
     acquiring: F,
     log: fn(&T),
     label: Label,
@@ -342,7 +366,7 @@ fn reported<F, T: 'static>(
 where
     F: Future<Output = Result<T, AcquireError>> + Send + 'static,
 {
-    // Boxed first: an async block stores a captured future twice if it awaits it.
+    // Boxed first: an async block that awaits a captured future reserves space for it twice.
     let acquiring = acquiring.boxed();
     let counted = async move {
         let pending = OutcomeGuard::acquire(label);
@@ -359,7 +383,7 @@ fn log_acquired(lease: &Lease) {
         .record("outcome", "acquired")
         .record("attempts", attempts)
         .record("wait_ms", wait_ms);
-    let token = lease.state().token.map(u64::from);
+    let token = lease.shared().token.map(u64::from);
     tracing::debug!(target: LOG_TARGET, token, attempts, wait_ms, "acquired");
 }
 

@@ -1,4 +1,6 @@
 //! Acquires one permit of a semaphore (B9, B10).
+//!
+//! Permits are numbered, and a quorum must grant the same number. A node that refuses a number suggests the next free one.
 
 use std::sync::Arc;
 
@@ -11,9 +13,10 @@ use crate::node::ControlMessage;
 use crate::protocol::group::{Barrier, distance};
 
 impl Acquire {
-    /// Asks for one permit after the other, as the nodes name them, until none is left that may be free on a quorum.
+    /// Follows the nodes' suggestions until a permit is granted, or the search has gone around all permit numbers once.
     pub(super) async fn search_permit(&self, limit: u16) -> Result<Lease, AttemptFailure> {
-        let (mut wanted, mut gone) = (None, 0);
+        let mut wanted = None;
+        let mut skipped = 0;
         loop {
             let (asked, outcome) = self.ask_for_permit(wanted).await;
             let barrier = outcome.as_ref().err().and_then(|failure| failure.votes.barrier());
@@ -23,33 +26,33 @@ impl Acquire {
             else {
                 return outcome;
             };
-            gone += distance(asked, next, limit);
-            if gone >= limit {
+            skipped += distance(asked, next, limit);
+            if skipped >= limit {
                 return outcome;
             }
             wanted = Some(next);
         }
     }
 
-    /// Asks for this permit, or for a guessed one. Returns its number, too.
+    /// Makes an attempt for the `wanted` permit, or for one that is probably free. Also returns the permit's number.
     async fn ask_for_permit(&self, wanted: Option<u16>) -> (u16, Result<Lease, AttemptFailure>) {
         let chosen = self.queues.choose_permit(self.queue_id(), wanted);
         let number = chosen.number;
         (
             number,
-            self.attempt_twice(|owner| owner.with_permit(number)).await,
+            self.attempt_with_retry(|owner| owner.with_permit(number)).await,
         )
     }
 
-    /// Asks for permits as the first waiter of the queue.
+    /// Waits for a permit as the head of this process's queue.
     pub(super) async fn wait_for_permit(
         &mut self,
         ticket: &Ticket<Arc<SharedFailure>>,
     ) -> Result<Lease, AcquireError> {
         let context = self.context.clone();
-        let mut front = PermitWaiter::new(ticket, &context);
+        let mut head = PermitWaiter::new(ticket, &context);
         loop {
-            let offered = front.wait(&self.retry).await;
+            let offered = head.wait(&self.retry).await;
             let outcome = match offered {
                 Some(number) => self.ask_for_permit(Some(number)).await.1,
                 None => self.attempt().await,
@@ -57,8 +60,10 @@ impl Acquire {
             let failure = match outcome {
                 Ok(lease) => {
                     match offered {
-                        None => front.found(),
-                        Some(number) if front.was_named_for(number) => lease.say(ControlMessage::Taken),
+                        None => head.found(),
+                        Some(number) if head.was_named_for(number) => {
+                            lease.send_control_message(ControlMessage::Taken)
+                        }
                         Some(_) => {}
                     }
                     forget_outage(ticket);
@@ -69,19 +74,20 @@ impl Acquire {
             if failure.is_held() {
                 self.contended();
             }
-            let poll = self.next_attempt(&failure);
-            // Only a search shows that no permit is free.
+            let retry_at = self.next_attempt(&failure);
+            // Share only the result of a full search: a refusal of one permit says nothing about the others.
             if offered.is_none() {
                 self.share(ticket, &failure);
             }
-            match poll {
-                Some(poll) => front.refused(
+            match retry_at {
+                Some(retry_at) => head.refused(
                     offered.is_none(),
                     &failure.votes,
                     failure.round_trip,
-                    poll,
+                    retry_at,
                     &self.retry,
                 ),
+                // The time is up, but only one permit was tried. Loop once more for a full search.
                 None if offered.is_some() && self.retry.is_over() => {}
                 None => return Err(self.failed(failure)),
             }

@@ -1,44 +1,55 @@
-//! Acquires through a scope: a resource that the scope holds already gets a nested lease (S).
+//! Acquires through a [`Scope`](crate::Scope), which makes locks re-entrant (S1 to S4).
+//!
+//! A resource that the scope already holds gets a nested lease. The others are acquired from the nodes. Other tasks may use the scope
+//! at the same time, so a pass over the resources is repeated if they change what the scope holds.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::future::join_all;
-use tokio::sync::watch;
 
 use super::Acquire;
 use super::failure::AttemptFailure;
 use super::several::{AcquireAll, finalise, too_late};
 use crate::error::AcquireError;
 use crate::lock::lease::Lease;
-use crate::lock::lease::state::LeaseState;
+use crate::lock::lease::shared::SharedLease;
 use crate::options::ConfigError;
 use crate::protocol::group::Kind;
+use crate::sys::changes::ChangeCount;
+use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
 
 /// The leases that were acquired through one scope, by resource. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ScopeLeases(watch::Sender<HashMap<Arc<str>, Weak<LeaseState>>>);
+pub(crate) struct ScopeLeases(Arc<Registry>);
 
-/// How one pass over the parts has ended.
+#[derive(Debug, Default)]
+struct Registry {
+    leases: Mutex<HashMap<Arc<str>, Weak<SharedLease>>>,
+    /// Increases when leases are added.
+    changes: ChangeCount,
+}
+
+/// The outcome of one pass over the requested resources.
 enum Pass {
     Done(Vec<Lease>),
     /// Another task has changed what the scope holds.
     ScopeChanged,
-    /// With the number of the part.
+    /// The index of the resource that could not be acquired, and why.
     Failed(usize, AttemptFailure),
 }
 
 impl ScopeLeases {
-    /// Returns a lease for each part, in the order of their names. The parts are as for [`AcquireAll::new`].
+    /// Returns a lease for each resource, sorted by name. `parts` has one acquire for each resource, as for [`AcquireAll::new`].
     pub(crate) async fn acquire(self, mut parts: Vec<Acquire>) -> Result<Vec<Lease>, AcquireError> {
         loop {
             match self.pass(&parts).await? {
                 Pass::Done(leases) => return Ok(leases),
                 Pass::ScopeChanged => {}
                 Pass::Failed(number, failure) => {
-                    let again = parts[number].record_failure(failure)?;
-                    sleep_until(&parts[number].context.runtime, again).await;
+                    let retry_at = parts[number].record_failure(failure)?;
+                    sleep_until(&parts[number].context.runtime, retry_at).await;
                 }
             }
         }
@@ -46,10 +57,11 @@ impl ScopeLeases {
 
     async fn pass(&self, parts: &[Acquire]) -> Result<Pass, AcquireError> {
         let settings = &parts[0].settings;
-        let (mut held, mut missing) = (Vec::new(), Vec::new());
+        let mut held = Vec::new();
+        let mut missing = Vec::new();
         for (number, part) in parts.iter().enumerate() {
             match self.held(part)? {
-                Some(state) => held.push((number, state)),
+                Some(shared) => held.push((number, shared)),
                 None => missing.push(number),
             }
         }
@@ -58,11 +70,11 @@ impl ScopeLeases {
             return Ok(Pass::ScopeChanged);
         };
         let t0 = parts[0].context.clock.now();
-        let lengthened = join_all(held.iter().map(|(_, state)| state.lengthen(settings))).await;
-        // Nothing is awaited from here on, so this request keeps no lock alive while it waits (S4).
+        let lengthened = join_all(held.iter().map(|(_, shared)| shared.lengthen(settings))).await;
+        // This request becomes an owner only after its last await, so that it keeps no lock from being released while it waits (S4).
         let mut nested = Vec::new();
-        for ((number, state), lengthened) in held.into_iter().zip(lengthened) {
-            match (Lease::nested(state).filter(|lease| lease.is_held()), lengthened) {
+        for ((number, shared), lengthened) in held.into_iter().zip(lengthened) {
+            match (Lease::nested(shared).filter(|lease| lease.is_held()), lengthened) {
                 (Some(lease), Ok(())) => nested.push(lease),
                 (Some(lease), Err(error)) => {
                     return Ok(Pass::Failed(
@@ -77,62 +89,75 @@ impl ScopeLeases {
             return Ok(Pass::Failed(missing[late], failure));
         }
         finalise(&leases, settings);
-        if !self.remember(&leases) {
+        if !self.register(&leases) {
             return Ok(Pass::ScopeChanged);
         }
-        nested.iter().for_each(|lease| lease.apply_request(settings, t0));
+        for lease in &nested {
+            lease.apply_request(settings, t0);
+        }
         leases.extend(nested);
         leases.sort_by(|one, other| one.resource().cmp(other.resource()));
         Ok(Pass::Done(leases))
     }
 
-    /// Returns provisional leases; `None` if another task of the scope has acquired one of the resources first (S3).
+    /// Acquires the missing resources as provisional leases. Returns `None` if another task of the scope acquires one of them first (S3).
     async fn gather(&self, missing: Vec<Acquire>) -> Result<Option<Vec<Lease>>, AcquireError> {
         if missing.is_empty() {
             return Ok(Some(Vec::new()));
         }
-        let mut changes = self.0.subscribe();
-        let lacks_all = || missing.iter().all(|part| matches!(self.held(part), Ok(None)));
         tokio::select! {
             biased;
-            () = async { while lacks_all() && changes.changed().await.is_ok() {} } => Ok(None),
+            () = self.until_any_held(&missing) => Ok(None),
             leases = AcquireAll::new(missing.clone()).gather() => leases.map(Some),
         }
     }
 
-    /// Returns `false` if another task of the scope has just joined the same group. The caller must nest in that lease.
-    fn remember(&self, leases: &[Lease]) -> bool {
-        let mut rivals = Vec::new();
-        self.0.send_if_modified(|known| {
-            // Dropped outside the lock: a lease's last reference deletes its keys.
-            rivals.extend(
-                leases
-                    .iter()
-                    .filter_map(|lease| known.get(lease.resource())?.upgrade()),
-            );
-            if rivals.iter().any(|state| state.owners() > 0) {
-                return false;
+    /// Waits until the scope has a lease for one of these resources.
+    async fn until_any_held(&self, parts: &[Acquire]) {
+        loop {
+            let changes = self.0.changes.count();
+            if !parts.iter().all(|part| matches!(self.held(part), Ok(None))) {
+                return;
             }
-            // Prune ended leases before the map grows, so that a long-lived scope leaks no memory.
-            if known.len() + leases.len() > known.capacity() {
-                known.retain(|_, state| state.strong_count() > 0);
-            }
-            let states = leases.iter().map(Lease::state);
-            known.extend(states.map(|state| (state.resource.clone(), Arc::downgrade(state))));
-            true
-        })
+            self.0.changes.after(changes).await;
+        }
     }
 
-    /// Returns the lock that a part can nest in; `None` if no lease of the scope owns it.
-    fn held(&self, part: &Acquire) -> Result<Option<Arc<LeaseState>>, AcquireError> {
-        let Some(state) = self.0.borrow().get(&part.resource).and_then(Weak::upgrade) else {
+    /// Adds new leases to the scope. Returns `false` if another task of the scope has just acquired one of the resources, too, which is
+    /// possible for readers and permits. The caller must then nest in that task's lease.
+    fn register(&self, leases: &[Lease]) -> bool {
+        // Declared before the guard, so that it is dropped after it: dropping a lease's last reference deletes its keys.
+        let mut existing = Vec::new();
+        let mut known = lock(&self.0.leases);
+        existing.extend(
+            leases
+                .iter()
+                .filter_map(|lease| known.get(lease.resource())?.upgrade()),
+        );
+        if existing.iter().any(|lease| lease.owners() > 0) {
+            return false;
+        }
+        // Prune ended leases before the map grows, so that a long-lived scope does not leak memory.
+        if known.len() + leases.len() > known.capacity() {
+            known.retain(|_, lease| lease.strong_count() > 0);
+        }
+        let shared = leases.iter().map(Lease::shared);
+        known.extend(shared.map(|lease| (lease.resource.clone(), Arc::downgrade(lease))));
+        drop(known);
+        self.0.changes.add();
+        true
+    }
+
+    /// Returns the scope's lease on this resource, or `None` if it has none. Fails if the request cannot nest in that lease.
+    fn held(&self, part: &Acquire) -> Result<Option<Arc<SharedLease>>, AcquireError> {
+        let Some(shared) = lock(&self.0.leases).get(&part.resource).and_then(Weak::upgrade) else {
             return Ok(None);
         };
-        let (held, wanted, resource) = (state.settings().kind, part.settings.kind, part.resource.clone());
-        // In this order: a release takes the last owner away before it ends the lease.
-        match (state.is_held(), state.owners()) {
+        let (held, wanted, resource) = (shared.kind, part.settings.kind, part.resource.clone());
+        // Read in this order. A release removes the last owner before it ends the lease, so it cannot be mistaken for a loss.
+        match (shared.is_held(), shared.owners()) {
             (_, 0) => Ok(None),
-            (false, _) => Err(AcquireError::ScopeLost(state.loss())),
+            (false, _) => Err(AcquireError::ScopeLost(shared.loss())),
             _ if held.limit().is_some() != wanted.limit().is_some() => Err(AcquireError::OtherKind {
                 resource,
                 is_semaphore: held.limit().is_some(),
@@ -140,10 +165,10 @@ impl ScopeLeases {
             _ if (held, wanted) == (Kind::Reader, Kind::Exclusive) => {
                 Err(ConfigError::Upgrade { resource }.into())
             }
-            _ if part.settings.fencing && state.token.is_none() => {
+            _ if part.settings.fencing && shared.token.is_none() => {
                 Err(ConfigError::NestedWithoutToken { resource }.into())
             }
-            _ => Ok(Some(state)),
+            _ => Ok(Some(shared)),
         }
     }
 }

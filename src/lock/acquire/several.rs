@@ -1,4 +1,7 @@
-//! Acquires several resources, all or nothing (C).
+//! Acquires a multi-lock: several resources, all or nothing (C1 to C6).
+//!
+//! It first asks for all resources at once, and releases them all if one is held. If that keeps failing, it acquires them one by one in
+//! the order of their keys, which cannot deadlock. Each resource is a *part*, with an [`Acquire`] of its own.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -9,7 +12,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
 use super::failure::{AttemptFailure, FailureKind};
-use super::{Acquire, log_acquired, reported};
+use super::{Acquire, instrumented, log_acquired};
 use crate::error::AcquireError;
 use crate::lock::context::Context;
 use crate::lock::lease::Lease;
@@ -19,27 +22,27 @@ use crate::options::LockSettings;
 use crate::sys::spans;
 use crate::sys::timer::sleep_until;
 
-/// After so many lost rounds, a set acquires its resources in order, and keeps them while it waits (C4).
-const OPTIMISTIC_ROUNDS: u32 = 2;
+/// After this many failed attempts at all resources, they are acquired in key order, and are kept while waiting for the next one (C4).
+const MAX_OPTIMISTIC_ROUNDS: u32 = 2;
 
-/// One acquire of a set of resources.
+/// One call to acquire a multi-lock.
 pub(crate) struct AcquireAll {
     context: Context,
-    /// In the order of their keys.
+    /// One acquire for each resource, sorted by key.
     parts: Vec<Acquire>,
-    /// The leases so far, by the parts' numbers.
+    /// The leases acquired so far, by their index in `parts`.
     held: BTreeMap<usize, Lease>,
-    /// The settings of the leases once the set is complete.
+    /// The settings of the leases once all resources are held.
     settings: LockSettings,
     retry: Retry,
-    lost_rounds: u32,
+    failed_rounds: u32,
 }
 
-/// The number of the part that has failed, and why.
+/// The index of the resource that could not be acquired, and why.
 type PartFailure = (usize, AttemptFailure);
 
 impl AcquireAll {
-    /// Takes an acquire for each resource: one at least, in the order of their keys, all with the same settings.
+    /// `parts` must not be empty, must be sorted by key, and must all have the same settings.
     pub(crate) fn new(mut parts: Vec<Acquire>) -> AcquireAll {
         let Acquire {
             context,
@@ -56,7 +59,7 @@ impl AcquireAll {
             held: BTreeMap::new(),
             settings,
             retry,
-            lost_rounds: 0,
+            failed_rounds: 0,
         }
     }
 
@@ -73,22 +76,21 @@ impl AcquireAll {
         let names: Vec<&str> = self.parts.iter().map(|part| &*part.resource).collect();
         let label = self.settings.label;
         let span = spans::acquire(&names.join(", "), label);
-        let log = |leases: &Vec<Lease>| latest(leases).into_iter().for_each(log_acquired);
-        reported(self.acquire(), log, label, span)
+        instrumented(self.acquire(), |leases| log_latest(leases), label, span)
     }
 
     async fn acquire(mut self) -> Result<Vec<Lease>, AcquireError> {
         loop {
             let first_missing = self.missing().next();
             match first_missing {
-                Some(part) if self.goes_in_order() && !self.retry.is_over() => self.wait_for(part).await?,
+                Some(part) if self.is_in_order() && !self.retry.is_over() => self.wait_for(part).await?,
                 Some(_) => self.optimistic_round().await?,
                 None => match self.complete().await {
                     Ok(()) => return Ok(self.held.into_values().collect()),
                     Err(failure) => {
-                        self.give_back_from(0);
-                        let again = self.record_failure(failure)?;
-                        sleep_until(&self.context.runtime, again).await;
+                        self.release_from(0);
+                        let retry_at = self.record_failure(failure)?;
+                        sleep_until(&self.context.runtime, retry_at).await;
                     }
                 },
             }
@@ -103,11 +105,11 @@ impl AcquireAll {
         Nodes::distinct(self.parts.iter().map(|part| part.context.nodes()))
     }
 
-    fn goes_in_order(&self) -> bool {
-        self.lost_rounds >= OPTIMISTIC_ROUNDS || self.parts.len() == 1
+    fn is_in_order(&self) -> bool {
+        self.failed_rounds >= MAX_OPTIMISTIC_ROUNDS || self.parts.len() == 1
     }
 
-    /// Asks for all missing resources. If one is unavailable, gives back the others, and waits for that one (C2).
+    /// Asks for all missing resources at once. If one is held, releases the others and waits for that one (C2).
     async fn optimistic_round(&mut self) -> Result<(), AcquireError> {
         let blocked = match self.busy_part() {
             Some(part) => part,
@@ -116,37 +118,40 @@ impl AcquireAll {
                 Err((part, failure)) => self.record_failure((part, failure)).map(|_| part)?,
             },
         };
-        self.lost_rounds += 1;
-        if self.goes_in_order() {
+        self.failed_rounds += 1;
+        if self.is_in_order() {
             // Holding a larger key while waiting for a smaller one could deadlock.
             let gap = self.missing().next().unwrap_or(blocked);
-            self.give_back_from(gap);
+            self.release_from(gap);
             return Ok(());
         }
-        self.give_back_from(0);
+        self.release_from(0);
         self.wait_for(blocked).await
     }
 
-    /// Returns a missing part for which other waiters go first (C3). `None` if there is none, or no time to wait.
+    /// Returns a missing resource that other tasks are already waiting for, so that this acquire does not overtake them (C3).
     fn busy_part(&self) -> Option<usize> {
-        let is_busy = |part: &Acquire| part.queues.is_busy(&part.queue_id());
-        let busy = self.missing().find(|part| is_busy(&self.parts[*part]));
-        busy.filter(|_| !self.retry.is_over())
+        let busy = self.missing().find(|index| {
+            let part = &self.parts[*index];
+            part.queues.is_busy(&part.queue_id())
+        });
+        // With no time left to wait, one attempt is made anyway.
+        if self.retry.is_over() { None } else { busy }
     }
 
-    /// Makes a joint attempt, and a second one if the cause of the failure has passed.
+    /// Makes one attempt for all missing resources, and a second one if the first failed for a transient reason.
     async fn attempt(&mut self) -> Result<(), PartFailure> {
         for part in &mut self.parts {
             part.retry = self.retry.clone();
         }
-        // A single part may be a permit, which takes a search.
+        // A single resource may be a semaphore, for which `Acquire::attempt` has to search for a free permit.
         if let [part] = &self.parts[..] {
             let lease = part.attempt().await.map_err(|failure| (0, failure))?;
             self.held.insert(0, lease);
             return Ok(());
         }
         let won = match self.joint_attempt().await {
-            Err((part, failure)) if self.parts[part].is_worth_another(&failure).await => {
+            Err((part, failure)) if self.parts[part].is_transient(&failure).await => {
                 self.joint_attempt().await
             }
             outcome => outcome,
@@ -155,15 +160,17 @@ impl AcquireAll {
         Ok(())
     }
 
-    /// Asks for all missing resources in one call to each node (C1). The first failure ends the attempt, and gives back its keys.
+    /// Asks for all missing resources in one call to each node (C1). The first failure ends the attempt and deletes its keys.
     async fn joint_attempt(&self) -> Result<Vec<(usize, Lease)>, PartFailure> {
         let owner = self.context.owner();
-        let attempt = |part: usize| {
-            self.parts[part]
-                .attempt_as(owner)
-                .map(move |outcome| (part, outcome))
-        };
-        let mut attempts: FuturesUnordered<_> = self.missing().map(attempt).collect();
+        let mut attempts: FuturesUnordered<_> = self
+            .missing()
+            .map(|part| {
+                self.parts[part]
+                    .attempt_as(owner)
+                    .map(move |outcome| (part, outcome))
+            })
+            .collect();
         let mut won = Vec::new();
         let first_failure = async {
             loop {
@@ -180,7 +187,7 @@ impl AcquireAll {
         Err(failure)
     }
 
-    /// Waits in the queue of one resource and acquires it. Renews the other leases meanwhile, and gives all back if one is lost (C5).
+    /// Waits in the queue of one resource and acquires it. Renews the other leases meanwhile, and releases all if one is lost (C5).
     async fn wait_for(&mut self, number: usize) -> Result<(), AcquireError> {
         let part = &mut self.parts[number];
         part.retry = self.retry.clone();
@@ -195,16 +202,17 @@ impl AcquireAll {
         self.retry = part.retry.clone();
         match acquired {
             Some(lease) => {
-                // The grant ends any outage.
+                // The grant shows that a quorum is reachable again.
                 self.retry.learn(None);
                 self.held.insert(number, lease);
             }
-            None => self.give_back_from(0),
+            None => self.release_from(0),
         }
         Ok(())
     }
 
-    /// Renews the leases of earlier attempts if the set has a minimum hold, or has no watchdog (C6). Fails if a lease has ended.
+    /// Checks that all leases are still valid. Leases from earlier attempts are renewed first if there is no watchdog or there is a minimum
+    /// hold, because the caller then relies on a full TTL (C6).
     async fn complete(&self) -> Result<(), PartFailure> {
         let leases: Vec<&Lease> = self.held.values().collect();
         if !self.settings.watchdog || !self.settings.min_hold.is_zero() {
@@ -220,18 +228,18 @@ impl AcquireAll {
         too_late(&leases, &self.settings).map_or(Ok(()), Err)
     }
 
-    /// Releases the leases of this part and of all later ones.
-    fn give_back_from(&mut self, part: usize) {
+    /// Releases the leases at this index and all later ones.
+    fn release_from(&mut self, part: usize) {
         in_one_call(&self.nodes(), || drop(self.held.split_off(&part)));
     }
 
-    /// Counts a failed attempt. Returns when to make the next one; the error if waiting ends.
+    /// Counts a failed attempt. Returns when to retry, or the caller's error if the acquire gives up.
     fn record_failure(&mut self, (part, failure): PartFailure) -> Result<Instant, AcquireError> {
         let part = &mut self.parts[part];
         part.retry = self.retry.clone();
-        let again = part.record_failure(failure);
+        let retry_at = part.record_failure(failure);
         self.retry = part.retry.clone();
-        again
+        retry_at
     }
 }
 
@@ -240,16 +248,23 @@ async fn renew(part: usize, lease: &Lease) -> Result<Duration, PartFailure> {
     renewed.map_err(|error| (part, AttemptFailure::of_renewal(error, lease.votes())))
 }
 
+fn log_latest(leases: &[Lease]) {
+    if let Some(lease) = latest(leases) {
+        log_acquired(lease);
+    }
+}
+
+/// Returns the lease that was requested last.
 fn latest(leases: &[impl Borrow<Lease>]) -> Option<&Lease> {
     leases
         .iter()
         .map(Borrow::borrow)
-        .max_by_key(|lease| lease.state().started)
+        .max_by_key(|lease| lease.shared().started)
 }
 
 /// Returns the failure of the first provisional lease with no time left under `settings`. `None` if all are valid.
 pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -> Option<PartFailure> {
-    let last = latest(leases)?.state();
+    let last = latest(leases)?.shared();
     let is_over = last.now() >= last.started + settings.first_validity();
     let late = leases
         .iter()
@@ -260,11 +275,11 @@ pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -
     ))
 }
 
-/// Gives provisional leases their settings, as if the last attempt had acquired all of them (C6).
+/// Gives provisional leases their final settings, as if the last attempt had acquired all of them (C6).
 pub(super) fn finalise(leases: &[Lease], settings: &LockSettings) {
     if let Some(last) = latest(leases) {
-        leases
-            .iter()
-            .for_each(|lease| lease.finalise(settings, last.state().started));
+        for lease in leases {
+            lease.finalise(settings, last.shared().started);
+        }
     }
 }

@@ -1,96 +1,101 @@
-//! Split votes: several clients contend, and none has a quorum. The votes themselves decide which one goes on (W3).
+//! Waits for an attempt's verdict, and resolves split votes, in which several contenders have grants but none has a quorum (W3).
+//!
+//! Each contender sees in the replies which owner holds which node, and applies the same tie-break to them. The losers delete their keys,
+//! and the winner asks those nodes again.
 
 use tokio::time::Instant;
 
-use crate::lock::keys::claim::Claim;
+use crate::lock::keys::claim::PendingClaim;
 use crate::lock::round::Round;
-use crate::node::{Answer, Reply};
+use crate::node::{Answer, OwnerToken, Reply};
 use crate::protocol::quorum::Verdict;
 use crate::protocol::tie_break::{Ballot, wins_tie_break};
 
-/// If only silent nodes could decide a split vote, an attempt waits for them for the budget divided by this.
-const STALEMATE: u32 = 10;
-/// Nodes that stay silent are not waited for during this multiple of that wait.
-const UNTIL_NEXT_STALEMATE: u32 = 10;
-/// Most times that a tie-break's winner asks the other nodes again.
-const MOST_TIE_BREAKS: u32 = 3;
+/// If only nodes that have not replied could decide a split vote, an attempt waits for them for its request timeout divided by this.
+const STALEMATE_DIVISOR: u32 = 10;
+/// A node that does not reply during a stalemate wait is marked as unresponsive for this many times the length of that wait.
+const UNRESPONSIVE_FACTOR: u32 = 10;
+/// How often the winner of a tie-break may ask the other nodes again within one attempt.
+const MAX_TIE_BREAKS: u32 = 3;
 
-/// Waits for the verdict on an attempt (A4). After a split vote, the winner of the tie-break keeps its votes, and the others
-/// give theirs back. The winner then asks those nodes again, within the same budget.
+/// Waits for the verdict on an attempt (A4). If this contender wins the tie-break of a split vote, it keeps its grants and asks the other
+/// nodes again, within the same request timeout.
 ///
 /// Cancel safe: keys that were set are deleted with the claim.
-pub(super) async fn verdict(claim: &mut Claim) -> Verdict {
-    for again in 0.. {
-        let verdict = verdict_or_stalemate(claim.attempt()).await;
-        if verdict == Verdict::Won || again == MOST_TIE_BREAKS || !goes_on(claim) {
+pub(super) async fn verdict(claim: &mut PendingClaim) -> Verdict {
+    for tie_breaks in 0.. {
+        let verdict = verdict_or_stalemate(&mut claim.round).await;
+        if verdict == Verdict::Won || tie_breaks == MAX_TIE_BREAKS || !is_tie_break_winner(claim) {
             return verdict;
         }
         let request = claim.acquire_request();
-        let attempt = claim.attempt();
-        // The other contenders hear their answers after a round trip like ours, and their deletions arrive half a round trip
-        // later. Asking any later would let a newcomer in.
+        let attempt = &mut claim.round;
+        // The losers get their replies at about the same time as this client, and their deletions take half a round trip to reach the
+        // nodes. Asking any later than that would let a new contender in.
         let round_trip = attempt.round_trip();
         let next = Instant::now() + round_trip / 2;
-        if next + round_trip >= attempt.started + attempt.budget {
+        if next + round_trip >= attempt.started + attempt.timeout {
             return verdict;
         }
-        attempt.until(next).await;
+        attempt.sleep_until(next).await;
         attempt.ask_again(&request);
     }
     Verdict::Lost
 }
 
-/// Returns [`Verdict::Pending`] if other contenders have votes, too, and only silent nodes could decide. Two contenders that wait
-/// for the same hung node would wait for its whole budget, and neither would win.
+/// Waits for the verdict, but returns [`Verdict::Pending`] early if the grants are split and only nodes that have not replied could decide.
+/// Otherwise two contenders would both wait for the same hung node until their timeouts, and neither would win.
 async fn verdict_or_stalemate(attempt: &mut Round) -> Verdict {
     attempt
         .settle(|tally| tally.verdict() != Verdict::Pending || tally.is_contested())
         .await;
-    let (stalemate_after, end) = (attempt.budget / STALEMATE, attempt.started + attempt.budget);
-    let over = attempt.until((Instant::now() + stalemate_after).min(end));
-    tokio::pin!(over);
+    let (stalemate_wait, end) = (
+        attempt.timeout / STALEMATE_DIVISOR,
+        attempt.started + attempt.timeout,
+    );
+    let stalemate = attempt.sleep_until((Instant::now() + stalemate_wait).min(end));
+    tokio::pin!(stalemate);
     loop {
         let verdict = attempt.tally().verdict();
         if verdict != Verdict::Pending || attempt.only_unresponsive_are_left() {
             return verdict;
         }
-        if !attempt.answers().all(is_of_ours) {
+        // Another library's client takes no part in the tie-break, so only the remaining nodes can decide.
+        if attempt.answers().any(is_refusal_by_other_library) {
             return attempt.verdict().await;
         }
         tokio::select! {
             biased;
             _ = attempt.next_answer() => {}
-            () = &mut over => {
-                attempt.mark_unresponsive(UNTIL_NEXT_STALEMATE * stalemate_after);
+            () = &mut stalemate => {
+                attempt.mark_unresponsive(UNRESPONSIVE_FACTOR * stalemate_wait);
                 if Instant::now() >= end {
-                    attempt.give_up();
+                    attempt.time_out();
                 }
             }
         }
     }
 }
 
-/// Returns whether this contender wins the tie-break.
-fn goes_on(claim: &Claim) -> bool {
-    let ballot = |(node, answer): (usize, Option<&Answer>)| match answer {
-        Some(Ok(Reply::Granted { .. })) => Ballot::Ours,
-        // A key that this client is deleting belongs to no contender.
-        Some(Ok(Reply::Held {
-            holder: Some(holder), ..
-        })) if !claim.is_deleting(node, *holder) => Ballot::Theirs(*holder),
-        _ => Ballot::Nobodys,
-    };
-    let ballots: Vec<_> = claim
-        .nodes()
-        .lists()
-        .members()
-        .zip(claim.answers())
-        .map(ballot)
-        .collect();
+fn is_tie_break_winner(claim: &PendingClaim) -> bool {
+    let members = claim.round.nodes().lists().members();
+    let ballots: Vec<_> = members.map(|node| ballot(claim, node)).collect();
     wins_tie_break(claim.owner(), &ballots)
 }
 
-/// Returns `false` only for a refusal by a key that is no lock of this library.
-fn is_of_ours(answer: Option<&Answer>) -> bool {
-    !matches!(answer, Some(Ok(Reply::Held { holder: None, .. })))
+/// Returns which contender has the key on this node.
+fn ballot(claim: &PendingClaim, node: usize) -> Ballot<OwnerToken> {
+    match claim.round.reply(node) {
+        Some(Reply::Granted { .. }) => Ballot::Ours,
+        // A leftover key that this client is deleting does not belong to a contender.
+        Some(Reply::Held {
+            holder: Some(holder), ..
+        }) if !claim.is_deleting(node, holder) => Ballot::Theirs(holder),
+        _ => Ballot::Nobodys,
+    }
+}
+
+/// Returns whether the node refused because the key holds something other than an owner token of this library.
+fn is_refusal_by_other_library(answer: Option<&Answer>) -> bool {
+    matches!(answer, Some(Ok(Reply::Held { holder: None, .. })))
 }

@@ -1,45 +1,73 @@
-//! A key that must be deleted on one node, and when its absence is final.
+//! A key that must be deleted on one node, and the rule for when a reply to its deletion is final.
+//!
+//! A deletion can overtake the acquire, for example when the acquire is delayed on a connection that was abandoned. The node then
+//! replies "no such key" and sets the key afterwards. So the deletion is repeated until no acquire can arrive any more (A6, A9).
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
+use super::observer::{FreedLatch, ReleaseObserver};
 use crate::node::{Answer, Node, OwnerToken, Reply, Request};
 use crate::sys::metrics::GaugeGuard;
 use crate::sys::mutex::lock;
 
-/// A key that may hold our owner token on one node, and so must be deleted there.
-pub(crate) struct PendingDelete {
-    /// The deletion.
-    pub(crate) request: Arc<Request>,
-    /// A deletion that is in flight already, and when it was sent.
-    pub(crate) in_flight: Option<(Instant, BoxFuture<'static, Answer>)>,
-    /// Dropped as soon as the deletion has its place in the pipeline: a later acquire is then ordered after it. Also dropped if the
-    /// node fails, so that no waiter waits for it.
-    pub(crate) unsent: Option<Box<dyn Send>>,
-    /// Called if a subscriber was notified of the deletion. Dropped uncalled if the node fails.
-    pub(crate) on_notified: Option<OnNotified>,
-    /// When the key has expired by itself.
-    pub(crate) expired_at: Instant,
-    pub(crate) horizon: DeleteHorizon,
+/// A node rejects a request that arrives after its timeout (A9), but clocks drift. So a request is assumed to be executable for at
+/// least this long after its timeout.
+const MIN_LATENESS: Duration = Duration::from_millis(100);
+
+/// Returns how long after its timeout a request may still be executed. `node_bound` is the result of [`Node::late_by`].
+pub(super) fn max_lateness(node_bound: Option<Duration>) -> Duration {
+    node_bound.unwrap_or_default().max(MIN_LATENESS)
 }
 
-/// When the answer "no such key" becomes final. Until then, the acquire may still arrive and set the key (A9).
+/// A key that may hold this client's owner token on one node, and must be deleted there.
+pub(super) struct PendingDelete {
+    /// The request that deletes the key.
+    pub(super) request: Arc<Request>,
+    /// A copy of the request that is already in flight, and when it was sent.
+    pub(super) in_flight: Option<(Instant, BoxFuture<'static, Answer>)>,
+    /// Holds back the next local waiter until the deletion is queued on the connection.
+    pub(super) latch: Option<Arc<FreedLatch>>,
+    /// The local waiters, which are notified if a subscriber received the deletion's announcement.
+    pub(super) observer: Option<Arc<dyn ReleaseObserver>>,
+    /// When the key will have expired, even if no deletion succeeds.
+    pub(super) expired_at: Instant,
+    pub(super) horizon: DeleteHorizon,
+}
+
+impl PendingDelete {
+    /// Stops holding back the next local waiter. Call it once the deletion is queued on the connection.
+    pub(super) fn unblock_waiter(&mut self) {
+        if let Some(latch) = self.latch.take() {
+            latch.count_down();
+        }
+    }
+
+    /// Detaches the deletion from the local waiters. Call it when the node is failing, so that no waiter depends on that node.
+    pub(super) fn forget_waiters(&mut self) {
+        self.unblock_waiter();
+        self.observer = None;
+    }
+}
+
+/// Describes the requests that may still set a key, to decide whether a deletion was executed after all of them.
 #[derive(Clone, Copy)]
-pub(crate) struct DeleteHorizon {
-    /// A deletion that was sent at this moment, or later, always comes after the acquire.
-    pub(crate) from: Instant,
-    /// The acquire's connection, if known. A deletion over that connection comes after the acquire, whenever it is sent.
-    pub(crate) connection: Option<u64>,
-    /// Whether a second request may set the key: a copy over another connection (A8), or a heal. If not, a deleted key stays away.
-    pub(crate) is_sent_twice: bool,
+pub(super) struct DeleteHorizon {
+    /// A deletion that is sent at or after this time is always executed after the acquire.
+    pub(super) from: Instant,
+    /// The acquire's connection, if known. A deletion over the same connection is executed after the acquire, whenever it is sent.
+    pub(super) connection: Option<u64>,
+    /// Whether a second request may set the key: a resent acquire (A8), or a repair. If not, a deleted key cannot reappear.
+    pub(super) is_sent_twice: bool,
 }
 
 impl DeleteHorizon {
     /// Returns the horizon of a key for which no request is in flight.
-    pub(crate) fn now() -> DeleteHorizon {
+    pub(super) fn now() -> DeleteHorizon {
         DeleteHorizon {
             from: Instant::now(),
             connection: None,
@@ -48,59 +76,50 @@ impl DeleteHorizon {
     }
 
     /// Returns the horizon of two requests that may each set the key.
-    pub(crate) fn merge(self, other: DeleteHorizon) -> DeleteHorizon {
+    pub(super) fn merge(self, other: DeleteHorizon) -> DeleteHorizon {
+        let is_same_connection = self.connection == other.connection;
         DeleteHorizon {
             from: self.from.max(other.from),
-            connection: self.connection.filter(|_| self.connection == other.connection),
+            connection: if is_same_connection { self.connection } else { None },
             is_sent_twice: true,
         }
     }
 
-    /// Returns whether a node's reply to a deletion is final: no copy of the acquire can arrive after it. `sent` is when the
-    /// deletion was sent; the node cannot have executed it earlier.
-    pub(crate) fn is_final(&self, reply: &Reply, node: &dyn Node, sent: Instant) -> bool {
+    /// Returns whether a node's reply to a deletion is final, which means that no request can set the key afterwards. `sent` is when
+    /// the deletion was sent; the node cannot have executed it earlier.
+    pub(super) fn is_final(&self, reply: &Reply, node: &dyn Node, sent: Instant) -> bool {
         if matches!(reply, Reply::Released { .. }) && !self.is_sent_twice {
             return true;
         }
-        let in_order = self.connection.is_some() && self.connection == node.connection();
-        in_order || sent >= self.from
+        let is_same_connection = self.connection.is_some() && self.connection == node.connection();
+        is_same_connection || sent >= self.from
     }
 }
 
-pub(crate) type OnNotified = Box<dyn FnOnce() + Send>;
+/// The deletions that one node has not confirmed. Indexed by key and owner token, because the keys of a multi-lock share a token (C1).
+pub(super) type Unconfirmed = Arc<Mutex<HashMap<(Arc<str>, OwnerToken), Arc<Request>>>>;
 
-impl PendingDelete {
-    /// Unblocks the waiters for this deletion, when the node fails.
-    pub(super) fn stop_waiting(&mut self) {
-        self.unsent = None;
-        self.on_notified = None;
-    }
-}
-
-/// Deletions that one node has not confirmed, by key and owner token: several keys may have one token (C1).
-pub(super) type Deletions = Arc<Mutex<HashMap<(Arc<str>, OwnerToken), Arc<Request>>>>;
-
-/// An entry in [`Deletions`]. Dropping it removes the entry.
-pub(super) struct Entry {
-    deletions: Deletions,
+/// Keeps a deletion listed in [`Unconfirmed`], and counted in the gauge of leftover keys, until it is dropped.
+pub(super) struct UnconfirmedGuard {
+    unconfirmed: Unconfirmed,
     id: (Arc<str>, OwnerToken),
     _leftover: GaugeGuard,
 }
 
-impl Entry {
-    pub(super) fn add(deletions: &Deletions, request: &Arc<Request>) -> Entry {
+impl UnconfirmedGuard {
+    pub(super) fn insert(unconfirmed: &Unconfirmed, request: &Arc<Request>) -> UnconfirmedGuard {
         let id = (request.key.clone(), request.owner);
-        lock(deletions).insert(id.clone(), request.clone());
-        Entry {
-            deletions: deletions.clone(),
+        lock(unconfirmed).insert(id.clone(), request.clone());
+        UnconfirmedGuard {
+            unconfirmed: unconfirmed.clone(),
             id,
             _leftover: GaugeGuard::leftover(),
         }
     }
 }
 
-impl Drop for Entry {
+impl Drop for UnconfirmedGuard {
     fn drop(&mut self) {
-        lock(&self.deletions).remove(&self.id);
+        lock(&self.unconfirmed).remove(&self.id);
     }
 }

@@ -1,30 +1,35 @@
-//! A waiting writer's entry in a group of readers, which keeps new readers out (B7).
+//! A reservation: the entry that a waiting writer adds to a lock held by readers.
+//!
+//! Nodes refuse new readers while the entry exists, so a steady stream of readers cannot starve the writer (B7).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::claim::Claim;
+use tokio::time::Instant;
+
+use super::claim::{Claim, Keys};
 use super::cleanup::Cleanup;
 use crate::lock::context::Context;
 use crate::lock::round::Outstanding;
 use crate::options::LockSettings;
 use crate::protocol::group::Kind;
 
-/// How long a reservation lasts. So long do readers wait for a writer that has died.
-const LIFE: Duration = Duration::from_secs(2);
-/// The longest time between two attempts of a writer that has a reservation.
+/// The TTL of a reservation. If the writer crashes, new readers are blocked for this long.
+const TTL: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest delay between two attempts of a writer that has a reservation. Each failed attempt renews the reservation.
 pub(crate) const RENEWED_WITHIN: Duration = Duration::from_millis(600);
 
-/// Dropping it deletes the entry.
+/// A waiting writer's reservation. Dropping it deletes the entry on all nodes.
 pub(crate) struct Reservation {
-    /// Kept so that the requests are sent. No answer is needed. Dropped before the deletion.
-    sent: Vec<Outstanding>,
+    /// The latest requests. Their replies are ignored, but dropping a request that is still queued cancels it. Declared before
+    /// `claim`, so that they are cancelled before the deletion is sent.
+    requests: Vec<Outstanding>,
     claim: Box<Claim>,
-    settings: LockSettings,
 }
 
 impl Reservation {
-    /// Returns a reservation that is not sent yet, for a writer with these settings.
+    /// Returns a reservation for a writer with these settings. Nothing is sent until [`renew`](Self::renew) is called.
     pub(crate) fn new(
         context: &Context,
         cleanup: &Cleanup,
@@ -33,25 +38,23 @@ impl Reservation {
     ) -> Reservation {
         let settings = LockSettings {
             kind: Kind::Reservation,
-            ttl: LIFE,
-            node_budget: LIFE / 2,
+            ttl: TTL,
+            node_budget: REQUEST_TIMEOUT,
             ..*writer
         };
-        let mut claim = Claim::of_detached(context, cleanup, key, context.owner(), None, &settings);
-        claim.take_over(None);
+        let keys = Keys::new(context, cleanup, key, context.owner(), &settings, Instant::now());
         Reservation {
-            sent: Vec::new(),
-            claim,
-            settings,
+            requests: Vec::new(),
+            claim: Claim::on_all_nodes(keys, None),
         }
     }
 
-    /// Sets the entry on all members, or lengthens it.
+    /// Sets or extends the entry on all nodes, except those that are still joining the node set.
     pub(crate) fn renew(&mut self) {
         self.claim.move_to_latest_view();
-        let members = self.claim.nodes().lists().members();
-        self.sent = members
-            .map(|node| self.claim.reserve(node, &self.settings))
+        let members = self.claim.keys().nodes().lists().members();
+        self.requests = members
+            .map(|node| self.claim.reserve(node, TTL, REQUEST_TIMEOUT))
             .collect();
     }
 }

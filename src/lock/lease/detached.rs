@@ -1,26 +1,26 @@
-//! A lease without a process: another process may go on with it (H6).
+//! The handle of a detached lease, and its text form. With the handle, another process can resume or release the lease (H6).
 
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::state::LeaseState;
+use super::shared::SharedLease;
 use crate::node::OwnerToken;
 use crate::protocol::format::later_format;
 use crate::protocol::group::{Kind, Share};
 use crate::protocol::token::{FencingToken, ReadToken};
 use crate::sys::millis;
 
-/// Begins the handle of a lease with limits.
-const WITH_LIMITS: &str = "v2:";
-/// Begins the handle of a reader or a permit.
-const WITH_SHARE: &str = "v3:";
+/// The prefix of a handle that includes a minimum or maximum hold.
+const LIMITS_PREFIX: &str = "v2:";
+/// The prefix of the handle of a reader or a permit.
+const SHARE_PREFIX: &str = "v3:";
 
 /// A lease that was [detached](crate::Lease::detach): its lock stays held until its TTL is over. Any process may
-/// [go on with it](crate::Redlock::attach), or [release](crate::Redlock::release_detached) it.
+/// [attach it](crate::Redlock::attach), or [release](crate::Redlock::release_detached) it.
 ///
-/// `Display` writes a handle of one word before the lock's name, and `FromStr` reads it:
+/// `Display` writes the handle as text that ends with the lock's name, and `FromStr` parses it:
 /// `01a22951-9b43-788f-a88b-4954003a191e:1795989543746928:30000:nightly`. A process that knows it can release the lock.
 ///
 /// ```
@@ -55,19 +55,23 @@ pub struct DetachedLease {
 }
 
 impl DetachedLease {
-    pub(super) fn of(state: &LeaseState) -> DetachedLease {
-        let (now, time) = (state.now(), Duration::from_micros(state.nodes().time().get()));
-        let on_nodes = |left: Duration| millis(time.saturating_add(left));
-        let least = (state.started + state.settings().min_hold).since(now);
+    pub(super) fn of(lease: &SharedLease) -> DetachedLease {
+        let now = lease.now();
+        let node_time = Duration::from_micros(lease.nodes().time().get());
+        let state = lease.lock();
+        let min_hold_left = (lease.started + state.settings().min_hold).since(now);
         DetachedLease {
-            resource: state.resource.clone(),
-            owner: state.owner,
-            token: state.token,
-            ttl: state.ttl(),
-            kind: state.settings().kind,
-            // Rounded up, so that the lock is never free early.
-            min_until: (!least.is_zero()).then(|| on_nodes(least) + 1),
-            max_until: state.cap().map(|cap| on_nodes(cap.since(now))),
+            resource: lease.resource.clone(),
+            owner: lease.owner,
+            token: lease.token,
+            ttl: state.confirmed_ttl(),
+            kind: lease.kind,
+            // Rounded up, so that the lock is never freed early.
+            min_until: (!min_hold_left.is_zero())
+                .then(|| millis(node_time.saturating_add(min_hold_left)) + 1),
+            max_until: state
+                .max_hold_end()
+                .map(|end| millis(node_time.saturating_add(end.since(now)))),
         }
     }
 
@@ -83,7 +87,11 @@ impl DetachedLease {
 
     /// Returns the fencing token. `None` if the lease has none, or is a reader's.
     pub fn fencing_token(&self) -> Option<FencingToken> {
-        self.token.filter(|_| self.kind != Kind::Reader)
+        if self.kind == Kind::Reader {
+            None
+        } else {
+            self.token
+        }
     }
 
     /// Returns the [token for reads](crate::LeaseHandle::read_token). `None` if the lease has none.
@@ -102,7 +110,7 @@ impl DetachedLease {
     }
 }
 
-/// A text that is no handle of a [`DetachedLease`].
+/// The error for text that cannot be parsed as a [`DetachedLease`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub struct NotAHandle {
@@ -136,17 +144,17 @@ impl fmt::Display for DetachedLease {
             self.share(),
         ) {
             (0, 0, None) => write!(f, "{owner}:{token}:{ttl}:{resource}"),
-            (min, max, None) => write!(f, "{WITH_LIMITS}{owner}:{token}:{ttl}:{min}:{max}:{resource}"),
+            (min, max, None) => write!(f, "{LIMITS_PREFIX}{owner}:{token}:{ttl}:{min}:{max}:{resource}"),
             (min, max, Some(share)) => write!(
                 f,
-                "{WITH_SHARE}{owner}:{token}:{ttl}:{min}:{max}:{share}:{resource}"
+                "{SHARE_PREFIX}{owner}:{token}:{ttl}:{min}:{max}:{share}:{resource}"
             ),
         }
     }
 }
 
 impl fmt::Debug for DetachedLease {
-    /// Without the owner token, which would allow to release the lock.
+    /// Omits the owner token, because anybody who reads it could release the lock.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("DetachedLease")
             .field("resource", &self.resource)
@@ -160,8 +168,8 @@ impl FromStr for DetachedLease {
     type Err = NotAHandle;
 
     fn from_str(text: &str) -> Result<Self, NotAHandle> {
-        let shared = text.strip_prefix(WITH_SHARE);
-        let limited = text.strip_prefix(WITH_LIMITS).or(shared);
+        let shared = text.strip_prefix(SHARE_PREFIX);
+        let limited = text.strip_prefix(LIMITS_PREFIX).or(shared);
         if let (None, later @ Some(_)) = (limited, later_format(text)) {
             return Err(NotAHandle { later });
         }
@@ -169,19 +177,13 @@ impl FromStr for DetachedLease {
             rest.splitn(6 + usize::from(shared.is_some()), ':')
         });
         let owner = parts.next().and_then(OwnerToken::from_value).ok_or(MALFORMED)?;
-        let mut number = || {
-            parts
-                .next()
-                .and_then(|digits| digits.parse::<u64>().ok())
-                .ok_or(MALFORMED)
-        };
-        let token = match number()? {
+        let token = match parse_number(parts.next())? {
             0 => None,
             token => Some(FencingToken::new(token).ok_or(MALFORMED)?),
         };
-        let ttl = Duration::from_millis(number()?);
+        let ttl = Duration::from_millis(parse_number(parts.next())?);
         let (min, max) = match limited {
-            Some(_) => (number()?, number()?),
+            Some(_) => (parse_number(parts.next())?, parse_number(parts.next())?),
             None => (0, 0),
         };
         let kind = match shared.map(|_| parts.next().and_then(Share::read)) {
@@ -202,12 +204,16 @@ impl FromStr for DetachedLease {
     }
 }
 
+fn parse_number(digits: Option<&str>) -> Result<u64, NotAHandle> {
+    digits.and_then(|digits| digits.parse().ok()).ok_or(MALFORMED)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_handle_is_read_as_it_was_written() {
+    fn handle_round_trips() {
         for (resource, token, min_until, max_until) in [
             ("nightly", 17, None, None),
             ("1:2:c", 0, None, None),

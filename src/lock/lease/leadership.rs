@@ -1,14 +1,14 @@
-//! The lease of a leader, and the proclamation of its term (V2).
+//! The lease of an elected leader. A background task stores the leader's term on the nodes, where observers can read it (V2).
 
 use std::ops::Deref;
 use std::sync::Arc;
 
 use tokio::time::sleep;
 
-use super::state::LeaseState;
+use super::shared::SharedLease;
 use super::{Lease, LeaseHandle};
 use crate::error::ReleaseOutcome;
-use crate::node::Action;
+use crate::node::{Action, Request};
 use crate::protocol::token::FencingToken;
 
 const LOG_TARGET: &str = "quorlock::lease::leadership";
@@ -22,15 +22,16 @@ const LOG_TARGET: &str = "quorlock::lease::leadership";
 pub struct Leadership {
     handle: LeaseHandle,
     term: FencingToken,
-    /// `None` in a copy from `view`, which never resigns.
+    /// `None` in a copy made by `view`. Dropping such a copy does not resign.
     _lease: Option<Lease>,
 }
 
 impl Lease {
     /// Begins a leader's term, and returns it. `None` if the lease has no fencing token.
     pub(crate) fn begin_term(&self) -> Option<FencingToken> {
-        let (term, state) = (self.fencing_token()?, self.state());
-        state.runtime().spawn(proclaim(state.clone(), term));
+        let term = self.fencing_token()?;
+        let lease = self.shared();
+        lease.runtime().spawn(publish_term(lease.clone(), term));
         Some(term)
     }
 }
@@ -59,7 +60,7 @@ impl Leadership {
         self.term
     }
 
-    /// Returns whether the term goes on. The answer may be out of date when the caller reads it.
+    /// Returns whether this process is still the leader. The answer may be out of date when the caller reads it.
     pub fn is_leader(&self) -> bool {
         self.is_held()
     }
@@ -86,20 +87,21 @@ impl Deref for Leadership {
     }
 }
 
-/// Keeps the term on the nodes until the lease ends. The repetition also reaches nodes that were away.
-async fn proclaim(lease: Arc<LeaseState>, term: FencingToken) {
+/// Stores the term on all nodes every third of the TTL until the lease ends. Repeating it also reaches nodes that were down.
+async fn publish_term(lease: Arc<SharedLease>, term: FencingToken) {
     let settings = lease.settings();
     let action = Action::Proclaim {
         term,
         ttl: 2 * settings.ttl,
     };
+    let request = Request::new(lease.key.clone(), lease.owner, action);
     let mut has_warned = false;
     loop {
-        let mut round = lease.ask(action, settings.node_budget);
-        // Other faults are reported by the renewals.
+        let mut round = lease.send(&request, settings.node_budget);
+        // Only an unknown format is logged here. Any other fault also affects renewals, which log it.
         let warn = async {
             round.settle(|_| false).await;
-            if let Some(fault) = round.votes().unknown_format().filter(|_| !has_warned) {
+            if !has_warned && let Some(fault) = round.votes().unknown_format() {
                 has_warned = true;
                 tracing::warn!(target: LOG_TARGET, "observers may not see this leader, because its term was not stored: {fault}");
             }

@@ -1,19 +1,24 @@
-//! A held lock: deadline, loss signal, extension, release.
+//! A lease: a held lock, with a deadline by which it must be renewed.
 //!
-//! Entry point: [`Lease`]. This folder knows nothing of waiting. Rules: E, L, H5, C5, C6, S1, S2, V2.
+//! This file has the public API, [`Lease`] and [`LeaseHandle`]. Both point to one `SharedLease`. This folder does not depend on
+//! waiting. The rules are in `docs/design/leases.md`.
 //!
 //! | file | job |
 //! |---|---|
-//! | `state/` | the deadline, and the end |
-//! | `renew.rs`, `watchdog.rs` | one renewal; the task that renews |
-//! | `deletion.rs` | listens for deletions by other clients |
-//! | `release.rs` | a release while the set of nodes is changing |
-//! | `scoped.rs` | runs work under leases |
-//! | `once/` | marks work as done |
-//! | `multi.rs`, `provisional.rs` | the leases of several resources; a lease whose set is incomplete |
-//! | `detached.rs`, `nested.rs`, `leadership.rs` | a lease without a process; with several owners; of a leader |
+//! | `state/` | the state machine: phase, deadline and owners |
+//! | `shared.rs` | that state behind its mutex; reports a loss, and lets tasks wait for one |
+//! | `renew.rs` | one renewal, and the repair of nodes that have lost the key |
+//! | `watchdog.rs` | the task that decides when to renew |
+//! | `release.rs` | releasing, dropping and detaching |
+//! | `breaking.rs` | notices that an operator asks the holder to stop, or deletes its keys |
+//! | `scoped.rs` | runs work under leases, and cancels it before they expire |
+//! | `once/` | marks scheduled work as done |
+//! | `multi.rs`, `provisional.rs` | the leases of a multi-lock, once it is complete and before |
+//! | `nested.rs` | several owners of one lock in a scope |
+//! | `detached.rs` | the handle with which another process can resume a lease |
+//! | `leadership.rs` | the lease of an elected leader |
 
-mod deletion;
+mod breaking;
 mod detached;
 pub(crate) mod leadership;
 pub(crate) mod multi;
@@ -23,7 +28,8 @@ mod provisional;
 pub(crate) mod release;
 pub(crate) mod renew;
 pub(crate) mod scoped;
-pub(crate) mod state;
+pub(crate) mod shared;
+mod state;
 mod watchdog;
 
 use std::fmt;
@@ -32,20 +38,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, Span};
 
-use crate::error::{ExtendError, Lost, ReleaseOutcome};
-use crate::lock::keys::claim::Deletion;
+use crate::error::{ExtendError, LossReason, Lost, ReleaseOutcome};
 use crate::node::OwnerToken;
 use crate::node::votes::Votes;
 use crate::options::{ConfigError, LockSettings};
 use crate::protocol::group::Kind;
 use crate::protocol::token::{FencingToken, ReadToken};
-use crate::sys::metrics::{self, OutcomeGuard};
-use crate::sys::spans;
 pub use detached::{DetachedLease, NotAHandle};
 use renew::renew;
-use state::{Ended, LeaseState};
+use shared::SharedLease;
 
 const LOG_TARGET: &str = "quorlock::lease";
 
@@ -63,24 +65,24 @@ const LOG_TARGET: &str = "quorlock::lease";
 #[must_use = "dropping a lease releases the lock"]
 pub struct Lease {
     handle: LeaseHandle,
-    /// Whether this lease still counts in `LeaseState::owners`.
+    /// Whether this lease is still counted as an owner of the lock.
     is_owner: bool,
 }
 
 impl Lease {
-    pub(crate) fn start(state: LeaseState) -> Lease {
-        let state = Arc::new(state);
-        if state.settings().watchdog {
-            watchdog::start(&state);
+    /// Returns the first owner of a new lease, and starts its watchdog.
+    pub(crate) fn start(shared: Arc<SharedLease>) -> Lease {
+        if shared.lock().settings().watchdog {
+            watchdog::spawn(&shared);
         }
         Lease {
-            handle: LeaseHandle { state },
+            handle: LeaseHandle { shared },
             is_owner: true,
         }
     }
 
-    pub(crate) fn state(&self) -> &Arc<LeaseState> {
-        &self.handle.state
+    pub(crate) fn shared(&self) -> &Arc<SharedLease> {
+        &self.handle.shared
     }
 
     /// Returns a handle to this lease, for other tasks.
@@ -88,7 +90,7 @@ impl Lease {
         self.handle.clone()
     }
 
-    /// Releases the lock: stops the watchdog, then deletes the key on all nodes if it is still ours. Returns when a
+    /// Releases the lock: stops the watchdog, then deletes the key on all nodes where it still holds this lease's owner token. Returns when a
     /// quorum has answered. Of the nested leases of a [`Scope`](crate::Scope), only the last one releases.
     ///
     /// Whatever the outcome, this lease has ended. The outcome is a value and not an error, because no caller can do anything about
@@ -98,12 +100,14 @@ impl Lease {
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
     pub async fn release(mut self) -> ReleaseOutcome {
-        // Read first: afterwards, the last owner may release it.
+        // Read before leaving: afterwards, another owner may release the lock at any time.
         let was_held = self.is_held();
-        match self.leave() {
-            true => self.handle.release().await,
-            false if was_held => ReleaseOutcome::StillHeld,
-            false => ReleaseOutcome::AlreadyGone,
+        if self.leave() {
+            self.handle.release().await
+        } else if was_held {
+            ReleaseOutcome::StillHeld
+        } else {
+            ReleaseOutcome::AlreadyGone
         }
     }
 
@@ -113,30 +117,30 @@ impl Lease {
     /// # Errors
     /// [`ConfigError::MinHold`] or [`ConfigError::ShortenedTtl`] if `least` is longer than the TTL.
     pub fn min_hold(&self, least: Duration) -> Result<(), ConfigError> {
-        let state = &self.handle.state;
-        // The TTL that the nodes have confirmed: a nested lease may be asking for a longer one.
+        let lease = self.shared();
+        // Check against the TTL that the nodes have confirmed. A nested lease may be asking for a longer one right now.
         let confirmed = LockSettings {
-            ttl: state.ttl(),
-            ..state.settings()
+            ttl: lease.ttl(),
+            ..lease.settings()
         };
         confirmed.check_min_hold(least)?;
-        state.keep_for(least);
+        lease.keep_for(least);
         Ok(())
     }
 
     /// Detaches the lease from this process: it is neither renewed nor released any more, and its lock stays held until
-    /// its TTL is over. Another process may [go on with it](crate::Redlock::attach). Returns `None` if the lease had ended,
+    /// its TTL is over. Another process may [attach it](crate::Redlock::attach). Returns `None` if the lease had ended,
     /// or if another lease of its [`Scope`](crate::Scope) still has the lock. The remaining keys of a lost lease are left to expire.
     ///
-    /// For locks that outlive a process, such as the steps of a script. If no process goes on with it, the lock blocks the
+    /// For locks that outlive a process, such as the steps of a script. If no process attaches it, the lock blocks the
     /// resource for the rest of the TTL. The minimum and the maximum hold [stay in force](DetachedLease#limits).
     ///
     /// If the guard window has [shortened the TTL](crate::LockRequest::ttl), the lock would end earlier than the caller expects. The result is
     /// then `None`, with an error in the log, and the lock is left to expire. [`try_detach`](Self::try_detach) returns that error.
     pub fn detach(self) -> Option<DetachedLease> {
-        let resource = self.state().resource.clone();
+        let resource = self.shared().resource.clone();
         self.try_detach().unwrap_or_else(|error| {
-            tracing::error!(target: LOG_TARGET, resource = &*resource, "not detached, but left to expire: {error}");
+            tracing::error!(target: LOG_TARGET, resource = &*resource, "the lease was not detached, and its lock is left to expire: {error}");
             None
         })
     }
@@ -146,34 +150,13 @@ impl Lease {
     /// # Errors
     /// [`ConfigError::ShortenedTtl`] if the guard window has shortened the TTL. The lock is left to expire.
     pub fn try_detach(self) -> Result<Option<DetachedLease>, ConfigError> {
-        let settings = self.state().settings();
-        // The keys stay even after a refusal: the caller's work may be under way.
+        let settings = self.shared().settings();
+        // The keys stay even if the check below fails, because the caller's work may be under way.
         let detached = self.leave_keys();
         if detached.is_some() {
             settings.check_full_ttl("a detached lease")?;
         }
         Ok(detached)
-    }
-
-    fn leave_keys(mut self) -> Option<DetachedLease> {
-        // The hold goes on elsewhere, so its length is unknown.
-        self.mark_unused();
-        if !self.leave() {
-            return None;
-        }
-        let state = &self.handle.state;
-        let claim = match state.end() {
-            Ended::Held(claim) => claim,
-            Ended::Lost(claim) => {
-                claim.detach();
-                return None;
-            }
-            Ended::NoKeys => return None,
-        };
-        claim.context().clock.lease_detached();
-        claim.detach();
-        metrics::released(state.settings().label, "detached");
-        Some(DetachedLease::of(state))
     }
 }
 
@@ -182,45 +165,6 @@ impl Deref for Lease {
 
     fn deref(&self) -> &LeaseHandle {
         &self.handle
-    }
-}
-
-impl Drop for Lease {
-    /// Releases in the background. Neither blocks nor panics, also outside of a runtime.
-    fn drop(&mut self) {
-        if !self.leave() {
-            return;
-        }
-        let state = &self.handle.state;
-        if let Ended::Held(claim) = state.end() {
-            metrics::released(state.settings().label, "dropped");
-            let _entered = claim.span().enter();
-            tracing::debug!(
-                target: LOG_TARGET,
-                held_ms = state.held_ms(),
-                "dropped: is released in the background"
-            );
-        }
-    }
-}
-
-/// Logs the outcome of a release, in its span.
-fn report_release(state: &LeaseState, outcome: &ReleaseOutcome) {
-    Span::current().record("outcome", outcome.kind());
-    match outcome {
-        ReleaseOutcome::Released => {
-            tracing::debug!(target: LOG_TARGET, held_ms = state.held_ms(), "released")
-        }
-        ReleaseOutcome::StillHeld => {}
-        // The lease was lost unnoticed.
-        ReleaseOutcome::AlreadyGone => {
-            let (resource, held_ms) = (&*state.resource, state.held_ms());
-            tracing::warn!(target: LOG_TARGET, resource, held_ms, "gone before it was released");
-            metrics::lost(state.settings().label, "gone");
-        }
-        ReleaseOutcome::Uncertain(votes) => {
-            tracing::debug!(target: LOG_TARGET, held_ms = state.held_ms(), cause = %votes, "release not confirmed");
-        }
     }
 }
 
@@ -233,18 +177,18 @@ impl fmt::Debug for Lease {
 /// A view of a [`Lease`]: may watch and extend it, but not release it. Cheap to clone.
 #[derive(Clone)]
 pub struct LeaseHandle {
-    state: Arc<LeaseState>,
+    shared: Arc<SharedLease>,
 }
 
 impl LeaseHandle {
     /// Returns the locked resource.
     pub fn resource(&self) -> &str {
-        &self.state.resource
+        &self.shared.resource
     }
 
     /// Returns the value of the lock's keys on the nodes. A client that knows it can delete them.
     pub fn owner(&self) -> OwnerToken {
-        self.state.owner
+        self.shared.owner
     }
 
     /// Returns the fencing token. It is larger than the token of every lease on this resource that was acquired before this
@@ -262,76 +206,76 @@ impl LeaseHandle {
     /// # }
     /// ```
     pub fn fencing_token(&self) -> Option<FencingToken> {
-        self.state.token.filter(|_| !self.is_shared())
+        if self.is_shared() { None } else { self.shared.token }
     }
 
     /// Returns the token for reads: a [reader's](crate::LockRequest::shared), or a writer's own. `None` with
     /// [`fencing(false)`](crate::LockRequest::fencing).
     pub fn read_token(&self) -> Option<ReadToken> {
-        self.state.token.map(ReadToken)
+        self.shared.token.map(ReadToken)
     }
 
     /// Returns whether this is a [reader's](crate::LockRequest::shared) lease. A reader that nests in a writer of its
     /// [`Scope`](crate::Scope) shares the writer's lease.
     pub fn is_shared(&self) -> bool {
-        self.state.settings().kind == Kind::Reader
+        self.shared.kind == Kind::Reader
     }
 
     /// Returns the number of a [semaphore's](crate::Redlock::semaphore) permit, from 0. `None` for a lock.
     pub fn permit(&self) -> Option<usize> {
-        let limit = self.state.settings().kind.limit();
-        limit.map(|_| self.state.owner.permit().into())
+        let limit = self.shared.kind.limit();
+        limit.map(|_| self.shared.owner.permit().into())
     }
 
     /// Returns the moment at which the lock counts as lost. An extension moves it, to `t0 + TTL - drift` at most, where `t0` is from
     /// before the last successful request was sent.
     ///
-    /// The deadline may also move earlier, if the machine was suspended, or if nodes' clocks were put forward.
+    /// The deadline may also move earlier, if the machine was suspended, or if nodes' clocks jumped forward.
     /// So call this again instead of keeping the value, or wait for [`lost`](Self::lost) or [`expiring`](Self::expiring).
     pub fn deadline(&self) -> Instant {
-        self.state.instant(self.state.deadline()).into_std()
+        self.shared.instant(self.shared.deadline()).into_std()
     }
 
     /// Returns the time until the deadline; zero once the lease has ended.
     pub fn remaining(&self) -> Duration {
-        self.state.remaining()
+        self.shared.remaining()
     }
 
     /// Returns whether the lease is held: neither lost nor released, and its deadline has not passed.
     ///
     /// The answer may be out of date when the caller reads it. Use it to give up early, not to justify a write.
     pub fn is_held(&self) -> bool {
-        self.state.is_held()
+        self.shared.is_held()
     }
 
     /// Returns how many attempts it took to acquire the lock; 1 if it was attached.
     pub fn attempts(&self) -> u32 {
-        self.state.taken.attempts
+        self.shared.attempts
     }
 
     /// Returns how long it took to acquire the lock, from the call on.
     pub fn waited(&self) -> Duration {
-        self.state.taken.waited
+        self.shared.waited
     }
 
     /// Returns when the lock was acquired, by this machine's clock.
     pub fn acquired_at(&self) -> SystemTime {
-        self.state.taken.at
+        self.shared.acquired_at
     }
 
     /// Returns how often the lease was renewed or extended so far.
     pub fn renewals(&self) -> u64 {
-        self.state.renewals()
+        self.shared.lock().renewals()
     }
 
     /// Returns the TTL that is set on the nodes.
     pub fn ttl(&self) -> Duration {
-        self.state.ttl()
+        self.shared.ttl()
     }
 
     /// Returns the nodes' answers to the acquire. Nodes that it did not wait for have none.
     pub fn votes(&self) -> &Votes {
-        &self.state.votes
+        &self.shared.votes
     }
 
     /// Waits until the lease is lost: at the deadline at the latest, also if no node answers. Earlier if a quorum of nodes denies
@@ -354,16 +298,17 @@ impl LeaseHandle {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn lost(&self) -> Lost {
-        self.state.lost_or_within(Duration::ZERO).await
+        self.shared.lost_or_within(Duration::ZERO).await
     }
 
     /// Returns the loss if another client is known to have taken the lock before the deadline: a quorum of nodes said so to a renewal,
     /// or to the release. The work may then have overlapped with that client's. Call this after the release, on a
     /// [handle](Lease::handle); [`run`](crate::LockRequest::run) does.
     ///
-    /// `None` proves nothing. Nodes that are silent or were emptied name no other client.
+    /// `None` proves nothing. A node that does not reply, or that was flushed, cannot report another client.
     pub fn taken_over(&self) -> Option<Lost> {
-        self.state.taken_over()
+        let votes = self.shared.lock().taken_over()?.clone();
+        Some(self.shared.lost(LossReason::Gone(votes)))
     }
 
     /// Waits until the lease is lost *or has no more than `lead` left*: time to stop the work while the lock is still held.
@@ -374,11 +319,11 @@ impl LeaseHandle {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn expiring(&self, lead: Duration) -> Lost {
-        self.state.lost_or_within(lead).await
+        self.shared.lost_or_within(lead).await
     }
 
     /// Returns a token that is cancelled when the lease ends: when it is lost, as [`lost`](Self::lost) tells, and when it is released or
-    /// dropped. For work that is spread over tasks. It is cancelled too when the runtime ends on which the manager was connected.
+    /// dropped. For work that is spread over tasks. It is cancelled too when the runtime on which the client was connected shuts down.
     ///
     /// Each call starts a task that ends with the lease: call it once, and clone the token.
     pub fn cancellation_token(&self) -> CancellationToken {
@@ -388,10 +333,12 @@ impl LeaseHandle {
     }
 
     fn cancel_at_end(&self, token: &CancellationToken) {
-        let (state, cancels) = (self.state.clone(), token.clone().drop_guard());
-        self.state.runtime().spawn(async move {
-            state.ended().await;
-            drop(cancels);
+        let lease = self.shared.clone();
+        // A drop guard, so that the token is also cancelled if the runtime shuts down and drops the task.
+        let cancel_on_drop = token.clone().drop_guard();
+        self.shared.runtime().spawn(async move {
+            lease.ended().await;
+            drop(cancel_on_drop);
         });
     }
 
@@ -400,39 +347,19 @@ impl LeaseHandle {
     /// Not needed with a watchdog. Never shortens a lease.
     ///
     /// # Errors
-    /// [`ExtendError::NoQuorum`] changes nothing: the old deadline stands, and the call may be repeated.
+    /// [`ExtendError::NoQuorum`] changes nothing: the old deadline still applies, and the call may be repeated.
     /// [`ExtendError::Lost`] if the lease has been lost, also if a quorum of nodes says so now.
     ///
     /// # Cancel safety
     /// Cancel safe: nodes may extend, but the deadline stays where it was.
     pub async fn extend(&self) -> Result<Duration, ExtendError> {
-        renew(&self.state).await?;
+        renew(&self.shared).await?;
         Ok(self.remaining())
     }
 
-    /// Returns how the lease has ended; `None` while it is held. For its owner, who has not released it.
+    /// Returns the loss if the lease is not held any more. Meant for the owner, before it releases the lease.
     pub(crate) fn loss_if_ended(&self) -> Option<Lost> {
-        (!self.is_held()).then(|| self.state.loss())
-    }
-
-    /// Releases the lock, whichever leases own it.
-    pub(crate) async fn release(&self) -> ReleaseOutcome {
-        let state = &self.state;
-        let pending = OutcomeGuard::release(state.settings().label);
-        let Ended::Held(claim) = state.end() else {
-            pending.ended(ReleaseOutcome::AlreadyGone.kind());
-            return ReleaseOutcome::AlreadyGone;
-        };
-        let span = spans::release(claim.span());
-        let kept_until = state.instant(state.started + state.settings().min_hold);
-        let release = release::on_all_lists(claim, state.is_of_joint_view(), kept_until);
-        let Deletion { outcome, denial } = release.instrument(span.clone()).await;
-        if let Some(votes) = denial {
-            state.record_denial(&votes);
-        }
-        pending.ended(outcome.kind());
-        span.in_scope(|| report_release(state, &outcome));
-        outcome
+        (!self.is_held()).then(|| self.shared.loss())
     }
 
     fn fmt_as(&self, name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {

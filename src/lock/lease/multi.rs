@@ -1,4 +1,4 @@
-//! The leases of several resources, as one.
+//! The lease of a multi-lock: one lease for each resource, which are extended and released together.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -26,6 +26,7 @@ pub struct MultiLease {
 impl MultiLease {
     /// `leases` must not be empty.
     pub(crate) fn new(leases: Vec<Lease>) -> MultiLease {
+        debug_assert!(!leases.is_empty());
         let handle = MultiLeaseHandle(leases.iter().map(Lease::handle).collect());
         MultiLease { leases, handle }
     }
@@ -79,7 +80,7 @@ impl MultiLeaseHandle {
         &self.0
     }
 
-    /// Returns the [fencing token](LeaseHandle::fencing_token) of one resource. `None` if the resource is not in the set, or
+    /// Returns the [fencing token](LeaseHandle::fencing_token) of one resource. `None` if the resource is not one of the locked ones, or
     /// fencing is off. Tokens of different resources cannot be compared.
     pub fn fencing_token(&self, resource: impl AsRef<str>) -> Option<FencingToken> {
         let lease = self
@@ -130,7 +131,9 @@ impl MultiLeaseHandle {
     /// Returns a token that is cancelled when one of the leases ends: see [`LeaseHandle::cancellation_token`].
     pub fn cancellation_token(&self) -> CancellationToken {
         let token = CancellationToken::new();
-        self.0.iter().for_each(|lease| lease.cancel_at_end(&token));
+        for lease in self.leases() {
+            lease.cancel_at_end(&token);
+        }
         token
     }
 
@@ -150,6 +153,6 @@ impl MultiLeaseHandle {
     }
 
     fn nodes(&self) -> Vec<Nodes> {
-        Nodes::distinct(self.0.iter().map(|lease| lease.state.nodes()))
+        Nodes::distinct(self.0.iter().map(|lease| lease.shared.nodes()))
     }
 }

@@ -1,4 +1,6 @@
-//! A lease whose set of resources is not complete yet (C5, C6).
+//! Provisional leases: those that a multi-lock holds while it is still acquiring its other resources (C5, C6).
+//!
+//! A provisional lease has no watchdog and no minimum or maximum hold. It gets them once all resources are held.
 
 use tokio::time::Instant;
 
@@ -9,30 +11,35 @@ use crate::sys::clock::Moment;
 use crate::sys::timer::sleep_until;
 
 impl Lease {
-    /// Renews the lease as often as a watchdog, but only while the future is polled. Cancel safe.
+    /// Renews the lease about as often as a watchdog would, but only while this future is polled. An acquire that is no longer polled
+    /// thus lets its locks expire. Cancel safe.
     pub(crate) async fn renew_until_lost(&self) {
-        let LockSettings { ttl, validity, .. } = self.state().settings();
+        let LockSettings { ttl, validity, .. } = self.shared().settings();
         while self.is_held() {
             self.expiring(validity * 2 / 3).await;
             if self.extend().await.is_err() && self.is_held() {
-                sleep_until(self.state().runtime(), Instant::now() + retry_delay(ttl)).await;
+                sleep_until(self.shared().runtime(), Instant::now() + retry_delay(ttl)).await;
             }
         }
     }
 
-    /// Gives the lease its final settings. Its minimum and maximum hold count from `t0`.
+    /// Gives a provisional lease its final settings. Its minimum and maximum hold count from `t0`, when the last resource was requested.
     pub(crate) fn finalise(&self, settings: &LockSettings, t0: Moment) {
-        let state = self.state();
-        let earlier_by = t0.since(state.started);
-        let max_hold = settings.max_hold.map(|most| most.saturating_add(earlier_by));
-        state.change_settings(|own| (own.max_hold, own.held_from) = (max_hold, Some(earlier_by)));
+        let lease = self.shared();
+        let head_start = t0.since(lease.started);
+        lease.change_settings(|own| {
+            own.max_hold = settings
+                .max_hold
+                .map(|max_hold| max_hold.saturating_add(head_start));
+            own.held_from = Some(head_start);
+        });
         self.apply_request(settings, t0);
     }
 
-    /// Leaves this lease out of the history of holds: no work was done under it.
+    /// Excludes this lease from the recorded hold times, because no work was done under it.
     pub(crate) fn mark_unused(&self) {
-        if self.state().owners() == 1 {
-            self.state().change_settings(|own| own.held_from = None);
+        if self.shared().owners() == 1 {
+            self.shared().change_settings(|own| own.held_from = None);
         }
     }
 }

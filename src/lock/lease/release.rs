@@ -1,46 +1,209 @@
-//! A release while the set of nodes is changing: keys on either list block the lock (N3, L1).
+//! How an owner ends a lease: by releasing, dropping or detaching it (L1, L2, H6).
+//!
+//! All three have the same steps:
+//! 1. The `Lease` stops being an owner. Only the last owner of a nested lock goes on.
+//! 2. `SharedLease::give_up` ends the lease, which stops the watchdog, and returns the claim on the keys.
+//! 3. The claim is released, dropped or detached. `keys/claim/deletion.rs` deletes the keys.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tracing::{Instrument, Span};
 
+use super::shared::{self, SharedLease};
+use super::state::GivenUp;
+use super::{DetachedLease, LOG_TARGET, Lease, LeaseHandle};
 use crate::error::ReleaseOutcome;
-use crate::lock::keys::claim::{Claim, Deletion};
+use crate::lock::keys::claim::{Claim, ReleaseResult};
 use crate::lock::round::Round;
 use crate::node::{Action, Request};
+use crate::options::LockSettings;
+use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
+use crate::sys::metrics::{self, OutcomeGuard};
 use crate::sys::timer::timeout;
+use crate::sys::{millis, spans};
 
-/// How long the target's nodes have to answer.
-const BUDGET: Duration = Duration::from_secs(1);
+/// During a change of the node set: the timeout of the second deletion, which the new nodes must answer.
+const NEW_NODES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Releases a claim, whose keys stay until `kept_until`. With `may_have_copies`, a quorum of a change's target must answer, too.
-pub(crate) async fn on_all_lists(claim: Box<Claim>, may_have_copies: bool, kept_until: Instant) -> Deletion {
-    if !may_have_copies || !claim.context().nodes().lists().is_joint() {
+impl Lease {
+    /// Gives up this value's ownership. Returns whether it was the last owner. Further calls return `false`.
+    pub(super) fn leave(&mut self) -> bool {
+        if !std::mem::take(&mut self.is_owner) {
+            return false;
+        }
+        let mut state = self.handle.shared.lock();
+        if !state.remove_owner() {
+            return false;
+        }
+        let settings = *state.settings();
+        drop(state);
+        record_hold_time(self.shared(), &settings);
+        true
+    }
+
+    /// Ends the lease without deleting its keys. Returns `None` if it was not held, or if it has other owners.
+    pub(super) fn leave_keys(mut self) -> Option<DetachedLease> {
+        // The hold continues in another process, so its duration is unknown.
+        self.mark_unused();
+        if !self.leave() {
+            return None;
+        }
+        let lease = self.shared();
+        match lease.give_up() {
+            GivenUp::Held(claim) => {
+                lease.context.clock.lease_detached();
+                claim.detach();
+                metrics::released(lease.label, "detached");
+                Some(DetachedLease::of(lease))
+            }
+            GivenUp::Lost(claim) => {
+                claim.detach();
+                None
+            }
+            GivenUp::NoKeys => None,
+        }
+    }
+}
+
+impl Drop for Lease {
+    /// Releases in the background. Neither blocks nor panics, also outside of a runtime.
+    fn drop(&mut self) {
+        if !self.leave() {
+            return;
+        }
+        let lease = self.shared();
+        let given_up = lease.give_up();
+        if let GivenUp::Held(claim) = &given_up {
+            metrics::released(lease.label, "dropped");
+            let _entered = claim.span().enter();
+            tracing::debug!(target: LOG_TARGET, held_ms = lease.held_ms(), "lease dropped; releasing it in the background");
+        }
+        // Dropping the claim deletes the keys, also the remaining keys of a lost lease.
+        drop(given_up);
+    }
+}
+
+impl LeaseHandle {
+    /// Releases the lock, regardless of how many `Lease` values own it.
+    pub(crate) async fn release(&self) -> ReleaseOutcome {
+        let lease = &self.shared;
+        let metric = OutcomeGuard::release(lease.label);
+        // If the lease was lost, its claim is dropped here, which deletes the remaining keys in the background.
+        let GivenUp::Held(claim) = lease.give_up() else {
+            metric.ended(ReleaseOutcome::AlreadyGone.kind());
+            return ReleaseOutcome::AlreadyGone;
+        };
+        let span = spans::release(claim.span());
+        let (min_hold, may_be_on_new_nodes) = {
+            let state = lease.lock();
+            (state.settings().min_hold, state.view().lists().is_joint())
+        };
+        let keep_until = lease.instant(lease.started + min_hold);
+        let ReleaseResult { outcome, denial } = release_claim(claim, may_be_on_new_nodes, keep_until)
+            .instrument(span.clone())
+            .await;
+        if let Some(votes) = denial {
+            lease.lock_current().record_denial(&votes, lease.now());
+        }
+        metric.ended(outcome.kind());
+        span.in_scope(|| log_release(lease, &outcome));
+        outcome
+    }
+}
+
+/// Releases a claim. `keep_until` is the end of its minimum hold.
+///
+/// While the node set is changing, keys on either the old or the new nodes block the lock (N3). If the key may have been copied to the
+/// new nodes, the release therefore also waits for a quorum of them.
+pub(crate) async fn release_claim(
+    claim: Box<Claim>,
+    may_be_on_new_nodes: bool,
+    keep_until: Instant,
+) -> ReleaseResult {
+    let keys = claim.keys();
+    if !may_be_on_new_nodes || !keys.context().nodes().lists().is_joint() {
         return claim.release().await;
     }
-    let context = claim.context().clone();
+    let context = keys.context().clone();
     let action = Action::Release {
         counter: None,
         notice: None,
-        keep_until: Some(kept_until),
+        keep_until: Some(keep_until),
     };
-    let request = Request::new(claim.key().clone(), claim.owner(), action);
-    let deletion = claim.release().await;
-    if deletion.outcome != ReleaseOutcome::Released {
-        return deletion;
+    let request = Request::new(keys.key().clone(), keys.owner(), action);
+    let result = claim.release().await;
+    if result.outcome != ReleaseOutcome::Released {
+        return result;
     }
-    // The claim waits for the members only. After any reply to a second deletion, the node does not block the lock.
-    let nodes = context.nodes();
-    let mut round = Round::start(&nodes, &request, BUDGET, &context);
-    let is_free = |round: &Round| nodes.lists().have_quorum(|node| round.reply(node).is_some());
-    let answers = async { while !is_free(&round) && round.next_answer().await.is_some() {} };
-    timeout(&context.runtime, BUDGET, answers).await;
-    if is_free(&round) {
-        return deletion;
+    // The claim waited only for the old nodes. Send a second deletion: any reply to it shows that the node has executed the release.
+    let mut round = Round::start(&context.nodes(), &request, NEW_NODES_TIMEOUT, &context);
+    let replies = async { while !has_quorum_replied(&round) && round.next_answer().await.is_some() {} };
+    timeout(&context.runtime, NEW_NODES_TIMEOUT, replies).await;
+    if has_quorum_replied(&round) {
+        return result;
     }
-    round.give_up();
-    Deletion {
+    round.time_out();
+    ReleaseResult {
         outcome: ReleaseOutcome::Uncertain(round.votes()),
         denial: None,
+    }
+}
+
+fn has_quorum_replied(round: &Round) -> bool {
+    round
+        .nodes()
+        .lists()
+        .have_quorum(|node| round.reply(node).is_some())
+}
+
+/// Logs the outcome of a release. Call it in the release's span.
+fn log_release(lease: &SharedLease, outcome: &ReleaseOutcome) {
+    Span::current().record("outcome", outcome.kind());
+    match outcome {
+        ReleaseOutcome::Released => {
+            tracing::debug!(target: LOG_TARGET, held_ms = lease.held_ms(), "released")
+        }
+        ReleaseOutcome::StillHeld => {}
+        // The lease had been lost without anybody noticing.
+        ReleaseOutcome::AlreadyGone => {
+            let (resource, held_ms) = (&*lease.resource, lease.held_ms());
+            tracing::warn!(target: LOG_TARGET, resource, held_ms, "the lock was gone before it was released");
+            metrics::lost(lease.label, "gone");
+        }
+        ReleaseOutcome::Uncertain(votes) => {
+            tracing::debug!(target: LOG_TARGET, held_ms = lease.held_ms(), cause = %votes, "release not confirmed");
+        }
+    }
+}
+
+/// Records how long the owner kept the lease, including any time after its loss. Warns, once for each label, if a lease without a
+/// watchdog came close to its TTL.
+fn record_hold_time(lease: &SharedLease, settings: &LockSettings) {
+    let Some(held_from) = settings.held_from else {
+        return;
+    };
+    let (ttl, label, now) = (settings.ttl, lease.label, lease.now());
+    let held = now.since(lease.started + held_from);
+    // Locks without a label are unrelated to each other, so their hold times predict nothing.
+    if let Some(label) = label {
+        lease.context.history().record_hold(label, held);
+    }
+    if settings.watchdog || !is_tight(held, ttl) {
+        return;
+    }
+    // The owner may have called `extend`, so check how much of the latest TTL was used.
+    let used = ttl.saturating_sub(lease.deadline().since(now));
+    if is_tight(used, ttl) && lease.context.history().mark_warned(label) {
+        let (resource, held_ms, ttl_ms) = (&*lease.resource, millis(held), millis(ttl));
+        let advised = humantime::format_duration(whole_seconds(ttl_for_hold(held)));
+        tracing::warn!(
+            target: shared::LOG_TARGET,
+            resource,
+            label,
+            held_ms,
+            ttl_ms,
+            "held for most of its TTL or longer: use the watchdog, or a TTL of {advised}"
+        );
     }
 }

@@ -1,17 +1,20 @@
-//! One renewal of a lease on all nodes (E1), and the repair of nodes that have lost the key (E4).
+//! One renewal of a lease (E1), and the repair of nodes that have lost its key (E4).
+//!
+//! A renewal sends an extension to all nodes. If a quorum confirms it, the deadline moves, and nodes that replied "no such key" get the
+//! key again. The watchdog, [`LeaseHandle::extend`](super::LeaseHandle::extend) and nested leases all call [`renew`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tracing::{Instrument, Span};
 
-use super::state::{LeaseState, Phase};
-use crate::error::ExtendError;
-use crate::lock::round::{Outstanding, Round};
-use crate::node::{Answer, Fault, Reply};
+use super::shared::SharedLease;
+use super::state::Extension;
+use crate::error::{ExtendError, LossReason};
+use crate::lock::round::{Outstanding, Round, may_retry};
+use crate::node::votes::Votes;
+use crate::node::{Answer, Fault, Nodes, Reply};
 use crate::options::LockSettings;
 use crate::protocol::quorum::Standing;
 use crate::sys::clock::Moment;
@@ -20,19 +23,203 @@ use crate::sys::{metrics, millis, spans};
 
 const LOG_TARGET: &str = "quorlock::lease::renew";
 
-/// Renews a lease. Returns the moment before the extension was sent, from which the new TTL counts (E1).
+/// Renews a lease. Returns the time just before the extension was sent, from which the new TTL counts (E1).
 ///
 /// Cancel safe: an extension that was sent may take effect on the nodes, but the deadline stays where it was.
-pub(crate) async fn renew(lease: &Arc<LeaseState>) -> Result<Moment, ExtendError> {
+pub(super) async fn renew(lease: &Arc<SharedLease>) -> Result<Moment, ExtendError> {
     let span = spans::renew(&lease.span());
-    renew_now(lease)
-        .inspect(|outcome| log(lease, outcome))
+    extend_until_decided(lease)
+        .inspect(|outcome| log_renewal(lease, outcome))
         .instrument(span)
         .await
 }
 
-/// Logs the outcome, in the span of the renewal. Warns at the first failure in a row, and at the next success.
-fn log(lease: &LeaseState, outcome: &Result<Moment, ExtendError>) {
+async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, ExtendError> {
+    // Read once: a nested lease may raise the TTL while this extension is in flight (S2).
+    let settings = lease.settings();
+    let mut round = extend(lease, &settings).await?;
+    // Each node's connection may turn out to be closed once.
+    let max_retries = round.nodes().len();
+    let mut retries = 0;
+    let mut has_copied_key = false;
+    while !has_copied_key {
+        if retries < max_retries && is_worth_retrying(&round, retries) {
+            retries += 1;
+            let votes = round.votes();
+            // Recorded before the wait, in case the lease expires during it.
+            lease.lock().record_failure(votes.clone());
+            let max_wait = lease.settings().node_budget.min(lease.remaining());
+            if !may_retry(&votes, max_wait, &lease.context).await {
+                return Err(ExtendError::NoQuorum { votes });
+            }
+        } else if round.tally().lacks_only_target() {
+            // The node set is changing, and only the old nodes have confirmed. Copy the key to the new nodes and ask once more (N9).
+            Box::pin(follow_up(lease, &mut round, &settings)).await;
+            has_copied_key = true;
+        } else {
+            break;
+        }
+        round = extend(lease, &settings).await?;
+    }
+    match round.tally().standing() {
+        Standing::Confirmed => confirmed(lease, round, settings),
+        Standing::Refused => Err(refused(lease, round.votes())),
+        Standing::Unclear | Standing::Pending => {
+            let votes = round.votes();
+            lease.lock().record_failure(votes.clone());
+            Err(ExtendError::NoQuorum { votes })
+        }
+    }
+}
+
+/// Sends one extension, and waits until the replies decide it or the request times out.
+async fn extend(lease: &SharedLease, settings: &LockSettings) -> Result<Round, ExtendError> {
+    let mut round = send_extension(lease, settings).ok_or_else(|| lease.ended_error())?;
+    round.settle(|tally| tally.standing() != Standing::Pending).await;
+    round.void_stale_votes();
+    Ok(round)
+}
+
+/// Returns `None` if the lease is not held. The state stays locked while sending, so that a release is sent after the extension (E2).
+fn send_extension(lease: &SharedLease, settings: &LockSettings) -> Option<Round> {
+    let mut state = lease.lock_current();
+    let now = lease.now();
+    let request_timeout = settings.node_budget.min(state.remaining(now));
+    Some(state.keys_if_held(now)?.extend(settings, request_timeout))
+}
+
+/// Returns whether the extension failed for lack of replies, and may succeed at once if it is sent again.
+fn is_worth_retrying(round: &Round, retries: usize) -> bool {
+    if round.tally().standing() != Standing::Unclear || round.tally().needs_copies() {
+        return false;
+    }
+    // After the first retry, continue only if that retry used a connection that had been closed unnoticed.
+    retries == 0 || round.votes().any_fault(Fault::is_of_closed_connection)
+}
+
+/// Moves the deadline for an extension that a quorum has confirmed, and starts to repair the other nodes.
+fn confirmed(
+    lease: &Arc<SharedLease>,
+    mut round: Round,
+    settings: LockSettings,
+) -> Result<Moment, ExtendError> {
+    let confirmations = (0..round.nodes().len())
+        .filter(|node| round.reply(*node) == Some(Reply::Extended))
+        .map(|node| (node, round.baselines[node].clock_advanced));
+    let extension = extension_of(&round, &settings);
+    // A confirmation after the deadline must not revive the lease.
+    lease.expire_if_due();
+    let slept = lease.context.clock.slept();
+    // The clock is read again under the mutex, because another task may have seen the deadline pass in the meantime.
+    let is_in_time = lease
+        .lock_current()
+        .record_renewal(&extension, confirmations, lease.now(), slept);
+    if !is_in_time {
+        return Err(lease.ended_error());
+    }
+    lease.changes.add();
+    let sent = round.t0;
+    // Repairs are sent only right after a quorum has confirmed, so that they cannot revive a lost lease (E4).
+    if !round.answers().all(|answer| answer == Some(&Ok(Reply::Extended))) {
+        let task_lease = lease.clone();
+        let task = async move { follow_up(&task_lease, &mut round, &settings).await };
+        lease.runtime().spawn(task.instrument(lease.span()));
+    }
+    Ok(sent)
+}
+
+/// Ends the lease at once, because too many nodes lack its key for a quorum to remain (E3).
+fn refused(lease: &SharedLease, votes: Votes) -> ExtendError {
+    lease.lock_current().record_denial(&votes, lease.now());
+    lease.lose(LossReason::Gone(votes));
+    lease.ended_error()
+}
+
+fn extension_of<'a>(round: &'a Round, settings: &LockSettings) -> Extension<'a, Nodes> {
+    Extension {
+        view: round.nodes(),
+        sent: round.t0,
+        ttl: settings.ttl,
+        validity: settings.validity,
+    }
+}
+
+/// Records the confirmations of slow nodes, and repairs nodes that lack the key. Stops if the lease ends.
+async fn follow_up(lease: &SharedLease, round: &mut Round, settings: &LockSettings) {
+    let repairs = repair_missing(
+        &lease.resource,
+        round,
+        |round, node| send_repair(lease, round.nodes(), node),
+        |round, node| {
+            let clock_advanced = round.baselines[node].clock_advanced;
+            lease
+                .lock()
+                .record_confirmation(&extension_of(round, settings), node, clock_advanced);
+        },
+    );
+    tokio::select! {
+        biased;
+        () = lease.marked_as_ended() => {}
+        () = repairs => {}
+    }
+}
+
+/// Sets the key again on one of `nodes`. Returns `None` if the lease is not held, or if the node set has changed since `nodes`.
+fn send_repair(lease: &SharedLease, nodes: &Nodes, node: usize) -> Option<Outstanding> {
+    let mut state = lease.lock_current();
+    let settings = *state.settings();
+    let claim = state.keys_if_held(lease.now())?;
+    if claim.keys().nodes().version() != nodes.version() {
+        return None;
+    }
+    Some(claim.repair(node, &settings))
+}
+
+/// Goes through all replies to a confirmed extension, including those still to come. Calls `repair` for each node that lacks the key
+/// (E4), and `on_confirmed` for each node that extended it. Returns when all requests have been answered or have timed out.
+pub(crate) async fn repair_missing(
+    resource: &str,
+    round: &mut Round,
+    mut repair: impl FnMut(&Round, usize) -> Option<Outstanding>,
+    on_confirmed: impl Fn(&Round, usize),
+) {
+    let (request_timeout, context) = (round.timeout, round.context().clone());
+    let mut repairs = FuturesUnordered::new();
+    let mut answered: Vec<usize> = (0..round.nodes().len())
+        .filter(|node| round.answer(*node).is_some())
+        .collect();
+    let timed_out = round.sleep_until(round.started + request_timeout);
+    tokio::pin!(timed_out);
+    loop {
+        for node in answered.drain(..) {
+            match round.reply(node) {
+                Some(Reply::Extended) if !round.is_stale(node) => on_confirmed(round, node),
+                Some(Reply::Missing) => {
+                    if let Some(request) = repair(round, node) {
+                        repairs.push(timeout(&context.runtime, request_timeout, request));
+                    }
+                }
+                // A node that failed is not repaired, because it may still have the key.
+                _ => {}
+            }
+        }
+        if round.is_over() && repairs.is_empty() {
+            return;
+        }
+        tokio::select! {
+            biased;
+            Some(repaired) = repairs.next() => match repaired {
+                Some((node, answer)) => log_repair(resource, round.nodes()[node].name(), &answer),
+                None => metrics::heal("failed"),
+            },
+            Some(node) = round.next_answer() => answered.push(node),
+            () = &mut timed_out, if !round.is_over() => round.abandon(),
+        }
+    }
+}
+
+/// Logs the outcome in the renewal's span. Only the first failure in a row, and the success that follows it, are warnings.
+fn log_renewal(lease: &SharedLease, outcome: &Result<Moment, ExtendError>) {
     let resource = &*lease.resource;
     let name = match outcome {
         Ok(_) => "renewed",
@@ -40,133 +227,28 @@ fn log(lease: &LeaseState, outcome: &Result<Moment, ExtendError>) {
         Err(ExtendError::Lost(_) | ExtendError::Released | ExtendError::InAsyncCode) => "ended",
     };
     Span::current().record("outcome", name);
-    metrics::renewal(lease.settings().label, name);
-    let fails = matches!(outcome, Err(ExtendError::NoQuorum { .. }));
-    let failed = lease.renewal_fails.swap(fails, Relaxed);
+    metrics::renewal(lease.label, name);
+    let is_failing = matches!(outcome, Err(ExtendError::NoQuorum { .. }));
+    let was_failing = lease.lock().replace_is_renewal_failing(is_failing);
     match outcome {
-        Ok(_) if failed => tracing::warn!(target: LOG_TARGET, resource, "renewed again"),
+        Ok(_) if was_failing => tracing::warn!(target: LOG_TARGET, resource, "renewed again"),
         Ok(_) => tracing::trace!(target: LOG_TARGET, resource, "renewed"),
-        Err(ExtendError::NoQuorum { votes }) if !failed => {
+        Err(ExtendError::NoQuorum { votes }) if !was_failing => {
             let (yes, no, faults) = (votes.yes(), votes.no(), votes.faults());
             let remaining_ms = millis(lease.remaining());
             tracing::warn!(target: LOG_TARGET, resource, yes, no, faults, remaining_ms, cause = %votes, "renewal failed");
         }
-        // Logged already, or logged as the lease's end.
+        // A repeated failure, or the end of the lease, which is logged where it happens.
         Err(_) => {}
     }
 }
 
-async fn renew_now(lease: &Arc<LeaseState>) -> Result<Moment, ExtendError> {
-    // Read once: a nested lease may lengthen the TTL while this extension is in flight (S2).
-    let settings = lease.settings();
-    let mut round = extension(lease, &settings).await?;
-    let nodes = round.answers().len();
-    for retry in 0..nodes {
-        if round.tally().standing() != Standing::Unclear || round.tally().needs_copies() {
-            break;
-        }
-        let votes = round.votes();
-        // A retry may have used a connection that was closed unnoticed. That can happen once for each node.
-        if retry > 0 && !votes.any_fault(Fault::is_of_closed_connection) {
-            break;
-        }
-        // Kept as the last failure, if the lease expires meanwhile.
-        let failure = lease.not_renewed(votes.clone());
-        if !lease.may_retry(&votes).await {
-            return Err(failure);
-        }
-        round = extension(lease, &settings).await?;
-    }
-    if round.tally().lacks_only_target() {
-        // The members have confirmed the lease, so it may be copied to the new nodes (N9).
-        Box::pin(follow_up(lease.clone(), round, settings.validity)).await;
-        round = extension(lease, &settings).await?;
-    }
-    match round.tally().standing() {
-        Standing::Confirmed => {
-            lease.renewed(&round, &settings)?;
-            let sent = round.t0;
-            // Heal only right after a quorum has confirmed, so that no lost lease is revived (E4).
-            if !round.answers().all(|answer| answer == Some(&Ok(Reply::Extended))) {
-                round
-                    .context()
-                    .clone()
-                    .runtime
-                    .spawn(follow_up(lease.clone(), round, settings.validity).instrument(lease.span()));
-            }
-            Ok(sent)
-        }
-        // A loss is announced at once (E3).
-        Standing::Refused => Err(lease.gone(round.votes())),
-        Standing::Unclear | Standing::Pending => Err(lease.not_renewed(round.votes())),
-    }
-}
-
-/// Sends one extension, and waits until enough nodes have answered.
-async fn extension(lease: &Arc<LeaseState>, settings: &LockSettings) -> Result<Round, ExtendError> {
-    let mut round = lease.send_extension(settings)?;
-    round.settle(|tally| tally.standing() != Standing::Pending).await;
-    round.void_stale_votes();
-    Ok(round)
-}
-
-/// Collects late answers and heals nodes. Stops if the lease ends.
-async fn follow_up(lease: Arc<LeaseState>, mut round: Round, validity: Duration) {
-    let mut changes = lease.subscribe();
-    let heal = |round: &Round, node| lease.heal(round.nodes(), node);
-    let confirmed = |round: &Round, node| lease.renewed_late(node, round, validity);
-    tokio::select! {
-        biased;
-        _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => {}
-        () = heal_missing(&lease.resource, &mut round, heal, confirmed) => {}
-    }
-}
-
-/// Awaits the remaining answers to a confirmed extension, and sends `heal` to nodes that lack the key (E4). Ends when all have
-/// answered, or their budget is over.
-pub(crate) async fn heal_missing(
-    resource: &str,
-    round: &mut Round,
-    mut heal: impl FnMut(&Round, usize) -> Option<Outstanding>,
-    confirmed: impl Fn(&Round, usize),
-) {
-    let (budget, context) = (round.budget, round.context().clone());
-    let mut heals = FuturesUnordered::new();
-    let mut known: Vec<usize> = (0..round.answers().len()).collect();
-    known.retain(|node| round.answer(*node).is_some());
-    let end = round.until(round.started + budget);
-    tokio::pin!(end);
-    loop {
-        for node in known.drain(..) {
-            match round.reply(node) {
-                Some(Reply::Extended) if !round.is_stale(node) => confirmed(round, node),
-                // No heal after a fault: that node may have the key.
-                Some(Reply::Missing) => {
-                    heals.extend(heal(round, node).map(|asked| timeout(&context.runtime, budget, asked)));
-                }
-                _ => {}
-            }
-        }
-        if round.is_over() && heals.is_empty() {
-            return;
-        }
-        tokio::select! {
-            biased;
-            Some(answered) = heals.next() => match answered {
-                Some((node, answer)) => log_heal(resource, round.nodes()[node].name(), &answer),
-                None => metrics::heal("failed"),
-            },
-            Some(node) = round.next_answer() => known.push(node),
-            () = &mut end, if !round.is_over() => round.abandon(),
-        }
-    }
-}
-
-fn log_heal(resource: &str, node: &str, answer: &Answer) {
-    let is_set = matches!(answer, Ok(Reply::Granted { .. }));
-    metrics::heal(if is_set { "healed" } else { "failed" });
-    match is_set {
-        true => tracing::info!(target: LOG_TARGET, resource, node, "key set again"),
-        false => tracing::debug!(target: LOG_TARGET, resource, node, ?answer, "key not set again"),
+fn log_repair(resource: &str, node: &str, answer: &Answer) {
+    if matches!(answer, Ok(Reply::Granted { .. })) {
+        metrics::heal("healed");
+        tracing::info!(target: LOG_TARGET, resource, node, "key set again on a node that had lost it");
+    } else {
+        metrics::heal("failed");
+        tracing::debug!(target: LOG_TARGET, resource, node, ?answer, "could not restore the key on a node that had lost it");
     }
 }

@@ -1,4 +1,4 @@
-//! Runs work under leases, and cancels it before one of them ends.
+//! Runs a caller's work under one or more leases, and cancels the work shortly before any of them expires.
 
 use std::time::Duration;
 
@@ -7,21 +7,45 @@ use futures_util::future::select_all;
 use super::LeaseHandle;
 use crate::error::{Lost, ReleaseOutcome};
 
-/// Runs work as [`run_under`] does, and then awaits `release`. Also fails if the work has ended after a lease, or if the release
-/// finds that another client has the lock (E7).
+/// Work is cancelled at least this long before the deadline, because timers fire up to a millisecond or two late.
+const MIN_CANCEL_LEAD: Duration = Duration::from_millis(2);
+
+/// Runs work as [`run_under`] does, and then awaits `release`. Also fails if [`LossCheck`] finds a loss.
 pub(crate) async fn run_and_release<W: Future>(
     leases: &[LeaseHandle],
     work: impl FnOnce() -> W,
     release: impl Future<Output = ReleaseOutcome>,
 ) -> Result<W::Output, Lost> {
     let outcome = run_under(leases, work).await;
-    // Work that blocks its thread cannot be cancelled in time.
-    let ended = leases.iter().find_map(LeaseHandle::loss_if_ended);
+    let check = LossCheck::before_release(leases);
     let _ = release.await;
     let output = outcome?;
-    match ended.or_else(|| leases.iter().find_map(LeaseHandle::taken_over)) {
-        Some(lost) => Err(lost),
-        None => Ok(output),
+    check.after_release()?;
+    Ok(output)
+}
+
+/// Checks whether finished work was protected by its leases to the end. The check has two halves, around the release.
+pub(crate) struct LossCheck<'a> {
+    leases: &'a [LeaseHandle],
+    loss: Option<Lost>,
+}
+
+impl<'a> LossCheck<'a> {
+    /// Notes whether a lease ended before the work did. Work that blocks its thread cannot be cancelled in time.
+    pub(crate) fn before_release(leases: &'a [LeaseHandle]) -> Self {
+        let loss = leases.iter().find_map(LeaseHandle::loss_if_ended);
+        LossCheck { leases, loss }
+    }
+
+    /// Fails if a lease had ended, or if the release found that another client had taken the lock (E7).
+    pub(crate) fn after_release(self) -> Result<(), Lost> {
+        match self
+            .loss
+            .or_else(|| self.leases.iter().find_map(LeaseHandle::taken_over))
+        {
+            Some(lost) => Err(lost),
+            None => Ok(()),
+        }
     }
 }
 
@@ -30,22 +54,33 @@ pub(crate) async fn run_under<W: Future>(
     leases: &[LeaseHandle],
     work: impl FnOnce() -> W,
 ) -> Result<W::Output, Lost> {
-    // Timers are late by up to a millisecond or two.
-    let lead = |lease: &LeaseHandle| (lease.ttl() / 100).max(Duration::from_millis(2));
-    let expiring = select_all(leases.iter().map(|lease| Box::pin(lease.expiring(lead(lease)))));
-    let (lost, which) = match leases.iter().position(|lease| lease.remaining() <= lead(lease)) {
-        // Do not start the work: it may act before its first await.
-        Some(which) => (leases[which].state.loss(), which),
+    let expiring = select_all(
+        leases
+            .iter()
+            .map(|lease| Box::pin(lease.expiring(cancel_lead(lease)))),
+    );
+    let (lost, index) = match leases
+        .iter()
+        .position(|lease| lease.remaining() <= cancel_lead(lease))
+    {
+        // Do not even start the work: it may have side effects before its first await.
+        Some(index) => (leases[index].shared.loss(), index),
         None => tokio::select! {
             biased;
-            (lost, which, _) = expiring => (lost, which),
+            (lost, index, _) = expiring => (lost, index),
             output = work() => return Ok(output),
         },
     };
-    // End the lease as lost, not as released, with the reason that stopped the work. Other owners keep their time.
-    let state = &leases[which].state;
-    if state.owners() == 1 {
-        state.end_as(lost.reason.clone());
+    // Mark the lease as lost, with the reason that stopped the work, so that it does not end as released. If it has other owners, they
+    // may use the time that is left.
+    let lease = &leases[index].shared;
+    if lease.owners() == 1 {
+        lease.lose(lost.reason.clone());
     }
     Err(lost)
+}
+
+/// Returns how long before the lease's deadline the work is cancelled.
+fn cancel_lead(lease: &LeaseHandle) -> Duration {
+    (lease.ttl() / 100).max(MIN_CANCEL_LEAD)
 }

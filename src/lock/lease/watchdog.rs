@@ -1,4 +1,7 @@
-//! The task that renews a lease (E2), and ends it at its deadline.
+//! The watchdog: a task that renews a lease every third of its TTL (E2), and marks it as lost at its deadline (E3).
+//!
+//! It renews earlier after a failed renewal, after a node's clock has jumped forward, and when a node announces that the lease's key
+//! was deleted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,70 +9,72 @@ use std::time::Duration;
 use tokio::time::sleep_until;
 use tracing::Instrument;
 
-use super::deletion::{DeletionWatch, LISTENS_AFTER};
+use super::breaking::{DeletionWatch, SUBSCRIBE_DELAY};
 use super::renew::renew;
-use super::state::{LeaseState, Phase};
+use super::shared::SharedLease;
 
-/// An announced deletion causes a renewal TTL/30 after the last one, or after this time if it is shorter.
-const LONGEST_CHECK_DELAY: Duration = Duration::from_secs(1);
+/// An announced deletion triggers a renewal, but no sooner than TTL/30 after the last one. This is the upper limit of that gap.
+const MAX_RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) fn start(lease: &Arc<LeaseState>) {
-    lease
-        .runtime()
-        .spawn(watch(lease.clone()).instrument(lease.span()));
+pub(super) fn spawn(lease: &Arc<SharedLease>) {
+    lease.runtime().spawn(run(lease.clone()).instrument(lease.span()));
 }
 
 /// Renews the lease until it ends.
-async fn watch(lease: Arc<LeaseState>) {
-    let mut changes = lease.subscribe();
-    let mut next = lease.started + lease.ttl() / 3;
-    let listens_from = lease.started + LISTENS_AFTER;
-    let mut deletion: Option<DeletionWatch> = None;
-    let mut renewed = lease.started;
-    // Set by an announced deletion. Then even a lease capped by `max_hold` renews.
-    let mut is_notified = false;
-    let mut latest = lease.started + lease.settings().first_validity();
+async fn run(lease: Arc<SharedLease>) {
+    let mut next_renewal = lease.started + lease.ttl() / 3;
+    let mut last_renewal = lease.started;
+    let mut last_deadline = lease.started + lease.settings().first_validity();
+    let mut deletions: Option<DeletionWatch> = None;
+    let mut is_deletion_announced = false;
     loop {
-        // A nested lease may have lengthened the TTL.
-        let ttl = lease.ttl();
-        let is_slow = ttl / 3 > LISTENS_AFTER;
-        // First, so that no change after this is missed.
-        let jumps = lease.jumps().count();
-        let deadline = lease.deadline();
-        if !matches!(changes.borrow_and_update().phase, Phase::Held) {
-            return;
-        }
-        // If nodes' clocks were put forward, the deadline moved earlier. Move the next renewal by as much, so that it
-        // arrives while a quorum has the key.
-        next = next.checked_sub(latest.since(deadline)).unwrap_or(lease.started);
-        latest = deadline;
-        deletion.take_if(|deletion| deletion.version != lease.nodes().version());
+        let (changes, jumps) = (lease.changes.count(), lease.clock_jumps().count());
+        // The TTL is read each time, because a nested lease may have raised it.
+        let (ttl, deadline, is_capped) = {
+            let state = lease.lock_current();
+            if state.has_ended() {
+                return;
+            }
+            (state.confirmed_ttl(), state.deadline(), state.is_capped())
+        };
+        // If nodes' clocks have jumped forward, the deadline has moved earlier. Move the next renewal by the same amount, so that it
+        // arrives while a quorum still has the key.
+        next_renewal = next_renewal
+            .checked_sub(last_deadline.since(deadline))
+            .unwrap_or(lease.started);
+        last_deadline = deadline;
+        // Subscribe again if the node set has changed.
+        deletions.take_if(|watch| watch.view_version != lease.nodes().version());
+        // With frequent renewals, a deletion is noticed soon enough without a subscription.
+        let should_subscribe = ttl / 3 > SUBSCRIBE_DELAY && deletions.is_none();
+        // At the maximum hold, a renewal cannot move the deadline. It is only needed to verify an announced deletion.
+        let should_renew = !is_capped || is_deletion_announced;
         tokio::select! {
             biased;
-            _ = changes.changed() => continue,
-            // The timers have stood still, or the deadline has moved (R4).
-            _ = lease.jumps().after(jumps) => continue,
-            // A key may have been deleted: renew, and let the nodes decide. The gap of min(TTL/30, 1 s) after the last renewal
-            // bounds the cost of forged announcements.
-            () = announced(deletion.as_ref()) => {
-                next = next.min(lease.now().max(renewed + (ttl / 30).min(LONGEST_CHECK_DELAY)));
-                is_notified = true;
+            _ = lease.changes.after(changes) => {}
+            _ = lease.clock_jumps().after(jumps) => {}
+            // Announcements can be forged, so a renewal checks whether the key is really gone. The gap after the last renewal limits
+            // the load that forged announcements can cause.
+            () = deletion_announced(deletions.as_ref()) => {
+                let earliest = last_renewal + (ttl / 30).min(MAX_RECHECK_DELAY);
+                next_renewal = next_renewal.min(lease.now().max(earliest));
+                is_deletion_announced = true;
             }
-            // Lost at the deadline, whatever else happens (E3).
             () = sleep_until(lease.instant(deadline)) => lease.expire_if_due(),
-            () = sleep_until(lease.instant(listens_from)), if is_slow && deletion.is_none() => {
-                deletion = Some(DeletionWatch::of(&lease));
+            () = sleep_until(lease.instant(lease.started + SUBSCRIBE_DELAY)), if should_subscribe => {
+                deletions = Some(DeletionWatch::subscribe(&lease));
             }
-            () = sleep_until(lease.instant(next)), if !lease.is_capped() || is_notified => {
+            () = sleep_until(lease.instant(next_renewal)), if should_renew => {
                 let renewal = tokio::select! {
                     biased;
-                    _ = changes.wait_for(|state| !matches!(state.phase, Phase::Held)) => return,
-                    // Boxed, so that the task is small: most leases end before their first renewal.
+                    () = lease.marked_as_ended() => return,
+                    // Boxed to keep the task small: most leases end before their first renewal.
                     renewal = Box::pin(renew(&lease)) => renewal,
                 };
-                (renewed, is_notified) = (lease.now(), false);
-                next = match renewal {
-                    // From when it was sent, so that slow answers do not add up (E2).
+                last_renewal = lease.now();
+                is_deletion_announced = false;
+                next_renewal = match renewal {
+                    // Counted from when the extension was sent, so that slow replies do not add up (E2).
                     Ok(sent) => sent + ttl / 3,
                     Err(_) => lease.now() + retry_delay(ttl),
                 };
@@ -78,15 +83,15 @@ async fn watch(lease: Arc<LeaseState>) {
     }
 }
 
-/// Returns the delay after a failed renewal. It is random, so that leases do not retry in step during an outage (E2).
+/// Returns the delay after a failed renewal. It has jitter, so that leases do not all retry at once during an outage (E2).
 pub(super) fn retry_delay(ttl: Duration) -> Duration {
     (ttl / 30).mul_f64(0.5 + fastrand::f64())
 }
 
-/// Waits until a deletion is announced. Never returns without a watch.
-async fn announced(deletion: Option<&DeletionWatch>) {
-    match deletion {
-        Some(deletion) => deletion.announced().await,
+/// Waits until a deletion is announced. Never returns without a subscription.
+async fn deletion_announced(deletions: Option<&DeletionWatch>) {
+    match deletions {
+        Some(deletions) => deletions.announced().await,
         None => std::future::pending().await,
     }
 }

@@ -1,8 +1,12 @@
-//! Sends one request to all nodes, and counts the votes (A2 to A4).
+//! A round: one request that is sent to all nodes at once, and the count of their replies (A2 to A4).
 //!
-//! Entry points: [`Round::start`] sends, [`Round::verdict`] and [`Round::settle`] wait. `outstanding.rs` is one request to one
-//! node, `overdue.rs` the wait for nodes whose votes count again in a moment. This folder knows nothing of locks, leases or
-//! waiting.
+//! [`Round::start`] sends the request. [`Round::verdict`] and [`Round::settle`] wait until enough nodes have replied, or until the
+//! request times out. This folder does not depend on claims, leases or waiting.
+//!
+//! | file | job |
+//! |---|---|
+//! | `outstanding.rs` | the request to one node: resends it after a reconnect, and validates the reply |
+//! | `overdue.rs` | after a failed round, waits for nodes that will be available again in a moment |
 
 mod outstanding;
 mod overdue;
@@ -29,47 +33,51 @@ pub(crate) use overdue::{may_retry, wait_for_emptied};
 
 /// One request to all nodes, with the answers so far.
 ///
-/// Dropping it takes back no request that was sent, and closes no connection (T3).
+/// Dropping a round does not undo requests that were already sent, and does not close any connection (T3).
 pub(crate) struct Round {
     nodes: Nodes,
-    /// Read before the first byte is sent: validity counts from here (A5, E1). `started` is the same moment for timers.
+    /// The time just before the request was sent. A lease's validity counts from here (A5, E1).
     pub(crate) t0: Moment,
+    /// The same time as `t0`, for use with timers.
     pub(crate) started: Instant,
-    /// Each node's state at that moment.
-    pub(crate) before: Vec<NodeBaseline>,
-    pub(crate) budget: Duration,
+    /// Each node's state at that time.
+    pub(crate) baselines: Vec<NodeBaseline>,
+    /// The request timeout, which counts from `started` for all nodes.
+    pub(crate) timeout: Duration,
     context: Context,
     answers: Vec<Option<Answer>>,
-    /// The nodes that were asked once more because the first request was lost (A8).
-    lost: Vec<bool>,
-    /// Why nodes have refused, where a group is involved.
+    /// For each node, whether the request was resent because its connection broke (A8).
+    was_resent: Vec<bool>,
+    /// The nodes that refused because of readers, a reservation or a semaphore, with the reason.
     barriers: Vec<(usize, Barrier)>,
     tally: Tallies,
-    /// The request for the joining nodes, until the members have said yes (N9).
+    /// The request for nodes that are joining the node set. It is held back until a quorum of the members has granted it (N9).
     deferred: Option<Box<Request>>,
-    /// When the nodes were last asked, and how long the latest answer took.
-    asked: Instant,
+    /// When the request was last sent.
+    sent_at: Instant,
+    /// How long the latest reply took.
     round_trip: Duration,
-    /// Requests without an answer: few, so all are polled whenever one is ready.
+    /// The unanswered requests. There are only a few, so every wake-up polls all of them.
     outstanding: Vec<Outstanding>,
 }
 
-/// A node's state before a request is sent to it.
+/// A node's state just before a request is sent to it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeBaseline {
-    /// How far its clock was known to have been put forward.
-    pub(crate) advanced: Duration,
+    /// How far the node's clock was known to have jumped forward.
+    pub(crate) clock_advanced: Duration,
     /// The number of the connection in use. The request goes over this one or a later one.
     pub(crate) connection: Option<u64>,
-    /// How much later than its budget the request may still act.
+    /// How long after its timeout the request may still be executed.
     pub(crate) late_by: Option<Duration>,
+    /// Increases when the node is flushed or replaced, which invalidates its earlier replies.
     epoch: u64,
 }
 
 impl NodeBaseline {
     pub(crate) fn of(node: &Arc<dyn Node>) -> NodeBaseline {
         NodeBaseline {
-            advanced: node.clock_advanced(),
+            clock_advanced: node.clock_advanced(),
             connection: node.connection(),
             late_by: node.late_by(),
             epoch: node.epoch(),
@@ -78,47 +86,50 @@ impl NodeBaseline {
 }
 
 impl Round {
-    /// Sends a request to all nodes (A2). On return, the request has its place in every node's pipeline.
-    pub(crate) fn start(nodes: &Nodes, request: &Request, budget: Duration, context: &Context) -> Round {
-        let mut round = Round::new(nodes, budget, context);
-        round.send(request);
+    /// Sends a request to all nodes (A2). When this returns, the request is queued on every node's connection.
+    pub(crate) fn start(nodes: &Nodes, request: &Request, timeout: Duration, context: &Context) -> Round {
+        let mut round = Round::new(nodes, timeout, context);
+        round.send_to(0..nodes.len(), request, timeout);
         round
     }
 
-    /// Returns a round that sends nothing yet. Its time runs from now on.
-    pub(crate) fn new(nodes: &Nodes, budget: Duration, context: &Context) -> Round {
+    /// Returns a round that has not sent anything yet. Its timeout starts now.
+    pub(crate) fn new(nodes: &Nodes, timeout: Duration, context: &Context) -> Round {
         let (t0, started) = (context.clock.now(), Instant::now());
         Round {
             nodes: nodes.clone(),
             t0,
             started,
-            before: nodes.iter().map(NodeBaseline::of).collect(),
-            budget,
+            baselines: nodes.iter().map(NodeBaseline::of).collect(),
+            timeout,
             context: context.clone(),
             answers: vec![None; nodes.len()],
-            lost: vec![false; nodes.len()],
+            was_resent: vec![false; nodes.len()],
             barriers: Vec::new(),
             tally: Tallies::new(nodes.lists()),
             deferred: None,
-            asked: started,
+            sent_at: started,
             round_trip: Duration::ZERO,
             outstanding: Vec::with_capacity(nodes.len()),
         }
     }
 
-    /// Sends the request to all nodes.
-    pub(crate) fn send(&mut self, request: &Request) {
-        let to = |number| ask(&self.nodes, number, request.clone(), self.budget, &self.context);
-        self.outstanding.extend((0..self.nodes.len()).map(to));
+    fn send_to(&mut self, numbers: Range<usize>, request: &Request, timeout: Duration) {
+        for number in numbers {
+            let call = ask(&self.nodes, number, request.clone(), timeout, &self.context);
+            self.outstanding.push(call);
+        }
     }
 
-    /// Sends the request to the members. Nodes that are joining get it once a quorum of the members has said yes. So a contender
-    /// sets no keys where a holder has yet to copy its own (N9).
+    /// Sends the request to the members of the node set. Nodes that are joining get it only once a quorum of the members has granted
+    /// it. Otherwise a contender could set keys on new nodes before the current holder has copied its own key there (N9).
     pub(crate) fn send_to_members_first(&mut self, request: Request) {
+        debug_assert!(self.outstanding.is_empty(), "a round is sent once");
         let members = self.nodes.lists().members();
-        self.deferred = (members.end < self.nodes.len()).then(|| Box::new(request.clone()));
-        let to = |number| ask(&self.nodes, number, request.clone(), self.budget, &self.context);
-        self.outstanding.extend(members.map(to));
+        if members.end < self.nodes.len() {
+            self.deferred = Some(Box::new(request.clone()));
+        }
+        self.send_to(members, &request, self.timeout);
     }
 
     /// Returns the numbers of the nodes that were asked.
@@ -129,63 +140,64 @@ impl Round {
         }
     }
 
-    /// Sends the request again to nodes that hold another token, within the rest of the budget. Their earlier answers are void.
+    /// Resends the request to the nodes that replied `Held`, and forgets those replies. The round's timeout does not restart.
     pub(crate) fn ask_again(&mut self, request: &Request) {
-        self.asked = Instant::now();
-        let left = (self.started + self.budget).saturating_duration_since(self.asked);
-        let is_held = |answer: &Option<Answer>| matches!(answer, Some(Ok(Reply::Held { .. })));
+        self.sent_at = Instant::now();
+        let left = (self.started + self.timeout).saturating_duration_since(self.sent_at);
         for number in 0..self.nodes.len() {
-            if is_held(&self.answers[number]) {
+            if matches!(self.reply(number), Some(Reply::Held { .. })) {
                 self.answers[number] = None;
                 self.barriers.retain(|(node, _)| *node != number);
                 let call = ask(&self.nodes, number, request.clone(), left, &self.context);
                 self.outstanding.push(call);
             }
         }
-        self.count_again();
+        self.recount();
     }
 
-    /// Waits for the next answer, and returns its node. `None` if all have come. Cancel safe.
+    /// Waits for the next answer, and returns the node's number. Returns `None` if no request is outstanding. Cancel safe.
     pub(crate) async fn next_answer(&mut self) -> Option<usize> {
         let (call, answer) = take_next(&mut self.outstanding).await?;
-        let number = call.number;
-        self.round_trip = self.asked.elapsed();
+        let number = call.node_number;
+        self.round_trip = self.sent_at.elapsed();
         self.nodes.mark_responsive(number);
-        self.lost[number] |= call.lost.is_some();
+        self.was_resent[number] |= call.first_fault.is_some();
         self.barriers
             .extend(call.barrier.map(|barrier| (number, barrier)));
         self.record(number, answer);
-        if let Some(request) = self
-            .deferred
-            .take_if(|_| self.tally.members.verdict() == Verdict::Won)
+        if self.deferred.is_some()
+            && self.tally.members.verdict() == Verdict::Won
+            && let Some(request) = self.deferred.take()
         {
             let joining = self.nodes.members().len()..self.nodes.len();
-            let left = self.budget.saturating_sub(self.started.elapsed());
-            let to = |number| ask(&self.nodes, number, (*request).clone(), left, &self.context);
-            self.outstanding.extend(joining.map(to));
+            let left = self.timeout.saturating_sub(self.started.elapsed());
+            self.send_to(joining, &request, left);
         }
         Some(number)
     }
 
-    /// Returns whether the request was sent to this node once more (A8). A copy may then still arrive after the answer.
+    /// Returns whether the request was resent to this node (A8). If so, the first copy may still be executed after the reply.
     pub(crate) fn was_sent_twice(&self, number: usize) -> bool {
-        let is_out = |call: &Outstanding| call.number == number && call.lost.is_some();
-        self.lost[number] || self.outstanding.iter().any(is_out)
+        self.was_resent[number]
+            || self
+                .outstanding
+                .iter()
+                .any(|call| call.node_number == number && call.first_fault.is_some())
     }
 
-    /// Marks nodes without an answer as unresponsive for a while.
-    pub(crate) fn mark_unresponsive(&self, a_while: Duration) {
-        let until = Instant::now() + a_while;
-        self.outstanding
-            .iter()
-            .for_each(|call| self.nodes.mark_unresponsive(call.number, until));
+    /// Marks the nodes that have not answered as unresponsive, so that other rounds need not wait for them during `duration`.
+    pub(crate) fn mark_unresponsive(&self, duration: Duration) {
+        let until = Instant::now() + duration;
+        for call in &self.outstanding {
+            self.nodes.mark_unresponsive(call.node_number, until);
+        }
     }
 
-    /// Returns whether all nodes without an answer are marked unresponsive, perhaps by another attempt.
+    /// Returns whether every node that has not answered is marked as unresponsive, by this round or another one.
     pub(crate) fn only_unresponsive_are_left(&self) -> bool {
         self.outstanding
             .iter()
-            .all(|call| self.nodes.is_unresponsive(call.number))
+            .all(|call| self.nodes.is_unresponsive(call.node_number))
     }
 
     pub(crate) fn round_trip(&self) -> Duration {
@@ -204,20 +216,20 @@ impl Round {
         self.outstanding.is_empty()
     }
 
-    pub(crate) fn until(&self, moment: Instant) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn sleep_until(&self, moment: Instant) -> impl Future<Output = ()> + Send + use<> {
         sleep_until(&self.context.runtime, moment)
     }
 
-    /// Waits for the verdict, and for no node longer than its budget (A4). Never returns [`Verdict::Pending`].
+    /// Waits until the replies decide whether a quorum agrees, or until the request times out (A4). Never returns [`Verdict::Pending`].
     ///
-    /// Cancel safe: answers that have come stay counted.
+    /// Cancel safe: answers that have arrived stay counted.
     pub(crate) async fn verdict(&mut self) -> Verdict {
         self.settle(|tally| tally.verdict() != Verdict::Pending).await;
         self.tally.verdict()
     }
 
-    /// Voids the votes of nodes that were emptied or replaced since they were asked: they may grant the same
-    /// lock to another client. Returns whether there were any.
+    /// Turns a "yes" into a fault if the node was flushed or replaced since it was asked, because such a node may grant the same lock to
+    /// another client. Returns whether there was such a node.
     pub(crate) fn void_stale_votes(&mut self) -> bool {
         let stale: Vec<usize> = (0..self.answers.len())
             .filter(|node| self.is_stale(*node))
@@ -225,58 +237,54 @@ impl Round {
         for node in &stale {
             self.answers[*node] = Some(Err(stale_vote()));
         }
-        self.count_again();
+        self.recount();
         !stale.is_empty()
     }
 
-    /// Returns whether a node has said yes, and was emptied or replaced since.
+    /// Returns whether a node replied "yes", and has been flushed or replaced since it was asked.
     pub(crate) fn is_stale(&self, node: usize) -> bool {
-        let is_yes = |answer: &Answer| vote(answer) == Vote::Yes;
-        self.answers[node].as_ref().is_some_and(is_yes) && self.nodes[node].epoch() != self.before[node].epoch
+        self.answer(node).map(vote) == Some(Vote::Yes)
+            && self.nodes[node].epoch() != self.baselines[node].epoch
     }
 
-    fn count_again(&mut self) {
+    fn recount(&mut self) {
         let mut tally = Tallies::new(self.nodes.lists());
         for (number, answer) in self.answers.iter().enumerate() {
-            answer
-                .iter()
-                .for_each(|answer| tally.record(number, vote(answer)));
+            if let Some(answer) = answer {
+                tally.record(number, vote(answer));
+            }
         }
         self.tally = tally;
     }
 
-    /// Waits until `settled` returns true, or the nodes' budget is over. Nodes without an answer have then failed.
-    pub(crate) async fn settle(&mut self, settled: impl Fn(&Tallies) -> bool) {
-        let deadline = self.until(self.started + self.budget);
+    /// Waits until `is_settled` returns true, all nodes have answered, or the request times out. After a timeout, nodes
+    /// without an answer count as failed.
+    pub(crate) async fn settle(&mut self, is_settled: impl Fn(&Tallies) -> bool) {
+        let deadline = self.sleep_until(self.started + self.timeout);
         tokio::pin!(deadline);
-        while !settled(&self.tally) {
+        while !is_settled(&self.tally) {
             tokio::select! {
-                // Answers first: an answer that came in time counts even if this task runs late.
+                // Answers are polled first, so that one that arrived in time counts even if this task is scheduled late.
                 biased;
-                heard = self.next_answer() => if heard.is_none() {
+                answered = self.next_answer() => if answered.is_none() {
                     return;
                 },
-                // One timer enforces the budget of all nodes (A3, T3).
+                // One timer enforces the timeout of all nodes (A3, T3).
                 () = &mut deadline => {
-                    self.give_up();
+                    self.time_out();
                     return;
                 }
             }
         }
-        // Answers that have come by now tell an outage from a holder, and which nodes need no clean-up.
+        // Also take the answers that are ready now. They help to distinguish an outage from a held lock, and can save a clean-up.
         while let Some(Some(_)) = self.next_answer().now_or_never() {}
     }
 
-    /// Stops waiting for answers. The clean-up still needs to know which requests were sent twice.
+    /// Drops the unanswered requests, but remembers which of them were resent, because the clean-up needs to know.
     pub(crate) fn abandon(&mut self) {
         for call in self.outstanding.drain(..) {
-            self.lost[call.number] |= call.lost.is_some();
+            self.was_resent[call.node_number] |= call.first_fault.is_some();
         }
-    }
-
-    /// Frees the memory of the answers: a lease keeps its round.
-    pub(crate) fn forget_answers(&mut self) {
-        (self.answers, self.lost, self.outstanding) = (Vec::new(), Vec::new(), Vec::new());
     }
 
     /// Takes out the requests without an answer, so that another task can wait for them.
@@ -284,14 +292,14 @@ impl Round {
         std::mem::take(&mut self.outstanding)
     }
 
-    /// Counts nodes without an answer as failed. Returns their numbers.
-    pub(crate) fn give_up(&mut self) -> Vec<usize> {
+    /// Records a timeout for each node that has not answered. Returns the numbers of these nodes.
+    pub(crate) fn time_out(&mut self) -> Vec<usize> {
         let silent: Vec<usize> = self
             .asked()
             .filter(|number| self.answers[*number].is_none())
             .collect();
         for number in &silent {
-            self.record(*number, Err(Fault::Timeout { after: self.budget }));
+            self.record(*number, Err(Fault::Timeout { after: self.timeout }));
         }
         silent
     }
@@ -320,44 +328,55 @@ impl Round {
         self.answers.iter().map(Option::as_ref)
     }
 
-    /// Returns a node's answer; `None` if it has not come.
+    /// Returns a node's answer; `None` if it has not arrived.
     pub(crate) fn answer(&self, number: usize) -> Option<&Answer> {
         self.answers[number].as_ref()
     }
 
-    /// Returns a node's reply; `None` if it has not come, or the node has failed.
+    /// Returns a node's reply; `None` if it has not arrived, or the node has failed.
     pub(crate) fn reply(&self, number: usize) -> Option<Reply> {
         self.answers[number].as_ref()?.as_ref().ok().copied()
     }
 
-    /// Returns what has stopped a request for `share`. `None` if that is no matter of a group.
+    /// Returns why a request for `share` was refused, if readers, a reservation or a semaphore are the cause.
     pub(crate) fn barrier(&self, share: Option<Share>) -> Option<Barrier> {
-        let stance = |number| match self.answer(number) {
-            None | Some(Ok(Reply::Granted { .. })) => Stance::Open,
-            Some(Ok(_)) => {
-                let said = self.barriers.iter().find(|(node, _)| *node == number);
-                Stance::Refused(said.map(|(_, barrier)| *barrier))
-            }
-            Some(Err(_)) => Stance::Failed,
-        };
-        group::barrier(share, &Vec::from_iter(self.nodes.lists().members().map(stance)))
+        let stances: Vec<Stance> = self
+            .nodes
+            .lists()
+            .members()
+            .map(|number| self.stance(number))
+            .collect();
+        group::barrier(share, &stances)
     }
 
+    fn stance(&self, number: usize) -> Stance {
+        match self.answer(number) {
+            None | Some(Ok(Reply::Granted { .. })) => Stance::Open,
+            Some(Ok(_)) => {
+                let entry = self.barriers.iter().find(|(node, _)| *node == number);
+                Stance::Refused(entry.map(|(_, barrier)| *barrier))
+            }
+            Some(Err(_)) => Stance::Failed,
+        }
+    }
+
+    /// Returns a snapshot of the answers so far.
     pub(crate) fn votes(&self) -> Votes {
-        let vote = |(node, answer): (&Arc<dyn Node>, &Option<Answer>)| NodeVote {
-            node: node.name().clone(),
-            answer: answer.clone(),
-        };
-        Votes::of_lists(
-            self.nodes.iter().zip(&self.answers).map(vote).collect(),
-            self.nodes.lists(),
-        )
+        let votes = self
+            .nodes
+            .iter()
+            .zip(&self.answers)
+            .map(|(node, answer)| NodeVote {
+                node: node.name().clone(),
+                answer: answer.clone(),
+            });
+        Votes::of_lists(votes.collect(), self.nodes.lists())
     }
 }
 
-/// Returns the fault that replaces a void vote. The node may have the key, so the request counts as possibly executed.
+/// Returns the fault that replaces a stale "yes". It is one that counts as possibly executed, because the node may still have the key.
 fn stale_vote() -> Fault {
     Fault::ConnectionLost {
-        reason: "the node was emptied since it voted, or is another server now".into(),
+        reason: "the node was flushed or replaced after it replied".into(),
     }
 }

@@ -1,4 +1,5 @@
-//! One request to one node, and the check that the reply fits it.
+//! One request to one node, as a future. It resends the request once if the connection is replaced (A8), normalises the reply, and
+//! checks that the reply is valid for the request.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -15,18 +16,18 @@ use crate::node::{Answer, Nodes};
 use crate::protocol::fencing::credible;
 use crate::protocol::group::{Barrier, Share};
 
-/// A request without an answer.
+/// A request that has not been answered yet. It has no timer: the caller enforces the timeout.
 pub(crate) struct Outstanding {
-    pub(crate) number: usize,
+    pub(crate) node_number: usize,
     node: Arc<dyn Node>,
     request: Request,
     context: Context,
-    until: Instant,
+    deadline: Instant,
     /// The number of the connection before the request was sent.
     connection: Option<u64>,
-    /// Why the first request was lost, if it was sent once more (A8). Boxed to keep each request small: a loss is rare.
-    pub(super) lost: Option<Box<Fault>>,
-    /// What the node has said of a group, once it has answered.
+    /// If the request was resent, why its first copy failed (A8). Boxed to keep this struct small, because resends are rare.
+    pub(super) first_fault: Option<Box<Fault>>,
+    /// Set by the reply, if readers, a reservation or a semaphore caused a refusal.
     pub(super) barrier: Option<Barrier>,
     pub(crate) call: BoxFuture<'static, Answer>,
 }
@@ -38,37 +39,37 @@ impl Future for Outstanding {
         loop {
             let answer = ready!(self.call.poll_unpin(cx));
             if let Err(fault) = &answer
-                && self.is_replaced(fault)
+                && self.should_resend(fault)
             {
-                self.lost = Some(Box::new(fault.clone()));
-                self.send_again();
+                self.first_fault = Some(Box::new(fault.clone()));
+                self.resend();
                 continue;
             }
             let action = self.request.action;
-            let answer = match (answer, self.lost.as_deref().cloned()) {
+            let answer = match (answer, self.first_fault.as_deref().cloned()) {
                 (Err(_), Some(first)) => Err(first),
-                // The first copy may have deleted the key, so this answer does not tell whether the key was there (E7).
+                // The first copy may have deleted the key, so this reply does not show that the lock was lost (E7).
                 (Ok(Reply::Missing | Reply::Foreign), Some(first))
                     if matches!(action, Action::Release { .. }) =>
                 {
                     Err(first)
                 }
-                (answer, _) => answer.and_then(|reply| fitting(self.normalize(reply), action)),
+                (answer, _) => answer.and_then(|reply| validate(self.normalize(reply), action)),
             };
-            return Poll::Ready((self.number, answer));
+            return Poll::Ready((self.node_number, answer));
         }
     }
 }
 
 impl Outstanding {
-    /// Returns whether the request was lost with its connection, and another connection has taken its place in time (A8).
-    fn is_replaced(&self, fault: &Fault) -> bool {
+    /// Returns whether the request failed because its connection broke, and a new connection is up before the timeout (A8).
+    fn should_resend(&self, fault: &Fault) -> bool {
         matches!(fault, Fault::ConnectionLost { .. })
-            && self.lost.is_none()
+            && self.first_fault.is_none()
             && self.connection.is_some()
             && self.connection < self.node.connection()
             && matches!(self.node.status(), NodeState::Up { .. })
-            && Instant::now() < self.until
+            && Instant::now() < self.deadline
     }
 
     /// Normalises the reply, and records or logs its detail about a group.
@@ -97,17 +98,17 @@ impl Outstanding {
         }
     }
 
-    fn send_again(&mut self) {
-        let left = self.until.saturating_duration_since(Instant::now());
+    fn resend(&mut self) {
+        let left = self.deadline.saturating_duration_since(Instant::now());
         let _entered = self.context.runtime.enter();
         self.call = self.node.call(self.request.clone(), left);
     }
 }
 
-/// Waits for the first of the requests to be answered, and takes it out. `None` if there is no request. Cancel safe.
+/// Waits until one of the requests is answered, and removes it from the list. Returns `None` if the list is empty. Cancel safe.
 pub(crate) async fn next_of(outstanding: &mut Vec<Outstanding>) -> Option<(usize, Answer)> {
     let (call, answer) = take_next(outstanding).await?;
-    Some((call.number, answer))
+    Some((call.node_number, answer))
 }
 
 pub(super) async fn take_next(outstanding: &mut Vec<Outstanding>) -> Option<(Outstanding, Answer)> {
@@ -115,52 +116,53 @@ pub(super) async fn take_next(outstanding: &mut Vec<Outstanding>) -> Option<(Out
         if outstanding.is_empty() {
             return Poll::Ready(None);
         }
-        let answered = outstanding.iter_mut().enumerate();
-        let mut first = answered.filter_map(|(at, call)| match call.poll_unpin(cx) {
-            Poll::Ready((_, answer)) => Some((at, answer)),
-            Poll::Pending => None,
-        });
-        match first.next() {
-            Some((at, answer)) => Poll::Ready(Some((outstanding.swap_remove(at), answer))),
-            None => Poll::Pending,
+        for index in 0..outstanding.len() {
+            if let Poll::Ready((_, answer)) = outstanding[index].poll_unpin(cx) {
+                return Poll::Ready(Some((outstanding.swap_remove(index), answer)));
+            }
         }
+        Poll::Pending
     })
     .await
 }
 
-/// Sends a request to one node, under the view of `nodes`.
+/// Sends a request to one node. The request names the version of the node set, so that a node can reject an outdated client (N2).
 pub(crate) fn ask(
     nodes: &Nodes,
     number: usize,
     mut request: Request,
-    budget: Duration,
+    timeout: Duration,
     context: &Context,
 ) -> Outstanding {
     let _entered = context.runtime.enter();
     let node = nodes[number].clone();
     let view = nodes.view();
-    (request.view, request.origin, request.floor) = (view.id, view.origin, view.floor);
+    request.view = view.id;
+    request.origin = view.origin;
+    request.floor = view.floor;
     Outstanding {
-        number,
+        node_number: number,
         context: context.clone(),
-        until: Instant::now() + budget,
+        deadline: Instant::now() + timeout,
         connection: node.connection(),
-        lost: None,
+        first_fault: None,
         barrier: None,
-        call: match nodes.excludes(number) && !request.is_deletion() {
-            true => std::future::ready(Err(Fault::NoMember)).boxed(),
-            false => node.call(request.clone(), budget),
+        // A server that lost its data is not the member that the node set names, so it may only execute deletions (N10).
+        call: if nodes.excludes(number) && !request.is_deletion() {
+            std::future::ready(Err(Fault::NoMember)).boxed()
+        } else {
+            node.call(request.clone(), timeout)
         },
         node,
         request,
     }
 }
 
-/// Returns the reply, or a fault if it does not fit the request.
-fn fitting(reply: Reply, action: Action) -> Answer {
-    let fits = match action {
-        Action::Acquire { fencing, .. } => return granted(reply, fencing),
-        Action::Heal { fencing, .. } => return granted(reply, fencing.map(|(fencing, _)| fencing)),
+/// Returns the reply, or a protocol fault if that kind of reply is impossible for the request.
+fn validate(reply: Reply, action: Action) -> Answer {
+    let is_valid = match action {
+        Action::Acquire { fencing, .. } => return validate_grant(reply, fencing),
+        Action::Heal { fencing, .. } => return validate_grant(reply, fencing.map(|(fencing, _)| fencing)),
         Action::Raise { token } => match reply {
             Reply::Raised { counter } => counter >= token,
             reply => matches!(reply, Reply::Missing | Reply::Foreign),
@@ -171,10 +173,14 @@ fn fitting(reply: Reply, action: Action) -> Answer {
         Action::Release { .. } => matches!(reply, Reply::Released { .. } | Reply::Missing | Reply::Foreign),
         Action::Mark { .. } => matches!(reply, Reply::Mark { .. } | Reply::Missing | Reply::Foreign),
     };
-    if fits { Ok(reply) } else { Err(unfitting(reply)) }
+    if is_valid {
+        Ok(reply)
+    } else {
+        Err(unexpected(reply))
+    }
 }
 
-fn granted(reply: Reply, fencing: Option<Fencing>) -> Answer {
+fn validate_grant(reply: Reply, fencing: Option<Fencing>) -> Answer {
     match (reply, fencing) {
         (Reply::Held { .. }, _) | (Reply::Granted { counter: None }, None) => Ok(reply),
         (
@@ -195,13 +201,13 @@ fn granted(reply: Reply, fencing: Option<Fencing>) -> Answer {
                 })
             }
         }
-        // For instance a grant without a counter, although one was asked for. It must not become a lease without a token.
-        _ => Err(unfitting(reply)),
+        // For example, a grant without the counter that was requested. Accepting it would create a lease without a fencing token.
+        _ => Err(unexpected(reply)),
     }
 }
 
-fn unfitting(reply: Reply) -> Fault {
+fn unexpected(reply: Reply) -> Fault {
     Fault::Protocol {
-        detail: format!("{reply:?} does not answer what was asked").into(),
+        detail: format!("{reply:?} is not a valid reply to this request").into(),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::lock::keys::claim::ReleaseObserver;
+use crate::lock::keys::observer::ReleaseObserver;
 use crate::node::{OwnerToken, ReleaseKind, ReleaseNotice};
 use crate::protocol::group::Kind;
 use crate::sys::mutex::lock;

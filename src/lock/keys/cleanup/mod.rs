@@ -1,7 +1,7 @@
-//! Deletes the keys that attempts and leases leave on nodes (A6).
+//! Deletes, in the background, the keys that attempts and leases leave on the nodes (A6).
 //!
-//! The first deletion is sent at once. After that, one task per node (`worker.rs`) repeats it until the node confirms or the key
-//! has expired.
+//! The first deletion of a key is normally sent at once, by the caller. One task per node (`worker.rs`) awaits the reply, and retries
+//! until the node confirms the deletion or the key has expired.
 
 mod worker;
 
@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
+use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -21,158 +22,174 @@ use crate::node::{Answer, Node, Nodes, OwnerToken, Request};
 use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
 
-use super::pending_delete::{Deletions, Entry, PendingDelete};
-pub(crate) use worker::deletion_answer;
-use worker::{BUDGET, CleanupWorker, Item, MOST_IN_FLIGHT};
+use super::pending_delete::{PendingDelete, Unconfirmed, UnconfirmedGuard};
+pub(super) use worker::deletion_answer;
+use worker::{CleanupWorker, Job, MAX_IN_FLIGHT, REQUEST_TIMEOUT};
 
-/// Accepts keys to delete, and knows when all of them are gone.
+/// Accepts keys to delete, and lets a shutdown wait until all of them are gone.
 #[derive(Clone, Debug)]
 pub(crate) struct Cleanup(Arc<Shared>);
 
-/// Shared in one `Arc`, because each acquire and each claim has a clone.
+/// Behind a single `Arc`, because every acquire and every claim clones the `Cleanup`.
 #[derive(Debug)]
 struct Shared {
     context: Context,
-    pending: TaskTracker,
-    /// When every accepted key has expired, and a deletion of each was answered or timed out.
-    gone_by: Mutex<Instant>,
-    inboxes: Mutex<Vec<Arc<CleanupInbox>>>,
+    jobs: TaskTracker,
+    /// The time by which every accepted key has expired, and its last deletion has been answered or has timed out.
+    all_gone_by: Mutex<Instant>,
+    workers: Mutex<Vec<Arc<WorkerHandle>>>,
 }
 
-/// Accepts the keys to delete on one node.
+/// The sending side of one node's clean-up task.
 #[derive(Debug)]
-struct CleanupInbox {
+struct WorkerHandle {
     node: Arc<dyn Node>,
-    inbox: mpsc::UnboundedSender<Item>,
-    /// Permits for deletions that are sent at once.
-    room: Arc<Semaphore>,
-    /// Set while the node fails. The worker then sends one deletion at a time.
-    fails: Arc<AtomicBool>,
-    deleting: Deletions,
+    jobs: mpsc::UnboundedSender<Job>,
+    /// Limits the number of deletions in flight that callers send themselves.
+    direct_sends: Arc<Semaphore>,
+    /// Set while deletions on this node fail. The task then sends only one at a time.
+    is_failing: Arc<AtomicBool>,
+    unconfirmed: Unconfirmed,
 }
 
-/// Returns whether a runtime can be entered here. It cannot while the thread's local variables are being destroyed.
-pub(crate) fn has_context() -> bool {
+/// Returns whether this thread can enter a tokio runtime. It cannot while its thread-local variables are being destroyed.
+pub(crate) fn can_enter_runtime() -> bool {
     !matches!(Handle::try_current(), Err(error) if error.is_thread_local_destroyed())
 }
 
-impl CleanupInbox {
-    fn start(node: &Arc<dyn Node>, runtime: &Handle) -> Arc<CleanupInbox> {
-        let (inbox, items) = mpsc::unbounded_channel();
+impl WorkerHandle {
+    fn spawn(node: &Arc<dyn Node>, runtime: &Handle) -> Arc<WorkerHandle> {
+        let (jobs, receiver) = mpsc::unbounded_channel();
         let worker = CleanupWorker::new(node.clone());
-        let fails = worker.fails.clone();
-        runtime.spawn(worker.work(items));
-        Arc::new(CleanupInbox {
+        let is_failing = worker.is_failing.clone();
+        runtime.spawn(worker.run(receiver));
+        Arc::new(WorkerHandle {
             node: node.clone(),
-            inbox,
-            room: Arc::new(Semaphore::new(MOST_IN_FLIGHT)),
-            fails,
-            deleting: Deletions::default(),
+            jobs,
+            direct_sends: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
+            is_failing,
+            unconfirmed: Unconfirmed::default(),
         })
     }
 }
 
 impl Cleanup {
     pub(crate) fn new(context: Context) -> Self {
-        let start = |node: &Arc<dyn Node>| CleanupInbox::start(node, &context.runtime);
+        let workers = context
+            .nodes()
+            .iter()
+            .map(|node| WorkerHandle::spawn(node, &context.runtime))
+            .collect();
         Cleanup(Arc::new(Shared {
-            inboxes: Mutex::new(context.nodes().iter().map(start).collect()),
             context,
-            pending: TaskTracker::new(),
-            gone_by: Mutex::new(Instant::now()),
+            jobs: TaskTracker::new(),
+            all_gone_by: Mutex::new(Instant::now()),
+            workers: Mutex::new(workers),
         }))
     }
 
-    /// Returns a node's inbox. A node that has joined gets one, and those that have left lose theirs.
-    fn inbox(&self, node: &Arc<dyn Node>) -> Arc<CleanupInbox> {
-        let mut inboxes = lock(&self.0.inboxes);
-        if let Some(inbox) = inboxes.iter().find(|inbox| Arc::ptr_eq(&inbox.node, node)) {
-            return inbox.clone();
+    /// Returns a node's clean-up task. If the node has just joined the node set, spawns its task, and drops the handles of nodes that
+    /// were removed.
+    fn worker(&self, node: &Arc<dyn Node>) -> Arc<WorkerHandle> {
+        let mut workers = lock(&self.0.workers);
+        if let Some(worker) = workers.iter().find(|worker| Arc::ptr_eq(&worker.node, node)) {
+            return worker.clone();
         }
-        let (nodes, inbox) = (
-            self.0.context.nodes(),
-            CleanupInbox::start(node, &self.0.context.runtime),
-        );
-        inboxes.retain(|inbox| nodes.number_of(&inbox.node).is_some());
-        inboxes.push(inbox.clone());
-        inbox
+        let nodes = self.0.context.nodes();
+        let worker = WorkerHandle::spawn(node, &self.0.context.runtime);
+        workers.retain(|worker| nodes.number_of(&worker.node).is_some());
+        workers.push(worker.clone());
+        worker
     }
 
-    /// Accepts a key to delete. Neither blocks nor needs a runtime; does nothing once the manager's runtime has ended.
+    /// Accepts a key to delete. This is called from destructors, so it does not block and needs no current runtime. It has no effect
+    /// once the client's runtime has shut down.
     ///
-    /// If a permit is free, the deletion has its place in the node's pipeline when this returns. A later acquire by the same task then
-    /// does not find the key.
-    pub(crate) fn delete(&self, nodes: &Nodes, node: usize, mut pending: PendingDelete) {
-        let inbox = self.inbox(&nodes[node]);
+    /// Unless the node is failing or overloaded, the deletion is queued on the connection when this returns. A later acquire by the
+    /// same task is then executed after the deletion.
+    pub(super) fn delete(&self, nodes: &Nodes, node: usize, mut pending: PendingDelete) {
+        let worker = self.worker(&nodes[node]);
         {
-            let mut gone_by = lock(&self.0.gone_by);
-            let last_asked = pending.expired_at.max(pending.horizon.from).max(Instant::now());
-            *gone_by = gone_by.max(last_asked + BUDGET);
+            let mut all_gone_by = lock(&self.0.all_gone_by);
+            let last_sent = pending.expired_at.max(pending.horizon.from).max(Instant::now());
+            *all_gone_by = all_gone_by.max(last_sent + REQUEST_TIMEOUT);
         }
-        let mut room = None;
-        if inbox.fails.load(Relaxed) {
-            pending.stop_waiting();
-        } else if pending.in_flight.is_none() && has_context() {
-            room = inbox.room.clone().try_acquire_owned().ok();
+        let mut permit = None;
+        if worker.is_failing.load(Relaxed) {
+            pending.forget_waiters();
+        } else if pending.in_flight.is_none() && can_enter_runtime() {
+            permit = worker.direct_sends.clone().try_acquire_owned().ok();
         }
-        if room.is_some() {
-            let ask = || self.ask(nodes, node, &pending.request);
-            // A user's implementation of `Node` may panic, and this may run while unwinding.
+        if permit.is_some() {
             let sent = Instant::now();
-            pending.in_flight = catch_unwind(AssertUnwindSafe(ask)).ok().map(|call| (sent, call));
-            pending.unsent = None;
+            // A user's `Node::call` may panic. If this thread is already unwinding, a second panic would abort the process.
+            let call = catch_unwind(AssertUnwindSafe(|| self.send(nodes, node, &pending.request)));
+            pending.in_flight = call.ok().map(|call| (sent, call));
+            pending.unblock_waiter();
         }
-        let _ = inbox.inbox.send(Item {
-            _entry: Entry::add(&inbox.deleting, &pending.request),
+        let job = Job {
+            _unconfirmed: UnconfirmedGuard::insert(&worker.unconfirmed, &pending.request),
             pending,
-            tried: false,
-            room,
-            _pending: self.0.pending.token(),
-        });
+            was_sent: false,
+            permit,
+            _tracked: self.0.jobs.token(),
+        };
+        if let Err(SendError(mut job)) = worker.jobs.send(job) {
+            // The task has ended with its runtime, so the deletion will never be sent.
+            job.pending.forget_waiters();
+        }
     }
 
-    /// Returns whether a deletion of this owner token is not confirmed by the node yet.
+    /// Returns whether the node has yet to confirm a deletion of this owner token.
     pub(crate) fn is_deleting(&self, node: &Arc<dyn Node>, key: &Arc<str>, owner: OwnerToken) -> bool {
-        self.deletion(node, key, owner).is_some()
+        self.unconfirmed_deletion(node, key, owner).is_some()
     }
 
-    /// Resends the deletion of this owner token at once, unless the node has confirmed it. Later requests of this manager are
-    /// ordered after it. Returns whether it was resent.
+    /// Resends an unconfirmed deletion of this owner token at once, so that this client's next request is executed after it. Returns
+    /// whether there was such a deletion.
     pub(crate) fn delete_again(&self, nodes: &Nodes, node: usize, key: &Arc<str>, owner: OwnerToken) -> bool {
-        let Some(request) = self.deletion(&nodes[node], key, owner) else {
+        let Some(request) = self.unconfirmed_deletion(&nodes[node], key, owner) else {
             return false;
         };
-        // The reply is not needed: the next answer about the key shows the outcome.
+        // The reply is ignored: the next acquire shows whether the key is gone.
         self.0
             .context
-            .in_background(BUDGET, self.ask(nodes, node, &request));
+            .in_background(REQUEST_TIMEOUT, self.send(nodes, node, &request));
         true
     }
 
-    /// Returns the deletion of this owner token that the node has not confirmed. `None` also while the key is meant to stay (L4).
-    fn deletion(&self, node: &Arc<dyn Node>, key: &Arc<str>, owner: OwnerToken) -> Option<Arc<Request>> {
-        let request = lock(&self.inbox(node).deleting)
+    fn unconfirmed_deletion(
+        &self,
+        node: &Arc<dyn Node>,
+        key: &Arc<str>,
+        owner: OwnerToken,
+    ) -> Option<Arc<Request>> {
+        let request = lock(&self.worker(node).unconfirmed)
             .get(&(key.clone(), owner))
             .cloned()?;
-        request.action.keeps_for().is_none().then_some(request)
+        if request.action.keeps_for().is_some() {
+            // The key is meant to stay until the end of its minimum hold, so it is not a leftover (L4).
+            return None;
+        }
+        Some(request)
     }
 
-    fn ask(&self, nodes: &Nodes, node: usize, request: &Request) -> BoxFuture<'static, Answer> {
-        round::ask(nodes, node, request.clone(), BUDGET, &self.0.context).call
+    fn send(&self, nodes: &Nodes, node: usize, request: &Request) -> BoxFuture<'static, Answer> {
+        round::ask(nodes, node, request.clone(), REQUEST_TIMEOUT, &self.0.context).call
     }
 
-    /// Waits until every accepted key is gone: its node has confirmed the deletion, or it has expired. Ends in time also if the
-    /// manager's runtime does not run.
+    /// Waits until every accepted key is confirmed as deleted or has expired. A timer bounds the wait, so it also ends if the clean-up
+    /// tasks are not being polled.
     pub(crate) async fn finished(&self) {
-        self.0.pending.close();
+        self.0.jobs.close();
         loop {
-            let gone_by = *lock(&self.0.gone_by);
+            let all_gone_by = *lock(&self.0.all_gone_by);
             tokio::select! {
                 biased;
-                () = self.0.pending.wait() => return,
-                () = sleep_until(&self.0.context.runtime, gone_by) => {}
+                () = self.0.jobs.wait() => return,
+                () = sleep_until(&self.0.context.runtime, all_gone_by) => {}
             }
-            if *lock(&self.0.gone_by) == gone_by {
+            if *lock(&self.0.all_gone_by) == all_gone_by {
                 return;
             }
         }

@@ -1,4 +1,7 @@
-//! The task that deletes keys on one node until the node confirms.
+//! The task that deletes leftover keys on one node.
+//!
+//! While the node replies, many deletions are in flight at once. After a failure, the task probes the node with one deletion at a time,
+//! with exponential backoff. A key is given up once it has expired.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,192 +13,218 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::super::pending_delete::{Entry, PendingDelete};
+use crate::lock::keys::pending_delete::{PendingDelete, UnconfirmedGuard};
 use crate::node::{Answer, Fault, Node, Reply};
 use crate::protocol::backoff::Backoff;
 
 const LOG_TARGET: &str = "quorlock::keys::cleanup::worker";
 
-/// Time for a node to answer a deletion. Generous, because no caller waits for it.
-pub(super) const BUDGET: Duration = Duration::from_secs(1);
-/// Most deletions in flight to a node that answers.
-pub(super) const MOST_IN_FLIGHT: usize = 128;
+/// The timeout of a background deletion. It is generous, because no caller waits for the reply.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of deletions in flight to a healthy node.
+pub(super) const MAX_IN_FLIGHT: usize = 128;
 
-/// Shortest and longest delay between deletions that are sent to a node that fails. Only one is in flight then.
-const FASTEST: Duration = Duration::from_millis(20);
-const SLOWEST: Duration = Duration::from_secs(1);
-/// Most keys kept for a node that fails: about 30 MB. If there are more, the oldest are left to expire.
-const MOST_KEPT: usize = 100_000;
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The maximum number of deletions queued for a failing node, which take about 30 MB. Beyond that, the oldest keys are left to expire.
+const MAX_QUEUED: usize = 100_000;
 
 /// One key to delete.
-pub(super) struct Item {
+pub(super) struct Job {
     pub(super) pending: PendingDelete,
-    /// Whether a deletion was sent. One is always sent, even if the key should have expired: a clock may have been set.
-    pub(super) tried: bool,
-    /// The permit for a deletion that was sent at once.
-    pub(super) room: Option<OwnedSemaphorePermit>,
-    pub(super) _entry: Entry,
-    pub(super) _pending: TaskTrackerToken,
+    /// Whether a deletion was sent. The first one is sent even if the key should have expired, because the node's clock may have jumped.
+    pub(super) was_sent: bool,
+    /// Held while a deletion that the caller sent itself is in flight.
+    pub(super) permit: Option<OwnedSemaphorePermit>,
+    pub(super) _unconfirmed: UnconfirmedGuard,
+    pub(super) _tracked: TaskTrackerToken,
+}
+
+/// The backoff state of a node whose last deletion failed.
+#[derive(Clone, Copy)]
+struct Outage {
+    failures: u32,
+    retry_at: Instant,
 }
 
 /// Deletes keys on one node.
 pub(super) struct CleanupWorker {
     node: Arc<dyn Node>,
     backoff: Backoff,
-    waiting: VecDeque<Item>,
-    /// `None` while the node answers. Otherwise the number of failures, and when the next deletion is sent.
-    failing: Option<(u32, Instant)>,
-    /// Whether the node fails. `Cleanup::delete` reads it.
-    pub(super) fails: Arc<AtomicBool>,
+    /// Deletions that are ready to be sent.
+    queued: VecDeque<Job>,
+    /// Deletions whose reply was not final, because a delayed acquire could still set the key. Each is queued again at its horizon.
+    /// Sorted by horizon.
+    deferred: VecDeque<Job>,
+    outage: Option<Outage>,
+    /// Mirrors `outage.is_some()` for `Cleanup::delete`.
+    pub(super) is_failing: Arc<AtomicBool>,
 }
 
 impl CleanupWorker {
     pub(super) fn new(node: Arc<dyn Node>) -> Self {
         CleanupWorker {
             node,
-            backoff: Backoff::new(FASTEST, SLOWEST),
-            waiting: VecDeque::new(),
-            failing: None,
-            fails: Arc::default(),
+            backoff: Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
+            queued: VecDeque::new(),
+            deferred: VecDeque::new(),
+            outage: None,
+            is_failing: Arc::default(),
         }
     }
 
-    /// Runs until the inbox is closed and every key is gone.
-    pub(super) async fn work(mut self, mut inbox: mpsc::UnboundedReceiver<Item>) {
+    /// Runs until the channel is closed and every key is gone.
+    pub(super) async fn run(mut self, mut jobs: mpsc::UnboundedReceiver<Job>) {
         let mut in_flight = FuturesUnordered::new();
-        // Deletions whose answer was not final yet, sorted by horizon. Each is sent again then.
-        let mut early: VecDeque<Item> = VecDeque::new();
-        let mut open = true;
-        while open || !(in_flight.is_empty() && early.is_empty() && self.waiting.is_empty()) {
+        let mut is_open = true;
+        while is_open || !(in_flight.is_empty() && self.deferred.is_empty() && self.queued.is_empty()) {
             let now = Instant::now();
-            while early.front().is_some_and(|item| item.pending.horizon.from <= now) {
-                self.waiting.extend(early.pop_front());
+            while self
+                .deferred
+                .front()
+                .is_some_and(|job| job.pending.horizon.from <= now)
+            {
+                self.queued.extend(self.deferred.pop_front());
             }
-            while in_flight.len() < self.room(now) {
-                let Some(item) = self.waiting.pop_front() else {
+            while in_flight.len() < self.max_in_flight(now) {
+                let Some(job) = self.queued.pop_front() else {
                     break;
                 };
-                if item.pending.expired_at > now || !item.tried {
-                    in_flight.push(ask(self.node.clone(), item));
+                if job.pending.expired_at > now || !job.was_sent {
+                    in_flight.push(send(self.node.clone(), job));
                 }
             }
-            // With no key left to probe it, the node counts as answering.
-            if in_flight.is_empty() && self.waiting.is_empty() && self.failing.take().is_some() {
-                self.fails.store(false, Relaxed);
+            // With no deletion left to probe the node with, assume that it has recovered.
+            if in_flight.is_empty() && self.queued.is_empty() && self.outage.take().is_some() {
+                self.is_failing.store(false, Relaxed);
             }
-            // While the one trial deletion is in flight, no other is sent, so no timer is needed.
-            let next_try = self
-                .failing
-                .filter(|_| in_flight.is_empty() && !self.waiting.is_empty())
-                .map(|(_, at)| at);
-            let next_early = early.front().map(|item| item.pending.horizon.from);
-            let wake = next_try.into_iter().chain(next_early).min();
+            let wake_at = self.next_timer(in_flight.is_empty());
             tokio::select! {
                 biased;
-                Some((mut item, sent, answer)) = in_flight.next() => match answer {
-                    Ok(reply) => {
-                        if self.failing.take().is_some() {
-                            tracing::debug!(target: LOG_TARGET, node = &**self.node.name(), "clean-up goes on");
-                        }
-                        self.fails.store(false, Relaxed);
-                        item.room = None;
-                        let on_notified = item.pending.on_notified.take();
-                        if let (Reply::Released { notified: true }, Some(on_notified)) = (reply, on_notified) {
-                            on_notified();
-                        }
-                        // Even if another token holds the key now, a late acquire may set it later.
-                        if !item.pending.horizon.is_final(&reply, &*self.node, sent) {
-                            let from = item.pending.horizon.from;
-                            let at = early.partition_point(|other| other.pending.horizon.from <= from);
-                            early.insert(at, item);
-                        }
-                    }
-                    // This client has no connection to the node, and will get none. A key there expires.
+                Some((job, sent, answer)) = in_flight.next() => match answer {
+                    Ok(reply) => self.handle_reply(job, sent, reply),
+                    // This client is not allowed to connect to the node, so retrying is pointless. The key is left to expire.
                     Err(Fault::NoMember | Fault::OtherNodes(_)) => {}
-                    Err(fault) => self.failed(item, &fault),
+                    Err(fault) => self.handle_fault(job, &fault),
                 },
-                item = inbox.recv(), if open => match item {
-                    Some(item) if item.pending.in_flight.is_some() => in_flight.push(ask(self.node.clone(), item)),
-                    Some(item) => self.keep(item),
-                    None => open = false,
+                job = jobs.recv(), if is_open => match job {
+                    Some(job) if job.pending.in_flight.is_some() => in_flight.push(send(self.node.clone(), job)),
+                    Some(job) => self.enqueue(job),
+                    None => is_open = false,
                 },
-                () = sleep_until(wake.unwrap_or(now)), if wake.is_some() => {}
-                // The inbox is closed, and the keys that waited have just expired.
+                () = sleep_until(wake_at.unwrap_or(now)), if wake_at.is_some() => {}
+                // The channel is closed, and the last queued keys have just expired.
                 else => {}
             }
         }
     }
 
     /// Returns how many deletions may be in flight.
-    fn room(&self, now: Instant) -> usize {
-        match self.failing {
-            None => MOST_IN_FLIGHT,
-            Some((_, next_try)) if next_try <= now => 1,
+    fn max_in_flight(&self, now: Instant) -> usize {
+        match self.outage {
+            None => MAX_IN_FLIGHT,
+            Some(outage) if outage.retry_at <= now => 1,
             Some(_) => 0,
         }
     }
 
-    fn failed(&mut self, item: Item, fault: &Fault) {
+    /// Returns when the next retry or the next deferred deletion is due. `is_idle` says that no deletion is in flight.
+    fn next_timer(&self, is_idle: bool) -> Option<Instant> {
+        let retry_at = match self.outage {
+            // While a probe is in flight, no other deletion is sent, so its reply is awaited instead of a timer.
+            Some(outage) if is_idle && !self.queued.is_empty() => Some(outage.retry_at),
+            _ => None,
+        };
+        let horizon = self.deferred.front().map(|job| job.pending.horizon.from);
+        retry_at.into_iter().chain(horizon).min()
+    }
+
+    fn handle_reply(&mut self, mut job: Job, sent: Instant, reply: Reply) {
+        if self.outage.take().is_some() {
+            tracing::debug!(target: LOG_TARGET, node = &**self.node.name(), "node replies again; deleting leftover keys");
+        }
+        self.is_failing.store(false, Relaxed);
+        job.permit = None;
+        if let (Reply::Released { notified: true }, Some(observer)) = (reply, job.pending.observer.take()) {
+            observer.notified();
+        }
+        // Even if another owner holds the key now, this client's delayed acquire may set it once that owner has released it.
+        if !job.pending.horizon.is_final(&reply, &*self.node, sent) {
+            let from = job.pending.horizon.from;
+            let index = self
+                .deferred
+                .partition_point(|other| other.pending.horizon.from <= from);
+            self.deferred.insert(index, job);
+        }
+    }
+
+    fn handle_fault(&mut self, job: Job, fault: &Fault) {
         let now = Instant::now();
-        match self.failing {
-            // This deletion was sent before the node was known to fail.
-            Some((_, next_try)) if now < next_try => {}
-            _ => {
-                let failures = self.failing.map_or(0, |(failures, _)| failures).saturating_add(1);
-                let delay = self.backoff.delay(failures, fastrand::u32(..));
-                if self.failing.is_none() {
-                    tracing::debug!(target: LOG_TARGET, node = &**self.node.name(), %fault, "clean-up has to wait");
-                }
-                self.waiting.retain(|item| item.pending.expired_at > now);
-                // Retry by the time the next key expires: a shutdown may wait for that.
-                let untils = self
-                    .waiting
-                    .iter()
-                    .chain([&item])
-                    .map(|item| item.pending.expired_at);
-                let expiry = untils.filter(|until| *until > now).min();
-                let next_try = expiry.map_or(now + delay, |expiry| expiry.min(now + delay));
-                self.failing = Some((failures, next_try));
-                self.fails.store(true, Relaxed);
-                self.waiting
-                    .iter_mut()
-                    .for_each(|item| item.pending.stop_waiting());
-            }
+        // A failure before the retry is due belongs to a deletion that was sent before the outage was noticed. It adds no backoff.
+        if self.outage.is_none_or(|outage| outage.retry_at <= now) {
+            self.back_off(&job, fault, now);
         }
-        if item.pending.expired_at > now {
-            self.keep(item);
+        if job.pending.expired_at > now {
+            self.enqueue(job);
         }
     }
 
-    fn keep(&mut self, mut item: Item) {
-        item.room = None;
-        if self.failing.is_some() {
-            item.pending.stop_waiting();
+    fn back_off(&mut self, failed: &Job, fault: &Fault, now: Instant) {
+        let failures = self.outage.map_or(0, |outage| outage.failures).saturating_add(1);
+        let after_backoff = now + self.backoff.delay(failures, fastrand::u32(..));
+        if self.outage.is_none() {
+            tracing::debug!(target: LOG_TARGET, node = &**self.node.name(), %fault, "cannot delete leftover keys; will retry");
         }
-        self.waiting.push_back(item);
-        // Only a failing node has a limit on waiting keys.
-        if self.failing.is_some() {
-            let excess = self.waiting.len().saturating_sub(MOST_KEPT);
-            self.waiting.drain(..excess);
+        self.queued.retain(|job| job.pending.expired_at > now);
+        // Wake up no later than the next key's expiry, because a shutdown may be waiting for that key.
+        let retry_at = self
+            .queued
+            .iter()
+            .chain([failed])
+            .map(|job| job.pending.expired_at)
+            .filter(|expired_at| *expired_at > now)
+            .fold(after_backoff, Instant::min);
+        self.outage = Some(Outage { failures, retry_at });
+        self.is_failing.store(true, Relaxed);
+        for job in &mut self.queued {
+            job.pending.forget_waiters();
         }
+    }
+
+    fn enqueue(&mut self, mut job: Job) {
+        job.permit = None;
+        if self.outage.is_none() {
+            // A healthy node drains the queue, so it needs no limit.
+            self.queued.push_back(job);
+            return;
+        }
+        job.pending.forget_waiters();
+        self.queued.push_back(job);
+        let excess = self.queued.len().saturating_sub(MAX_QUEUED);
+        self.queued.drain(..excess);
     }
 }
 
-/// Returns the item, when its deletion was sent, and the answer.
-async fn ask(node: Arc<dyn Node>, mut item: Item) -> (Item, Instant, Answer) {
-    item.tried = true;
-    let (sent, deletion) = match item.pending.in_flight.take() {
-        Some(asked) => asked,
-        None => (Instant::now(), node.call((*item.pending.request).clone(), BUDGET)),
+/// Sends the job's deletion unless one is in flight, and awaits the reply. Returns the job, when the deletion was sent, and the reply.
+async fn send(node: Arc<dyn Node>, mut job: Job) -> (Job, Instant, Answer) {
+    job.was_sent = true;
+    let (sent, call) = match job.pending.in_flight.take() {
+        Some(in_flight) => in_flight,
+        None => (
+            Instant::now(),
+            node.call((*job.pending.request).clone(), REQUEST_TIMEOUT),
+        ),
     };
-    item.pending.unsent = None;
-    let answer = timeout(BUDGET, deletion)
+    job.pending.unblock_waiter();
+    let answer = timeout(REQUEST_TIMEOUT, call)
         .await
-        .unwrap_or(Err(Fault::Timeout { after: BUDGET }));
-    (item, sent, deletion_answer(answer))
+        .unwrap_or(Err(Fault::Timeout {
+            after: REQUEST_TIMEOUT,
+        }));
+    (job, sent, deletion_answer(answer))
 }
 
-/// Returns a node's answer to a deletion, where a key of the wrong type counts as missing.
+/// Interprets a node's answer to a deletion. A key of the wrong Redis type cannot hold the owner token, so it counts as missing.
 pub(crate) fn deletion_answer(answer: Answer) -> Answer {
     match answer {
         Err(Fault::WrongType) => Ok(Reply::Missing),

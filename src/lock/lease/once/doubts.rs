@@ -1,9 +1,10 @@
-//! Finds out whether a wrong clock or zone may repeat a run, or cost a period its run (L8).
+//! Detects a wrong clock or time zone, which could make scheduled work run twice in a period, or not at all (L8).
+//!
+//! Hosts leave *notes* for each other, which are stored like completion marks. A note only ever causes a warning.
 
-use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::period::{budget, marks_of};
+use super::marks::{self, marks_of};
 use crate::lock::lease::LeaseHandle;
 use crate::node::SetMark;
 use crate::schedule::notes::Note;
@@ -28,7 +29,8 @@ impl LeaseHandle {
         standing: Standing,
     ) -> Vec<Doubt> {
         let clock = self.clock_doubt(occurrence, started);
-        let mut doubts = Vec::from_iter(clock);
+        let mut doubts = Vec::new();
+        doubts.extend(clock);
         doubts.extend(self.compare_zones(occurrence).await);
         let Some(early) = occurrence.early_note() else {
             return doubts;
@@ -51,19 +53,19 @@ impl LeaseHandle {
 
     /// Returns [`Doubt::Clock`] if, by the nodes' clocks, a start at `started` was in another period than `occurrence`. Asks no node.
     pub fn clock_doubt(&self, occurrence: &Occurrence, started: SystemTime) -> Option<Doubt> {
-        // Not `Nodes::time`: that may be this host's clock, which is being checked.
+        // `Nodes::time` is not used here, because it may fall back to this host's clock, which is the one being checked.
         let mut clocks: Vec<u64> = self
-            .state
+            .shared
             .nodes()
             .iter()
             .filter_map(|node| node.clock())
             .collect();
         clocks.sort_unstable();
-        let there = period::moment(clocks.get(clocks.len() / 2)? / 1_000)?;
-        occurrence.by_other_clocks(started, self.state.wall_time(), there)
+        let node_time = period::moment(clocks.get(clocks.len() / 2)? / 1_000)?;
+        occurrence.by_other_clocks(started, self.shared.wall_time(), node_time)
     }
 
-    /// Compares this host's zone with that of the last host. Replaces that host's note, so that hosts on both sides are told.
+    /// Compares this host's time zone with the previous holder's. If they differ, overwrites the note, so that the other host warns, too.
     async fn compare_zones(&self, occurrence: &Occurrence) -> Option<Doubt> {
         let own = occurrence.zone_note()?;
         let stored = self.read_note(&own).await;
@@ -77,10 +79,9 @@ impl LeaseHandle {
         stored.find_map(|stored| occurrence.zone_doubt(stored))
     }
 
-    /// Returns what a quorum of nodes has in the note's key.
+    /// Reads a note from a quorum of nodes.
     async fn read_note(&self, note: &Note) -> Vec<Option<DoneMark>> {
-        let key = Some(Arc::clone(&note.key));
-        let mut round = self.state.ask_mark(key, None, budget(&self.state));
+        let mut round = marks::send(&self.shared, Some(&note.key), None);
         round.verdict().await;
         marks_of(&round)
     }
@@ -89,12 +90,11 @@ impl LeaseHandle {
         let set = SetMark {
             mark: note.value,
             ttl: occurrence.life,
-            // No stored note counts as later, so the last writer wins.
+            // With 0, a node never prefers the stored note, so the last writer wins.
             latest_plausible_ms: 0,
         };
-        let key = Some(Arc::clone(&note.key));
-        let mut round = self.state.ask_mark(key, Some(set), budget(&self.state));
+        let mut round = marks::send(&self.shared, Some(&note.key), Some(set));
         let verdict = round.verdict().await;
-        tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?verdict, "note left for other hosts");
+        tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?verdict, "stored a note about this host's clock or time zone for other hosts");
     }
 }

@@ -1,6 +1,13 @@
-//! Marks work as done on the nodes, under a lease: for a period (`period.rs`, L5), or for an occurrence (`occurrence.rs`, L6).
-//! `doubts.rs` finds wrong clocks and zones (L8).
+//! Runs scheduled work only once across all hosts. The lock's holder stores a *completion mark* on the nodes, which later holders read.
+//!
+//! | file | job |
+//! |---|---|
+//! | `marks.rs` | reads and sets a completion mark on all nodes |
+//! | `period.rs` | work that runs once in each period of a fixed length (L5) |
+//! | `occurrence.rs` | work that runs once for a calendar period or a scheduler's key, with limited attempts (L6) |
+//! | `doubts.rs` | detects hosts with a wrong clock or time zone (L8) |
 
 mod doubts;
-pub(crate) mod occurrence;
-pub(crate) mod period;
+mod marks;
+mod occurrence;
+mod period;

@@ -1,8 +1,9 @@
-//! Work that is done once for an occurrence: counts its attempts, and marks it as done (L6).
+//! Work that runs once for an occurrence: a calendar period, or a key from a scheduler. Each occurrence has its own completion mark,
+//! which counts the attempts and finally says "done" (L6).
 
 use std::time::Duration;
 
-use super::period::{read_marks, set_mark};
+use super::marks::{read_marks, set_mark};
 use crate::error::PeriodError;
 use crate::lock::lease::LeaseHandle;
 use crate::node::SetMark;
@@ -27,39 +28,39 @@ impl LeaseHandle {
                 return Ok(Standing::Open { attempts_left: None });
             }
         }
-        let (marks, complete) = read_marks(&self.state, Some(&occurrence.key)).await;
+        let (marks, completeness) = read_marks(&self.shared, Some(&occurrence.key)).await;
         let all: Vec<Progress> = marks.iter().map(|mark| occurrence.progress(*mark)).collect();
         let furthest = all.iter().copied().max().unwrap_or(Progress::Attempts(0));
         let settled = match (furthest, occurrence.attempts) {
             (Progress::Done, _) => Standing::Done,
-            (_, None) => return complete.map(|()| Standing::Open { attempts_left: None }),
-            (Progress::Attempts(begun), Some(most)) => {
-                complete?;
-                if begun < most.get() {
+            (_, None) => return completeness.map(|()| Standing::Open { attempts_left: None }),
+            (Progress::Attempts(attempts), Some(max_attempts)) => {
+                completeness?;
+                if attempts < max_attempts.get() {
                     if occurrence
                         .start()
-                        .is_some_and(|start| start + occurrence.life <= self.state.wall_time())
+                        .is_some_and(|start| start + occurrence.life <= self.shared.wall_time())
                     {
                         return Err(PeriodError::Forgotten);
                     }
-                    self.record(occurrence, Progress::Attempts(begun + 1), occurrence.life)
+                    self.record(occurrence, Progress::Attempts(attempts + 1), occurrence.life)
                         .await?;
-                    let attempts_left = Some(most.get() - begun - 1);
+                    let attempts_left = Some(max_attempts.get() - attempts - 1);
                     return Ok(Standing::Open { attempts_left });
                 }
                 Standing::NoAttemptLeft
             }
         };
-        // Nodes that were down, or have lost the mark, get it now.
+        // Copy the mark to nodes that were down when it was set, or that have lost it.
         if all.iter().any(|progress| *progress != furthest) {
-            // The copies end when the mark does (L7). A reply has the time that the mark has left in place of its length.
+            // The copies must expire when the mark does (L7). In a reply about an occurrence, `length_ms` is the mark's remaining TTL.
             let copies = marks
                 .iter()
                 .filter(|mark| occurrence.progress(**mark) == furthest);
             let left_ms = copies.flatten().map(|mark| mark.length_ms).max().unwrap_or(0);
             let life = Duration::from_millis(left_ms);
             let repaired = self.record(occurrence, furthest, life).await;
-            tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "mark set on more nodes");
+            tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "copying the completion mark to nodes that lacked it");
         }
         Ok(settled)
     }
@@ -89,6 +90,6 @@ impl LeaseHandle {
             ttl: life,
             latest_plausible_ms: occurrence.mark(Progress::Done).end_ms,
         };
-        set_mark(&self.state, Some(&occurrence.key), set).await
+        set_mark(&self.shared, Some(&occurrence.key), set).await
     }
 }

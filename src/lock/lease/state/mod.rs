@@ -1,433 +1,446 @@
-//! The state of one lease: its deadline, and how it ends.
+//! The mutable state of a lease, as a state machine that does no I/O and reads no clock.
+//!
+//! ```text
+//!        lose()          give_up()
+//! Held ---------> Lost -------------> Lost, without its keys
+//!   |
+//!   | give_up()
+//!   v
+//! Released
+//! ```
+//!
+//! While the lease is `Held`, its *deadline* is the time until which a quorum of nodes is known to keep the key. A confirmed extension
+//! moves the deadline later. A maximum hold, or a node's clock that jumps forward, moves it earlier.
+//!
+//! [`SharedLease`](super::shared::SharedLease) keeps this state behind its one mutex and passes in the current time.
 
-mod ending;
+#[cfg(test)]
+mod tests;
 
-use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, SystemTime};
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::sync::watch;
-use tokio::time::Instant;
-use tracing::Span;
-
-use crate::error::{ExtendError, LossReason, Lost};
-use crate::lock::context::Context;
-use crate::lock::keys::claim::Claim;
-use crate::lock::keys::late_grants::LateGrants;
-use crate::lock::round::{NodeBaseline, Outstanding, Round, may_retry};
+use crate::error::LossReason;
+use crate::lock::keys::late_grants::LateGrant;
 use crate::node::votes::Votes;
-use crate::node::{Action, Nodes, OwnerToken, Reply, Request, SetMark};
 use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
-use crate::protocol::token::FencingToken;
-use crate::schedule::occurrence::MarkKey;
-use crate::sys::changes::ChangeCount;
+use crate::protocol::quorum::Lists;
 use crate::sys::clock::{LeaseCount, Moment};
 use crate::sys::metrics::GaugeGuard;
-use crate::sys::millis;
-use crate::sys::mutex::lock;
-use crate::sys::runtime::Runtime;
 
-/// One lease. Shared by its owner, its handles, its watchdog, and the tasks that follow up renewals.
-pub(crate) struct LeaseState {
-    pub(crate) resource: Arc<str>,
-    /// The lock's key on the nodes, and its value.
-    pub(super) key: Arc<str>,
-    pub(super) owner: OwnerToken,
-    settings: Mutex<LockSettings>,
-    /// The nodes' answers to the acquire.
-    pub(crate) votes: Votes,
-    /// Never changes (F6). `None` with fencing off.
-    pub(crate) token: Option<FencingToken>,
-    /// `t0`: from before the acquire was sent (A5).
-    pub(crate) started: Moment,
-    pub(crate) taken: Taken,
-    /// The number of leases that share this state (S1).
-    pub(super) owners: AtomicUsize,
-    /// The validity that the acquire asked for.
-    granted_for: Duration,
-    /// Grants that came late, and each node's state before it was asked.
-    late_grants: (LateGrants, Vec<NodeBaseline>),
-    /// The version of the view that numbers the nodes in `late_grants`.
-    first_version: u64,
-    /// The keys on the nodes. Taken out when the owner gives the lease up, or at the end of `max_hold` (E6).
-    claim: Mutex<Option<Box<Claim>>>,
-    context: Context,
-    state: watch::Sender<State>,
-    /// Whether the log says that renewals fail.
-    pub(super) renewal_fails: AtomicBool,
-    /// Keeps the clock watched until the lease ends.
-    lease_count: Mutex<Option<(LeaseCount, GaugeGuard)>>,
+/// One version of the node set. Nodes are numbered within it.
+pub(super) trait NodeView: Clone {
+    /// Increases with each change of the node set.
+    fn version(&self) -> u64;
+    fn lists(&self) -> Lists;
+    fn name(&self, node: usize) -> Arc<str>;
+    /// Returns how far the node's clock has jumped forward in total. Its keys expire that much earlier.
+    fn clock_advanced(&self, node: usize) -> Duration;
 }
 
-/// The attempts and the time that a lease took to acquire.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Taken {
-    pub(crate) attempts: u32,
-    pub(crate) waited: Duration,
-    pub(crate) at: SystemTime,
-}
-
-impl Taken {
-    pub(crate) fn now(attempts: u32, waited: Duration, context: &Context) -> Taken {
-        let at = context.clock.wall_time();
-        Taken { attempts, waited, at }
-    }
-}
-
-/// The mutable part of a lease.
-#[derive(Clone, Debug)]
-pub(crate) struct State {
-    pub(crate) phase: Phase,
-    /// Until when a quorum of nodes is known to keep the key.
-    pub(crate) deadline: Moment,
-    /// The deadline that the last renewal set, and how long this machine had been suspended by then.
-    renewed: (Moment, Duration),
-    /// The nodes of the last confirmed round, and until when they keep the key.
-    nodes: Nodes,
+/// The state of one lease. `K` is the guard that deletes the lease's keys when it is dropped.
+///
+/// No method drops a `K`, because that sends requests. The keys are returned to the caller, who drops them after unlocking.
+pub(super) struct LeaseState<K, V> {
+    phase: Phase<K>,
+    /// The number of `Lease` values that own the lock. It exceeds 1 if a scope acquires the same resource again (S1).
+    owners: usize,
+    settings: LockSettings,
+    /// The time just before the acquire was sent. `expiries` and the minimum and maximum hold count from here (A5).
+    started: Moment,
+    deadline: Moment,
+    /// The node set of the last confirmed extension, or of the acquire.
+    view: V,
+    /// Until when each node in `view` keeps the key.
     expiries: Expiries,
-    /// The longest TTL that a quorum has confirmed.
-    ttl: Duration,
-    /// The number of clock jumps that `deadline` takes into account.
-    jumps: u64,
+    /// The number of clock jumps that `deadline` accounts for.
+    seen_clock_jumps: u64,
+    acquire: AcquireTerms,
+    last_confirmed: LastConfirmed,
+    renewals: u64,
+    /// The replies to the last extension, if it failed.
     last_failure: Option<Votes>,
-    /// The votes that show another client's lock before the deadline (E7). Boxed, because few leases have them.
+    /// Whether the last renewal that was logged had failed. Only the first failure in a row causes a warning.
+    is_renewal_failing: bool,
+    /// Replies that prove that another client had the lock before the deadline (E7). Boxed, because they are rare.
     taken_over: Option<Box<Votes>>,
-    pub(crate) renewals: u64,
 }
 
-/// A lease starts as held and ends once.
-#[derive(Clone, Debug)]
-pub(crate) enum Phase {
-    Held,
-    Lost(Lost),
-    /// Released or dropped by its owner. This is no loss, so `lost()` does not return.
+/// A lease starts as `Held` and leaves that phase once.
+enum Phase<K> {
+    Held {
+        keys: K,
+        _counters: HeldCounters,
+    },
+    /// The remaining keys stay until the owner gives the lease up. They keep the next holder out while the work is stopping (E6).
+    Lost {
+        reason: LossReason,
+        keys: Option<K>,
+    },
+    /// Released, dropped or detached by its owner.
     Released,
 }
 
-/// What a lease had when its owner ended it.
-pub(crate) enum Ended {
-    Held(Box<Claim>),
-    /// The lease was lost before. The claim is on the keys that remain (E6).
-    Lost(Box<Claim>),
-    /// The keys were given up before.
+/// Count the lease as held until they are dropped.
+pub(super) struct HeldCounters {
+    /// While this count is above zero, the client checks whether the machine was suspended.
+    pub(super) _clock: LeaseCount,
+    pub(super) _gauge: GaugeGuard,
+}
+
+/// What a late grant of the acquire stands for.
+struct AcquireTerms {
+    view_version: u64,
+    validity: Duration,
+}
+
+/// Facts about the last request that a quorum confirmed: an extension, or the acquire.
+struct LastConfirmed {
+    /// The deadline that resulted. If the current deadline is earlier, a node's clock has jumped since.
+    deadline: Moment,
+    /// The total time for which this machine had been suspended by then.
+    slept: Duration,
+    /// The longest TTL confirmed so far. `settings` may already ask for a longer one.
+    ttl: Duration,
+}
+
+/// An extension that was sent to the nodes.
+pub(super) struct Extension<'a, V> {
+    pub(super) view: &'a V,
+    /// The time just before it was sent.
+    pub(super) sent: Moment,
+    pub(super) ttl: Duration,
+    /// The TTL minus the allowance for clock drift.
+    pub(super) validity: Duration,
+}
+
+/// What the owner gets when it gives up a lease.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum GivenUp<K> {
+    /// The lease was held until now.
+    Held(K),
+    /// The lease had been lost. These are its remaining keys.
+    Lost(K),
+    /// The keys had already been taken.
     NoKeys,
 }
 
-impl LeaseState {
-    pub(crate) fn new(
-        resource: Arc<str>,
+impl<K, V: NodeView> LeaseState<K, V> {
+    /// Returns the state of a lease that has just been granted. `slept` is the total time for which this machine has been suspended.
+    pub(super) fn new(
+        keys: K,
+        counters: HeldCounters,
         settings: LockSettings,
-        votes: Votes,
-        token: Option<FencingToken>,
+        started: Moment,
+        view: V,
         expiries: Expiries,
-        mut claim: Box<Claim>,
-        taken: Taken,
+        slept: Duration,
     ) -> Self {
-        let started = claim.t0();
         let deadline = started + settings.first_validity();
-        let (context, nodes) = (claim.context().clone(), claim.nodes().clone());
-        let lease = LeaseState {
-            resource,
-            key: claim.key().clone(),
-            owner: claim.owner(),
-            settings: Mutex::new(settings),
-            votes,
-            token,
+        LeaseState {
+            phase: Phase::Held {
+                keys,
+                _counters: counters,
+            },
+            owners: 1,
+            settings,
             started,
-            taken,
-            first_version: nodes.version(),
-            owners: AtomicUsize::new(1),
-            granted_for: settings.validity,
-            late_grants: claim.take_late_grants(),
-            claim: Mutex::new(Some(claim)),
-            renewal_fails: AtomicBool::new(false),
-            lease_count: Mutex::new(Some((
-                context.clock.count_lease(),
-                GaugeGuard::lease(settings.label),
-            ))),
-            state: watch::Sender::new(State {
-                phase: Phase::Held,
+            deadline,
+            acquire: AcquireTerms {
+                view_version: view.version(),
+                validity: settings.validity,
+            },
+            view,
+            expiries,
+            seen_clock_jumps: 0,
+            last_confirmed: LastConfirmed {
                 deadline,
-                renewed: (deadline, context.clock.slept()),
-                nodes,
-                expiries,
+                slept,
                 ttl: settings.ttl,
-                jumps: 0,
-                last_failure: None,
-                taken_over: None,
-                renewals: 0,
-            }),
-            context,
-        };
-        lease.apply_clock_steps();
-        lease
-    }
-
-    pub(crate) fn settings(&self) -> LockSettings {
-        *lock(&self.settings)
-    }
-
-    /// Returns the TTL that the nodes have confirmed. The settings may ask for a longer one already.
-    pub(super) fn ttl(&self) -> Duration {
-        self.state.borrow().ttl
-    }
-
-    /// Changes the settings, and brings the deadline forward to a new `max_hold`.
-    pub(super) fn change_settings<T>(&self, change: impl FnOnce(&mut LockSettings) -> T) -> T {
-        let changed = change(&mut lock(&self.settings));
-        if let Some(cap) = self.cap() {
-            self.state
-                .send_modify(|state| state.deadline = state.deadline.min(cap));
-        }
-        changed
-    }
-
-    pub(crate) fn subscribe(&self) -> watch::Receiver<State> {
-        self.state.subscribe()
-    }
-
-    /// Returns a count that rises when a clock has jumped. Deadlines and timers must then be computed anew.
-    pub(crate) fn jumps(&self) -> &ChangeCount {
-        self.context.clock.jumps()
-    }
-
-    pub(crate) fn deadline(&self) -> Moment {
-        self.apply_clock_steps();
-        self.state.borrow().deadline
-    }
-
-    /// Returns the time until the deadline; zero once the lease has ended.
-    pub(crate) fn remaining(&self) -> Duration {
-        self.apply_clock_steps();
-        let state = self.state.borrow();
-        match state.phase {
-            Phase::Held => state.deadline.since(self.context.clock.now()),
-            Phase::Lost(_) | Phase::Released => Duration::ZERO,
+            },
+            renewals: 0,
+            last_failure: None,
+            is_renewal_failing: false,
+            taken_over: None,
         }
     }
 
-    /// Returns whether the lease is held and its deadline has not passed.
-    pub(crate) fn is_held(&self) -> bool {
-        !self.remaining().is_zero()
+    // Settings and owners.
+
+    pub(super) fn settings(&self) -> &LockSettings {
+        &self.settings
     }
 
-    /// Returns the nodes of the latest view.
-    pub(super) fn nodes(&self) -> Nodes {
-        self.context.nodes()
-    }
-
-    /// Returns whether the set of nodes has changed since the last confirmed round.
-    pub(super) fn is_of_earlier_view(&self) -> bool {
-        self.context.set.version() > self.state.borrow().nodes.version()
-    }
-
-    /// Returns whether the last confirmed round needed a quorum of two lists (N3).
-    pub(super) fn is_of_joint_view(&self) -> bool {
-        self.state.borrow().nodes.lists().is_joint()
-    }
-
-    pub(crate) fn now(&self) -> Moment {
-        self.context.clock.now()
-    }
-
-    pub(crate) fn wall_time(&self) -> SystemTime {
-        self.context.clock.wall_time()
-    }
-
-    pub(crate) fn runtime(&self) -> &Runtime {
-        &self.context.runtime
-    }
-
-    /// Returns the timers' instant for a moment. A clock jump makes it wrong.
-    pub(crate) fn instant(&self, moment: Moment) -> Instant {
-        self.context.clock.instant(moment)
-    }
-
-    /// Brings the deadline forward if nodes' clocks were put forward: keys expire earlier there.
-    fn apply_clock_steps(&self) {
-        let jumps = self.jumps().count();
-        if self.state.borrow().jumps == jumps {
-            return;
+    /// Changes the settings. A new maximum hold may move the deadline earlier.
+    pub(super) fn change_settings<T>(&mut self, change: impl FnOnce(&mut LockSettings) -> T) -> T {
+        let result = change(&mut self.settings);
+        debug_assert!(
+            self.settings.ttl >= self.last_confirmed.ttl,
+            "a lease's TTL never shrinks"
+        );
+        if let Some(end) = self.max_hold_end() {
+            self.deadline = self.deadline.min(end);
         }
-        self.state.send_if_modified(|state| {
-            state.jumps = jumps;
-            let (late_grants, before) = &self.late_grants;
-            let is_first_view = state.nodes.version() == self.first_version;
-            for node in late_grants.nodes().into_iter().filter(|_| is_first_view) {
-                state
-                    .expiries
-                    .confirm(node, self.granted_for, before[node].advanced);
+        result
+    }
+
+    pub(super) fn owners(&self) -> usize {
+        self.owners
+    }
+
+    /// Adds an owner. Returns `false` if the last owner has already left, because the lock is then being released.
+    pub(super) fn add_owner(&mut self) -> bool {
+        if self.owners == 0 {
+            return false;
+        }
+        self.owners += 1;
+        true
+    }
+
+    /// Removes an owner. Returns whether it was the last one.
+    pub(super) fn remove_owner(&mut self) -> bool {
+        debug_assert!(self.owners > 0, "each owner leaves once");
+        self.owners -= 1;
+        self.owners == 0
+    }
+
+    // The deadline.
+
+    pub(super) fn deadline(&self) -> Moment {
+        self.deadline
+    }
+
+    /// Returns the time until the deadline, or zero if the lease has ended.
+    pub(super) fn remaining(&self, now: Moment) -> Duration {
+        if self.has_ended() {
+            return Duration::ZERO;
+        }
+        self.deadline.since(now)
+    }
+
+    /// Returns whether the deadline has passed although the lease has not been marked as lost yet.
+    pub(super) fn is_overdue(&self, now: Moment) -> bool {
+        !self.has_ended() && now >= self.deadline
+    }
+
+    /// Returns the end of the maximum hold, which the deadline never exceeds (E5).
+    pub(super) fn max_hold_end(&self) -> Option<Moment> {
+        self.started.checked_add(self.settings.max_hold?)
+    }
+
+    /// Returns whether the deadline is at the end of the maximum hold, so that no extension can move it.
+    pub(super) fn is_capped(&self) -> bool {
+        self.max_hold_end().is_some_and(|end| self.deadline >= end)
+    }
+
+    /// Recomputes the deadline if the number of clock jumps has changed. Returns whether the deadline moved earlier.
+    ///
+    /// Keys expire by the node's clock, so they expire early where it has jumped forward. The keys of slow nodes may make up for that.
+    pub(super) fn apply_clock_jumps(
+        &mut self,
+        jumps: u64,
+        late_grants: impl FnOnce() -> Vec<LateGrant>,
+    ) -> bool {
+        if jumps == self.seen_clock_jumps {
+            return false;
+        }
+        self.seen_clock_jumps = jumps;
+        // The grants refer to nodes by their numbers in the acquire's view.
+        if self.view.version() == self.acquire.view_version {
+            for grant in late_grants() {
+                self.expiries
+                    .confirm(grant.node, self.acquire.validity, grant.clock_advanced);
             }
-            let before = state.deadline;
-            state.deadline = before.min(self.kept_until(state));
-            state.deadline < before
-        });
-    }
-
-    fn kept_until(&self, state: &State) -> Moment {
-        let until = state
-            .expiries
-            .quorum_until(|node| state.nodes[node].clock_advanced());
-        self.started + self.settings().cap_at_max_hold(until)
-    }
-
-    /// Returns whether `max_hold` keeps every extension from moving the deadline.
-    pub(crate) fn is_capped(&self) -> bool {
-        self.cap().is_some_and(|cap| self.deadline() >= cap)
-    }
-
-    pub(super) fn cap(&self) -> Option<Moment> {
-        self.settings()
-            .max_hold
-            .and_then(|most| self.started.checked_add(most))
-    }
-
-    /// Sends an extension with these settings to all nodes (E1).
-    pub(crate) fn send_extension(&self, settings: &LockSettings) -> Result<Round, ExtendError> {
-        self.expire_if_due();
-        // The claim is locked while sending, so that a deletion is ordered after the extension on every node (E2).
-        let round = self.claim().as_mut().filter(|_| self.is_held()).map(|claim| {
-            claim.move_to_latest_view();
-            claim.extend(settings, settings.node_budget.min(self.remaining()))
-        });
-        round.ok_or_else(|| {
-            self.expire_if_due();
-            self.how_it_ended()
-        })
-    }
-
-    /// Keeps the keys for this time from `t0` on (L4). Does nothing once the lease has ended.
-    pub(crate) fn keep_for(&self, least: Duration) {
-        self.change_settings(|own| own.min_hold = own.min_hold.max(least));
-        if let Some(claim) = self.claim().as_mut()
-            && self.is_held()
-        {
-            claim.keep_for(least);
         }
-    }
-
-    /// Sends a request under the lease's owner token to all nodes.
-    pub(super) fn ask(&self, action: Action, budget: Duration) -> Round {
-        let request = Request::new(self.key.clone(), self.owner, action);
-        Round::start(&self.nodes(), &request, budget, &self.context)
-    }
-
-    pub(super) fn send(&self, request: &Request, budget: Duration) -> Round {
-        Round::start(&self.nodes(), request, budget, &self.context)
-    }
-
-    /// Starts a round that reads a mark, or sets it.
-    pub(super) fn ask_mark(
-        &self,
-        mark_key: Option<Arc<MarkKey>>,
-        set: Option<SetMark>,
-        budget: Duration,
-    ) -> Round {
-        let request = Request {
-            mark_key,
-            ..Request::new(self.key.clone(), self.owner, Action::Mark { set })
-        };
-        Round::start(&self.nodes(), &request, budget, &self.context)
-    }
-
-    /// Returns whether an extension that failed with these votes is worth another attempt; see [`may_retry`].
-    pub(crate) async fn may_retry(&self, votes: &Votes) -> bool {
-        let limit = self.settings().node_budget.min(self.remaining());
-        may_retry(votes, limit, &self.context).await
-    }
-
-    /// Records an extension that a quorum has confirmed.
-    pub(crate) fn renewed(&self, round: &Round, sent_with: &LockSettings) -> Result<(), ExtendError> {
-        let LockSettings { ttl, validity, .. } = *sent_with;
-        // A confirmation after the deadline does not bring back a lease that was announced as lost.
-        self.expire_if_due();
-        let slept = self.context.clock.slept();
-        let renewed = self.state.send_if_modified(|state| {
-            // Check again under the lock: another task may have observed the expiry.
-            let held = matches!(state.phase, Phase::Held) && self.context.clock.now() < state.deadline;
-            if held {
-                if round.nodes().version() > state.nodes.version() {
-                    (state.nodes, state.expiries) =
-                        (round.nodes().clone(), Expiries::new(round.nodes().lists()));
-                }
-                for (node, answer) in round.answers().enumerate() {
-                    if answer == Some(&Ok(Reply::Extended)) {
-                        self.confirm(state, node, round, validity);
-                    }
-                }
-                state.deadline = state.deadline.max(self.kept_until(state));
-                state.renewed = (state.deadline, slept);
-                state.ttl = state.ttl.max(ttl);
-                state.renewals += 1;
-                state.last_failure = None;
-            }
-            held
-        });
-        if renewed {
-            return Ok(());
+        let kept_until = self.kept_until();
+        if kept_until >= self.deadline {
+            return false;
         }
-        self.expire_if_due();
-        Err(self.how_it_ended())
+        self.deadline = kept_until;
+        true
     }
 
-    /// Records an extension without a quorum. The deadline stays (E1).
-    pub(crate) fn not_renewed(&self, votes: Votes) -> ExtendError {
-        self.state.send_if_modified(|state| {
-            state.last_failure = Some(votes.clone());
-            false
-        });
-        ExtendError::NoQuorum { votes }
+    /// Returns until when a quorum keeps the key, limited by the maximum hold.
+    fn kept_until(&self) -> Moment {
+        let kept_for = self.expiries.quorum_until(|node| self.view.clock_advanced(node));
+        self.started + self.settings.cap_at_max_hold(kept_for)
+    }
+
+    // Extensions.
+
+    pub(super) fn view(&self) -> &V {
+        &self.view
+    }
+
+    pub(super) fn confirmed_ttl(&self) -> Duration {
+        self.last_confirmed.ttl
     }
 
     pub(super) fn renewals(&self) -> u64 {
-        self.state.borrow().renewals
+        self.renewals
     }
 
-    /// Ends the lease: so many nodes deny it that no quorum is left (E3).
-    pub(crate) fn gone(&self, votes: Votes) -> ExtendError {
-        self.record_denial(&votes);
-        self.end_as(LossReason::Gone(votes))
-    }
-
-    /// Records a node's confirmation that came after the verdict.
-    pub(crate) fn renewed_late(&self, node: usize, round: &Round, validity: Duration) {
-        self.state.send_if_modified(|state| {
-            self.confirm(state, node, round, validity);
-            false
-        });
-    }
-
-    fn confirm(&self, state: &mut State, node: usize, round: &Round, validity: Duration) {
-        let until = round.t0.since(self.started) + validity;
-        if round.nodes().version() == state.nodes.version() {
-            state.expiries.confirm(node, until, round.before[node].advanced);
+    /// Returns the keys for sending an extension or a repair. `None` if the lease has ended or its deadline has passed.
+    pub(super) fn keys_if_held(&mut self, now: Moment) -> Option<&mut K> {
+        match &mut self.phase {
+            Phase::Held { keys, .. } if now < self.deadline => Some(keys),
+            _ => None,
         }
     }
 
-    /// Sends a request to set the key again on a node that has lost it (E4). `None` once the lease has ended, or has moved to
-    /// a later view than that of `nodes`.
-    pub(crate) fn heal(&self, nodes: &Nodes, node: usize) -> Option<Outstanding> {
-        // Under the claim's lock, as extensions are.
-        self.claim()
-            .as_mut()
-            .filter(|claim| self.is_held() && claim.nodes().version() == nodes.version())
-            .map(|claim| claim.heal(node, &self.settings()))
+    /// Records an extension that a quorum has confirmed (E1). `confirmed` yields each confirming node, and how far its clock had jumped
+    /// forward when the extension was sent.
+    ///
+    /// Returns `false`, and changes nothing, if the lease has ended or its deadline has passed: its loss may have been reported already.
+    pub(super) fn record_renewal(
+        &mut self,
+        extension: &Extension<'_, V>,
+        confirmed: impl IntoIterator<Item = (usize, Duration)>,
+        now: Moment,
+        slept: Duration,
+    ) -> bool {
+        if self.remaining(now).is_zero() {
+            return false;
+        }
+        if extension.view.version() > self.view.version() {
+            self.view = extension.view.clone();
+            self.expiries = Expiries::new(self.view.lists());
+        }
+        for (node, clock_advanced) in confirmed {
+            self.record_confirmation(extension, node, clock_advanced);
+        }
+        self.deadline = self.deadline.max(self.kept_until());
+        debug_assert!(self.max_hold_end().is_none_or(|end| self.deadline <= end));
+        self.last_confirmed = LastConfirmed {
+            deadline: self.deadline,
+            slept,
+            ttl: self.last_confirmed.ttl.max(extension.ttl),
+        };
+        self.renewals += 1;
+        self.last_failure = None;
+        true
     }
 
-    /// Returns the lease's span. A disabled one, once the claim is gone.
-    pub(crate) fn span(&self) -> Span {
-        self.claim()
-            .as_ref()
-            .map_or_else(Span::none, |claim| claim.span().clone())
+    /// Records that one node has extended the key. This does not move the deadline, but counts when the deadline is next computed.
+    pub(super) fn record_confirmation(
+        &mut self,
+        extension: &Extension<'_, V>,
+        node: usize,
+        clock_advanced: Duration,
+    ) {
+        // In another view, the same number may mean another node.
+        if extension.view.version() == self.view.version() {
+            let kept_for = extension.sent.since(self.started) + extension.validity;
+            self.expiries.confirm(node, kept_for, clock_advanced);
+        }
     }
 
-    /// Returns how long the lease has been held, in milliseconds.
-    pub(crate) fn held_ms(&self) -> u64 {
-        millis(self.now().since(self.started))
+    /// Records the replies to an extension without a quorum, to report them if the lease expires. The deadline stays (E1).
+    pub(super) fn record_failure(&mut self, votes: Votes) {
+        self.last_failure = Some(votes);
     }
 
-    fn claim(&self) -> MutexGuard<'_, Option<Box<Claim>>> {
-        lock(&self.claim)
+    /// Sets whether renewals are failing, and returns the previous value.
+    pub(super) fn replace_is_renewal_failing(&mut self, is_failing: bool) -> bool {
+        mem::replace(&mut self.is_renewal_failing, is_failing)
+    }
+
+    /// Keeps the replies to a refused extension or release if they prove a takeover: a quorum has another client's key although the
+    /// deadline has not passed (E7).
+    pub(super) fn record_denial(&mut self, votes: &Votes, now: Moment) {
+        if votes.show_rival() && now < self.deadline {
+            self.taken_over = Some(Box::new(votes.clone()));
+        }
+    }
+
+    pub(super) fn taken_over(&self) -> Option<&Votes> {
+        self.taken_over.as_deref()
+    }
+
+    // The end.
+
+    /// Returns whether the lease has been marked as lost, or was given up. This does not look at the deadline.
+    pub(super) fn has_ended(&self) -> bool {
+        !matches!(self.phase, Phase::Held { .. })
+    }
+
+    /// Returns why the lease was lost, if it has been marked as lost.
+    pub(super) fn loss(&self) -> Option<&LossReason> {
+        match &self.phase {
+            Phase::Lost { reason, .. } => Some(reason),
+            Phase::Held { .. } | Phase::Released => None,
+        }
+    }
+
+    /// Returns the reason to report if the lease ends at its deadline.
+    pub(super) fn expiry_reason(&self, now: Moment, slept: Duration) -> LossReason {
+        if self.is_capped() {
+            return LossReason::MaxHold;
+        }
+        if self.deadline < self.last_confirmed.deadline {
+            let nodes = self.expiries.shortened(|node| self.view.clock_advanced(node));
+            return LossReason::ClockPutForward {
+                nodes: nodes.map(|node| self.view.name(node)).collect(),
+            };
+        }
+        // A suspension is to blame if the deadline would not have passed without it.
+        let slept = slept.saturating_sub(self.last_confirmed.slept);
+        let now_if_awake = now.checked_sub(slept);
+        if !slept.is_zero() && now_if_awake.is_some_and(|now| now < self.deadline) {
+            return LossReason::Suspended { slept };
+        }
+        LossReason::Expired {
+            last_failure: self.last_failure.clone(),
+        }
+    }
+
+    /// Returns the keys of a held or lost lease, unless they have been taken.
+    pub(super) fn keys(&self) -> Option<&K> {
+        match &self.phase {
+            Phase::Held { keys, .. } => Some(keys),
+            Phase::Lost { keys, .. } => keys.as_ref(),
+            Phase::Released => None,
+        }
+    }
+
+    /// Marks the lease as lost. Returns `false` if it had ended already.
+    pub(super) fn lose(&mut self, reason: LossReason) -> bool {
+        let Some(keys) = self.end_hold() else {
+            return false;
+        };
+        self.phase = Phase::Lost {
+            reason,
+            keys: Some(keys),
+        };
+        true
+    }
+
+    /// Ends the lease on behalf of its owner, and returns the keys. A lost lease stays lost.
+    pub(super) fn give_up(&mut self) -> GivenUp<K> {
+        if let Some(keys) = self.end_hold() {
+            return GivenUp::Held(keys);
+        }
+        self.take_lost_keys().map_or(GivenUp::NoKeys, GivenUp::Lost)
+    }
+
+    /// Takes the remaining keys of a lost lease.
+    pub(super) fn take_lost_keys(&mut self) -> Option<K> {
+        match &mut self.phase {
+            Phase::Lost { keys, .. } => keys.take(),
+            Phase::Held { .. } | Phase::Released => None,
+        }
+    }
+
+    /// Goes from `Held` to `Released`, and returns the keys. In any other phase, changes nothing.
+    fn end_hold(&mut self) -> Option<K> {
+        match mem::replace(&mut self.phase, Phase::Released) {
+            Phase::Held { keys, .. } => Some(keys),
+            ended => {
+                self.phase = ended;
+                None
+            }
+        }
     }
 }

@@ -1,0 +1,186 @@
+//! The keys of one owner token on all nodes, and the requests that extend or repair them (E1, E4).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::lock::context::Context;
+use crate::lock::keys::cleanup::Cleanup;
+use crate::lock::round::{Outstanding, Round, ask};
+use crate::node::{Action, Fencing, Nodes, OwnerToken, Request};
+use crate::options::LockSettings;
+use crate::protocol::group::Share;
+use crate::protocol::token::FencingToken;
+
+/// A release waits at least this long for a node (or for the TTL, if that is shorter), even if the request timeout is shorter.
+/// A late confirmation is more useful to the caller than an uncertain outcome.
+const MIN_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A lock's key on each node, under one owner token.
+///
+/// Dropping this deletes nothing: that is the job of the claim that wraps it. An attach uses bare `Keys` until a quorum has confirmed
+/// the detached lease, so that a failed attach leaves the lock held.
+#[derive(Clone)]
+pub(crate) struct Keys {
+    /// The nodes that requests go to. A claim replaces them when the node set changes.
+    pub(super) nodes: Nodes,
+    pub(super) context: Context,
+    pub(super) cleanup: Cleanup,
+    pub(super) key: Arc<str>,
+    pub(super) owner: OwnerToken,
+    /// For a reader, a permit or a reservation: the owner's entry in the key, which it shares with other owners (B1).
+    pub(super) share: Option<Share>,
+    /// Whether a reader may acquire the lock although a waiting writer has a reservation (B7).
+    overtakes: bool,
+    /// The lease's fencing token. A repair raises the node's counter to it.
+    token: Option<FencingToken>,
+    pub(super) ttl: Duration,
+    pub(super) release_timeout: Duration,
+    /// The time just before the first request was sent. The minimum hold counts from here.
+    pub(super) started: Instant,
+    /// When the keys will have expired, on every node that executed the requests within their timeouts.
+    pub(super) expired_at: Instant,
+}
+
+impl Keys {
+    /// Returns the keys on the current nodes. Sends nothing.
+    pub(crate) fn new(
+        context: &Context,
+        cleanup: &Cleanup,
+        key: Arc<str>,
+        owner: OwnerToken,
+        settings: &LockSettings,
+        started: Instant,
+    ) -> Keys {
+        Keys::on(context.nodes(), context, cleanup, key, owner, settings, started)
+    }
+
+    pub(super) fn on(
+        nodes: Nodes,
+        context: &Context,
+        cleanup: &Cleanup,
+        key: Arc<str>,
+        owner: OwnerToken,
+        settings: &LockSettings,
+        started: Instant,
+    ) -> Keys {
+        Keys {
+            context: context.clone(),
+            cleanup: cleanup.clone(),
+            key,
+            owner,
+            share: settings.kind.share(owner.permit()),
+            overtakes: settings.overtakes,
+            token: None,
+            ttl: settings.ttl,
+            release_timeout: settings.node_budget.max(settings.ttl.min(MIN_RELEASE_TIMEOUT)),
+            started,
+            expired_at: started + acquire_timeout(&nodes, settings) + settings.ttl,
+            nodes,
+        }
+    }
+
+    pub(crate) fn nodes(&self) -> &Nodes {
+        &self.nodes
+    }
+
+    pub(crate) fn context(&self) -> &Context {
+        &self.context
+    }
+
+    pub(crate) fn key(&self) -> &Arc<str> {
+        &self.key
+    }
+
+    pub(crate) fn owner(&self) -> OwnerToken {
+        self.owner
+    }
+
+    pub(crate) fn set_fencing_token(&mut self, token: Option<FencingToken>) {
+        self.token = token;
+    }
+
+    /// Returns the owner's request for this action.
+    pub(super) fn request(&self, action: Action) -> Request {
+        Request {
+            share: self.share,
+            is_from_owner: true,
+            // A reader that already holds the lock may restore its entry despite a reservation.
+            overtakes: self.overtakes || matches!(action, Action::Heal { .. }),
+            ..Request::new(self.key.clone(), self.owner, action)
+        }
+    }
+
+    /// Sends an extension to all nodes (E1).
+    pub(super) fn extend(&mut self, settings: &LockSettings, timeout: Duration) -> Round {
+        self.send_extension(settings, timeout, None)
+    }
+
+    /// Sends the extension that attaches a detached lease.
+    ///
+    /// The lease may have been released, and a promoted replica may have missed that release. The request carries the restart guard's
+    /// window, so that such a server does not confirm a stale key (G6).
+    pub(crate) fn extend_detached(&mut self, settings: &LockSettings) -> Round {
+        self.send_extension(settings, settings.node_budget, settings.guard)
+    }
+
+    fn send_extension(
+        &mut self,
+        settings: &LockSettings,
+        timeout: Duration,
+        guard_of_handle: Option<Duration>,
+    ) -> Round {
+        let action = Action::Extend {
+            ttl: settings.ttl,
+            guarded: settings.guard.is_some(),
+        };
+        let request = Request {
+            guard_of_handle,
+            ..self.request(action)
+        };
+        let round = Round::start(&self.nodes, &request, timeout, &self.context);
+        self.record_write(round.started, timeout, settings.ttl);
+        round
+    }
+
+    /// Sets the key again on a node that lacks it. Call this only right after a quorum has confirmed an extension, or it could revive
+    /// a lost lease (E4).
+    pub(crate) fn repair(&mut self, node: usize, settings: &LockSettings) -> Outstanding {
+        let request = self.repair_request(settings);
+        self.record_write(Instant::now(), settings.node_budget, settings.ttl);
+        self.send_to(node, request, settings.node_budget)
+    }
+
+    pub(super) fn repair_request(&self, settings: &LockSettings) -> Request {
+        self.request(Action::Heal {
+            ttl: settings.ttl,
+            fencing: self.token.map(|token| (self.fencing(settings), token)),
+        })
+    }
+
+    pub(super) fn send_to(&self, node: usize, request: Request, timeout: Duration) -> Outstanding {
+        ask(&self.nodes, node, request, timeout, &self.context)
+    }
+
+    /// Moves `expired_at` for a request that sets or extends a key. A node executes the request within its timeout or not at all
+    /// (A9), and the key then lives for `ttl`.
+    pub(super) fn record_write(&mut self, sent: Instant, timeout: Duration, ttl: Duration) {
+        self.expired_at = self.expired_at.max(sent + timeout + ttl);
+    }
+
+    /// Returns the parameters with which a node updates its fencing counter.
+    pub(super) fn fencing(&self, settings: &LockSettings) -> Fencing {
+        Fencing {
+            seed: self.nodes.time(),
+            retention: settings.retention,
+        }
+    }
+}
+
+/// Returns the timeout of an acquire. Nodes that are joining the node set are asked after the members, which takes a second round
+/// trip (N9).
+pub(super) fn acquire_timeout(nodes: &Nodes, settings: &LockSettings) -> Duration {
+    let round_trips = if nodes.members().len() < nodes.len() { 2 } else { 1 };
+    (round_trips * settings.node_budget).min(settings.ttl)
+}

@@ -1,0 +1,123 @@
+//! The holder's side of `quorlock break`: subscribes to the lock's announcements, to learn that an operator asks the holder to stop or
+//! has deleted its keys (H5).
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use super::LeaseHandle;
+use super::shared::SharedLease;
+use crate::lock::inspect::breaking::listen;
+use crate::node::{
+    ControlMessage, Listening, Operation, OwnerToken, ReleaseNotice, ReleaseSink, listen_to_all,
+};
+use crate::protocol::quorum::quorum;
+use crate::sys::mutex::lock;
+use crate::sys::timer::sleep_until;
+
+/// A holder subscribes only this long after its acquire, so that short holds need no pub/sub connections.
+pub(super) const SUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
+
+impl LeaseHandle {
+    /// Waits until an operator [asks this holder to stop](crate::Redlock::ask_to_stop), as `quorlock break` does, and acknowledges the
+    /// request. Then stop the work and release the lease, which is held and renewed meanwhile. The operator waits for the release for
+    /// about as long as the lease had left.
+    ///
+    /// This call subscribes one second after the acquire, and needs the permission to do so. Never returns once the lease has ended.
+    ///
+    /// # Cancel safety
+    /// Cancel safe, but each call subscribes again: keep the future across the iterations of a loop.
+    pub async fn asked_to_stop(&self) {
+        let lease = &self.shared;
+        sleep_until(lease.runtime(), lease.instant(lease.started + SUBSCRIBE_DELAY)).await;
+        let mut changes = lease.changes.count();
+        // Each iteration subscribes on the current node set.
+        while !lease.lock().has_ended() {
+            let nodes = lease.nodes();
+            let (mut heard, _subscriptions) = listen(&nodes, &lease.key, lease.owner);
+            while lease.is_held() && lease.nodes().version() == nodes.version() {
+                tokio::select! {
+                    biased;
+                    count = lease.changes.after(changes) => changes = count,
+                    true = async { heard.wait_for(|heard| heard.stop).await.is_ok() } => {
+                        self.send_control_message(ControlMessage::Stopping);
+                        return;
+                    }
+                }
+            }
+            lease.expire_if_due();
+        }
+        std::future::pending().await
+    }
+
+    /// Publishes a control message on all nodes, in the background.
+    pub(crate) fn send_control_message(&self, message: ControlMessage) {
+        let lease = &self.shared;
+        let owner = lease.owner;
+        let request = Operation::SendControlMessage { owner, message }.into_request(lease.key.clone());
+        let mut round = lease.send(&request, lease.settings().node_budget);
+        lease
+            .runtime()
+            .spawn(async move { round.settle(|_| false).await });
+    }
+}
+
+/// A subscription, on all nodes, to deletions of one lease's keys. Dropping it unsubscribes.
+pub(super) struct DeletionWatch {
+    /// The version of the node set on which the subscriptions were made.
+    pub(super) view_version: u64,
+    sink: Arc<DeletionSink>,
+    _subscriptions: Vec<Listening>,
+}
+
+struct DeletionSink {
+    owner: OwnerToken,
+    deletion: Notify,
+    /// The nodes on which the subscription is active.
+    subscribed: Mutex<BTreeSet<usize>>,
+    quorum: usize,
+}
+
+impl DeletionWatch {
+    /// Must be called within the client's runtime.
+    pub(super) fn subscribe(lease: &SharedLease) -> DeletionWatch {
+        let nodes = lease.nodes();
+        let sink = Arc::new(DeletionSink {
+            owner: lease.owner,
+            deletion: Notify::new(),
+            subscribed: Mutex::default(),
+            quorum: quorum(nodes.members().len()),
+        });
+        DeletionWatch {
+            view_version: nodes.version(),
+            _subscriptions: listen_to_all(&nodes, &lease.key, sink.clone()),
+            sink,
+        }
+    }
+
+    /// Waits until the lease's keys may have been deleted. This is only a hint: any client that may publish can forge an announcement.
+    /// Cancel safe.
+    pub(super) async fn announced(&self) {
+        self.sink.deletion.notified().await;
+    }
+}
+
+impl ReleaseSink for DeletionSink {
+    /// Reports a possible deletion when the subscriptions become active on a quorum, because an earlier announcement may have been missed.
+    fn set_subscribed(&self, node: usize, is_subscribed: bool) {
+        let mut subscribed = lock(&self.subscribed);
+        if !is_subscribed {
+            subscribed.remove(&node);
+        } else if subscribed.insert(node) && subscribed.len() == self.quorum {
+            self.deletion.notify_one();
+        }
+    }
+
+    fn released(&self, _: usize, owner: OwnerToken, _: ReleaseNotice) {
+        if owner == self.owner {
+            self.deletion.notify_one();
+        }
+    }
+}

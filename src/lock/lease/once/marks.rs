@@ -1,0 +1,99 @@
+//! Reads and sets completion marks: keys that record which scheduled work is done. A node accepts either request only from the
+//! lock's holder (L5).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::error::PeriodError;
+use crate::lock::lease::renew::renew;
+use crate::lock::lease::shared::SharedLease;
+use crate::lock::round::Round;
+use crate::node::{Action, Reply, Request, SetMark};
+use crate::protocol::quorum::Verdict;
+use crate::schedule::occurrence::MarkKey;
+use crate::schedule::period::DoneMark;
+use crate::sys::timer::timeout;
+
+/// How long to wait for all nodes before a quorum is enough. A shorter TTL shortens the wait.
+const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The key of an occurrence's mark. `None` selects the resource's one mark for periods of a fixed length.
+type Key<'a> = Option<&'a Arc<MarkKey>>;
+
+/// Returns the marks of the nodes that replied. The second value is an error if a mark that a quorum stored could have been missed.
+pub(super) async fn read_marks(
+    lease: &Arc<SharedLease>,
+    key: Key<'_>,
+) -> (Vec<Option<DoneMark>>, Result<(), PeriodError>) {
+    let round = ask_with_retry(lease, key, None).await;
+    let votes = round.votes();
+    let completeness = if votes.unknown_format().is_some() {
+        Err(PeriodError::UnknownFormat { votes })
+    } else if round.tally().members.verdict() == Verdict::Won {
+        Ok(())
+    } else {
+        Err(PeriodError::NoQuorum { votes })
+    };
+    (marks_of(&round), completeness)
+}
+
+/// Sets a mark on all nodes. Fails unless a quorum confirms.
+pub(super) async fn set_mark(
+    lease: &Arc<SharedLease>,
+    key: Key<'_>,
+    set: SetMark,
+) -> Result<(), PeriodError> {
+    let round = ask_with_retry(lease, key, Some(set)).await;
+    if round.tally().verdict() != Verdict::Won {
+        return Err(PeriodError::NoQuorum { votes: round.votes() });
+    }
+    Ok(())
+}
+
+/// Returns the marks of the nodes that have replied so far.
+pub(super) fn marks_of(round: &Round) -> Vec<Option<DoneMark>> {
+    let marks = (0..round.nodes().len()).filter_map(|node| match round.reply(node) {
+        Some(Reply::Mark { mark }) => Some(mark),
+        _ => None,
+    });
+    marks.collect()
+}
+
+/// Sends a request to all nodes that reads the mark, or sets it if `set` is given.
+pub(super) fn send(lease: &SharedLease, key: Key<'_>, set: Option<SetMark>) -> Round {
+    let settings = lease.settings();
+    let request = Request {
+        mark_key: key.cloned(),
+        ..Request::new(lease.key.clone(), lease.owner, Action::Mark { set })
+    };
+    lease.send(
+        &request,
+        settings.node_budget.max(settings.ttl.min(ALL_NODES_TIMEOUT)),
+    )
+}
+
+async fn ask_with_retry(lease: &Arc<SharedLease>, key: Key<'_>, set: Option<SetMark>) -> Round {
+    let round = ask(lease, key, set).await;
+    if round.tally().verdict() == Verdict::Won {
+        return round;
+    }
+    // If the node set has changed, the new nodes refuse the request until a renewal has copied the lock's key to them.
+    let renewed_version = lease.lock().view().version();
+    if lease.context.set.version() > renewed_version && renew(lease).await.is_ok() {
+        return ask(lease, key, set).await;
+    }
+    round
+}
+
+async fn ask(lease: &SharedLease, key: Key<'_>, set: Option<SetMark>) -> Round {
+    let mut round = send(lease, key, set);
+    // Wait briefly for all nodes, so that the mark reaches as many as possible. After that, a quorum is enough.
+    let max_wait = ALL_NODES_TIMEOUT.min(round.timeout);
+    if timeout(lease.runtime(), max_wait, round.settle(|_| false))
+        .await
+        .is_none()
+    {
+        round.settle(|tally| tally.verdict() != Verdict::Pending).await;
+    }
+    round
+}

@@ -1,0 +1,378 @@
+//! The part of a lease that its owner, its handles and its background tasks share.
+//!
+//! Everything mutable is in one [`LeaseState`] behind one mutex. This file adds what that state machine leaves out: the clock, waking
+//! the tasks that wait for a change, and the logs and metrics of a loss.
+//!
+//! Extensions and repairs are sent while the mutex is locked. A release takes the keys out under the same mutex, so no request that
+//! sets or extends a key can follow the deletion (E2). The clock is read under the mutex, too, so once any task has seen the deadline
+//! pass, no renewal can move it.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, SystemTime};
+
+use tokio::time::Instant;
+use tracing::Span;
+
+use super::state::{GivenUp, HeldCounters, LeaseState, NodeView};
+use crate::error::{ExtendError, LossReason, Lost};
+use crate::lock::context::Context;
+use crate::lock::keys::claim::Claim;
+use crate::lock::keys::late_grants::LateGrants;
+use crate::lock::round::Round;
+use crate::node::votes::Votes;
+use crate::node::{Nodes, OwnerToken, Request};
+use crate::options::LockSettings;
+use crate::protocol::expiry::Expiries;
+use crate::protocol::group::Kind;
+use crate::protocol::quorum::Lists;
+use crate::protocol::token::FencingToken;
+use crate::sys::changes::ChangeCount;
+use crate::sys::clock::Moment;
+use crate::sys::metrics::{self, GaugeGuard, Label};
+use crate::sys::millis;
+use crate::sys::mutex::lock;
+use crate::sys::runtime::Runtime;
+use crate::sys::timer::sleep_until;
+
+pub(super) const LOG_TARGET: &str = "quorlock::lease::state::ending";
+
+type State = LeaseState<Box<Claim>, Nodes>;
+
+/// The result of a successful acquire or attach, from which a lease starts.
+pub(crate) struct Grant {
+    pub(crate) claim: Box<Claim>,
+    pub(crate) votes: Votes,
+    pub(crate) token: Option<FencingToken>,
+    /// The time just before the request was sent.
+    pub(crate) started: Moment,
+    /// Until when each node that granted the lock keeps the key.
+    pub(crate) expiries: Expiries,
+    pub(crate) late_grants: Option<LateGrants>,
+    pub(crate) attempts: u32,
+    pub(crate) waited: Duration,
+}
+
+/// One lease. All fields except `state` and `changes` are fixed when the lock is acquired.
+pub(crate) struct SharedLease {
+    pub(crate) resource: Arc<str>,
+    /// The lock's key on the nodes.
+    pub(super) key: Arc<str>,
+    /// The value of that key.
+    pub(super) owner: OwnerToken,
+    pub(crate) kind: Kind,
+    pub(super) label: Label,
+    /// The nodes' replies to the acquire.
+    pub(super) votes: Votes,
+    /// `None` if fencing is off. Extensions do not change the token (F6).
+    pub(crate) token: Option<FencingToken>,
+    /// The time just before the acquire was sent (A5).
+    pub(crate) started: Moment,
+    pub(super) attempts: u32,
+    pub(super) waited: Duration,
+    pub(super) acquired_at: SystemTime,
+    pub(super) context: Context,
+    late_grants: Option<LateGrants>,
+    state: Mutex<State>,
+    /// Increases when the deadline moves or the lease ends. Read it before the state, so that no change is missed.
+    pub(super) changes: ChangeCount,
+}
+
+impl NodeView for Nodes {
+    fn version(&self) -> u64 {
+        Nodes::version(self)
+    }
+
+    fn lists(&self) -> Lists {
+        Nodes::lists(self)
+    }
+
+    fn name(&self, node: usize) -> Arc<str> {
+        self[node].name().clone()
+    }
+
+    fn clock_advanced(&self, node: usize) -> Duration {
+        self[node].clock_advanced()
+    }
+}
+
+impl SharedLease {
+    pub(crate) fn new(resource: Arc<str>, settings: LockSettings, grant: Grant) -> Arc<SharedLease> {
+        let keys = grant.claim.keys();
+        let (context, nodes) = (keys.context().clone(), keys.nodes().clone());
+        let counters = HeldCounters {
+            _clock: context.clock.count_lease(),
+            _gauge: GaugeGuard::lease(settings.label),
+        };
+        let lease = Arc::new(SharedLease {
+            resource,
+            key: keys.key().clone(),
+            owner: keys.owner(),
+            kind: settings.kind,
+            label: settings.label,
+            votes: grant.votes,
+            token: grant.token,
+            started: grant.started,
+            attempts: grant.attempts,
+            waited: grant.waited,
+            acquired_at: context.clock.wall_time(),
+            late_grants: grant.late_grants,
+            state: Mutex::new(LeaseState::new(
+                grant.claim,
+                counters,
+                settings,
+                grant.started,
+                nodes,
+                grant.expiries,
+                context.clock.slept(),
+            )),
+            changes: ChangeCount::default(),
+            context,
+        });
+        // A node's clock may have jumped during the acquire.
+        drop(lease.lock_current());
+        lease
+    }
+
+    /// Locks the state. Use [`lock_current`](Self::lock_current) instead to read the deadline.
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// Locks the state, after moving the deadline earlier if nodes' clocks have jumped forward.
+    pub(super) fn lock_current(&self) -> MutexGuard<'_, State> {
+        let jumps = self.clock_jumps().count();
+        let mut state = self.lock();
+        let has_moved = state.apply_clock_jumps(jumps, || {
+            self.late_grants
+                .as_ref()
+                .map_or_else(Vec::new, LateGrants::received)
+        });
+        if !has_moved {
+            return state;
+        }
+        drop(state);
+        self.changes.add();
+        self.lock()
+    }
+
+    pub(crate) fn settings(&self) -> LockSettings {
+        *self.lock().settings()
+    }
+
+    /// Changes the settings. A new maximum hold may move the deadline earlier.
+    pub(super) fn change_settings<T>(&self, change: impl FnOnce(&mut LockSettings) -> T) -> T {
+        let mut state = self.lock();
+        let result = state.change_settings(change);
+        let has_max_hold = state.max_hold_end().is_some();
+        drop(state);
+        if has_max_hold {
+            self.changes.add();
+        }
+        result
+    }
+
+    /// Sets a minimum hold, counted from `started` (L4). The keys of a lease that has ended are not affected.
+    pub(crate) fn keep_for(&self, min_hold: Duration) {
+        self.change_settings(|settings| settings.min_hold = settings.min_hold.max(min_hold));
+        if let Some(claim) = self.lock_current().keys_if_held(self.now()) {
+            claim.keep_for(min_hold);
+        }
+    }
+
+    /// Returns the number of `Lease` values that own the lock. Once it is zero, it stays zero.
+    pub(crate) fn owners(&self) -> usize {
+        self.lock().owners()
+    }
+
+    /// Returns the TTL that the nodes have confirmed.
+    pub(super) fn ttl(&self) -> Duration {
+        self.lock().confirmed_ttl()
+    }
+
+    pub(super) fn deadline(&self) -> Moment {
+        self.lock_current().deadline()
+    }
+
+    /// Returns the time until the deadline, or zero if the lease has ended.
+    pub(crate) fn remaining(&self) -> Duration {
+        self.lock_current().remaining(self.now())
+    }
+
+    /// Returns whether the lease has not ended and its deadline has not passed.
+    pub(crate) fn is_held(&self) -> bool {
+        !self.remaining().is_zero()
+    }
+
+    /// Returns the lease's `tracing` span, or a disabled span once the keys have been given up.
+    pub(super) fn span(&self) -> Span {
+        self.lock()
+            .keys()
+            .map_or_else(Span::none, |claim| claim.span().clone())
+    }
+
+    /// Returns the nodes of the current node set, which may be newer than that of the last renewal.
+    pub(super) fn nodes(&self) -> Nodes {
+        self.context.nodes()
+    }
+
+    /// Sends a request to all current nodes. It must not set or extend the lock's key, because it is not ordered before the release.
+    pub(super) fn send(&self, request: &Request, timeout: Duration) -> Round {
+        Round::start(&self.nodes(), request, timeout, &self.context)
+    }
+
+    pub(super) fn runtime(&self) -> &Runtime {
+        &self.context.runtime
+    }
+
+    pub(crate) fn now(&self) -> Moment {
+        self.context.clock.now()
+    }
+
+    pub(super) fn wall_time(&self) -> SystemTime {
+        self.context.clock.wall_time()
+    }
+
+    /// Converts a moment for use with timers. The result is too late if the machine is suspended afterwards.
+    pub(crate) fn instant(&self, moment: Moment) -> Instant {
+        self.context.clock.instant(moment)
+    }
+
+    /// Returns a count that increases when a node's clock jumps or this machine resumes. Timers must then be set again (R4).
+    pub(super) fn clock_jumps(&self) -> &ChangeCount {
+        self.context.clock.jumps()
+    }
+
+    /// Returns the milliseconds since the acquire was sent.
+    pub(super) fn held_ms(&self) -> u64 {
+        millis(self.now().since(self.started))
+    }
+
+    /// Marks the lease as lost if its deadline has passed (E3).
+    pub(super) fn expire_if_due(&self) {
+        let state = self.lock_current();
+        if state.is_overdue(self.now()) {
+            let reason = self.expiry_reason(&state);
+            drop(state);
+            self.lose(reason);
+        }
+    }
+
+    /// Marks the lease as lost and reports the loss, unless the lease has ended already.
+    pub(super) fn lose(&self, reason: LossReason) {
+        let span = self.span();
+        if !self.lock().lose(reason.clone()) {
+            return;
+        }
+        self.announce_end();
+        let (resource, kind, held_ms) = (&*self.resource, reason.kind(), self.held_ms());
+        metrics::lost(self.label, kind);
+        span.in_scope(|| tracing::warn!(target: LOG_TARGET, resource, reason = kind, held_ms, cause = %reason, "lease lost"));
+        if reason == LossReason::MaxHold {
+            // The maximum hold is a promise to the waiters, so the keys are deleted at once (E6).
+            let claim = self.lock().take_lost_keys();
+            drop(claim);
+            return;
+        }
+        // After any other loss, the remaining keys stay, to keep the next holder out while the work is stopping (E6).
+        let observer = self.lock().keys().and_then(|claim| claim.observer());
+        if let Some(observer) = observer {
+            observer.lost();
+        }
+    }
+
+    /// Ends the lease on behalf of its owner, and returns the claim on its keys. Dropping the claim deletes them.
+    pub(super) fn give_up(&self) -> GivenUp<Box<Claim>> {
+        self.expire_if_due();
+        let given_up = self.lock().give_up();
+        if matches!(given_up, GivenUp::Held(_)) {
+            self.announce_end();
+        }
+        given_up
+    }
+
+    fn announce_end(&self) {
+        self.changes.add();
+        metrics::hold_ended(self.label, self.now().since(self.started));
+    }
+
+    /// Returns how the lease was lost, or else how it would be lost at its deadline.
+    pub(crate) fn loss(&self) -> Lost {
+        let state = self.lock();
+        let reason = state.loss().cloned();
+        self.lost(reason.unwrap_or_else(|| self.expiry_reason(&state)))
+    }
+
+    /// Returns the error for an extension of a lease that has ended, or whose deadline has passed.
+    pub(super) fn ended_error(&self) -> ExtendError {
+        self.expire_if_due();
+        match self.lock().loss() {
+            Some(reason) => ExtendError::Lost(self.lost(reason.clone())),
+            None => ExtendError::Released,
+        }
+    }
+
+    pub(super) fn lost(&self, reason: LossReason) -> Lost {
+        Lost {
+            resource: self.resource.clone(),
+            reason,
+        }
+    }
+
+    fn expiry_reason(&self, state: &State) -> LossReason {
+        let slept = self.context.clock.slept();
+        state.expiry_reason(self.now(), slept)
+    }
+
+    /// Waits until the lease is lost, or has at most `lead` left. Never returns if the lease is released first.
+    pub(super) async fn lost_or_within(&self, lead: Duration) -> Lost {
+        loop {
+            let (changes, jumps) = (self.changes.count(), self.clock_jumps().count());
+            let deadline = {
+                let state = self.lock_current();
+                if let Some(reason) = state.loss() {
+                    return self.lost(reason.clone());
+                }
+                if state.has_ended() {
+                    break;
+                }
+                state.deadline()
+            };
+            let due = deadline.checked_sub(lead).unwrap_or(self.started);
+            tokio::select! {
+                biased;
+                _ = self.changes.after(changes) => {}
+                _ = self.clock_jumps().after(jumps) => {}
+                // A timer, so that the loss is reported even if no node replies (E3).
+                () = sleep_until(self.runtime(), self.instant(due)) => {
+                    self.expire_if_due();
+                    let state = self.lock();
+                    // The lease may have been renewed, or may have ended, just as the timer fired.
+                    if !state.has_ended() && state.deadline() == deadline {
+                        return self.lost(self.expiry_reason(&state));
+                    }
+                }
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Waits until another task has marked the lease as lost or has given it up. This sets no timer for the deadline.
+    pub(super) async fn marked_as_ended(&self) {
+        loop {
+            let changes = self.changes.count();
+            if self.lock().has_ended() {
+                return;
+            }
+            self.changes.after(changes).await;
+        }
+    }
+
+    /// Waits until the lease is lost, released or dropped.
+    pub(super) async fn ended(&self) {
+        tokio::select! {
+            biased;
+            _ = self.lost_or_within(Duration::ZERO) => {}
+            () = self.marked_as_ended() => {}
+        }
+    }
+}
