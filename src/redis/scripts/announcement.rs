@@ -1,4 +1,4 @@
-//! The texts that the lock script publishes, and their channels. `docs/formats.md` lists them.
+//! Encodes and decodes the pub/sub messages that the lock script publishes, and names their channels. `docs/formats.md` has the format.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -44,17 +44,18 @@ fn sender(Sender { id, count }: Sender, to: &mut BytesMut) {
     hexadecimal::<8>(count.into(), to);
 }
 
-/// Appends a number of `N` hexadecimal digits. Each release has two, and `write!` takes several times as long.
+/// Appends a number as `N` hexadecimal digits. This runs at least twice for each release, and `write!` is several times slower.
 fn hexadecimal<const N: usize>(number: u64, to: &mut BytesMut) {
-    let digit = |place| b"0123456789abcdef"[(number >> (4 * (N - 1 - place))) as usize % 16];
-    to.extend_from_slice(&std::array::from_fn::<u8, N, _>(digit));
+    let digits: [u8; N] =
+        std::array::from_fn(|place| b"0123456789abcdef"[(number >> (4 * (N - 1 - place))) as usize % 16]);
+    to.extend_from_slice(&digits);
 }
 
 fn slot_millis(slot: Duration) -> u128 {
     slot.min(LONGEST_SLOT).as_millis()
 }
 
-/// Returns the channel of a lock's announcements. It names the database, because all databases share their channels.
+/// Returns the channel of a lock's announcements. Its name includes the database, because Redis channels are shared by all databases.
 pub(crate) fn channel(key: &str, database: u8) -> String {
     format!("{key}#free{}", channel_suffix(database))
 }
@@ -66,7 +67,7 @@ pub(super) fn channel_suffix(database: u8) -> String {
     }
 }
 
-/// Reads an announcement. `None` if the text is something else: any client may publish there.
+/// Decodes an announcement. Returns `None` for any other text, since any client may publish in the channel.
 pub(crate) fn announced(text: &str) -> Option<Announcement> {
     let mut rest = text;
     let kind = match field(&mut rest, 1)? {
@@ -83,29 +84,36 @@ pub(crate) fn announced(text: &str) -> Option<Announcement> {
         _ => return None,
     };
     let owner = OwnerToken::from_value(field(&mut rest, 36)?)?;
-    // There is no turn if the lock was abandoned, or if an earlier version announced the release.
-    let turn = match rest.is_empty() {
-        true => None,
-        false => Some(Turn {
-            from: read_sender(&mut rest)?,
-            next: match rest.is_empty() {
-                true => None,
-                false => Some(Successor {
-                    id: read_id(&mut rest)?,
-                    slot: read_slot(&mut rest)?,
-                }),
-            },
-        }),
+    // The message ends here if the lock was abandoned, or if an earlier version published it.
+    let turn = if rest.is_empty() {
+        None
+    } else {
+        Some(read_turn(&mut rest)?)
     };
     rest.is_empty()
         .then_some(Announcement::Release(owner, ReleaseNotice { kind, turn }))
 }
 
-/// Takes bytes off the text. `None` if there are too few.
+/// Removes and returns the first `length` bytes. `None` if there are too few.
 fn field<'a>(rest: &mut &'a str, length: usize) -> Option<&'a str> {
     let (field, behind) = rest.split_at_checked(length)?;
     *rest = behind;
     Some(field)
+}
+
+fn read_turn(rest: &mut &str) -> Option<Turn> {
+    let from = read_sender(rest)?;
+    if rest.is_empty() {
+        return Some(Turn { from, next: None });
+    }
+    let next = Successor {
+        id: read_id(rest)?,
+        slot: read_slot(rest)?,
+    };
+    Some(Turn {
+        from,
+        next: Some(next),
+    })
 }
 
 fn read_sender(rest: &mut &str) -> Option<Sender> {
@@ -123,11 +131,13 @@ fn read_slot(rest: &mut &str) -> Option<Duration> {
     (slot <= LONGEST_SLOT).then_some(slot)
 }
 
-/// Reads a number of digits only, without a sign.
+/// Parses a number strictly: no sign, and no upper-case digits.
 fn number(digits: &str, radix: u32) -> Option<u64> {
-    let is_digit = |digit: char| digit.is_digit(radix) && !digit.is_ascii_uppercase();
-    digits
+    if !digits
         .chars()
-        .all(is_digit)
-        .then(|| u64::from_str_radix(digits, radix).ok())?
+        .all(|digit| digit.is_digit(radix) && !digit.is_ascii_uppercase())
+    {
+        return None;
+    }
+    u64::from_str_radix(digits, radix).ok()
 }

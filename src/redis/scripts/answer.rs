@@ -1,4 +1,4 @@
-//! Decodes the lock script's answers.
+//! Decodes the lock script's return value into a [`Reply`] or a [`Fault`] for each request. The top of `lock.lua` describes the format.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::redis::wire::fault;
 use crate::redis::wire::resp::Value;
 use crate::schedule::period::DoneMark;
 
-// The script's replies. Counters are positive, and NOTIFIED never answers a request for a counter.
+// The script's status codes. A counter is positive, too, but a request that returns a counter never returns NOTIFIED.
 const NOTIFIED: i64 = 1;
 const DONE: i64 = 0;
 const TOO_LATE: i64 = -1;
@@ -36,17 +36,20 @@ pub(crate) fn read<'a>(
     items: impl ExactSizeIterator<Item = Item<'a>> + Clone,
 ) -> Result<Answer, Fault> {
     let Value::List(mut entries) = answer else {
-        return Err(nonsense(format!("{} instead of a list", answer.kind())));
+        return Err(protocol_fault(format!("{} instead of a list", answer.kind())));
     };
-    // The time follows the replies, if a request needs it.
-    let timed = items.clone().any(|item| item.is_timed());
-    if entries.len() != items.len() + usize::from(timed) {
+    // If any request made the script read the time, the time is the last entry.
+    let has_time = items.clone().any(|item| item.is_timed());
+    if entries.len() != items.len() + usize::from(has_time) {
         let count = entries.len();
-        return Err(nonsense(format!("{count} entries for {} requests", items.len())));
+        return Err(protocol_fault(format!(
+            "{count} entries for {} requests",
+            items.len()
+        )));
     }
-    let node_time = match entries.pop_if(|_| timed) {
+    let node_time = match entries.pop_if(|_| has_time) {
         Some(Value::Integer(time)) => Some(time),
-        Some(other) => return Err(nonsense(format!("{} instead of the time", other.kind()))),
+        Some(other) => return Err(protocol_fault(format!("{} instead of the time", other.kind()))),
         None => None,
     };
     let replies = entries
@@ -55,7 +58,9 @@ pub(crate) fn read<'a>(
         .map(|(entry, item)| match (entry, node_time) {
             (Value::Integer(TOO_EARLY), Some(now)) => Err(target
                 .too_early(item.guard, item.earliest(target), now)
-                .unwrap_or_else(|| nonsense("refused as too early, but it was not".into()))),
+                .unwrap_or_else(|| {
+                    protocol_fault("the script reported a restart guard that has already ended".into())
+                })),
             (Value::Integer(EVICTED), _) if item.guarded().is_some() => Err(Fault::Evicted {
                 remaining: item.guard.length(item.guarded().unwrap_or_default()),
             }),
@@ -66,12 +71,12 @@ pub(crate) fn read<'a>(
 }
 
 fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
-    let (sets, counts) = match request.action {
+    let (sets_key, has_counter) = match request.action {
         Action::Acquire { fencing, .. } => (true, fencing.is_some()),
         Action::Heal { fencing, .. } => (true, fencing.is_some()),
         _ => (false, false),
     };
-    let needs_key = !sets && !matches!(request.action, Action::Announce(_));
+    let needs_key = !sets_key && !matches!(request.action, Action::Announce(_));
     match (entry, request.action) {
         (Value::Text(error), _) => {
             let text = String::from_utf8_lossy(&error);
@@ -83,40 +88,40 @@ fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
         (Value::Integer(OTHER_INCARNATION), action) if !matches!(action, Action::Release { .. }) => {
             Err(Fault::OtherMemory)
         }
-        (Value::Integer(TOO_LATE), action) if sets || matches!(action, Action::Extend { .. }) => {
+        (Value::Integer(TOO_LATE), action) if sets_key || matches!(action, Action::Extend { .. }) => {
             Err(Fault::TooLate)
         }
-        (Value::Integer(DONE), _) if sets && !counts => Ok(Reply::Granted { counter: None }),
-        // The key was held at the SET, and gone at the GET.
-        (Value::Integer(MISSING), _) if sets => Ok(Reply::Held {
+        (Value::Integer(DONE), _) if sets_key && !has_counter => Ok(Reply::Granted { counter: None }),
+        // The key existed at the SET, but had expired by the GET.
+        (Value::Integer(MISSING), _) if sets_key => Ok(Reply::Held {
             remaining: Some(Duration::ZERO),
             holder: None,
         }),
-        (Value::List(held), _) if sets => match held.as_slice() {
+        (Value::List(held), _) if sets_key => match held.as_slice() {
             [Value::Integer(counter), Value::Integer(limit)] if request.share.is_some() => {
                 Ok(Reply::Joined {
-                    counter: counts.then(|| counter_of(*counter)).transpose()?,
+                    counter: has_counter.then(|| counter_of(*counter)).transpose()?,
                     other_limit: u16::try_from(*limit).unwrap_or(u16::MAX),
                 })
             }
             [Value::Integer(left), holder, why @ ..] if !why.is_empty() => Ok(Reply::Barred {
                 remaining: u64::try_from(*left).ok().map(Duration::from_millis),
                 holder: holder.as_str().and_then(OwnerToken::from_value),
-                by: barrier(why).ok_or_else(|| nonsense("a refusal for an unknown reason".into()))?,
+                by: barrier(why).ok_or_else(|| protocol_fault("a refusal for an unknown reason".into()))?,
             }),
             [Value::Integer(left), holder] => Ok(Reply::Held {
                 remaining: match left {
                     -1 => None,
-                    // -2: the key was held, and is gone by now.
+                    // PTTL returns -2 if the key has expired in the meantime.
                     left => Some(Duration::from_millis(u64::try_from(*left).unwrap_or(0))),
                 },
                 holder: holder.as_str().and_then(OwnerToken::from_value),
             }),
-            _ => Err(nonsense(
+            _ => Err(protocol_fault(
                 "a held key without its remaining time and its holder".into(),
             )),
         },
-        (Value::Integer(number), _) if counts => counter_of(number).map(|counter| Reply::Granted {
+        (Value::Integer(number), _) if has_counter => counter_of(number).map(|counter| Reply::Granted {
             counter: Some(counter),
         }),
         (Value::Integer(DONE), Action::Extend { .. }) => Ok(Reply::Extended),
@@ -134,18 +139,21 @@ fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
                     length_ms: *length_ms as u64,
                 }),
             }),
-            _ => Err(nonsense("no mark of a period".into())),
+            _ => Err(protocol_fault("a malformed completion mark".into())),
         },
         (Value::Integer(MISSING), _) if needs_key => Ok(Reply::Missing),
         (Value::Integer(FOREIGN), _) if needs_key => Ok(Reply::Foreign),
         (Value::Integer(number), Action::Raise { .. }) => {
             counter_of(number).map(|counter| Reply::Raised { counter })
         }
-        (other, action) => Err(nonsense(format!("{} in answer to {action:?}", other.kind()))),
+        (other, action) => Err(protocol_fault(format!(
+            "{} in answer to {action:?}",
+            other.kind()
+        ))),
     }
 }
 
-/// Reads why `group.lua` has refused.
+/// Decodes the reason for a refusal by `group.lua`.
 fn barrier(why: &[Value]) -> Option<Barrier> {
     Some(match why {
         [Value::Integer(1)] => Barrier::Readers,
@@ -162,10 +170,11 @@ fn barrier(why: &[Value]) -> Option<Barrier> {
 
 /// Reads a counter. Fails if it is out of range, so that no token is issued from it (F6).
 fn counter_of(number: i64) -> Result<FencingToken, Fault> {
-    FencingToken::try_from(number).map_err(|error| nonsense(format!("fencing counter {number}: {error}")))
+    FencingToken::try_from(number)
+        .map_err(|error| protocol_fault(format!("fencing counter {number}: {error}")))
 }
 
-fn nonsense(detail: String) -> Fault {
+fn protocol_fault(detail: String) -> Fault {
     Fault::Protocol {
         detail: Arc::from(detail),
     }

@@ -1,4 +1,4 @@
--- Reads and writes what a change of the set of nodes needs (N). Follows marks.lua.
+-- One node's side of a change of the node set: stores the consensus state, and copies counters and completion marks (N). Follows marks.lua.
 --
 --   KEYS   the node's record; the lists of nodes in use
 --   ARGV   the 34 characters that the record begins with; the operation; its arguments
@@ -9,7 +9,7 @@
 --            expiry), and the time in seconds.
 --   import   Takes marks in that form, each followed by the key of its backup. A stored mark that ends no earlier stays.
 --
--- Returns -4 if the node has another incarnation. Fails with "FORMAT" and the key if a counter or a mark cannot be read.
+-- Returns -4 if the server may have lost its keys (another incarnation). Fails with "FORMAT" and the key if a counter or a mark cannot be parsed.
 
 local record, operation = redis.call('GET', KEYS[1]), ARGV[2]
 if not record or record:sub(1, 34) ~= ARGV[1] then return -4 end
@@ -31,7 +31,7 @@ if operation == 'export' then
   for _, key in ipairs(page[2]) do
     local failure = collect_marks(key, any_key, marks)
     if key:find('#fence$') then
-      -- Also a counter that may not be read is a failure: a counter must not be overlooked.
+      -- A counter that the user may not read is an error, too: skipping it could make fencing tokens go backwards.
       local counter
       counter, failure = read_string(key)
       if counter and (not counter:find('^%-?%d+$') or counter:find(('%d'):rep(17))) then failure = 'FORMAT ' .. key end
@@ -52,7 +52,7 @@ for i = 3, #ARGV, 4 do
   if not stored or its_end(stored) < its_end(value) then
     failure = store_mark(key, backup, value, life, may_evict)
   elseif may_evict and left > 0 then
-    -- The mark may lack its copy: an earlier version has set it, or the policy has changed since.
+    -- The mark may have no backup copy, if an earlier version set it or the eviction policy has changed since.
     failure = store_mark(key, backup, stored, left, true)
   end
   if failure then return { err = failure } end

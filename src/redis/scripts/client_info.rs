@@ -1,35 +1,36 @@
-//! Encodes a client's description as one word, for its registration.
+//! Encodes a client's description of itself (name, host, PID, version) for its registration on the nodes.
+//!
+//! The format is `name=…&host=…`, percent-encoded so that it contains no spaces.
 
-use std::fmt::Write;
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::node::{ClientInfo, LocalClient};
 
-/// Registrations are split at blanks, descriptions at `&` and `=`.
+/// The separators: a registration is split at spaces, and a description at `&` and `=`.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'&').add(b'=');
 /// The description of an anonymous client.
 const ANONYMOUS: &str = "-";
-/// The field of a client that has ever held a lock. An anonymous client has it, too.
+/// Appended to the description once the client has held a lock, even if the client is anonymous.
 pub(crate) const HELD_FIELD: &str = "&held=1";
 
-/// Returns the description of this process. `name` replaces the executable's.
+/// Returns the description of this process. Its name defaults to that of the executable.
 pub(crate) fn this_process(name: Option<String>) -> ClientInfo {
-    let executable = || {
-        let path = std::env::current_exe().ok();
-        let name = path.as_deref().and_then(|path| path.file_name());
-        name.map_or_else(
-            || "unknown".to_owned(),
-            |name| name.to_string_lossy().into_owned(),
-        )
-    };
     ClientInfo {
-        name: name.unwrap_or_else(executable),
+        name: name.unwrap_or_else(executable_name),
         host: host(),
         pid: crate::sys::host::process_id(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         locks: 0,
+    }
+}
+
+fn executable_name() -> String {
+    let path = std::env::current_exe().ok();
+    match path.as_deref().and_then(|path| path.file_name()) {
+        Some(name) => name.to_string_lossy().into_owned(),
+        None => "unknown".to_owned(),
     }
 }
 
@@ -44,32 +45,27 @@ fn host() -> String {
     name.unwrap_or_else(|_| "unknown host".to_owned())
 }
 
-/// Returns the name of this client's connections in `CLIENT LIST`, where blanks are not allowed.
+/// Returns the name of this client's connections in `CLIENT LIST`. Redis allows no spaces in it.
 pub(crate) fn connection_name(client: &LocalClient) -> String {
     let Some(info) = &client.info else {
         return "quorlock".to_owned();
     };
-    let shown = |c: char| if c.is_ascii_graphic() { c } else { '_' };
-    let name: String = info.name.chars().map(shown).collect();
+    let name = info.name.replace(|c: char| !c.is_ascii_graphic(), "_");
     format!("quorlock/{name}/{}", client.id)
 }
 
-/// Encodes a description as one word. `locks` is how many locks the client holds now.
+/// Encodes a description. `locks` is the number of locks that the client currently holds.
 pub(crate) fn encode(info: Option<&ClientInfo>, locks: usize) -> String {
     let Some(info) = info else {
         return ANONYMOUS.to_owned();
     };
-    let text = |text: &str| utf8_percent_encode(text, ESCAPED).to_string();
-    let mut word = String::new();
-    let _ = write!(
-        word,
+    format!(
         "name={}&host={}&pid={}&version={}&locks={locks}",
-        text(&info.name),
-        text(&info.host),
+        utf8_percent_encode(&info.name, ESCAPED),
+        utf8_percent_encode(&info.host, ESCAPED),
         info.pid,
-        text(&info.version),
-    );
-    word
+        utf8_percent_encode(&info.version, ESCAPED),
+    )
 }
 
 /// Returns the description's field for the client's guard window.
@@ -78,41 +74,28 @@ pub(crate) fn window_field(window: Duration) -> String {
 }
 
 /// Returns the guard window in a description. `None` if it has none.
-pub(crate) fn window(word: &str) -> Option<Duration> {
-    let millis = word.split('&').find_map(|field| field.strip_prefix("window="))?;
+pub(crate) fn window(encoded: &str) -> Option<Duration> {
+    let millis = encoded
+        .split('&')
+        .find_map(|field| field.strip_prefix("window="))?;
     millis.parse().ok().map(Duration::from_millis)
 }
 
-/// Returns whether the client has ever held a lock. Version 0.2.1 and earlier tell only of the locks that they hold now.
-pub(crate) fn has_held_lock(word: &str) -> bool {
-    word.contains(HELD_FIELD) || decode(word).is_some_and(|info| info.locks > 0)
+/// Returns whether the client has ever held a lock. Version 0.2.1 and earlier report only the locks that they currently hold.
+pub(crate) fn has_held_lock(encoded: &str) -> bool {
+    encoded.contains(HELD_FIELD) || decode(encoded).is_some_and(|info| info.locks > 0)
 }
 
 /// Decodes a description. `None` if the client is anonymous, or the format is unknown.
-pub(crate) fn decode(word: &str) -> Option<ClientInfo> {
+pub(crate) fn decode(encoded: &str) -> Option<ClientInfo> {
     let mut info = ClientInfo::default();
-    for field in word.split('&') {
+    for field in encoded.split('&') {
         let (name, value) = field.split_once('=')?;
-        // Another client wrote this text, and a terminal would act on control characters.
-        let shown = |c: char| {
-            if c.is_control() {
-                char::REPLACEMENT_CHARACTER
-            } else {
-                c
-            }
-        };
-        let text = || {
-            percent_decode_str(value)
-                .decode_utf8_lossy()
-                .chars()
-                .map(shown)
-                .collect()
-        };
         match name {
-            "name" => info.name = text(),
-            "host" => info.host = text(),
+            "name" => info.name = decode_text(value),
+            "host" => info.host = decode_text(value),
             "pid" => info.pid = value.parse().ok()?,
-            "version" => info.version = text(),
+            "version" => info.version = decode_text(value),
             "locks" => info.locks = value.parse().ok()?,
             // Later versions may add fields.
             _ => {}
@@ -121,14 +104,21 @@ pub(crate) fn decode(word: &str) -> Option<ClientInfo> {
     Some(info)
 }
 
-/// Returns a description for people.
-pub(crate) fn readable(word: &str) -> String {
-    match decode(word) {
+/// Decodes a field. Control characters are replaced, because another client wrote the text and it may be printed to a terminal.
+fn decode_text(value: &str) -> String {
+    percent_decode_str(value)
+        .decode_utf8_lossy()
+        .replace(char::is_control, "\u{fffd}")
+}
+
+/// Formats an encoded description for messages.
+pub(crate) fn readable(encoded: &str) -> String {
+    match decode(encoded) {
         Some(info) => info.to_string(),
-        None if word.split('&').next() == Some(ANONYMOUS) => {
+        None if encoded.split('&').next() == Some(ANONYMOUS) => {
             "a client that does not tell who it is".to_owned()
         }
-        None => percent_decode_str(word).decode_utf8_lossy().into_owned(),
+        None => percent_decode_str(encoded).decode_utf8_lossy().into_owned(),
     }
 }
 
@@ -137,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_description_is_one_word_and_can_be_read() {
+    fn description_round_trips() {
         let odd = ClientInfo {
             name: "a b&c=d%20".into(),
             host: "höst".into(),
@@ -145,10 +135,13 @@ mod tests {
             version: "1".into(),
             locks: 3,
         };
-        let word = encode(Some(&odd), 3);
-        assert!(!word.contains(|c: char| c.is_whitespace()), "{word}");
-        assert_eq!(decode(&word), Some(odd));
-        assert_eq!(decode(&format!("{word}&later=x")).map(|info| info.pid), Some(7));
+        let encoded = encode(Some(&odd), 3);
+        assert!(!encoded.contains(|c: char| c.is_whitespace()), "{encoded}");
+        assert_eq!(decode(&encoded), Some(odd));
+        assert_eq!(
+            decode(&format!("{encoded}&later=x")).map(|info| info.pid),
+            Some(7)
+        );
         let odd = ClientInfo {
             name: "\u{1b}[2J\nx".into(),
             ..ClientInfo::default()
@@ -161,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_have_names_that_servers_accept() {
+    fn connection_name_has_no_spaces() {
         let id = crate::node::ClientId::new(0xab);
         let info = Some(this_process(Some("a b\n".into())));
         assert_eq!(
@@ -172,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_is_known_by_either_field() {
+    fn either_field_shows_a_held_lock() {
         let own = this_process(Some(HELD_FIELD.into()));
         assert!(!has_held_lock(&encode(Some(&own), 0)));
         assert!(has_held_lock(&encode(Some(&own), 1)));
@@ -182,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_may_hide_who_it_is() {
+    fn anonymous_and_malformed_descriptions() {
         assert_eq!(decode(&encode(None, 3)), None);
         assert_eq!(readable("-"), "a client that does not tell who it is");
         assert_eq!(readable("worker%20on%20a"), "worker on a");

@@ -1,4 +1,4 @@
--- Deletes a mark and its copy (L7). Follows marks.lua.
+-- Deletes a completion mark and its backup copy (L7). Follows marks.lua.
 --
 --   KEYS   the mark; its backup
 --

@@ -25,7 +25,7 @@ const PREFIX: &str = "quorlock:";
 /// The script's text.
 pub const TEXT: &str = super::LOCK;
 
-/// The incarnation that a call expects.
+/// The incarnation that a client expects of a server. An incarnation is a random ID that changes whenever the server may have lost its keys.
 #[derive(Clone, Debug)]
 pub struct Incarnation(Target, Guard);
 
@@ -34,9 +34,9 @@ pub struct Incarnation(Target, Guard);
 pub type Memory = Incarnation;
 
 impl Incarnation {
-    /// Returns the incarnation that this record names. `None` if the text is no record.
+    /// Parses an incarnation record. `None` if the text is not one.
     ///
-    /// For `heartbeat_period` after the record was made, no guarded request counts on this incarnation.
+    /// For `heartbeat_period` after the record was created, the server confirms no request that is subject to the restart guard.
     pub fn of(record: &str, heartbeat_period: Duration) -> Option<Incarnation> {
         let record: Record = record.parse().ok()?;
         let guard = Guard {
@@ -51,7 +51,7 @@ impl Incarnation {
         self.0.record.id
     }
 
-    /// Returns the fault of the restart guard at `now`, for a client with this window. `None` if the node gives locks.
+    /// Returns the restart guard's fault at `now`, for a client with this guard window. `None` if the node grants locks.
     pub fn left_out(&self, window: Option<Duration>, now: i64) -> Option<Fault> {
         let Incarnation(target, guard) = self;
         target.too_early(guard, guard.locks_from(&target.record, window), now)
@@ -82,17 +82,17 @@ pub fn record(id: u128, since: i64) -> String {
     Record::new(IncarnationId::from(id), since, process, Durability::Full).to_string()
 }
 
-/// Returns the view that is installed, from the lines behind a record. `None` if there is none.
+/// Returns the node set that is stored in the lines after an incarnation record's first line. `None` if there is none.
 pub fn installed_view(state: &str) -> Option<Arc<AgreedView>> {
     Acceptor::decode(state)?.view
 }
 
-/// Returns the key of the record.
+/// Returns the key of the incarnation record.
 pub fn record_key() -> String {
     format!("{PREFIX}{RECORD_SUFFIX}")
 }
 
-/// A request, with the time that a connection adds to it.
+/// A request, with the deadline that a connection adds to it.
 #[derive(Clone, Debug)]
 pub struct Exchange {
     /// The request.
@@ -111,12 +111,12 @@ impl Exchange {
     }
 }
 
-/// Makes a request. Other crates have no other way to do so.
+/// Creates a request. `Request` has no public constructor.
 pub fn request(key: &str, owner: OwnerToken, action: Action) -> Request {
     Request::new(key.into(), owner, action)
 }
 
-/// Makes a request for an entry of a group. `share` is written as the nodes store it.
+/// Creates a request for a reader, a permit or a reservation. `share` is in the format that the nodes store.
 pub fn request_for_share(key: &str, owner: OwnerToken, action: Action, share: &str) -> Request {
     Request {
         share: Share::read(share),
@@ -131,27 +131,28 @@ pub type Words = Vec<Vec<u8>>;
 /// Encodes requests as the script's `KEYS` and `ARGV`.
 pub fn arguments(incarnation: &Incarnation, exchanges: &[Exchange]) -> (Words, Words) {
     let mut call = BytesMut::new();
-    // With a digest, so that the text of the script is not copied.
+    // Pass an empty digest, so that the script's text is not copied.
     lock::encode(
         Some(""),
         &incarnation.0,
         exchanges.iter().map(|exchange| exchange.item(incarnation)),
         &mut call,
     );
-    // A command is encoded like a reply that is a list of strings.
+    // A RESP command has the same encoding as a reply that is an array of strings, so the reply decoder can split it.
     let Ok(Some((Value::List(words), _))) = resp::decode(&call) else {
         return Default::default();
     };
-    let text = |word| match word {
-        Value::Text(text) => Some(text),
-        _ => None,
-    };
-    let mut keys: Words = words.into_iter().skip(3).filter_map(text).collect();
+    let mut keys = Words::new();
+    for word in words.into_iter().skip(3) {
+        if let Value::Text(text) = word {
+            keys.push(text);
+        }
+    }
     let args = keys.split_off(exchanges.len() + 1);
     (keys, args)
 }
 
-/// A reply for each request, and the node's time in microseconds if the script told it.
+/// A reply for each request, and the node's time in microseconds if the script returned it.
 pub type Replies = (Vec<Result<Reply, Fault>>, Option<i64>);
 
 /// Decodes the script's answer to `exchanges`.

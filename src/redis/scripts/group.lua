@@ -1,7 +1,7 @@
--- Groups: readers, or holders of permits, in one lock's key (B1 to B5). lock.lua follows this text, and calls it.
+-- A group is a set of readers, or of a semaphore's permits, stored in one lock's key (B1 to B5). lock.lua follows this text, and calls it.
 --
 -- The value is GROUP, and " OWNER:SHARE:EXPIRES_MS" for each entry. A share is "r" for a reader, "w" for a writer's reservation, or
--- "NUMBER/LIMIT" for a permit. Here a group is a list of its entries, which are also found by their owner tokens.
+-- "NUMBER/LIMIT" for a permit. In Lua, a group is an array of its entries, which is also indexed by owner token.
 
 local GROUP, MOST_ENTRIES = 'v2 group', 256
 -- Why a request is refused.
@@ -17,14 +17,14 @@ local function read_time()
   return time[1] * 1000000 + time[2]
 end
 
--- Leaves `now` as it is, because the answer to a release has no time.
+-- Returns the node's time in ms. Does not set `now`, because the client expects no time in the reply to a release.
 local time_of_release
 local function millis()
   time_of_release = now or time_of_release or read_time()
   return math.floor(time_of_release / 1000)
 end
 
--- Returns the entries that have not expired. Returns nothing for another value, which may be a later version's group.
+-- Parses a group, without its expired entries. Returns nothing if the value has any other format, such as a later version's.
 local function read_group(value)
   if type(value) ~= 'string' or sub(value, 1, #GROUP) ~= GROUP then return end
   local group, length, time = {}, #GROUP, millis()
@@ -38,7 +38,7 @@ local function read_group(value)
   if length == #value and length > #GROUP then return group end
 end
 
--- Returns an error's text, or false. Writes also if nothing changes, so that a replica refuses.
+-- Stores the group. Returns an error's text, or false. Writes even if nothing changes, so that a read-only replica returns an error.
 local function write_group(key, group)
   local parts, latest = { GROUP }, 0
   for _, entry in ipairs(group) do
@@ -50,8 +50,8 @@ local function write_group(key, group)
   return failed(latest == 0 and try('DEL', key) or try('SET', key, table.concat(parts, ' '), 'PXAT', digits(latest)))
 end
 
--- Returns a refusal by the entries whose shares have this pattern: {until the last one expires, the first owner, why}. Also returns
--- their number.
+-- Finds the entries whose share matches `pattern`. Returns the refusal {ms until the last one expires, the first owner, why}, or nil if
+-- there is no such entry. The second result is their number.
 local function those(group, pattern, why)
   local number, refusal = 0, nil
   for _, entry in ipairs(group) do
@@ -63,7 +63,7 @@ local function those(group, pattern, why)
   return refusal, number
 end
 
--- Returns the refusal of a writer. Reservations do not keep it out.
+-- Returns the refusal for a writer, or nil. Other writers' reservations do not block it.
 local function against_writer(group) return those(group, '/', SEMAPHORE) or (those(group, 'r', READERS)) end
 
 -- Returns whether the group has an entry that excludes a holder: a writer (1), a reader (2), or a permit (3 plus its number).
@@ -73,7 +73,7 @@ local function has_rival(group, kind)
   return those(group, 'r') or those(group, '^' .. digits(kind - 3) .. '/')
 end
 
--- Returns the refusal of a reader or a reservation. One that `overtakes` belongs to a lease that is held already.
+-- Returns the refusal for a reader or a reservation, if any. `overtakes` is set for a lease that is already held, which reservations do not block.
 local function against_reader(group, share, overtakes)
   local full, number = those(group, share, TOO_MANY)
   return those(group, '/', SEMAPHORE)
@@ -81,7 +81,7 @@ local function against_reader(group, share, overtakes)
     or share == 'r' and not overtakes and (those(group, 'w', RESERVATION))
 end
 
--- Returns the refusal of a permit: {until the first one expires, the holder, why, the next free number or -1}. Otherwise
+-- Returns the refusal for a permit: {ms until the first permit expires, the holder, why, the next free number or -1}. If the permit is free,
 -- returns false, and another client's limit if that differs.
 local function against_permit(group, share)
   local wanted, limit = share:match('(%d+)/(%d+)')

@@ -10,7 +10,7 @@
 
 local GROUP = '^v2 group '
 
--- The beginning of a string, a whole group, or false for other data. Values may be large, and a user may lack the right to GETRANGE.
+-- Returns the first bytes of a string, a whole group, or false for another type. GETRANGE avoids reading large values; GET is the fallback.
 local function beginning(key)
   local value = redis.pcall('GETRANGE', key, 0, 63)
   local is_group = type(value) == 'string' and value:find(GROUP)
@@ -19,7 +19,7 @@ local function beginning(key)
   return value or ''
 end
 
--- A value that matches the pattern, with no number longer than `digits`; '' if there is none or the user may not read it; '?' for
+-- Returns the key's value if it matches the pattern and has no number longer than `digits`; '' if it is missing or may not be read; '?' for
 -- other data.
 local function matching(key, pattern, digits)
   local value = redis.pcall('GET', key)

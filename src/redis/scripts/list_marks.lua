@@ -1,4 +1,4 @@
--- Lists one page of a lock's marks, without changing anything (L7). Follows marks.lua.
+-- Lists one SCAN page of a lock's completion marks, without changing anything (L7). Follows marks.lua.
 --
 --   KEYS   the lock
 --   ARGV   the cursor; a pattern that matches the lock's marks and all backups

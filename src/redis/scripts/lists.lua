@@ -1,4 +1,4 @@
--- Returns the lists of nodes in use, each followed by the ms that remain to it. KEYS: the lists (see views.lua).
+-- Returns the node lists that clients have registered, each followed by the ms until its registration expires. KEYS: as the first of views.lua.
 
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)

@@ -1,40 +1,40 @@
--- Executes the requests of one call, those of one key in their order:
--- KEYS[i] is a lock, ARGV[i] the request for it. A request is one string, because each argument costs the server time. The string holds
+-- The lock script. It executes a batch of requests atomically, and requests for the same key in their order.
+-- KEYS[i] is a lock, and ARGV[i] the request for it. A request is one string, because each argument costs server time. It consists of
 -- the operation's letter, the owner token, a zero-terminated text, and numbers as little-endian doubles, because parsing digits costs
--- the server more than struct.unpack. The first number is the least value that the counter is to have, or zero. For an extension, it is
--- 1 if the key must stay as it is before the earliest moment. For a release, it is the kind of holder, as `has_rival` takes it.
+-- the server more than struct.unpack. The first number is a lower bound for the fencing counter, or zero. For an extension, it is
+-- 1 if the key must not be extended before "earliest". For a release, it is the kind of holder, as `has_rival` in group.lua takes it.
 --
 --   operation                                                                   text           further numbers
 --   a  acquire   set the key if it is free, and count                           TTL (ms)       window, counting
 --   s  set       set the key if it is free                                      TTL            window
---   m  mend      set the key if it is free, and raise the counter               TTL            window, counting
+--   m  repair    set the key if it is free, and raise the counter               TTL            window, counting
 --   A, S, M      as a, s and m, for an entry of a group                         TTL, " ", the share; "!" to pass reservations
---   e  extend    if the key is ours, let it live for the TTL from now           TTL            window
---   f  fence     if the key is ours, raise the counter
---   r  release   if the key is ours, delete it and announce that                announcement,
+--   e  extend    if the owner has the key, set its TTL, never lower             TTL            window
+--   f  fence     if the owner has the key, raise the counter
+--   r  release   if the owner has the key, delete it and announce that          announcement,
 --                                                                               or nothing
 --   k  keep      as r, but let the key expire earlier instead of deleting it    as r           for how long (ms)
---   d  done      return the mark; or, if the key is ours, first store the given infix, or      the mark's end, or zero; its length;
+--   d  done      return the mark; if the owner has the key, first store a given infix, or      the mark's end, or zero; its length;
 --                one, unless the stored one ends later                          nothing (L6)   its life (ms); the latest plausible
 --                                                                                              end; the number of its backup; 1 if
 --                                                                                              the node may evict (L7)
---   t  term      if the key is ours, store the owner token and the term;        TTL            the term
+--   t  term      if the owner has the key, store the owner token and the term;  TTL            the term
 --                announce that if it is new
 --   w  wait      announce that a process waits                                  announcement
 --
--- "window" is two moments, in microseconds of the node's clock: latest, earliest. After the latest, a request is refused. Before the
--- earliest, no key is set, and an extension is executed but not confirmed. "counting" is the proposed time, the end of the
+-- "window" is two times, in microseconds of the node's clock: latest, earliest. After "latest", the request has timed out. Before
+-- "earliest" (the restart guard), no key is set, and an extension is executed but not confirmed. "counting" is the proposed time, the end of the
 -- incarnation's first second, and the counter's retention (ms; zero: for ever). Behind the numbers of "a", the proposed time and the
 -- retention follow as zero-terminated texts, for short.lua.
 --
--- The last entry of KEYS is the node's record. ARGV continues after the requests:
+-- The last entry of KEYS is the incarnation record, whose random ID changes if the server may have lost keys. After the requests, ARGV has:
 --   1. The record's first 34 characters as the client knows them, and the suffix of this database's channels. If the record begins
 --      otherwise, the node has another incarnation, and executes releases only.
 --   2. The call's view, if any: a version and a nonce, 8 digits each, and the set's origin. If the record ends with another view
 --      that is not an earlier version of the same set, the node executes releases only, and replies "VIEW" and that view (N2).
 --   3. On a node that may evict, the count of evicted keys that "earliest" allows for (M2).
 --
--- Announcements (lock.rs) go to the lock's channel. Its name is the lock's name, "#free", and the database's suffix.
+-- Announcements (announcement.rs) are published in the lock's channel, whose name is the lock's key, "#free", and the database's suffix.
 --
 -- The keys of a counter, a mark (L5) and a term (V2) are the lock's name plus COUNTER, DONE_MARK or TERM. They and a mark's backup are in
 -- KEYS only on a cluster, behind the record (`Dialect` in lock.rs), because each argument takes time.
@@ -43,9 +43,9 @@
 -- a mark with an infix, or DONE without one; NOTIFIED if a listener received the announcement; another of the numbers below; {remaining ms, token} if another token
 -- holds the key, or a longer refusal of group.lua; {counter, limit} for a permit beside another limit; or an error's text.
 -- If the node's time was read, it follows in microseconds. Errors are caught one by one, so
--- that no request spoils the others. A counter, mark or term that cannot be read stays as it is: the error is "FORMAT" and its key.
+-- that one request cannot fail the others. A counter, mark or term that cannot be parsed is left unchanged: the error is "FORMAT" and its key.
 --
--- Numbers stay below 2^53, so they are exact in Lua. Lua's default format rounds them.
+-- Numbers stay below 2^53, so they are exact in Lua. Convert them with `digits`, because Lua's default format rounds them.
 --
 -- One script serves all operations: under load, acquires and releases go out together, and two scripts would mean smaller batches.
 -- It begins with short.lua, which answers the common requests. From there come `try` (redis.pcall), `fields` (struct.unpack), `last`
@@ -55,11 +55,11 @@
 local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_INCARNATION, TOO_EARLY, EVICTED = 1, 0, -1, -2, -3, -4, -5, -6
 local COUNTER, DONE_MARK, TERM = '#fence', '#done', '#term'
 
--- Returns why the node executes releases only, or false (M1, N2).
+-- Returns the error for all requests but releases if the client expects another incarnation or an outdated node set, else false (M1, N2).
 local function refusal_of_call()
   local record = try('GET', KEYS[last])
   if type(record) ~= 'string' or record:sub(1, 34) ~= ARGV[last]:sub(1, 34) then return OTHER_INCARNATION end
-  -- An "@" stands in front of a view's id.
+  -- If the record stores a version of the node set, it ends with "@" and that version's 16-digit ID.
   if record:byte(-17) ~= 64 then return false end
   local stored, sent = record:sub(-16), ARGV[last + 1] or '0'
   if stored == sent:sub(1, 16) then return false end
@@ -68,14 +68,14 @@ local function refusal_of_call()
   return not is_earlier and 'VIEW ' .. view
 end
 
--- Returns the refusal by another library's lock that is no string, such as a hash; or false. `reply` is that of GET. The expiry tells
--- such a lock from data (A7), because a user may lack the right to TYPE.
+-- Returns a "held" reply if the key is another library's lock that is not a string, such as a hash; else false. `reply` is the result of GET.
+-- A key with an expiry is taken for a lock, and one without for data (A7). TYPE is not used, because the user may lack that permission.
 local function held_as_other_type(key, reply)
   local left = failed(reply) and reply.err:find('^WRONGTYPE') and try('PTTL', key)
   return type(left) == 'number' and left >= 0 and { left, '' }
 end
 
--- Returns the answer if the key is not ours. Otherwise returns nil, and the group if the key holds one.
+-- Returns the reply if the key does not hold this owner token. Otherwise returns nil, and the group if the key holds readers or permits.
 local function not_ours(key, token)
   local holder = try('GET', key)
   if holder == token then return end
@@ -84,25 +84,25 @@ local function not_ours(key, token)
   return (group or not holder) and MISSING or not held_as_other_type(key, holder) and failed(holder) or FOREIGN
 end
 
--- Without the right to publish, the request still succeeds (W2).
+-- Publishes the announcement. If the user may not publish, the request still succeeds (W2).
 local function announce(key, announcement)
   local listeners = announcement ~= '' and try('PUBLISH', key .. channel, announcement)
   return type(listeners) == 'number' and listeners > 0 and NOTIFIED or DONE
 end
 
--- Moves a counter to the proposed time and to "least", and renews its life (F1, E4, F5). Returns it, or an error's text.
+-- Raises a fencing counter to the proposed time and to `least`, and renews its expiry (F1, E4, F5). Returns the value, or an error's text.
 local function count(counter, is_grant, least, proposed, first_second, retention)
-  -- An incarnation's first second counts as over. A node whose clock is wrong adds only the rest of that second.
+  -- A lost counter may have been a second ahead, so skip what is left of the incarnation's first second. Ignore this node's clock if it is far off.
   local lead = math.min(first_second - now, 1000001)
   local time = math.max(proposed, (math.abs(proposed - now) > 1000000 and proposed or now) + lead)
   local left = try('PTTL', counter)
   if failed(left) then return left.err end
-  -- The server checks the format, and leaves what it cannot read.
+  -- INCR and INCRBY fail on a value that is not an integer, and leave it unchanged.
   local value = is_grant and try('INCR', counter) or try('INCRBY', counter, '0')
   if failed(value) then
     return (value.err:find('not an integer') or value.err:find('^WRONGTYPE')) and 'FORMAT ' .. counter or value.err
   end
-  -- Ten years ahead: the client refuses this counter, so its attempts must not keep it alive.
+  -- Clients reject a counter that is ten years ahead. Do not renew its expiry, or their attempts would keep it alive for ever.
   if value - time >= 315360000000000 then return value end
   value = math.max(value, time, least)
   if retention == 0 or left == -1 then return failed(try('SET', counter, digits(value))) or value end
@@ -110,13 +110,13 @@ local function count(counter, is_grant, least, proposed, first_second, retention
   return failed(try('SET', counter, digits(value), 'PX', digits(life))) or value
 end
 
--- Returns the refusal by a key that holds no group. The holder's token shows how the votes are split (W3).
+-- Returns the "held" reply for a plain lock. It includes the holder's token, so that contenders can resolve a split vote (W3).
 local function held_by(key, holder, why)
   local left = try('PTTL', key)
   return failed(left) or { left, #holder == 36 and holder or '', why }
 end
 
--- Adds an entry to a group, or lengthens it (B3).
+-- Adds the owner's entry to a group of readers or permits, or extends that entry (B3).
 local function join(operation, key, token, text, ...)
   local ttl, share, overtakes = text:match('^(%d+) ([^!]+)(!?)$')
   local value, is_permit = try('GET', key), share:find('/')
@@ -142,13 +142,13 @@ local function acquire(operation, key, token, ttl, least, _, earliest, ...)
   if has_evicted == nil and ARGV[last + 2] then
     has_evicted = redis.call('INFO', 'stats'):match('\nevicted_keys:(%d+)') ~= ARGV[last + 2]
   end
-  -- A lock from before this incarnation may still be held (R2).
+  -- The restart guard: this server may have lost a lock that is still held, so it grants none yet (R2).
   if now < earliest then return TOO_EARLY end
   if has_evicted and earliest > 0 then return EVICTED end
   if operation:find('%u') then return join(operation, key, token, ttl, least, ...) end
   local set = try('SET', key, token, 'NX', 'PX', ttl)
   if failed(set) then return set.err end
-  -- A key that has our token counts as granted (A7).
+  -- If the key already holds this owner token, the request was resent, and counts as granted (A7).
   local holder = set and token or try('GET', key)
   if holder ~= token then
     if not holder or failed(holder) then return held_as_other_type(key, holder) or failed(holder) or MISSING end
@@ -168,9 +168,9 @@ end
 local function extend(_, key, token, ttl, must_wait, _, earliest)
   local refused, group = not_ours(key, token)
   if refused then return refused end
-  -- The key may be of a lease that has ended, so it must expire (G6).
+  -- A promoted replica may have missed the release of this detached lease, so the key is left to expire (G6).
   if must_wait > 0 and now < earliest then return TOO_EARLY end
-  -- Never shortens the life (E1). Writes also if nothing changes, so that a replica refuses.
+  -- Never shortens the TTL (E1). Writes even if nothing changes, so that a read-only replica returns an error.
   local failure
   if group then
     group[token].expires = math.max(group[token].expires, millis() + ttl)
@@ -179,27 +179,27 @@ local function extend(_, key, token, ttl, must_wait, _, earliest)
     local left = try('PTTL', key)
     failure = failed(left) or failed(try('PEXPIRE', key, left > tonumber(ttl) and digits(left) or ttl))
   end
-  -- A new incarnation keeps the key, but its confirmation does not count (M2).
+  -- Right after a data loss, the key is extended, but the reply must not count towards a quorum (M2).
   return failure or now < earliest and TOO_EARLY or DONE
 end
 
--- Raises the counter, and moves its expiry by as much: it must not expire before the clocks are well past it (F5).
+-- Raises the counter, and postpones its expiry by the same amount: it must not expire before the clocks are well past its value (F5).
 local function fence(_, key, token, _, to)
   local counter, refused, group = key .. COUNTER, not_ours(key, token)
   if refused then return refused end
-  -- Without the counter, the node certifies nothing (F3).
+  -- A node whose counter is missing cannot vouch for the fencing token (F3).
   local from = tonumber(try('GET', counter))
   if not from then return MISSING end
   local left = to - from >= 1000 and try('PTTL', counter) or -1
   local failure = failed(left) or left >= 0 and failed(try('PEXPIRE', counter, digits(left + (to - from) / 1000)))
   if failure then return failure end
-  -- INCRBY runs even with 0, so that a replica refuses the request.
+  -- INCRBY runs even with 0, so that a read-only replica returns an error.
   local raised = try('INCRBY', counter, digits(math.max(to - from, 0)))
-  -- Others of a group may have counted on, which does no harm (B6).
+  -- Other readers or permits may have raised the counter further. That is harmless, so reply with the requested value (B6).
   return failed(raised) or group and to or raised
 end
 
--- As not_ours, but a group that excludes this kind of holder counts as another client's key (E7).
+-- Like not_ours, but reports FOREIGN if the key holds a group with an entry that conflicts with this kind of holder (E7).
 local function not_ours_to_release(key, token, kind)
   local refused, group = not_ours(key, token)
   if refused == MISSING and kind > 0 and has_rival(read_group(try('GET', key)) or {}, kind) then return FOREIGN end
@@ -210,12 +210,12 @@ local function release(_, key, token, announcement, kind)
   local refused, group = not_ours_to_release(key, token, kind)
   if not group then return refused or failed(try('DEL', key)) or announce(key, announcement) end
   group[token].expires = 0
-  -- The lock is not free while other readers remain (B8).
+  -- The lock is not free while other readers remain, so announce "abandoned" (g) instead of "free" (B8).
   if announcement ~= '' and group[token].share == 'r' and those(group, 'r') then announcement = 'g' .. token end
   return write_group(key, group) or announce(key, announcement)
 end
 
--- Only shortens the life (L4). Writes also if nothing changes, so that a replica refuses. A key without an expiry gets one.
+-- A release during the minimum hold: only shortens the TTL, or sets one (L4). Always writes, so that a read-only replica returns an error.
 local function keep(_, key, token, announcement, kind, wanted)
   local refused, group = not_ours_to_release(key, token, kind)
   if refused then return refused end
@@ -229,12 +229,12 @@ local function keep(_, key, token, announcement, kind, wanted)
   return failed(try('PEXPIRE', key, digits(wanted))) or announce(key, announcement)
 end
 
--- Reads or stores the mark of the last period that is done (L5), or of an occurrence (L6).
+-- Reads or stores a completion mark: that of the last period whose work is done (L5), or that of an occurrence (L6).
 local function mark(_, key, token, infix, _, new_end, new_length, life, latest_end, backup_number, may_evict)
   local refused, name = not_ours(key, token), key .. infix .. DONE_MARK
   local backup = sub(KEYS[last], 1, -#'#node' - 1) .. '#marks:' .. digits(backup_number) .. '#views'
   local there, left = read_mark(name, backup)
-  -- Any node's mark shows that the work is done.
+  -- An existing mark is returned even to a client without the lock's key, because a mark on any node proves that the work is done.
   if refused and not (new_end == 0 and there ~= false) then return refused end
   if there == nil then return left end
   local stored_end, length = (there or '0:0'):match('^(%d+):(%d+)$')
@@ -245,7 +245,7 @@ local function mark(_, key, token, infix, _, new_end, new_length, life, latest_e
     local failure = store_mark(name, backup, digits(new_end) .. ':' .. digits(new_length), life, may_evict > 0)
     if failure then return failure end
   elseif left == -1 and infix:find('^#for:') then
-    -- Version 0.2.1 has removed the expiry. A key can recur, so its mark must end. After a failure, the next read tries again.
+    -- Version 0.2.1 stored this mark without an expiry. A scheduler's key can recur, so set one. If that fails, the next read tries again.
     store_mark(name, backup, there, length, may_evict > 0)
   end
   if stored_end == 0 or length == 0 then return DONE end
@@ -274,7 +274,7 @@ local function execute(key, operation, token, text, first, latest, ...)
     if refusal == nil then refusal = refusal_of_call() end
     if refusal then return refusal end
   end
-  -- The request was in flight for too long (A9).
+  -- The client has timed out, and may already have sent the deletion that cleans up (A9).
   if has_window and now > latest then return TOO_LATE end
   return OPERATIONS[operation:lower()](operation, key, token, text, first, latest, ...)
 end

@@ -1,4 +1,4 @@
-//! Encodes requests as arguments of the lock script.
+//! Encodes a batch of requests as one call of the lock script. The top of `lock.lua` describes the format.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use crate::protocol::set::restart_guard::{Guard, after};
 use crate::redis::wire::resp;
 use crate::schedule::period::DoneMark;
 
-/// The largest number that is exact in Lua. As a moment, it is in the year 2255.
-const LATEST: i64 = (1 << 53) - 1;
+/// The largest integer that Lua represents exactly. As microseconds since 1970, it is in the year 2255.
+const MAX_EXACT: i64 = (1 << 53) - 1;
 
-/// What a kind of server needs of the script. Each has a text of its own, so that a single server pays nothing for a cluster.
+/// The variant of the lock script for a kind of server. Each has its own text, so that cluster support costs a standalone server nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dialect {
     Standalone,
-    /// A cluster must be told every key (G5). Before Redis 7, it has no sharded channels.
+    /// A cluster requires a script to declare every key that it touches (G5). Before Redis 7, it has no sharded pub/sub.
     Cluster {
         has_sharded_channels: bool,
     },
@@ -32,7 +32,7 @@ pub(crate) enum Dialect {
 
 impl Dialect {
     pub(crate) fn script(self) -> &'static Script {
-        /// Further keys follow the record. No lock's key ends as the record's does.
+        /// Returns the script for calls that declare more keys after the incarnation record. It finds the record by its unique suffix.
         fn declaring() -> String {
             let find_record = "local last = 1 while sub(KEYS[last], -5) ~= '#node' do last = last + 1 end";
             LOCK.replace("local last = #KEYS", find_record)
@@ -54,13 +54,14 @@ impl Dialect {
     }
 }
 
-/// The incarnation that a connection leads to. Each call names it.
+/// The server behind a connection. Each call includes the server's incarnation, a random ID that changes whenever the server may have
+/// lost its keys, so that the script can reject a call that was meant for an earlier one (M1).
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) prefix: Arc<str>,
     pub(crate) record_key: Arc<str>,
     pub(crate) dialect: Dialect,
-    /// The beginning of the record, and the suffix of this database's channels.
+    /// The start of the incarnation record, followed by the suffix of this database's channels.
     pub(crate) stamp: Arc<str>,
     pub(crate) record: Record,
 }
@@ -76,22 +77,29 @@ impl Target {
         }
     }
 
-    /// Returns the fault of a node that counts only from `earliest` on, while its clock shows `now`. `None` if it counts already.
+    /// Returns the restart guard's fault if the node's clock, `now`, has not reached `earliest`. Both are in microseconds.
     pub(crate) fn too_early(&self, guard: &Guard, earliest: i64, now: i64) -> Option<Fault> {
-        let micros = |span: i64| Duration::from_micros(u64::try_from(span).unwrap_or(0));
-        let remaining = micros(earliest.saturating_sub(now));
-        let ago = micros(now.saturating_sub(guard.since(&self.record)));
-        (now < earliest).then(|| match guard.is_for_eviction(&self.record) {
-            true => Fault::Evicted { remaining },
-            false => Fault::Restarted { ago, remaining },
-        })
+        if now >= earliest {
+            return None;
+        }
+        let remaining = micros_between(now, earliest);
+        if guard.is_for_eviction(&self.record) {
+            return Some(Fault::Evicted { remaining });
+        }
+        let ago = micros_between(guard.since(&self.record), now);
+        Some(Fault::Restarted { ago, remaining })
     }
 }
 
+fn micros_between(earlier: i64, later: i64) -> Duration {
+    Duration::from_micros(u64::try_from(later.saturating_sub(earlier)).unwrap_or(0))
+}
+
+/// One request in a call of the script.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Item<'a> {
     pub(crate) request: &'a Request,
-    /// The last moment at which the request may set a key or let it live on, in microseconds of the node's clock (A9).
+    /// The request's deadline, in microseconds of the node's clock. After it, the script neither sets nor extends the key (A9).
     pub(crate) latest: i64,
     pub(crate) guard: &'a Guard,
 }
@@ -105,7 +113,7 @@ impl Item<'_> {
         )
     }
 
-    /// Returns the key that the script may touch beside the lock's.
+    /// Returns the other key that the script may touch for this request: a counter, a completion mark or a term. Otherwise the lock's key.
     fn second_key(&self) -> String {
         let Request { key, mark_key, .. } = self.request;
         match self.request.action {
@@ -125,14 +133,15 @@ impl Item<'_> {
         matches!(self.request.action, Action::Mark { .. })
     }
 
-    /// For a detached lease on a server that may have missed its release: returns when that key has expired for sure (G6).
+    /// For the extension of a detached lease on a server that may have been a replica, and so may have missed the lease's release:
+    /// returns the time by which such a stale key has certainly expired (G6).
     fn handles_from(&self, target: &Target) -> Option<i64> {
         let window = self.request.guard_of_handle?;
         let is_copy = target.record.was_promoted() || target.dialect != Dialect::Standalone;
         is_copy.then(|| after(target.record.began(), self.guard.length(window)))
     }
 
-    /// Returns the first moment at which the request counts on this incarnation.
+    /// Returns when the restart guard ends for this request, in microseconds of the node's clock.
     pub(super) fn earliest(&self, target: &Target) -> i64 {
         match self.request.action {
             Action::Acquire { guard, .. } => self.guard.locks_from(&target.record, guard),
@@ -145,7 +154,7 @@ impl Item<'_> {
         }
     }
 
-    /// Returns the client's own window, if the request sets a key under the guard.
+    /// Returns the client's own guard window, if the request sets a key and is subject to the restart guard.
     pub(super) fn guarded(&self) -> Option<Duration> {
         match self.request.action {
             Action::Acquire { guard, .. } => guard,
@@ -155,7 +164,7 @@ impl Item<'_> {
     }
 }
 
-/// Appends a call of the script, by its digest or else by its text, with a key and a packed string for each request.
+/// Appends an `EVALSHA`, or an `EVAL` if there is no digest. Each request adds one key and one packed argument.
 pub(crate) fn encode<'a>(
     digest: Option<&str>,
     target: &Target,
@@ -165,13 +174,13 @@ pub(crate) fn encode<'a>(
     let keys = items.len() + 1;
     let declaring = items.clone().filter(|_| target.dialect != Dialect::Standalone);
     let declared = declaring.clone().count() + declaring.clone().filter(Item::is_for_mark).count();
-    // The earliest view: a request must never pass as one of a later view than its round's.
+    // A call names one version of the node set. Use the oldest, so that an outdated request cannot pass as a current one (N2).
     let voting = items.clone().filter(|item| !item.request.is_deletion());
     let view = voting
         .map(|item| (item.request.view, item.request.origin))
         .min()
         .filter(|(view, _)| view.version() > 0);
-    // The oldest count of evictions, which is safe for every request.
+    // The first request has the oldest count of evicted keys, so checking against it is safe for all requests.
     let evictions = items
         .clone()
         .find_map(|item| item.guarded().and(item.guard.evictions));
@@ -191,9 +200,9 @@ pub(crate) fn encode<'a>(
         }
     }
     resp::number_word((keys + declared) as u64, to);
-    items
-        .clone()
-        .for_each(|item| resp::word(item.request.key.as_bytes(), to));
+    for item in items.clone() {
+        resp::word(item.request.key.as_bytes(), to);
+    }
     resp::word(target.record_key.as_bytes(), to);
     for item in declaring {
         let second_key = item.second_key();
@@ -217,39 +226,20 @@ pub(crate) fn encode<'a>(
 
 /// Appends a request as `lock.lua` describes it: the operation's letter, the owner token, a text, and numbers.
 fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
-    let (request, owner) = (item.request, item.request.owner.text());
-    let head = |operation, to: &mut BytesMut| {
-        to.put_u8(operation);
-        to.extend_from_slice(&owner);
-    };
-    let head_with_ttl = |operation, ttl, to: &mut BytesMut| {
-        head(operation, to);
-        resp::digits(millis(ttl) as u64, to);
-    };
-    let timed = |operation: u8, ttl, raise_to, to: &mut BytesMut| {
-        match request.share.filter(|_| operation != b'e') {
-            None => head_with_ttl(operation, ttl, to),
-            Some(share) => {
-                head_with_ttl(operation.to_ascii_uppercase(), ttl, to);
-                let _ = write!(to, " {share}{}", if request.overtakes { "!" } else { "" });
-            }
-        }
-        let window = [item.latest, item.earliest(target)].map(|moment| moment.clamp(0, LATEST) as u64);
-        end_of_text(raise_to, to);
-        numbers(window, to);
-    };
+    let request = item.request;
+    let owner = request.owner.text();
     let above_floor = request.floor + 1;
     match request.action {
         Action::Acquire {
             ttl, fencing: None, ..
         }
-        | Action::Heal { ttl, fencing: None } => timed(b's', ttl, 0, to),
+        | Action::Heal { ttl, fencing: None } => pack_timed(item, target, &owner, b's', ttl, 0, to),
         Action::Acquire {
             ttl,
             fencing: Some(fencing),
             ..
         } => {
-            timed(b'a', ttl, above_floor, to);
+            pack_timed(item, target, &owner, b'a', ttl, above_floor, to);
             for number in counting(fencing, target, to) {
                 resp::digits(number, to);
                 to.put_u8(0);
@@ -259,33 +249,41 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             ttl,
             fencing: Some((fencing, token)),
         } => {
-            timed(b'm', ttl, token.get().max(above_floor), to);
+            pack_timed(item, target, &owner, b'm', ttl, token.get().max(above_floor), to);
             counting(fencing, target, to);
         }
-        Action::Extend { ttl, .. } => timed(b'e', ttl, item.handles_from(target).is_some().into(), to),
+        Action::Extend { ttl, .. } => pack_timed(
+            item,
+            target,
+            &owner,
+            b'e',
+            ttl,
+            item.handles_from(target).is_some().into(),
+            to,
+        ),
         Action::Raise { token } => {
-            head(b'f', to);
+            head(b'f', &owner, to);
             end_of_text(token.get(), to);
         }
         Action::Release { notice, .. } => {
             let keep = item.request.action.keeps_for();
-            head(if keep.is_some() { b'k' } else { b'r' }, to);
+            head(if keep.is_some() { b'k' } else { b'r' }, &owner, to);
             if let Some(notice) = notice {
                 announcement::write_release(&owner, notice, to);
             }
             end_of_text(kind_of_holder(request), to);
             // Rounded up, so that the key is never gone early.
-            numbers(keep.map(|keep| (millis(keep) + 1).clamp(0, LATEST) as u64), to);
+            numbers(keep.map(|keep| (millis(keep) + 1).clamp(0, MAX_EXACT) as u64), to);
         }
         Action::Mark { set } => {
-            head(b'd', to);
+            head(b'd', &owner, to);
             let key = request.mark_key.as_deref();
             to.extend_from_slice(key.map_or("", |key| &key.infix).as_bytes());
             end_of_text(0, to);
             let (mark, life, last) = set.map_or((DoneMark::default(), 0, 0), |set| {
                 (
                     set.mark,
-                    millis(set.ttl).clamp(1, LATEST),
+                    millis(set.ttl).clamp(1, MAX_EXACT),
                     set.latest_plausible_ms,
                 )
             });
@@ -294,19 +292,54 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             numbers([backup.into(), item.guard.may_evict.into()], to);
         }
         Action::Proclaim { term, ttl } => {
-            head_with_ttl(b't', ttl, to);
+            head(b't', &owner, to);
+            resp::digits(millis(ttl) as u64, to);
             end_of_text(0, to);
             numbers([term.get()], to);
         }
         Action::Announce(notice) => {
-            head(b'w', to);
+            head(b'w', &owner, to);
             announcement::write_wait(notice, to);
             end_of_text(0, to);
         }
     }
 }
 
-/// Returns the number by which `has_rival` in `group.lua` knows what a release gives up (E7). Zero if no rival is of interest.
+/// Appends the start of a request: the operation's letter and the owner token.
+fn head(operation: u8, owner: &[u8], to: &mut BytesMut) {
+    to.put_u8(operation);
+    to.extend_from_slice(owner);
+}
+
+/// Appends a request that sets or extends a key, up to and including the times between which the script may execute it.
+fn pack_timed(
+    item: &Item<'_>,
+    target: &Target,
+    owner: &[u8],
+    operation: u8,
+    ttl: Duration,
+    first_number: u64,
+    to: &mut BytesMut,
+) {
+    let request = item.request;
+    // An extension finds the owner's entry in a group by itself. The other operations have upper-case forms that name the share.
+    let share = if operation == b'e' { None } else { request.share };
+    let letter = if share.is_some() {
+        operation.to_ascii_uppercase()
+    } else {
+        operation
+    };
+    head(letter, owner, to);
+    resp::digits(millis(ttl) as u64, to);
+    if let Some(share) = share {
+        let _ = write!(to, " {share}{}", if request.overtakes { "!" } else { "" });
+    }
+    let window = [item.latest, item.earliest(target)].map(|time| time.clamp(0, MAX_EXACT) as u64);
+    end_of_text(first_number, to);
+    numbers(window, to);
+}
+
+/// Encodes the kind of holder that releases the lock, for `has_rival` in `group.lua` (E7). Zero turns the check for a rival off.
 fn kind_of_holder(request: &Request) -> u64 {
     if !request.is_from_owner {
         return 0;
@@ -325,18 +358,18 @@ fn end_of_text(first_number: u64, to: &mut BytesMut) {
     numbers([first_number], to);
 }
 
-/// Appends numbers as Lua keeps them, so that the script has no digits to parse. They are exact below 2^53.
+/// Appends numbers as little-endian doubles, Lua's own representation, so that the script need not parse digits.
 fn numbers(numbers: impl IntoIterator<Item = u64>, to: &mut BytesMut) {
-    numbers
-        .into_iter()
-        .for_each(|number| to.put_f64_le(number as f64));
+    for number in numbers {
+        to.put_f64_le(number as f64);
+    }
 }
 
-/// Appends how a counter moves: the proposed time, the end of the incarnation's first second, the retention (F5). Returns
-/// the first and the last.
+/// Appends the counter's parameters: the proposed time, the end of the incarnation's first second, and the retention (F5). Returns
+/// the proposed time and the retention.
 fn counting(fencing: Fencing, target: &Target, to: &mut BytesMut) -> [u64; 2] {
-    let first_second = target.record.oldest_counter().clamp(0, LATEST) as u64;
-    let retention = fencing.retention.map_or(0, millis).min(LATEST) as u64;
+    let first_second = target.record.oldest_counter().clamp(0, MAX_EXACT) as u64;
+    let retention = fencing.retention.map_or(0, millis).min(MAX_EXACT) as u64;
     numbers([fencing.seed.get(), first_second, retention], to);
     [fencing.seed.get(), retention]
 }

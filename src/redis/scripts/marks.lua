@@ -1,9 +1,9 @@
--- Reads and stores the marks of scheduled work (L5 to L7). The scripts that touch marks follow this text, and call it.
+-- Reads and stores completion marks, which record that scheduled work is done (L5 to L7). This text is prepended to the scripts that use it.
 --
 -- A mark's key always has an expiry, so a volatile-* policy can evict the key. A node that may evict therefore keeps a copy in a backup:
 -- a key without an expiry, whose value is "1", and "\nEXPIRES_MS VALUE KEY" for each mark. marks.rs chooses a mark's backup.
 --
--- Errors are returned as text. Data that cannot be read stays as it is: the error is "FORMAT" and the key.
+-- Errors are returned as text. Data that cannot be parsed is left unchanged: the error is "FORMAT" and the key.
 
 local function node_millis()
   local time = redis.call('TIME')
@@ -65,7 +65,7 @@ local function store_mark(key, backup, value, life, may_evict)
   if not copies then return failure end
   local set = redis.pcall('SET', key, value, 'PX', ('%.0f'):format(life))
   if set.err then return set.err end
-  -- A copy from before a change of the policy must not outlast the new mark.
+  -- If the eviction policy has changed, an old copy may exist. Remove it, or it could outlive the new mark.
   if not may_evict and not copies[key] then return end
   copies[key] = may_evict and { value = value, expires = node_millis() + life } or nil
   return write_backup(backup, copies)

@@ -1,8 +1,10 @@
-//! Chooses the backup of a mark: the key in which a node that may evict keeps a copy (L7, `marks.lua`).
+//! Chooses the backup key of a completion mark (L7).
+//!
+//! A mark has an expiry, so a `volatile-*` policy may evict it. `marks.lua` therefore keeps a copy in a backup key without an expiry.
 
 use crate::options::VIEWS_SUFFIX;
 
-/// The number of backups under a prefix. Each write rewrites one backup, so there are enough to keep them short.
+/// The number of backup keys under a key prefix. Each write rewrites a whole backup, so many small ones are cheaper than a few large ones.
 const BACKUPS: u16 = 1_024;
 
 /// Returns the number of the backup for the mark with this key.
@@ -20,9 +22,9 @@ pub(crate) fn backup_key(prefix: &str, mark_key: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Every later version must look in the same key.
+    /// The choice is part of the storage format: all versions must use the same key.
     #[test]
-    fn the_backup_follows_from_the_sha1_of_the_key() {
+    fn backup_key_is_stable() {
         // The SHA-1 of "abc" begins with a999.
         assert_eq!(backup_key("p:", "abc"), "p:#marks:409#views");
     }

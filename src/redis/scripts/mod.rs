@@ -1,10 +1,17 @@
-//! All Lua, and the encoding of its arguments and replies. Each script documents its keys and arguments in its first lines.
+//! All Lua scripts, and the encoding of their arguments and replies. Each script documents its keys and arguments in its first lines.
 //!
-//! `short.lua`, `group.lua`, `marks.lua` and `lock.lua` are one script.
-//! `lock.rs` encodes its requests, `answer.rs` decodes its answers, and
-//! `announcement.rs` is what it publishes. `exchange.rs` offers all that to nodes in memory. `client_info.rs` encodes a client's
-//! description. `marks.rs` chooses a mark's backup. `script.rs` prepares the scripts that each client runs.
+//! The *lock script* is `short.lua`, `group.lua`, `marks.lua` and `lock.lua`, concatenated. The constants below describe the others.
 //! `docs/design/README.md` says what a change to a script may touch.
+//!
+//! | file | job |
+//! |---|---|
+//! | `lock.rs` | encodes requests for the lock script |
+//! | `answer.rs` | decodes its replies |
+//! | `announcement.rs` | encodes and decodes the messages that it publishes |
+//! | `exchange.rs` | exposes these three to simulated nodes |
+//! | `client_info.rs` | encodes a client's description of itself |
+//! | `marks.rs` | chooses the backup key of a completion mark |
+//! | `script.rs` | strips a script's comments, and computes its SHA-1 |
 
 pub(crate) mod announcement;
 pub(crate) mod answer;
@@ -24,21 +31,21 @@ pub(crate) const LOCK: &str = concat!(
     include_str!("marks.lua"),
     include_str!("lock.lua")
 );
-/// Creates or replaces a node's record (M1).
+/// Creates or replaces a node's incarnation record, whose ID changes whenever the server may have lost its keys (M1).
 pub(crate) static RECORD: Script = Script::new(|| include_str!("record.lua").into());
-/// Registers a list of nodes (M4).
+/// Registers a client's node list, and returns the other lists in use (M4).
 pub(crate) static VIEWS: Script = Script::new(|| include_str!("views.lua").into());
-/// Lets registrations end earlier (M4).
+/// Shortens the expiry of registered node lists (M4).
 pub(crate) const SHORTEN: &str = include_str!("shorten.lua");
-/// Compares and sets the set record (M8).
+/// Compare-and-set of the membership record (M8).
 pub(crate) const SWAP: &str = include_str!("swap.lua");
 /// Reads the registered lists of nodes.
 pub(crate) const LISTS: &str = include_str!("lists.lua");
 /// Reads locks without taking them (H4).
 pub(crate) const INSPECT: &str = concat!(include_str!("marks.lua"), include_str!("inspect.lua"));
-/// Lists a lock's marks (L7).
+/// Lists a lock's completion marks (L7).
 pub(crate) const LIST_MARKS: &str = concat!(include_str!("marks.lua"), include_str!("list_marks.lua"));
-/// Deletes a mark (L7).
+/// Deletes a completion mark (L7).
 pub(crate) const DELETE_MARK: &str = concat!(include_str!("marks.lua"), include_str!("delete_mark.lua"));
-/// A node's part in a change of the set (N).
+/// One node's side of a change of the node set (N).
 pub(crate) const CHANGE: &str = concat!(include_str!("marks.lua"), include_str!("change.lua"));

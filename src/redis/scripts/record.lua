@@ -1,4 +1,4 @@
--- Replaces the node's record, if it is still the one that was read (M1).
+-- Compare-and-set of the node's incarnation record, whose random ID changes whenever the server may have lost its keys (M1).
 --
 --   KEYS   the record
 --   ARGV   the record that was read, or ''; the new record, or none to read only. If a third part follows, the node's time goes
@@ -11,7 +11,7 @@ if type(stored) == 'table' then return stored.err:find('^WRONGTYPE') and { err =
 
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
--- Keep the further lines (change.lua): a decided view also holds for a new incarnation.
+-- Keep the lines after the first (change.lua): the node set that the nodes have agreed on also applies to a new incarnation.
 local found, rest = (stored or ''):match('^(.?[^\n]*)(.*)$')
 if ARGV[2] and found == ARGV[1] then
   found = ARGV[2]

@@ -1,4 +1,4 @@
-//! A script as it is sent: without its comments, and by its digest where the server knows it.
+//! Prepares a Lua script for sending: strips its comments, and computes the SHA-1 for `EVALSHA`.
 
 use std::sync::OnceLock;
 
@@ -6,7 +6,7 @@ use tokio_util::bytes::BytesMut;
 
 use crate::redis::wire::resp;
 
-/// A script. Its text is made when it is first used.
+/// A Lua script. Its text and digest are computed on first use.
 pub(crate) struct Script {
     source: fn() -> String,
     sent: OnceLock<(String, String)>,
@@ -24,34 +24,33 @@ impl Script {
         &self.sent().0
     }
 
-    /// Returns the SHA-1 by which servers know the text.
+    /// Returns the SHA-1 under which servers cache the script.
     pub(crate) fn digest(&self) -> &str {
         &self.sent().1
     }
 
-    /// Encodes a call that carries the text.
+    /// Encodes an `EVAL`, which includes the script's text.
     pub(crate) fn by_text(&self, keys: &[String], args: &[String]) -> BytesMut {
         resp::eval(self.text(), keys, args)
     }
 
-    /// Encodes a call that fails with [`NoScript`](crate::node::Fault::NoScript) unless the server has run the text before.
+    /// Encodes an `EVALSHA`. It fails with [`NoScript`](crate::node::Fault::NoScript) unless the server has cached the script.
     pub(crate) fn by_digest(&self, keys: &[String], args: &[String]) -> BytesMut {
         let count = keys.len().to_string();
-        let words = ["EVALSHA", self.digest(), &count].into_iter();
-        resp::command(&Vec::from_iter(
-            words.chain(keys.iter().chain(args).map(String::as_str)),
-        ))
+        let mut words = vec!["EVALSHA", self.digest(), &count];
+        words.extend(keys.iter().chain(args).map(String::as_str));
+        resp::command(&words)
     }
 
     fn sent(&self) -> &(String, String) {
         self.sent.get_or_init(|| {
             let source = (self.source)();
-            // Empty lines stay, so that a server's error names the right line.
+            // A comment becomes an empty line, so that the line numbers in a server's error match the source.
             let code = source
                 .lines()
                 .map(str::trim)
                 .map(|line| if line.starts_with("--") { "" } else { line });
-            let text = Vec::from_iter(code).join("\n");
+            let text = code.collect::<Vec<_>>().join("\n");
             let digest = sha1_smol::Sha1::from(&text).digest().to_string();
             (text, digest)
         })

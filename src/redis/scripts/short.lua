@@ -1,8 +1,8 @@
--- The short way: releases of our own keys, and acquires of free ones. It leaves all else to lock.lua, which follows this text and
--- describes the arguments. For a request that it answers, it does the same as lock.lua would. For any other, it leaves no trace.
+-- The lock script's fast path: releases by the owner, and acquires of free keys. Everything else falls through to lock.lua, which follows and
+-- describes the arguments. A request that is answered here has the same effect as in lock.lua. Any other request is left without effect.
 --
--- A command costs the server as much as a hundred lines of Lua, so this way saves commands. It defines no function, because each
--- would be allocated with each call.
+-- A Redis command costs as much as a hundred lines of Lua, so this path minimises commands. It defines no functions, because each
+-- would be allocated on every call. The byte values 97, 114 and 115 are the operations "a", "r" and "s".
 
 local try, fields, byte, sub, type = redis.pcall, struct.unpack, string.byte, string.sub, type
 local last = #KEYS
@@ -16,7 +16,7 @@ if open == 1 and byte(ARGV[1]) == 114 then
     answer[1], open = type(listeners) == 'number' and listeners > 0 and 1 or 0, 0
   end
 elseif open > 1 then
-  -- A release may go first if no earlier request has its key. So all of them share one read and one deletion.
+  -- A release can be moved to the front if no earlier request has the same key. All such releases share one MGET and one DEL.
   local releases, keys, seen, own = {}, {}, {}, 0
   for i = 1, open do
     local key = KEYS[i]
@@ -45,7 +45,7 @@ elseif open > 1 then
   end
 end
 
--- Acquires go in their order, up to the first request that is anything else. A node that may evict needs more checks.
+-- Acquires are executed in order, up to the first request of another kind. A node that may evict keys needs the checks in lock.lua.
 for i = 1, (open == 0 or ARGV[last + 2]) and 0 or last - 1 do
   if not answer[i] then
     local key, item = KEYS[i], ARGV[i]
@@ -61,7 +61,7 @@ for i = 1, (open == 0 or ARGV[last + 2]) and 0 or last - 1 do
     local _, token, ttl, least, latest, earliest, proposed, first_second, retention, count, life =
       fields(operation == 97 and '<Bc36sddddddss' or '<Bc36sddd', item)
     if now > latest or now < earliest then break end
-    -- The counter must become the proposed time, and live for the retention.
+    -- Only the common case is handled here: the counter is simply set to the proposed time, and expires after the retention.
     if count and (now < first_second or proposed < first_second or proposed < least or retention == 0) then break end
     local set = try('SET', key, token, 'NX', 'PX', ttl)
     if not set or set.err then break end

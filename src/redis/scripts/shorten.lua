@@ -1,4 +1,4 @@
--- Lets registrations end earlier (M4).
+-- Shortens the expiry of the registrations with which clients declare their node lists (M4).
 --
 --   KEYS   the lists in use (views.lua)
 --   ARGV   for how many ms more they last at most; the key prefix; to shorten only one client's own lines, its number

@@ -1,4 +1,4 @@
--- Replaces a value, if it is still the one that was read. Returns 1 if it was, otherwise 0.
+-- Compare-and-set: replaces a value if it is still the one that was read. Returns 1 if it was, otherwise 0.
 --
 --   KEYS   the key
 --   ARGV   the value that was read, or ''; the new value

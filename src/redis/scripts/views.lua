@@ -1,10 +1,10 @@
--- Registers a client's list of nodes, and returns the other lists in use (M4).
+-- Registers a client's node list, and returns the other lists in use, so that clients can detect conflicting configurations (M4).
 --
---   KEYS   the lists in use; the node's record; this client's description; the set record
+--   KEYS   the lists in use; the incarnation record; this client's description; the membership record
 --   ARGV   the 34 characters that the record begins with; the act; the lifetime (ms); this client's list; who the client is; for how
 --          long (ms) it may take locks without a heartbeat; then the other lists that it knows
 --
--- The act is "read" to read only, "add" to register unless there is an unknown list, "keep" to register in any case.
+-- The act is "read" to only read, "add" to register unless a list is in use that the client does not know, or "keep" to always register.
 --
 -- The first key has one line for each list: when it was added, when it was last confirmed, for how long after that locks may be
 -- taken under it, when it ends, who confirmed it last, the list. Times are in ms of the node's clock. A line is never removed
@@ -14,7 +14,7 @@
 -- Fails with "FORMAT" and the key if a line cannot be read, and writes nothing then.
 --
 -- Returns -4 if the node has another incarnation. Otherwise returns 1 if this client's list was registered, or 0; when this client last
--- registered, or 0; the time in microseconds; a table of the other lists; the record without its first line (change.lua); and the set
+-- registered, or 0; the time in microseconds; a table of the other lists; the record without its first line (change.lua); and the membership
 -- record, or ''. Each other list has four entries: the list, for how many ms more it is in use, for how many ms more locks may be taken
 -- under it, who confirmed it last.
 
@@ -38,7 +38,7 @@ local stored, failure = text(KEYS[1])
 if failure then return failure end
 local set_record, failure = text(KEYS[4])
 if failure then return failure end
--- The client learns of a shorter window only from this answer, and takes no longer TTL from then on.
+-- Limit the lifetime by the stored guard window. The client reads that window from this reply, and uses no longer TTL afterwards.
 lifetime = math.min(lifetime, (set_record:match('^1 %x+ ([1-9]%d*) ') or lifetime) + fresh)
 local added, last, owner = now, now + lifetime, who:match('own=%x+$')
 local longest = last
@@ -47,7 +47,7 @@ for line in stored:gmatch('[^\n]+') do
   if not view then return { err = 'FORMAT ' .. KEYS[1] } end
   since, confirmed, locks, ends = tonumber(since), tonumber(confirmed), tonumber(locks), tonumber(ends)
   if confirmed > now then
-    -- The clock was put back. Count the line from now. Otherwise it would last until the clock catches up.
+    -- The clock has jumped backward. Count the line from now, or it would last until the clock catches up.
     since, confirmed, ends = math.min(since, now), now, now + ends - confirmed
     line = ('%.0f %.0f %.0f %.0f %s %s'):format(since, confirmed, locks, ends, user, view)
   end

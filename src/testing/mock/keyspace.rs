@@ -1,4 +1,4 @@
-//! A Redis keyspace in memory: the scripts' commands with Redis' answers, on a clock that the caller sets.
+//! An in-memory Redis keyspace. It implements the commands that the scripts use, with Redis' replies, on a clock that the caller sets.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -42,14 +42,14 @@ pub struct Effects {
 #[derive(Clone, Debug)]
 struct Entry {
     value: Data,
-    /// In milliseconds.
+    /// The expiry, in milliseconds since 1970.
     expires: Option<i64>,
 }
 
 #[derive(Clone, Debug)]
 enum Data {
     Text(Bytes),
-    /// The number of items.
+    /// A list, of which only the length is stored. Tests use it as a key of the wrong type.
     List(i64),
 }
 
@@ -61,10 +61,10 @@ pub struct Snapshot(Arc<Entries>);
 #[derive(Debug, Default)]
 pub struct Keyspace {
     entries: Arc<Entries>,
-    /// In microseconds. May be set back.
+    /// The server's clock, in microseconds since 1970. It may be set backward.
     pub now: i64,
     pub trouble: Trouble,
-    /// By channel.
+    /// The number of subscribers of each channel.
     pub subscribers: BTreeMap<String, u32>,
     pub effects: Effects,
     /// The sections of `INFO`, by their names in lower case.
@@ -85,19 +85,20 @@ impl Keyspace {
         self.entries = snapshot.0;
     }
 
+    /// Removes all expired keys.
     pub fn sweep(&mut self) {
         let keys: Vec<Bytes> = self.entries.keys().cloned().collect();
-        keys.iter().for_each(|key| {
+        for key in &keys {
             self.live(key);
-        });
+        }
     }
 
-    /// Deletes the keys for which `goes` holds, which is told whether a key has an expiry. Returns their number.
-    pub fn evict(&mut self, goes: impl Fn(&[u8], bool) -> bool) -> usize {
+    /// Deletes the keys for which `should_evict(key, has_expiry)` is true. Returns their number.
+    pub fn evict(&mut self, should_evict: impl Fn(&[u8], bool) -> bool) -> usize {
         self.sweep();
         let before = self.entries.len();
         self.entries_mut()
-            .retain(|key, entry| !goes(key, entry.expires.is_some()));
+            .retain(|key, entry| !should_evict(key, entry.expires.is_some()));
         before - self.entries.len()
     }
 
@@ -113,7 +114,7 @@ impl Keyspace {
         self.entries
             .iter()
             .filter_map(move |(key, entry)| match &entry.value {
-                Data::Text(value) if !self.is_over(entry) => Some((text(key)?, text(value)?)),
+                Data::Text(value) if !self.is_expired(entry) => Some((text(key)?, text(value)?)),
                 _ => None,
             })
     }
@@ -122,7 +123,7 @@ impl Keyspace {
     pub fn string(&self, key: &str) -> Option<&str> {
         let entry = self.entries.get(key.as_bytes())?;
         match &entry.value {
-            Data::Text(value) if !self.is_over(entry) => std::str::from_utf8(value).ok(),
+            Data::Text(value) if !self.is_expired(entry) => std::str::from_utf8(value).ok(),
             _ => None,
         }
     }
@@ -245,13 +246,15 @@ impl Keyspace {
     }
 
     fn set(&mut self, key: &[u8], value: &[u8], options: &[impl AsRef<[u8]>]) -> Result<Resp, Error> {
-        let (mut only_if_free, mut gets, mut expires) = (false, false, None);
+        let mut is_nx = false;
+        let mut is_get = false;
+        let mut expires = None;
         let mut options = options.iter().map(AsRef::as_ref);
         while let Some(option) = options.next() {
             if option.eq_ignore_ascii_case(b"NX") {
-                only_if_free = true;
+                is_nx = true;
             } else if option.eq_ignore_ascii_case(b"GET") {
-                gets = true;
+                is_get = true;
             } else if option.eq_ignore_ascii_case(b"PX") {
                 let ttl = integer(options.next().ok_or(SYNTAX)?).ok_or(NOT_AN_INTEGER)?;
                 let at = self.millis().checked_add(ttl).filter(|_| ttl > 0);
@@ -262,12 +265,13 @@ impl Keyspace {
                 return Err(SYNTAX);
             }
         }
-        if self.live(key).is_some() && only_if_free {
+        if self.live(key).is_some() && is_nx {
             return Ok(Resp::Nil);
         }
-        let reply = match gets {
-            true => self.text(key)?.map_or(Resp::Nil, Resp::Bulk),
-            false => Resp::Status("OK"),
+        let reply = if is_get {
+            self.text(key)?.map_or(Resp::Nil, Resp::Bulk)
+        } else {
+            Resp::Status("OK")
         };
         let value = Data::Text(value.into());
         self.entries_mut().insert(key.into(), Entry { value, expires });
@@ -282,7 +286,7 @@ impl Keyspace {
         }
     }
 
-    /// Keeps the expiry.
+    /// Implements `INCRBY`, which keeps the key's expiry.
     fn add(&mut self, key: &[u8], by: i64) -> Result<i64, Error> {
         let number = match self.text(key)? {
             Some(text) => integer(&text).ok_or(NOT_AN_INTEGER)?,
@@ -304,7 +308,7 @@ impl Keyspace {
         Ok(before + count)
     }
 
-    /// Keeps the expiry.
+    /// Sets a key's value without changing its expiry.
     fn put(&mut self, key: &[u8], value: Data) {
         match self.entries_mut().get_mut(key) {
             Some(entry) => entry.value = value,
@@ -319,16 +323,16 @@ impl Keyspace {
         keys.iter().filter(|key| is(self, key.as_ref())).count() as i64
     }
 
-    /// Returns the entry at `key`. One that has expired is removed first.
+    /// Returns the entry at `key`. An expired entry is removed instead, as Redis does on access.
     fn live(&mut self, key: &[u8]) -> Option<&Entry> {
-        if self.entries.get(key).is_some_and(|entry| self.is_over(entry)) {
+        if self.entries.get(key).is_some_and(|entry| self.is_expired(entry)) {
             self.entries_mut().remove(key);
             self.effects.expired.push(key.into());
         }
         self.entries.get(key)
     }
 
-    fn is_over(&self, entry: &Entry) -> bool {
+    fn is_expired(&self, entry: &Entry) -> bool {
         entry.expires.is_some_and(|expires| self.millis() > expires)
     }
 
@@ -348,7 +352,7 @@ impl Keyspace {
     }
 }
 
-/// As strict as Redis: each number has one spelling.
+/// Parses an integer as strictly as Redis: no plus sign, no leading zeros, and no "-0".
 fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     match digits {
@@ -378,7 +382,7 @@ fn is_match(pattern: &[u8], key: &[u8]) -> bool {
     }
 }
 
-/// Returns whether a class of characters, such as `a-z_`, has this one.
+/// Returns whether a character class, such as `a-z_`, contains this byte.
 fn is_in(class: &[u8], byte: u8) -> bool {
     match class {
         [from, b'-', to, rest @ ..] => (*from..=*to).contains(&byte) || is_in(rest, byte),

@@ -7,8 +7,8 @@ use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Valu
 
 use super::keyspace::{Keyspace, Resp};
 
-/// Redis' environment for scripts. An uncaught error is the answer. Scripts may neither make globals nor read unknown ones.
-const AROUND: &str = r"
+/// Wraps a script in Redis' environment: an uncaught error becomes the reply, and creating globals or reading unknown ones is an error.
+const SANDBOX: &str = r"
     local script, execute, unpack, KEYS, ARGV = ...
     local globals = { KEYS = KEYS, ARGV = ARGV, redis = { pcall = execute }, struct = { unpack = unpack } }
     function globals.redis.call(...)
@@ -57,7 +57,7 @@ impl Runner {
             let args = args.into_iter().map(text).collect::<mlua::Result<Vec<_>>>()?;
             let args: Vec<_> = args.iter().map(LuaString::as_bytes).collect();
             match of.borrow_mut().execute(&args) {
-                // The usual reply. Scripts do not change it.
+                // The most common reply is allocated once. That is safe because the scripts do not modify replies.
                 Resp::Status("OK") => Ok(Value::Table(ok.clone())),
                 reply => into_lua(lua, reply),
             }
@@ -66,7 +66,7 @@ impl Runner {
         let script = lua.load(text).set_name("@user_script").into_function()?;
         let unpack = lua.create_function(unpack)?;
         let script = lua
-            .load(AROUND)
+            .load(SANDBOX)
             .call((script, execute, unpack, &keys.table, &args.table))?;
         Ok(Runner {
             keyspace,
@@ -84,18 +84,18 @@ impl Runner {
         keys: impl Iterator<Item = &'a [u8]>,
         args: impl Iterator<Item = &'a [u8]>,
     ) -> Resp {
-        let swap = |with: &mut Keyspace| std::mem::swap(&mut *self.keyspace.borrow_mut(), with);
-        swap(keyspace);
+        // `redis.call` works on `self.keyspace`, so the caller's keyspace is swapped in for this call.
+        std::mem::swap(&mut *self.keyspace.borrow_mut(), keyspace);
         let answer = (self.keys.fill(&self.lua, keys))
             .and_then(|()| self.args.fill(&self.lua, args))
             .and_then(|()| self.script.call(()))
             .and_then(from_lua);
-        swap(keyspace);
+        std::mem::swap(&mut *self.keyspace.borrow_mut(), keyspace);
         answer.unwrap_or_else(|error| Resp::Error(format!("ERR {error}").into()))
     }
 }
 
-/// `KEYS` or `ARGV`: one table for all calls.
+/// `KEYS` or `ARGV`. The same Lua table is refilled for each call.
 struct Arguments {
     table: Table,
     count: RefCell<usize>,
@@ -120,7 +120,7 @@ impl Arguments {
     }
 }
 
-/// `struct.unpack`, for the formats that the script uses. Returns the values, and the position behind them.
+/// Implements `struct.unpack` for the formats that the scripts use. Returns the values, followed by the position after the last one.
 fn unpack(
     lua: &Lua,
     (format, data, from): (LuaString, LuaString, Option<usize>),
@@ -180,7 +180,7 @@ fn from_lua(answer: Value) -> mlua::Result<Resp> {
             if let Value::String(text) = table.raw_get("err")? {
                 return Ok(Resp::Error(text.to_string_lossy().into()));
             }
-            // The keyspace has no other status.
+            // "OK" is the only status reply that `Keyspace` produces.
             if let Value::String(_) = table.raw_get("ok")? {
                 return Ok(Resp::Status("OK"));
             }

@@ -1,6 +1,6 @@
 //! A lock for unit tests: a real [`Redlock`] on three nodes in memory (feature `mock`).
 //!
-//! The nodes run the same scripts as a server, give locks at once, and follow tokio's clock, also when it is paused.
+//! The nodes run the same scripts as a server, grant locks at once, and follow tokio's clock, also when it is paused.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -23,7 +23,7 @@
 //!
 //! New nodes have no restart guard. After a [restart](Mock::restart_all) or a [flush](Mock::flush_all) they have one, as servers do.
 //! The periods of [`run_once_per`](crate::LockRequest::run_once_per) go by [the mock's clock](Mock::now), so a test can sleep through
-//! days. The calls that change the set of nodes, or its guard, fail.
+//! days. Calls that change the node set or its guard window fail.
 
 #[doc(hidden)]
 mod keyspace;
@@ -46,12 +46,12 @@ use crate::sys::mutex::lock;
 use node::{Descriptions, MockNode, Time};
 use server::{Keyspace, Resp};
 
-/// Ten years, in milliseconds. A key without an expiry would be reported as a leak.
+/// The TTL of a rival's lock: ten years, in milliseconds. A key without an expiry would be reported as a leak.
 const RIVAL_TTL: &str = "315360000000";
 
-/// Three nodes in memory, and the means to make trouble there. Clones are the same nodes.
+/// Three nodes in memory, with methods to inject failures. Clones share the nodes.
 ///
-/// Each [`connect`](Self::connect) gives another client, so one test can play several processes.
+/// Each [`connect`](Self::connect) returns a new client, so one test can act as several processes.
 #[derive(Clone, Debug)]
 pub struct Mock {
     nodes: Arc<[Arc<MockNode>]>,
@@ -77,16 +77,17 @@ impl Mock {
     /// Returns three empty nodes. To follow a paused clock, call it within the test's runtime.
     pub fn new() -> Mock {
         let (time, clients) = (Time::start(), Descriptions::default());
-        let node = |number| Arc::new(MockNode::new(number, time, clients.clone()));
         Mock {
-            nodes: (0..3).map(node).collect(),
+            nodes: (0..3)
+                .map(|number| Arc::new(MockNode::new(number, time, clients.clone())))
+                .collect(),
             prefix: RedlockBuilder::new().prefix.into(),
             clients,
             time,
         }
     }
 
-    /// Sets the [key prefix](RedlockBuilder::key_prefix) of this value's clients, and of the names that it is given.
+    /// Sets the [key prefix](RedlockBuilder::key_prefix) of the clients that this value creates, and of the resources that its methods take.
     #[must_use]
     pub fn key_prefix(mut self, prefix: &str) -> Mock {
         self.prefix = prefix.into();
@@ -104,7 +105,7 @@ impl Mock {
         self.builder().connect().await
     }
 
-    /// Returns a builder for a client of these nodes. It ignores further nodes that it is given.
+    /// Returns a builder for a client of these nodes. Any other nodes that are added to it are ignored.
     pub fn builder(&self) -> RedlockBuilder {
         let (mock, time) = (self.clone(), self.time);
         let mut builder = Redlock::builder().key_prefix(&*self.prefix);
@@ -139,7 +140,7 @@ impl Mock {
         }
     }
 
-    /// Takes a name away from all its holders, as an operator's break does.
+    /// Deletes a lock whoever holds it, as `quorlock break` does.
     ///
     /// A lease with a watchdog is lost within about a second of tokio's clock. Any other notices with its next extension, its release,
     /// or its deadline.
@@ -150,9 +151,11 @@ impl Mock {
     /// Returns whether any client holds this name now. Use it to check that work runs under its lock, and releases it.
     pub fn is_held(&self, resource: &str) -> bool {
         let key = self.key(resource);
-        let has_key =
-            |node: &&Arc<MockNode>| node.with_keyspace(|keyspace| !owners(keyspace, &key).is_empty());
-        self.nodes.iter().filter(has_key).count() > self.nodes.len() / 2
+        let holding = self
+            .nodes
+            .iter()
+            .filter(|node| node.with_keyspace(|keyspace| !owners(keyspace, &key).is_empty()));
+        holding.count() > self.nodes.len() / 2
     }
 
     /// Returns the three nodes. Locks work while one of them is stopped.
@@ -162,30 +165,38 @@ impl Mock {
 
     /// Begins an outage: acquires fail with [`NoQuorum`](crate::AcquireError::NoQuorum), and leases end at their deadlines.
     pub fn stop_all(&self) {
-        self.nodes().iter().for_each(NodeSwitch::stop);
+        for node in self.nodes() {
+            node.stop();
+        }
     }
 
     /// Ends an outage.
     pub fn start_all(&self) {
-        self.nodes().iter().for_each(NodeSwitch::start);
+        for node in self.nodes() {
+            node.start();
+        }
     }
 
-    /// [Restarts](NodeSwitch::restart) all nodes with their data. Leases go on, and new locks wait for the restart guard.
+    /// [Restarts](NodeSwitch::restart) all nodes with their data. Leases stay held, and new locks wait for the restart guard.
     pub fn restart_all(&self) {
-        self.nodes().iter().for_each(NodeSwitch::restart);
+        for node in self.nodes() {
+            node.restart();
+        }
     }
 
-    /// [Empties](NodeSwitch::flush) all nodes. Leases are lost, work that was done once is forgotten, and new locks wait for the restart
+    /// [Flushes](NodeSwitch::flush) all nodes. Leases are lost, work that was done once is forgotten, and new locks wait for the restart
     /// guard.
     pub fn flush_all(&self) {
-        self.nodes().iter().for_each(NodeSwitch::flush);
+        for node in self.nodes() {
+            node.flush();
+        }
     }
 
     fn key(&self, resource: &str) -> String {
         format!("{}{resource}", self.prefix)
     }
 
-    /// Gives a key another value, or none. Then announces that its owners have lost it.
+    /// Overwrites or deletes a key on all nodes, and then announces a release for each of its previous owners.
     fn replace(&self, key: &str, value: Option<&str>) {
         let mut losers = Vec::new();
         for node in &*self.nodes {
@@ -227,17 +238,17 @@ impl Default for Mock {
 }
 
 impl NodeSwitch {
-    /// Lets the node be out of reach. It keeps its data, which goes on expiring.
+    /// Makes the node unreachable. It keeps its data, and keys continue to expire.
     pub fn stop(&self) {
         self.0.set_down(true);
     }
 
-    /// Lets the node answer again.
+    /// Makes the node reachable again.
     pub fn start(&self) {
         self.0.set_down(false);
     }
 
-    /// Restarts the node with all its data, as a server with `appendfsync always`. It confirms renewals at once, and gives no new locks
+    /// Restarts the node with all its data, as a server with `appendfsync always`. It confirms renewals at once, and grants no new locks
     /// during the [restart guard](RedlockBuilder::restart_guard). A stopped node answers again.
     pub fn restart(&self) {
         self.0.restart();
@@ -249,7 +260,7 @@ impl NodeSwitch {
         self.0.flush();
     }
 
-    /// Runs a command of Redis, for this library's own tests.
+    /// Runs a Redis command. This is for the library's own tests.
     #[doc(hidden)]
     pub fn command(&self, words: &[&[u8]]) -> Resp {
         self.0.with_keyspace(|keyspace| keyspace.execute(words))
@@ -258,10 +269,12 @@ impl NodeSwitch {
 
 impl Drop for Rival {
     fn drop(&mut self) {
-        let is_own = |node: &Arc<MockNode>| {
-            node.with_keyspace(|keyspace| keyspace.string(&self.key) == Some(&self.owner))
-        };
-        if self.mock.nodes.iter().any(is_own) {
+        let is_still_held = self
+            .mock
+            .nodes
+            .iter()
+            .any(|node| node.with_keyspace(|keyspace| keyspace.string(&self.key) == Some(&self.owner)));
+        if is_still_held {
             self.mock.replace(&self.key, None);
         }
     }

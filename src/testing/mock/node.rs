@@ -1,4 +1,4 @@
-//! One node of a mock: a server in memory that answers at once, or is down.
+//! One node of a mock: an in-memory server that executes each request immediately, unless the test has stopped it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::ready;
@@ -19,7 +19,7 @@ use crate::sys::mutex::lock;
 /// The descriptions of a mock's clients.
 pub(super) type Descriptions = Arc<Mutex<HashMap<ClientId, ClientInfo>>>;
 
-/// The time of all nodes of a mock: it begins at the real time, and goes by tokio's clock.
+/// The clock that all nodes of a mock share. It starts at the system's time, and advances with tokio's clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Time(Duration, Instant);
 
@@ -40,7 +40,7 @@ impl Time {
     }
 }
 
-/// A node as one client reaches it. Clones share the server.
+/// One client's handle to a node. Clones share the server.
 #[derive(Clone, Debug)]
 pub(super) struct MockNode {
     name: Arc<str>,
@@ -57,13 +57,13 @@ struct State {
     is_down: bool,
     flushes: u64,
     restarts: u64,
-    /// By their numbers, with their channels. Ordered, so that a test repeats exactly.
+    /// The subscriptions and their channels, by ID. A `BTreeMap`, so that messages are delivered in the same order in every run.
     listeners: BTreeMap<u64, (String, Listener)>,
     next_listener: u64,
 }
 
 impl MockNode {
-    /// Returns a node whose incarnation began in 1970, so that no restart guard applies.
+    /// Returns a node that appears to have been running since 1970, so that no restart guard applies.
     pub(super) fn new(number: usize, time: Time, clients: Descriptions) -> MockNode {
         let mut state = State::default();
         store_record(&mut state.keyspace, &exchange::record(number as u128 + 1, 1));
@@ -84,7 +84,7 @@ impl MockNode {
         }
     }
 
-    /// Deletes all keys. Another incarnation begins, as it does when a client finds a server emptied.
+    /// Deletes all keys, and writes a new incarnation record, as a client does when it finds a server flushed.
     pub(super) fn flush(&self) {
         let mut state = lock(&self.state);
         state.flushes += 1;
@@ -111,7 +111,7 @@ impl MockNode {
         self.set_down(false);
     }
 
-    /// Returns the incarnation that the node's record names. A mock's clients know of each new one at once.
+    /// Parses the node's incarnation record. Unlike real clients, a mock's clients see a new incarnation immediately.
     fn incarnation(&self, keyspace: &Keyspace) -> Option<Incarnation> {
         Incarnation::of(keyspace.string(&exchange::record_key())?, self.heartbeat_period)
     }
@@ -120,31 +120,36 @@ impl MockNode {
         let listeners = {
             let mut state = lock(&self.state);
             state.is_down = is_down;
-            Vec::from_iter(state.listeners.values().map(|(_, listener)| listener.clone()))
+            state
+                .listeners
+                .values()
+                .map(|(_, listener)| listener.clone())
+                .collect::<Vec<_>>()
         };
-        let tell = if is_down {
-            Listener::unsubscribed
-        } else {
-            Listener::subscribed
-        };
-        listeners.iter().for_each(tell);
+        for listener in &listeners {
+            if is_down {
+                listener.unsubscribed();
+            } else {
+                listener.subscribed();
+            }
+        }
     }
 
-    /// Lets `work` use the keyspace, also while the node is down. Then delivers what it has published.
+    /// Runs `work` on the keyspace, even while the node is down, and then delivers the messages that it published.
     pub(super) fn with_keyspace<T>(&self, work: impl FnOnce(&mut Keyspace) -> T) -> T {
         let mut state = lock(&self.state);
         state.keyspace.now = self.time.micros();
         let done = work(&mut state.keyspace);
-        let news = state.take_news();
-        // A listener may call the node.
+        let announcements = state.take_announcements();
+        // Unlock first, because a listener may call the node.
         drop(state);
-        for (listener, announcement) in news {
+        for (listener, announcement) in announcements {
             listener.announced(announcement);
         }
         done
     }
 
-    /// Does `work` now, unless the node is down. The answer yields once, so that a loop of locks lets other tasks run.
+    /// Runs `work` immediately, unless the node is down. The future yields once, so that a loop of acquires cannot starve other tasks.
     fn answer<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Keyspace) -> Result<T, Fault>,
@@ -158,18 +163,21 @@ impl MockNode {
 }
 
 impl State {
-    fn take_news(&mut self) -> Vec<(Listener, Announcement)> {
-        let mut news = Vec::new();
+    fn take_announcements(&mut self) -> Vec<(Listener, Announcement)> {
+        let mut announcements = Vec::new();
         for (channel, message) in std::mem::take(&mut self.keyspace.effects).published {
-            let announcement =
-                exchange::announced(&String::from_utf8_lossy(&message)).filter(|_| !self.is_down);
+            if self.is_down {
+                continue;
+            }
+            let announcement = exchange::announced(&String::from_utf8_lossy(&message));
             let listeners = self
                 .listeners
                 .values()
                 .filter(|(own, _)| *own.as_bytes() == *channel);
-            news.extend(listeners.filter_map(|(_, listener)| Some((listener.clone(), announcement?))));
+            announcements
+                .extend(listeners.filter_map(|(_, listener)| Some((listener.clone(), announcement?))));
         }
-        news
+        announcements
     }
 }
 
@@ -199,7 +207,7 @@ impl Node for MockNode {
         })
     }
 
-    /// Requests are executed during their calls, so their order is never lost.
+    /// Requests are executed inside `call`, so they stay in order, as on a single connection that never breaks.
     fn connection(&self) -> Option<u64> {
         Some(1)
     }
@@ -227,7 +235,7 @@ impl Node for MockNode {
         if !is_down {
             listener.subscribed();
         }
-        Some(Box::new(Leave(self.state.clone(), number)))
+        Some(Box::new(Subscription(self.state.clone(), number)))
     }
 
     fn client_info(&self, client: ClientId) -> BoxFuture<'static, Result<Option<ClientInfo>, Fault>> {
@@ -260,9 +268,10 @@ impl Node for MockNode {
     }
 
     fn status(&self) -> NodeState {
-        match lock(&self.state).is_down {
-            false => NodeState::Up { warnings: Vec::new() },
-            true => NodeState::Down(down()),
+        if lock(&self.state).is_down {
+            NodeState::Down(down())
+        } else {
+            NodeState::Up { warnings: Vec::new() }
         }
     }
 }
@@ -272,9 +281,9 @@ fn text(bytes: Arc<[u8]>) -> Arc<str> {
 }
 
 /// Ends a subscription when it is dropped.
-struct Leave(Arc<Mutex<State>>, u64);
+struct Subscription(Arc<Mutex<State>>, u64);
 
-impl Drop for Leave {
+impl Drop for Subscription {
     fn drop(&mut self) {
         let mut state = lock(&self.0);
         let Some((channel, listener)) = state.listeners.remove(&self.1) else {

@@ -1,4 +1,4 @@
-//! A server in memory: the real scripts on a keyspace. The mock's nodes and the simulator's are made of it.
+//! An in-memory server that runs the real Lua scripts on a [`Keyspace`]. Both the mock and the simulated tests use it.
 //!
 //! Not part of the public interface.
 
@@ -14,7 +14,7 @@ use crate::redis::scripts::exchange::{self, Exchange, Incarnation, Replies, Valu
 use crate::redis::scripts::{DELETE_MARK, INSPECT, LIST_MARKS, LOCK};
 
 thread_local! {
-    // Lua cannot move between threads, and keeps nothing from call to call.
+    // A Lua state is not `Send`. The scripts keep no state between calls, so each thread can have its own copy.
     static LOCKING: mlua::Result<Runner> = Runner::new(LOCK);
     static INSPECTING: mlua::Result<Runner> = Runner::new(INSPECT);
     static LISTING_MARKS: mlua::Result<Runner> = Runner::new(LIST_MARKS);
@@ -33,7 +33,7 @@ pub fn run(
 
 /// Reads the state of locks.
 pub fn inspect(keyspace: &mut Keyspace, keys: &[Arc<str>]) -> Result<Vec<KeyState>, Fault> {
-    let names = Vec::from_iter(keys.iter().map(|key| key.as_bytes().to_vec()));
+    let names: Vec<_> = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
     let now = UNIX_EPOCH + Duration::from_micros(u64::try_from(keyspace.now).unwrap_or(0));
     inspection::states(keys, call(&INSPECTING, keyspace, &names, &[])?, now)
 }
@@ -44,7 +44,7 @@ pub(super) fn list_marks(keyspace: &mut Keyspace, key: &str) -> Result<MarkPage,
     marks::page(key, call(&LISTING_MARKS, keyspace, &[key.into()], &args)?)
 }
 
-/// Deletes a mark. The prefix plays no part, because a mock never evicts, and so has no backups.
+/// Deletes a completion mark. The key prefix is only needed to find backups, and a mock has none because it never evicts.
 pub(super) fn delete_mark(keyspace: &mut Keyspace, key: &str, name: &str) -> Result<bool, Fault> {
     let keys = marks::delete_keys("", key, name).map(String::into_bytes);
     marks::was_deleted(&call(&DELETING_MARK, keyspace, &keys, &[])?)
@@ -61,12 +61,12 @@ fn call(
         Ok(runner) => runner.run(keyspace, keys, args),
         Err(error) => Resp::Error(format!("ERR {error}").into()),
     });
-    // A lease may be dropped while its thread ends. Its deletion is then repeated by the manager's runtime.
+    // A lease may be dropped while its thread's locals are being destroyed. The client's clean-up task then retries the deletion.
     let answer = answer.unwrap_or(Resp::Error("ERR the thread is ending".into()));
     value(answer).into_result()
 }
 
-/// Converts as a connection reads the answer.
+/// Converts a reply to the value that a real connection would decode.
 pub fn value(answer: Resp) -> Value {
     match answer {
         Resp::Nil => Value::Nil,

@@ -12,14 +12,14 @@ use crate::randomised::incarnation::{Continuity, Durability, IncarnationId, Proc
 use crate::randomised::plan::Plan;
 
 const ONE_SECOND: i64 = 1_000_000;
-/// How often the state is saved for restarts with older data, and for how long, in milliseconds.
+/// How often a snapshot is taken, and how long it is kept, in milliseconds. A restart may restore one of them.
 const KEEPS_EVERY: u64 = 50;
 const KEEPS_FOR: u64 = 1_100;
 
 /// A server's clock, in microseconds since 1970.
 #[derive(Clone, Debug)]
 pub(crate) struct ServerClock {
-    /// The time at the start, plus all steps.
+    /// The time at the start, plus all jumps.
     pub(crate) base: i64,
     /// How much faster than true time the clock runs, in millionths.
     pub(crate) ppm: i64,
@@ -32,13 +32,13 @@ impl ServerClock {
     }
 }
 
-/// How a lock's key was set, beside what the server knows of it.
+/// What the simulation knows about how a lock's key was set. The checks of the invariants use it.
 #[derive(Debug)]
 pub(crate) struct Mark {
     pub(crate) client: usize,
-    /// It was set after the caller's budget.
+    /// The key was set after the request had timed out.
     late: bool,
-    /// It came back with older data, and may have been deleted.
+    /// The key was restored from an old snapshot, and may have been deleted since that snapshot.
     pub(crate) ghost: bool,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Server {
     pub(crate) clock: ServerClock,
     pub(crate) up: bool,
     pub(crate) stopped: bool,
-    /// The number of starts.
+    /// How often the server has been started.
     pub(crate) run: u32,
     /// The server writes everything to disk before it answers.
     pub(crate) durable: bool,
@@ -126,7 +126,7 @@ impl Server {
             .execute(&["SET", &lock_script::record_key(), &record]);
     }
 
-    /// Connects a client, and makes or moves the record if necessary (M1). Returns what the client finds, and how the record was
+    /// Connects a client, and creates or updates the incarnation record if necessary (M1). Returns what the client finds, and how the record was
     /// changed.
     pub(crate) fn identify(
         &mut self,

@@ -1,4 +1,4 @@
-//! One attempt: its outcome, when that is certain, and the clean-up.
+//! Tests of a single attempt: its outcome, how early that is decided, and the clean-up of its keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,8 +78,8 @@ enum End {
     NoQuorum,
 }
 
-/// Returns the expected end, its time, and the nodes heard by then. Answers come in `order`, one each millisecond, until the
-/// others cannot matter. A lost attempt is "held" only if a quorum answered.
+/// Returns the expected outcome, its time, and the nodes that have replied by then. Replies come in `order`, one each millisecond, until the
+/// rest cannot change the outcome. A failed attempt is reported as "held" only if a quorum replied.
 fn expected(world: &[Behaviour], order: &[usize]) -> (End, Duration, Vec<usize>) {
     let quorum = world.len() / 2 + 1;
     let (mut yes, mut no, mut faults) = (0, 0, 0);
@@ -105,7 +105,7 @@ fn expected(world: &[Behaviour], order: &[usize]) -> (End, Duration, Vec<usize>)
             }
         }
     }
-    // At the end of the budget, silent nodes have failed.
+    // When the request times out, nodes that have not replied count as failed.
     let end = if yes + no >= quorum {
         End::Held
     } else {
@@ -175,7 +175,7 @@ async fn check(world: &[Behaviour], order: &[usize]) {
         let calls = node.calls();
         assert!(calls[0].is_acquire() && calls[1..].iter().all(|call| call.is_release()));
         assert!(calls.iter().all(|call| call.owner == calls[0].owner));
-        // A node that was not heard before the verdict may have the key, whatever it answers later.
+        // A node that had not replied before the verdict may have the key, whatever it replies later.
         let must = !heard.contains(&number) || world[number].may_hold();
         let releases = if must { 3 } else { 0 };
         assert_eq!(
@@ -202,7 +202,7 @@ fn orders(nodes: usize) -> Vec<Vec<usize>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_world_of_up_to_three_nodes_in_every_order_is_settled_at_once_and_cleaned_up() {
+async fn all_replies_of_up_to_three_nodes_in_all_orders() {
     for nodes in 1..=3 {
         for world in worlds(nodes) {
             for order in orders(nodes) {
@@ -213,18 +213,18 @@ async fn every_world_of_up_to_three_nodes_in_every_order_is_settled_at_once_and_
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_world_of_four_and_five_nodes_is_settled_at_once_and_cleaned_up() {
+async fn all_replies_of_four_and_five_nodes() {
     for nodes in 4..=5 {
         let orders = orders(nodes);
         for (number, world) in worlds(nodes).enumerate() {
-            // One order for each world; all orders occur.
+            // Each combination of replies gets one order. Together, they cover all orders.
             check(&world, &orders[number % orders.len()]).await;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_that_are_there_at_once_take_no_time_and_a_hung_node_none_either() {
+async fn hung_minority_adds_no_delay() {
     for nodes in 1..=5 {
         let quorum = nodes / 2 + 1;
         for world in worlds(nodes) {
@@ -239,7 +239,7 @@ async fn answers_that_are_there_at_once_take_no_time_and_a_hung_node_none_either
             let count = |does| world.iter().filter(|other| **other == does).count();
             let (granted, silent) = (count(Behaviour::Grant), count(Behaviour::Never));
             assert_eq!(outcome.is_ok(), granted >= quorum, "{world:?}");
-            // A silent node costs time only if it could decide: on the lock, or between "held" and "no quorum".
+            // A hung node delays the attempt only if its reply could change the outcome, including the choice between "held" and "no quorum".
             let answered = granted + count(Behaviour::Hold);
             let failed = world.len() - answered - silent;
             let lost_for_sure = granted + silent < quorum;
@@ -258,7 +258,7 @@ async fn answers_that_are_there_at_once_take_no_time_and_a_hung_node_none_either
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_never_confirm_are_asked_until_the_key_has_expired_and_no_longer() {
+async fn deletion_is_retried_until_the_key_expires() {
     let nodes = scripted_nodes(3, |_, action| match action {
         Action::Release { .. } => at_once(lost()),
         other => at_once(Ok(yes(other))),
@@ -267,7 +267,7 @@ async fn nodes_that_never_confirm_are_asked_until_the_key_has_expired_and_no_lon
     let started = Instant::now();
     drop(attempt(&redlock).await.unwrap());
     redlock.shutdown().await;
-    // The key is set at most a budget after the acquire was sent (A9).
+    // The key is set at most one request timeout after the acquire was sent (A9).
     assert_eq!(started.elapsed(), TTL + BUDGET);
     for node in nodes {
         let calls = node.calls();
@@ -277,9 +277,9 @@ async fn nodes_that_never_confirm_are_asked_until_the_key_has_expired_and_no_lon
 }
 
 #[tokio::test(start_paused = true)]
-async fn granted_too_late_is_no_lease_and_is_cleaned_up() {
+async fn late_quorum_fails_and_is_cleaned_up() {
     let ttl = ms(100);
-    // Less 1 % and 2 ms of drift, 97 ms are left.
+    // After subtracting 1 % and 2 ms for clock drift, 97 ms are left.
     for (after, valid) in [(96, true), (97, false), (98, false)] {
         let nodes = scripted_nodes(3, move |_, action| match action {
             Action::Acquire { .. } => Plan::Answer(ms(after), Ok(yes(action))),
@@ -309,7 +309,7 @@ async fn granted_too_late_is_no_lease_and_is_cleaned_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_deadline_counts_from_before_the_send_and_takes_the_drift_off() {
+async fn the_deadline_counts_from_the_send_minus_drift() {
     for (drift, believable) in [
         (Drift::default(), ms(10_000 - 102)),
         (Drift::from_ppm(0, Duration::ZERO), ms(10_000)),
@@ -347,7 +347,7 @@ async fn nothing_sleeps_after_the_last_attempt() {
         assert_eq!(acquires.len(), attempts as usize);
         assert_eq!((waited, started.elapsed()), (ms(limit), ms(limit)));
         assert_eq!(acquires.last().unwrap().at, started + ms(limit));
-        // Between attempts lie at least 10 ms, except before the last one (W4).
+        // Attempts are at least 10 ms apart, except for the last one (W4).
         for pair in acquires.windows(2).rev().skip(1) {
             assert!(pair[1].at - pair[0].at >= ms(10));
         }
@@ -397,9 +397,9 @@ async fn for_ever_sits_out_a_holder_but_not_an_outage() {
     drop(lease);
 }
 
-/// The nodes answer, and say when they vote again.
+/// The restart guard is not an outage: the nodes reply, and report when they will grant locks again.
 #[tokio::test(start_paused = true)]
-async fn waiting_for_ever_sits_out_the_restart_guard() {
+async fn forever_outwaits_the_restart_guard() {
     let restarted = Instant::now();
     let votes_from = ms(45_000);
     let nodes = scripted_nodes(3, move |_, action| {

@@ -1,4 +1,4 @@
-//! A call that is dropped at any of its polls leaves no more behind than one that ends.
+//! Tests of cancel safety: a future that is dropped after any number of polls leaves no more keys behind than one that completes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +94,7 @@ async fn an_acquire_dropped_while_counters_are_raised_leaves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_acquire_that_waits_dropped_at_any_poll_leaves_the_holder_alone() {
+async fn cancelled_waiter_does_not_affect_the_holder() {
     for polls in 0..60 {
         let servers = servers();
         let holder = redlock(&servers, Redlock::builder().ttl(TTL));

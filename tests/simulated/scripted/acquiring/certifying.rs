@@ -1,4 +1,4 @@
-//! How grants become a fencing token (F2-F4, F6).
+//! Tests of how the nodes' counters become a fencing token (F2 to F4, F6).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +56,7 @@ fn raises(nodes: &[Arc<ScriptedNode>]) -> Vec<Vec<u64>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn counters_that_agree_take_a_single_message_a_node() {
+async fn equal_counters_need_one_round() {
     for nodes in 1..=5 {
         let nodes = counting(vec![at_once(granted(41)); nodes], |_, _| panic!("raised"));
         let lease = attempt(&redlock(&nodes, Redlock::builder())).await.unwrap();
@@ -85,7 +85,7 @@ async fn nodes_that_are_behind_are_raised_before_the_lock_is_won() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_grant_that_agrees_spares_the_wait_for_a_hung_one() {
+async fn matching_late_grant_completes_the_quorum() {
     let plans = vec![
         at_once(granted(7)),
         at_once(granted(3)),
@@ -118,7 +118,7 @@ async fn a_late_grant_that_is_ahead_is_counted_only_where_it_is_needed() {
     }
 }
 
-/// A node that does not answer within its budget does not count. The token grows if that makes a quorum (F2).
+/// A node that does not reply in time does not count. The token grows if a larger one can be certified by a quorum (F2).
 #[tokio::test(start_paused = true)]
 async fn a_node_that_does_not_answer_a_raise_does_not_count() {
     let plans = vec![
@@ -169,7 +169,7 @@ async fn a_token_that_cannot_be_certified_gives_no_lease_and_is_cleaned_up() {
     }
 }
 
-/// The deadline holds for the second round, too (A5).
+/// The lease's deadline also limits the round that raises counters (A5).
 #[tokio::test(start_paused = true)]
 async fn a_token_that_comes_too_late_is_none() {
     let budget = ms(900);
@@ -204,10 +204,10 @@ async fn a_grant_without_a_counter_is_a_fault_of_the_node() {
     let manager = redlock(&nodes, Redlock::builder());
     let error = attempt(&manager).await.unwrap_err();
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
-    // The key may be set there all the same (A6).
+    // The node may still have set the key, so it must be deleted there (A6).
     manager.shutdown().await;
     assert!(nodes.iter().all(|node| node.calls().last().unwrap().is_release()));
-    // Without fencing, a counter in the grant is the fault.
+    // With fencing off, it is a grant with a counter that is invalid.
     let nodes = counting(vec![at_once(granted(7)); 3], |_, _| Plan::Never);
     let manager = redlock(&nodes, Redlock::builder().fencing(false));
     let error = attempt(&manager).await.unwrap_err();
@@ -219,9 +219,9 @@ async fn a_grant_without_a_counter_is_a_fault_of_the_node() {
     assert_eq!(attempt(&manager).await.unwrap().fencing_token(), None);
 }
 
-/// If this counter counted, it would be passed on to all nodes and use up the tokens (F5).
+/// If this counter were accepted, it would be copied to all nodes and exhaust the range of tokens (F5).
 #[tokio::test(start_paused = true)]
-async fn an_impossible_counter_is_a_fault_of_its_node_alone() {
+async fn implausible_counter_fails_only_its_node() {
     let far = FencingToken::MAX.get() - 3;
     let plans = vec![at_once(granted(far)), at_once(granted(7)), at_once(granted(7))];
     let nodes = counting(plans, |_, _| panic!("raised"));
@@ -263,7 +263,7 @@ fn counters(servers: &[Arc<Server>]) -> Vec<FencingToken> {
     servers.iter().map(counter).collect()
 }
 
-/// Counters that are behind the time agree after one grant, whatever they were (F1, F4).
+/// Counters that are below the current time are all set to it, so they agree after one grant (F1, F4).
 #[tokio::test(start_paused = true)]
 async fn a_grant_makes_all_counters_equal() {
     let servers = servers([7, 3, 9, 8, 1], 3);
@@ -284,7 +284,7 @@ async fn a_grant_makes_all_counters_equal() {
     assert!(servers.iter().all(|server| server.raised() == 0));
 }
 
-/// Counters that are ahead of the time only count. A release leaves them, and the time makes them agree (F1, F5).
+/// Counters that are above the current time are only incremented. They agree again once the time has passed them (F1, F5).
 #[tokio::test(start_paused = true)]
 async fn counters_that_are_ahead_agree_once_the_time_has_passed_them() {
     let ahead = servers([1], 0)[0].with_keyspace(|keyspace| keyspace.now as u64) + 1_000_000;

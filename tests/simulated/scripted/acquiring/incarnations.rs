@@ -1,4 +1,4 @@
-//! Votes of incarnations that are gone do not count (M7).
+//! Tests that a node's vote is discarded if the node is flushed or replaced before the round ends (M7).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,9 +20,9 @@ fn nodes(action_that_takes_long: fn(&Action) -> bool) -> Vec<Arc<ScriptedNode>> 
     })
 }
 
-/// The node begins a new incarnation in the middle of the attempt: after its vote (0), before its vote (1), or without a vote (2).
+/// One node loses its data during the attempt: after its vote (node 0), before its vote (node 1), or without voting (node 2).
 #[tokio::test(start_paused = true)]
-async fn a_grant_counts_only_while_the_incarnation_is_known_to_be_there() {
+async fn data_loss_voids_a_grant() {
     for (node, is_won) in [(None, true), (Some(0), false), (Some(1), false), (Some(2), true)] {
         let nodes = nodes(|action| matches!(action, Action::Acquire { .. }));
         let manager = redlock(&nodes, Redlock::builder());
@@ -45,7 +45,7 @@ async fn a_grant_counts_only_while_the_incarnation_is_known_to_be_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_counts_only_while_the_incarnation_is_known_to_be_there() {
+async fn data_loss_voids_a_renewal() {
     for (node, is_renewed) in [(None, true), (Some(0), false), (Some(2), true)] {
         let nodes = nodes(|action| matches!(action, Action::Extend { .. }));
         let manager = redlock(&nodes, Redlock::builder());
@@ -68,7 +68,7 @@ async fn a_renewal_counts_only_while_the_incarnation_is_known_to_be_there() {
                 assert_eq!(lease.deadline(), deadline);
             }
         }
-        // The renewal that did not count does not count later either.
+        // The discarded confirmation must not count later either.
         sleep(ms(500)).await;
         assert_eq!(lease.deadline() > deadline, is_renewed, "{node:?}");
     }

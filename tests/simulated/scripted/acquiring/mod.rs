@@ -1,4 +1,4 @@
-//! From a request to a lease.
+//! Tests of acquiring a lock, from the request to the lease.
 
 pub(crate) mod attempts;
 pub(crate) mod cancelling;

@@ -1,4 +1,4 @@
-//! Re-entrant locks (S).
+//! Tests of scopes, which make locks re-entrant (S1 to S4).
 
 use futures_util::future::FutureExt;
 use quorlock::simulation::Action;
@@ -102,7 +102,7 @@ async fn waiting_tasks_of_one_scope_get_the_lock_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_that_waits_keeps_no_lock_of_its_scope_alive() {
+async fn waiting_multi_lock_does_not_own_the_scopes_locks() {
     let servers = servers(3);
     let a = manager(&servers).lock("a").acquire().await.unwrap();
     let scope = manager(&servers).scope();
@@ -155,7 +155,7 @@ async fn a_nested_minimum_hold_counts_from_its_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_nested_lease_neither_lacks_its_token_nor_detaches_the_lock() {
+async fn nested_lease_needs_a_token_and_cannot_detach() {
     let scope = manager(&servers(3)).scope();
     let plain = scope.lock("x").fencing(false);
     let outer = plain.clone().acquire().await.unwrap();

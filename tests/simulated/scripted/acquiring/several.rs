@@ -1,4 +1,4 @@
-//! Several resources, all or nothing (C).
+//! Tests of multi-locks, which acquire several resources, all or nothing (C1 to C6).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ async fn hold(servers: &[Arc<Server>], resource: &str) -> Lease {
     manager(servers).lock(resource).acquire().await.unwrap()
 }
 
-/// Polls an acquire that must go on waiting.
+/// Polls an acquire, and asserts that it is still waiting.
 async fn waits(acquiring: &mut Acquiring, time: Duration) {
     timeout(time, acquiring).await.expect_err("it must wait");
 }
 
-/// Lets a set of `a` and `b` lose two rounds, so that it holds `a` and waits for `b`. Returns it, and the holder of `b`.
+/// Makes a multi-lock of `a` and `b` fail twice, so that it holds `a` and waits for `b`. Returns its future, and the holder of `b`.
 async fn half_way(
     servers: &[Arc<Server>],
     set: impl FnOnce(LockRequest<Several>) -> LockRequest<Several>,
@@ -77,7 +77,7 @@ async fn free_resources_take_one_round_trip_however_many_they_are() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_keeps_no_larger_key_while_it_waits_for_a_smaller_one() {
+async fn multi_lock_holds_keys_only_in_order() {
     let servers = servers(5);
     let b = hold(&servers, "b").await;
     let mut acquiring = manager(&servers).lock_all(["a", "b"]).acquire().boxed();
@@ -89,7 +89,7 @@ async fn a_set_keeps_no_larger_key_while_it_waits_for_a_smaller_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_earlier_lease_is_renewed_while_the_set_waits_and_afterwards() {
+async fn waiting_multi_lock_renews_its_leases() {
     let servers = servers(5);
     let (acquiring, b) = half_way(&servers, |set| set).await;
     drop(b);
@@ -99,7 +99,7 @@ async fn an_earlier_lease_is_renewed_while_the_set_waits_and_afterwards() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_that_is_not_polled_blocks_for_one_ttl_and_then_begins_again() {
+async fn unpolled_multi_lock_expires_and_starts_over() {
     let servers = servers(5);
     let (acquiring, b) = half_way(&servers, |set| set).await;
     sleep(TTL).await;
@@ -135,7 +135,7 @@ async fn the_ttl_and_both_limits_of_the_hold_count_from_the_last_attempt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_time_limit_gives_back_what_was_got_and_names_what_was_not() {
+async fn timeout_releases_all_and_names_the_missing_resource() {
     let servers = servers(5);
     let (began, limit) = (Instant::now(), 5 * TTL);
     let (acquiring, _b) = half_way(&servers, |set| set.within(limit)).await;
@@ -146,7 +146,7 @@ async fn a_time_limit_gives_back_what_was_got_and_names_what_was_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_does_not_overtake_a_waiter_of_its_process() {
+async fn multi_lock_does_not_overtake_a_local_waiter() {
     let manager = manager(&servers(5));
     let first = manager.lock_all(["a", "b"]).acquire().await.unwrap();
     let waiter = tokio::spawn(manager.lock("b").acquire());
@@ -157,7 +157,7 @@ async fn a_set_does_not_overtake_a_waiter_of_its_process() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_gets_resources_that_are_never_free_together() {
+async fn multi_lock_gets_resources_that_are_never_free_together() {
     fastrand::seed(7);
     let (servers, names) = (servers(3), ["a", "b", "c", "d"]);
     for (number, name) in names.into_iter().chain(names).enumerate() {
@@ -198,7 +198,7 @@ async fn philosophers_all_eat() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_dropped_or_shut_down_at_any_poll_leaves_nothing() {
+async fn cancelled_multi_lock_leaves_no_keys() {
     for is_kept in [false, true] {
         for polls in 0.. {
             let servers = scattered(1, 1_000..=9_000, None);

@@ -1,4 +1,4 @@
-//! Split votes: several clients contend, and none has a quorum (W3).
+//! Tests of split votes, in which several contenders have grants but none has a quorum (W3).
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::scripted::nodes::{Plan, ms, redlock, scripted_nodes, yes};
 use crate::scripted::waiting::crowd::{manager, scattered};
 
-/// Two contenders have two votes each. The fifth node could decide, but it is silent and not waited for.
+/// Two contenders have two grants each. The fifth node could decide, but it hangs, and is not waited for.
 #[tokio::test(start_paused = true)]
 async fn a_hung_node_does_not_delay_attempts_that_split_the_votes() {
     let mut won = 0;
@@ -22,7 +22,7 @@ async fn a_hung_node_does_not_delay_attempts_that_split_the_votes() {
         let started = Instant::now();
         let tries = managers.iter().map(|manager| manager.lock("job").try_acquire());
         let outcomes = join_all(tries).await;
-        // A node's budget is three seconds.
+        // The request timeout is three seconds.
         assert!(
             started.elapsed() < ms(500),
             "seed {seed}: {:?}",
@@ -94,8 +94,8 @@ async fn a_split_vote_is_settled_in_the_same_attempt() {
 
 /// The first request may have set a key, so the validity starts before it (A5).
 #[tokio::test(start_paused = true)]
-async fn the_lease_of_an_elected_contender_counts_from_its_first_request() {
-    // Two contenders with larger tokens have one node each, and give it back.
+async fn tie_break_winner_counts_from_its_first_request() {
+    // Two contenders with larger owner tokens have one node each, and delete their keys.
     let mut is_given_back = false;
     let nodes = scripted_nodes(3, move |node, action| {
         let reply = match action {

@@ -1,4 +1,4 @@
-//! TTLs that follow from the length of the work.
+//! Tests of TTLs that are derived from the expected or the measured duration of the work.
 
 use std::time::Duration;
 

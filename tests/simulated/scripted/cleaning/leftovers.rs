@@ -1,4 +1,4 @@
-//! Keys that a dead client has left on some nodes. They stand there until they expire, so their owner gives no vote back (W3).
+//! Tests with keys that a crashed client has left on some nodes. They stay until they expire, so no tie-break can free those nodes (W3).
 //! The other nodes must still be able to form a quorum.
 
 use std::sync::Arc;
@@ -29,7 +29,7 @@ fn left_behind(number: usize, after: Duration, token: u128) -> Arc<ScriptedNode>
     })
 }
 
-/// As [`left_behind`], until the key expires.
+/// Like [`left_behind`], but the key expires.
 fn expiring(number: usize, after: Duration, token: u128, at: Instant) -> Arc<ScriptedNode> {
     ScriptedNode::new(number, move |action| {
         let left = at.saturating_duration_since(Instant::now() + after);
@@ -66,7 +66,7 @@ async fn get(nodes: &[Arc<ScriptedNode>]) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_farther_away_is_heard_all_the_same() {
+async fn slow_node_is_still_waited_for() {
     for token in [0, u128::MAX / 2, u128::MAX] {
         let three = [free(0, ms(1)), left_behind(1, ms(1), token), free(2, ms(20))];
         assert_eq!(get(&three).await, ms(20));
@@ -98,7 +98,7 @@ async fn a_node_that_was_silent_is_heard_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_answer_is_waited_for_longer_than_the_budget() {
+async fn wait_ends_at_the_request_timeout() {
     let silent = ScriptedNode::new(2, |_| Plan::Never);
     let nodes = [free(0, ms(1)), left_behind(1, ms(95), 0), silent];
     let manager = redlock(&nodes, Redlock::builder().ttl(ms(1_000)));
@@ -107,10 +107,10 @@ async fn no_answer_is_waited_for_longer_than_the_budget() {
     assert!(started.elapsed() <= ms(101), "{:?}", started.elapsed());
 }
 
-/// The refusals decide an attempt before the free nodes have answered. Whatever the back-off, the waiter asks when a key expires
-/// that these nodes need for a quorum.
+/// The refusals decide the attempt before the free nodes have replied. Regardless of its backoff, the waiter must retry as soon as a
+/// key expires that could complete a quorum with those nodes.
 #[tokio::test(start_paused = true)]
-async fn an_expiry_that_may_complete_a_quorum_is_asked_at() {
+async fn waiter_retries_when_a_needed_key_expires() {
     for seed in 0..50 {
         fastrand::seed(seed);
         let at = Instant::now() + ms(300);

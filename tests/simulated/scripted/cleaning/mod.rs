@@ -1,4 +1,4 @@
-//! Deletion of leftovers: in the right order, with few requests to a node that is away, and before a shutdown returns.
+//! Tests that leftover keys are deleted in the right order, with few requests to a node that is down, and before a shutdown returns.
 
 pub(crate) mod leftovers;
 pub(crate) mod own_leftovers;
@@ -19,7 +19,7 @@ use crate::scripted::nodes::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_away_is_asked_about_one_leftover_at_a_time_and_about_all_once_it_is_back() {
+async fn down_node_gets_one_deletion_at_a_time() {
     const LEASES: usize = 1_000;
     let away = Arc::new(AtomicBool::new(true));
     let nodes = scripted_nodes(3, {
@@ -67,9 +67,9 @@ async fn a_node_that_is_away_is_asked_about_one_leftover_at_a_time_and_about_all
     assert_eq!(removed.len(), LEASES);
 }
 
-/// Deletions are sent at once, but only so many to a node that does not answer.
+/// Deletions are sent at once, but the number in flight to a hung node is limited.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_hangs_is_not_sent_all_that_is_dropped() {
+async fn deletions_to_a_hung_node_are_limited() {
     const LEASES: usize = 1_000;
     let nodes = scripted_nodes(3, |node, action| match action {
         Action::Release { .. } if node == 0 => Plan::Never,
@@ -93,14 +93,14 @@ async fn a_node_that_hangs_is_not_sent_all_that_is_dropped() {
         }
         drop(leases);
         assert!(asked(1) > 0, "no deletion was sent at once");
-        // From now on, one deletion a second is tried.
+        // After the timeout, one deletion is retried each second.
         sleep(Duration::from_secs(5)).await;
         assert!(asked(0) < 200, "{} deletions sent to a hung node", asked(0));
     }
     assert_eq!([asked(1), asked(2)], [5 * LEASES; 2]);
 }
 
-/// More leases are dropped than deletions are sent at once, and each has a waiter (W1).
+/// More leases are dropped than deletions may be in flight, and each lock has a waiter (W1).
 #[tokio::test(start_paused = true)]
 async fn waiters_for_a_dropped_lease_do_not_wait_for_a_hung_node() {
     const LOCKS: usize = 400;
@@ -140,7 +140,7 @@ async fn waiters_for_a_dropped_lease_do_not_wait_for_a_hung_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_waits_for_attempts_under_way_and_hands_out_no_lease_after_it() {
+async fn shutdown_awaits_attempts_and_grants_no_lease() {
     let nodes = scripted_nodes(3, |_, action| match action {
         Action::Acquire { .. } => Plan::Answer(ms(100), Ok(yes(action))),
         other => at_once(Ok(yes(other))),
@@ -159,7 +159,7 @@ async fn a_shutdown_waits_for_attempts_under_way_and_hands_out_no_lease_after_it
     assert!(matches!(attempt.await.unwrap(), Err(AcquireError::ShutDown)));
 }
 
-/// A node that records its deletions, and when an unanswered acquire is given up.
+/// A node that records its deletions, and when an unanswered acquire is cancelled.
 struct RecordingNode {
     name: Arc<str>,
     entries: Arc<Mutex<Vec<&'static str>>>,
@@ -201,9 +201,9 @@ impl Node for RecordingNode {
     }
 }
 
-/// Otherwise a pipeline might resend the acquire behind its deletion.
+/// If the acquire were not cancelled first, a connection might resend it after the deletion.
 #[tokio::test(start_paused = true)]
-async fn an_acquire_is_given_up_before_its_deletion_is_sent() {
+async fn acquire_is_cancelled_before_its_deletion() {
     let entries = Arc::new(Mutex::new(Vec::new()));
     let node = Arc::new(RecordingNode {
         name: "diary".into(),
@@ -215,9 +215,9 @@ async fn an_acquire_is_given_up_before_its_deletion_is_sent() {
     assert_eq!(entries.lock().unwrap()[..2], ["acquire given up", "release sent"]);
 }
 
-/// A panic is cleaned up as well (A6).
+/// If one node's `call` panics, the keys on the other nodes are still deleted (A6).
 #[tokio::test(start_paused = true)]
-async fn a_node_that_panics_when_it_is_asked_leaves_nothing_on_the_others() {
+async fn panicking_node_leaves_no_keys_on_the_others() {
     let nodes = scripted_nodes(3, |node, action| match action {
         Action::Acquire { .. } if node == 2 => panic!("a user's node panics"),
         other => at_once(Ok(yes(other))),
@@ -235,9 +235,9 @@ async fn a_node_that_panics_when_it_is_asked_leaves_nothing_on_the_others() {
     }
 }
 
-/// Each node keeps one key, and is away until that has expired. After the outage, dropped leases are deleted at once again.
+/// Each node has one leftover key, and is down until that key has expired. Afterwards, dropped leases must again be deleted at once.
 #[tokio::test(start_paused = true)]
-async fn after_an_outage_an_acquire_again_follows_the_deletion_of_a_dropped_lease() {
+async fn deletions_are_immediate_again_after_an_outage() {
     let away = Arc::new(AtomicBool::new(false));
     let nodes = scripted_nodes(3, {
         let (away, mut held) = (away.clone(), false);
@@ -273,8 +273,8 @@ async fn after_an_outage_an_acquire_again_follows_the_deletion_of_a_dropped_leas
 
 /// One node has nothing to delete: the acquire was not sent, is still in flight, or found other data.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_nothing_is_asked_again_only_if_something_may_come() {
-    // The connections of the acquire and of the deletion (0: unknown), and whether the acquire may still arrive.
+async fn deletion_is_repeated_only_if_the_acquire_may_arrive() {
+    // Columns: the connection of the acquire and that of the deletion (0: unknown), and whether the acquire may still arrive.
     for (acquire, release, may_come) in [(1, 1, false), (1, 2, true), (0, 0, true)] {
         for (is_dropped, answer) in [
             (false, Ok(Reply::Missing)),
@@ -313,9 +313,9 @@ async fn a_node_that_has_nothing_is_asked_again_only_if_something_may_come() {
     }
 }
 
-/// A node answers a deletion with "missing". Until that is evaluated, the acquire may have arrived over another connection.
+/// A node replies "missing" to a deletion. Before the client reads that reply, the acquire may have arrived over another connection.
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_comes_late_is_about_the_time_before_the_acquire_came() {
+async fn delayed_missing_reply_is_not_final() {
     for is_dropped in [false, true] {
         let nodes = scripted_nodes(4, |node, action| match action {
             Action::Acquire { .. } if node == 3 => Plan::Never,
@@ -337,9 +337,9 @@ async fn an_answer_that_comes_late_is_about_the_time_before_the_acquire_came() {
     }
 }
 
-/// The keys should have expired, but nodes have clocks of their own.
+/// The keys should have expired, but a node's clock may be behind, so one deletion is still sent.
 #[tokio::test(start_paused = true)]
-async fn a_key_that_should_have_expired_is_asked_about_once() {
+async fn expired_key_gets_one_deletion() {
     let nodes = scripted_nodes(3, |_, action| at_once(Ok(yes(action))));
     let redlock = redlock(&nodes, Redlock::builder().watchdog(false));
     let lease = redlock.lock("job").ttl(ms(100)).acquire().await.unwrap();
@@ -354,7 +354,7 @@ async fn a_key_that_should_have_expired_is_asked_about_once() {
 
 #[test]
 fn retries_of_a_failed_node_do_not_spin() {
-    // With a busy loop, the paused clock would never end this test. So another thread limits its time.
+    // If the clean-up task spun, the paused clock would never advance and this test would hang. So another thread enforces a timeout.
     let (done, ended) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -383,7 +383,7 @@ fn retries_of_a_failed_node_do_not_spin() {
         .expect("the clean-up did not end with the TTL");
 }
 
-/// A connection is replaced while a request is in flight. The request is then sent once more (A8).
+/// Tests in which a connection is replaced while a request is in flight. The request is then resent once (A8).
 mod replaced {
     use super::*;
 
@@ -407,7 +407,7 @@ mod replaced {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_acquire_is_granted_over_the_next_connection_and_its_first_copy_is_reckoned_with() {
+    async fn resent_acquire_tracks_original() {
         for deleted in [
             Reply::Missing,
             Reply::Foreign,
@@ -441,9 +441,9 @@ mod replaced {
         assert!(given_up.elapsed() >= ms(2_900), "{:?}", given_up.elapsed());
     }
 
-    /// The other nodes grant the lock, but their clocks were put forward. So the attempt is released.
+    /// The other nodes grant the lock, but their clocks have jumped forward, so the attempt is released.
     #[tokio::test(start_paused = true)]
-    async fn a_release_reckons_with_the_first_copy_of_an_acquire_whose_second_has_no_answer() {
+    async fn release_tracks_original_of_unanswered_resend() {
         let mut first = Some(lost());
         let resent = ScriptedNode::new(2, move |action| match action {
             Action::Acquire { .. } => first.take().unwrap_or(Plan::Never),
@@ -470,7 +470,7 @@ mod replaced {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_second_deletion_that_finds_nothing_does_not_say_that_the_lock_was_gone() {
+    async fn resent_release_does_not_report_already_gone() {
         for (second, outcome_is) in [
             (Reply::Missing, "uncertain"),
             (Reply::Released { notified: false }, "released"),
@@ -499,7 +499,7 @@ mod replaced {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_is_asked_for_once_more_and_not_again() {
+    async fn request_is_resent_only_once() {
         let node = ScriptedNode::new(0, |action| match action {
             Action::Acquire { .. } => lost(),
             _ => at_once(Ok(Reply::Missing)),

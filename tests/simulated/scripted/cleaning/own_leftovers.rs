@@ -1,4 +1,4 @@
-//! Keys whose deletion failed: the next attempt of the same client deletes them, and does not report them as held (A6).
+//! Tests with keys whose deletion has failed. The same client's next attempt deletes them, and does not report the lock as held (A6).
 
 use std::fmt;
 use std::sync::Arc;
@@ -103,7 +103,7 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_attempt_has_what_is_left_deleted_and_does_not_wait_for_the_janitor() {
+async fn next_attempt_deletes_own_leftovers_at_once() {
     for (nodes, lossy) in [(1, 1), (3, 2), (3, 3), (4, 2), (5, 3), (5, 5)] {
         for fencing in [true, false] {
             let world = world(nodes, lossy);
@@ -116,7 +116,7 @@ async fn the_next_attempt_has_what_is_left_deleted_and_does_not_wait_for_the_jan
                     true => lock.try_acquire().await,
                     false => lock.acquire().await,
                 };
-                // Refusal, deletion, second request, and a raised counter.
+                // The round trips: the refusal, the deletion, the second acquire, and raising a counter.
                 assert!(started.elapsed() <= 4 * ROUND_TRIP, "{:?}", started.elapsed());
                 let _ = lease.unwrap().release().await;
                 sleep(ms(2_000)).await;
@@ -127,7 +127,7 @@ async fn the_next_attempt_has_what_is_left_deleted_and_does_not_wait_for_the_jan
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_that_cannot_be_deleted_is_a_fault_of_its_node_alone() {
+async fn undeletable_key_fails_only_its_node() {
     for (nodes, lossy) in [(1, 1), (3, 2), (5, 3), (5, 5)] {
         let world = world(nodes, lossy);
         world.leave(true).await;
@@ -157,7 +157,7 @@ async fn a_lock_of_another_client_is_held_beside_own_leftovers() {
     world.cleans_up().await;
 }
 
-/// A lease of this client is no leftover.
+/// The key of a lease that this client still holds must not be mistaken for a leftover.
 #[tokio::test(start_paused = true)]
 async fn a_lease_of_this_client_is_no_leftover() {
     let world = world(3, 3);
@@ -169,7 +169,7 @@ async fn a_lease_of_this_client_is_no_leftover() {
     world.cleans_up().await;
 }
 
-/// Until its minimum hold is over, the key is meant to be there although no node has confirmed the release.
+/// During its minimum hold, a key is not a leftover, even if no node has confirmed the release.
 #[tokio::test(start_paused = true)]
 async fn a_key_that_is_kept_is_no_leftover() {
     let world = world(3, 3);

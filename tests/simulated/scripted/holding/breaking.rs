@@ -1,4 +1,4 @@
-//! An operator breaks a lock: its holder learns of it at once.
+//! Tests that a holder notices promptly when an operator breaks its lock or asks it to stop (H5).
 
 use quorlock::LossReason;
 use quorlock::simulation::{Announcement, ReleaseKind, ReleaseNotice};
@@ -7,17 +7,17 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::scripted::nodes::ms;
 use crate::scripted::waiting::crowd::{ONE_WAY, manager, servers};
 
-/// The deletion, its announcement, a request, its answer.
+/// Four one-way trips: the deletion, its announcement, the holder's renewal, and the reply.
 const BOTH_WAYS: u64 = 4 * ONE_WAY + 8;
 
 #[tokio::test(start_paused = true)]
-async fn the_holder_of_a_broken_lock_and_the_next_waiter_learn_of_it_at_once() {
+async fn holder_and_waiter_notice_a_break_at_once() {
     for nodes in [1, 3, 5] {
         let servers = servers(nodes);
         let (holder, waiter, operator) = (manager(&servers), manager(&servers), manager(&servers));
         let lease = holder.lock("job").ttl(ms(30_000)).acquire().await.unwrap();
         let waiting = tokio::spawn(waiter.lock("job").forever().acquire());
-        // It subscribes after a second, and renews then. Announcements cause a renewal a second at most.
+        // The holder subscribes after one second, and then renews once. Announcements cause at most one renewal per second.
         sleep(ms(2_500)).await;
         let broken = Instant::now();
         let votes = operator.break_lock("job", lease.owner()).await.unwrap();
@@ -31,9 +31,9 @@ async fn the_holder_of_a_broken_lock_and_the_next_waiter_learn_of_it_at_once() {
     }
 }
 
-/// The deadline of such a lease cannot move, so it is not renewed any more. It asks the nodes all the same.
+/// A lease that has reached `max_hold` is not renewed any more, but an announced deletion still makes it check with the nodes.
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_cannot_be_longer_learns_of_a_break() {
+async fn lease_at_max_hold_notices_a_break() {
     for (max_hold, at) in [(35_000, 25_000), (20_000, 2_500)] {
         let servers = servers(3);
         let (holder, operator) = (manager(&servers), manager(&servers));
@@ -47,9 +47,9 @@ async fn a_lease_that_cannot_be_longer_learns_of_a_break() {
     }
 }
 
-/// The keys are deleted just before the holder listens, so that it hears nothing of it: it asks once it listens.
+/// The keys are deleted just before the holder subscribes, so it misses the announcement. It checks with the nodes once it has subscribed.
 #[tokio::test(start_paused = true)]
-async fn a_break_before_the_holder_listens_is_noticed_when_it_does() {
+async fn break_before_subscribing_is_noticed() {
     let servers = servers(3);
     let (holder, operator) = (manager(&servers), manager(&servers));
     let begun = Instant::now();
@@ -64,7 +64,7 @@ async fn a_break_before_the_holder_listens_is_noticed_when_it_does() {
     );
 }
 
-/// A lease that is held for a moment only keeps no connections.
+/// A short hold opens no subscription.
 #[tokio::test(start_paused = true)]
 async fn a_holder_subscribes_after_a_second() {
     let servers = servers(3);
@@ -79,7 +79,7 @@ async fn a_holder_subscribes_after_a_second() {
     assert!(servers.iter().all(|server| server.listeners() == 0));
 }
 
-/// If fewer than a quorum of nodes has deleted the key, the lease goes on, and the nodes get the key again.
+/// If the key was deleted on fewer nodes than a quorum, the lease stays held, and those nodes are repaired.
 #[tokio::test(start_paused = true)]
 async fn a_lock_that_is_broken_on_too_few_nodes_stays_held() {
     let servers = servers(5);
@@ -120,9 +120,9 @@ async fn forged_deletions_neither_end_a_lease_nor_flood_the_nodes() {
     assert!((5..=12).contains(&renewals), "{renewals}");
 }
 
-/// The operator waits for a holder that answers, as long as its lease had left. It waits for no other beyond its patience.
+/// If the holder acknowledges, the operator waits as long as the lease had left. Otherwise it waits only for the given time.
 #[tokio::test(start_paused = true)]
-async fn a_holder_that_is_asked_to_stop_has_time_if_it_answers() {
+async fn acknowledging_holder_gets_time_to_stop() {
     for (answers, stops_in, is_released, waited) in [
         (true, 8_000, true, 8_000..10_000),
         (true, 100_000, false, 30_000..34_000),

@@ -1,4 +1,4 @@
-//! Nodes that have lost the key of a held lease get it again. A lost lease is not revived (E4).
+//! Tests of repairs: a node that has lost the key of a held lease gets it again, but a lost lease is never revived (E4).
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ fn servers(one_way: u64) -> Vec<Arc<Server>> {
 async fn acquire(redlock: &Redlock, fencing: bool) -> Lease {
     let request = redlock.lock("job").ttl(TTL).fencing(fencing);
     let lease = request.try_acquire().await.unwrap();
-    // Until the nodes that were not waited for have the key, too.
+    // Wait until the slow nodes have the key, too.
     sleep(ms(100)).await;
     lease
 }
@@ -36,7 +36,7 @@ fn heals(scripted_nodes: &[Arc<ScriptedNode>]) -> Vec<usize> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_forget_one_after_the_other_have_it_again_after_the_next_renewal() {
+async fn renewals_repair_nodes_flushed_in_turn() {
     for fencing in [true, false] {
         let servers = servers(1);
         let redlock = redlock(&servers, Redlock::builder());
@@ -66,7 +66,7 @@ async fn nodes_that_forget_one_after_the_other_have_it_again_after_the_next_rene
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_is_healed_after_an_extension_by_hand() {
+async fn manual_extension_repairs_a_node() {
     let servers = servers(1);
     let redlock = redlock(&servers, Redlock::builder().watchdog(false));
     let lease = acquire(&redlock, true).await;
@@ -79,7 +79,7 @@ async fn a_node_is_healed_after_an_extension_by_hand() {
 
 /// Two nodes have the key, two fail, and one has lost it. The lease may be lost, so no key is set again.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_set_again_without_a_quorum_that_has_it() {
+async fn no_repair_without_a_quorum() {
     let nodes = scripted_nodes(5, |node, action| match (action, node) {
         (Action::Extend { .. }, 0 | 1) => at_once(Ok(Reply::Extended)),
         (Action::Extend { .. }, 2) => at_once(Ok(Reply::Missing)),
@@ -96,7 +96,7 @@ async fn nothing_is_set_again_without_a_quorum_that_has_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_nodes_that_lost_the_key_are_healed_however_late_that_is_known() {
+async fn only_nodes_that_reply_missing_are_repaired() {
     let nodes = scripted_nodes(5, |node, action| match (action, node) {
         (Action::Extend { .. }, 3) => Plan::Answer(ms(200), Ok(Reply::Missing)),
         (Action::Extend { .. }, 4) => Plan::Answer(ms(200), Ok(Reply::Foreign)),
@@ -108,9 +108,9 @@ async fn only_nodes_that_lost_the_key_are_healed_however_late_that_is_known() {
     assert_eq!(heals(&nodes), [0, 0, 0, 1, 0]);
 }
 
-/// A heal may be in flight when the lease ends.
+/// A repair may be in flight when the lease ends.
 #[tokio::test(start_paused = true)]
-async fn a_key_set_again_while_the_lease_ends_is_deleted() {
+async fn repair_racing_with_the_release_is_deleted() {
     for dropped in [false, true] {
         for after in 0..120 {
             let servers = servers(20);
@@ -132,9 +132,9 @@ async fn a_key_set_again_while_the_lease_ends_is_deleted() {
     }
 }
 
-/// The node was unreachable during the acquire. The answer to the heal is lost, so the key may be set.
+/// The node was unreachable during the acquire. The reply to the repair is lost, so the node may have the key.
 #[tokio::test(start_paused = true)]
-async fn a_heal_that_may_have_been_executed_is_cleaned_up() {
+async fn unanswered_repair_is_cleaned_up() {
     let nodes = scripted_nodes(3, |node, action| match (action, node) {
         (Action::Acquire { .. }, 2) => at_once(Err(Fault::Disconnected {
             reason: "away".into(),
@@ -151,7 +151,7 @@ async fn a_heal_that_may_have_been_executed_is_cleaned_up() {
     assert_eq!(heals(&nodes), [0, 0, 1]);
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     redlock.shutdown().await;
-    // "Missing" is final only when the heal can no longer arrive.
+    // The reply "missing" to a deletion is final only once the repair can no longer arrive.
     let releases = nodes[2].calls().iter().filter(|call| call.is_release()).count();
     assert!(releases >= 2, "asked {releases} times");
 }
@@ -173,7 +173,7 @@ async fn a_key_of_another_client_is_not_overwritten() {
 
 /// When the lease is over, nothing waits for a node that has not answered an extension.
 #[tokio::test(start_paused = true)]
-async fn nothing_of_a_lease_lives_on_when_it_is_over() {
+async fn ended_lease_leaves_no_tasks() {
     let nodes = scripted_nodes(3, |node, action| match (action, node) {
         (Action::Extend { .. }, 2) => Plan::Never,
         (action, _) => at_once(Ok(yes(action))),

@@ -1,4 +1,4 @@
-//! Clocks that jump: the machine is suspended, or nodes' clocks are put forward (R4).
+//! Tests of clock jumps: this machine is suspended, or nodes' clocks jump forward (R4).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
@@ -14,7 +14,7 @@ const TTL: Duration = ms(3_000);
 /// The TTL less 1 % and 2 ms.
 const VALID: Duration = ms(2_968);
 
-/// Tells the library that the machine was suspended.
+/// Simulates a suspension of this machine.
 #[derive(Clone, Default)]
 struct Machine(Arc<AtomicU64>);
 
@@ -52,7 +52,7 @@ async fn a_lease_that_the_machine_slept_through_is_lost() {
         let before = lease.remaining();
         assert!(lease.is_held());
         machine.suspend(before);
-        // At once, before any task has run.
+        // The lease must count as lost immediately, before any background task has run.
         assert!(!lease.is_held());
         assert_eq!(lease.remaining(), ms(0));
         assert!(lease.deadline() <= Instant::now().into_std());
@@ -119,14 +119,14 @@ async fn scoped_work_does_not_go_on_after_a_suspension() {
     );
 }
 
-/// Sends requests to all nodes. Their answers show their clocks.
+/// Sends a request to each node, so that the client learns the nodes' clocks from the replies.
 async fn touch(redlock: &Redlock) {
     let other = redlock.lock("other").ttl(TTL).watchdog(false).try_acquire();
     let _ = other.await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_minority_of_clocks_put_forward_changes_nothing() {
+async fn jump_on_a_minority_changes_nothing() {
     let nodes = obedient(5);
     let redlock = redlock(&nodes, Redlock::builder());
     let lease = acquire(&redlock, false).await;
@@ -139,7 +139,7 @@ async fn a_minority_of_clocks_put_forward_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quorum_of_clocks_put_forward_shortens_the_lease() {
+async fn jump_on_a_quorum_shortens_the_lease() {
     let nodes = obedient(5);
     let redlock = redlock(&nodes, Redlock::builder());
     let lease = acquire(&redlock, false).await;
@@ -162,7 +162,7 @@ async fn a_quorum_of_clocks_put_forward_shortens_the_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clocks_put_forward_beyond_the_deadline_end_the_lease_at_once() {
+async fn jump_beyond_the_deadline_ends_the_lease() {
     let nodes = scripted_nodes(3, |_, action| match action {
         Action::Extend { .. } => at_once(Err(Fault::OutOfMemory)),
         action => at_once(Ok(yes(action))),
@@ -182,7 +182,7 @@ async fn clocks_put_forward_beyond_the_deadline_end_the_lease_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_makes_good_what_the_clocks_took() {
+async fn renewal_makes_up_for_a_jump() {
     let nodes = obedient(3);
     let redlock = redlock(&nodes, Redlock::builder());
     let lease = acquire(&redlock, true).await;
@@ -192,29 +192,29 @@ async fn a_renewal_makes_good_what_the_clocks_took() {
     sleep(ms(1)).await;
     assert_eq!(extensions(&nodes[0]), 1, "at once");
     assert_eq!(lease.remaining(), VALID - ms(1));
-    // The step is subtracted only once.
+    // The jump is subtracted from the deadline only once.
     sleep(ms(20_000)).await;
     assert!(lease.is_held());
 }
 
 /// A node that confirms an extension has the key, whatever its clock did before.
 #[tokio::test(start_paused = true)]
-async fn an_extension_counts_in_spite_of_a_clock_that_was_put_forward_before() {
+async fn extension_after_a_jump_counts() {
     let nodes = obedient(3);
     let redlock = redlock(&nodes, Redlock::builder());
     let lease = acquire(&redlock, false).await;
     sleep(ms(100)).await;
     nodes.iter().for_each(|node| node.put_forward(ms(1_000)));
     let left = lease.extend().await.unwrap();
-    // Only the answers show the step, so it may have come after this extension.
+    // The client learns of the jump only from the replies, so it must assume that the jump came after this extension.
     assert!(left >= VALID - ms(1_000), "{left:?}");
     assert_eq!(lease.extend().await.unwrap(), VALID);
     let _ = Reply::Extended;
 }
 
-/// A step after the node has extended the key shortens the key's life.
+/// A jump after the node has extended the key makes the key expire earlier.
 #[tokio::test(start_paused = true)]
-async fn a_clock_put_forward_while_an_extension_is_in_flight_shortens_it() {
+async fn jump_during_an_extension_shortens_it() {
     let nodes = scripted_nodes(3, |_, action| match action {
         Action::Extend { .. } => Plan::Answer(ms(100), Ok(Reply::Extended)),
         action => at_once(Ok(yes(action))),
@@ -230,7 +230,7 @@ async fn a_clock_put_forward_while_an_extension_is_in_flight_shortens_it() {
     assert_eq!(left.unwrap(), VALID - ms(100) - ms(1_000));
 }
 
-/// Returns nodes whose clocks are put forward by `by` before they grant. Their answers to the acquire show that.
+/// Returns nodes whose clocks jump forward by `by` before they grant the lock. Their replies to the acquire reveal the jump.
 fn ahead_before_they_grant(by: Duration) -> Vec<Arc<ScriptedNode>> {
     (0..3)
         .map(|number| {
@@ -257,18 +257,18 @@ fn ahead_before_they_grant(by: Duration) -> Vec<Arc<ScriptedNode>> {
         .collect()
 }
 
-/// The step may have come before or after the grant. It counts as after.
+/// The client cannot know whether the jump came before or after the grant, so it assumes the worse case: after.
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_is_short_from_the_beginning_is_renewed_before_it_ends() {
+async fn jump_during_the_acquire_advances_the_renewal() {
     let redlock = redlock(&ahead_before_they_grant(ms(2_500)), Redlock::builder());
     let lease = acquire(&redlock, true).await;
     sleep(ms(20_000)).await;
     assert!(lease.is_held());
 }
 
-/// The library asked nothing for a day, and the clocks were set meanwhile.
+/// The client sent no request for a day, and the nodes' clocks were changed during that time.
 #[tokio::test(start_paused = true)]
-async fn clocks_that_were_put_forward_long_ago_cost_no_lock() {
+async fn old_jump_does_not_fail_an_acquire() {
     let redlock = redlock(&ahead_before_they_grant(ms(60_000)), Redlock::builder());
     let lease = acquire(&redlock, false).await;
     assert!(lease.remaining() > ms(2_900), "{lease:?}");
@@ -286,7 +286,7 @@ async fn small_steps_cost_no_renewal_each() {
         sleep(ms(10)).await;
     }
     assert_eq!(extensions(&nodes[0]), 0, "after a sixth of the TTL");
-    // The steps are subtracted, and the next renewal makes good for them.
+    // Each jump shortens the lease, and the next renewal makes up for it.
     sleep(ms(251)).await;
     assert_eq!(extensions(&nodes[0]), 1, "a quarter of a second before its time");
     assert!(lease.remaining() > ms(2_900), "{lease:?}");
@@ -294,7 +294,7 @@ async fn small_steps_cost_no_renewal_each() {
 
 /// The machine is suspended beyond the deadline at the moment at which a renewal is confirmed.
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_was_seen_to_be_over_is_not_held_again() {
+async fn lease_seen_as_expired_is_not_revived() {
     let slept = Arc::new(AtomicU64::new(0));
     // Counts the readings of the clock since the extension was sent.
     let looks = Arc::new(AtomicU64::new(u64::MAX / 2));
@@ -327,7 +327,7 @@ async fn a_lease_that_was_seen_to_be_over_is_not_held_again() {
 
 /// The third node has the key as well, although the attempt did not wait for its answer.
 #[tokio::test(start_paused = true)]
-async fn a_minority_of_clocks_changes_nothing_for_a_new_lease_either() {
+async fn late_grant_makes_up_for_a_jump_on_one_node() {
     let nodes = scripted_nodes(3, |node, action| {
         Plan::Answer(ms(if node == 2 { 10 } else { 1 }), Ok(yes(action)))
     });

@@ -1,4 +1,4 @@
-//! Campaigns and their times (V).
+//! Tests of leader election: when campaigns and terms begin and end (V).
 
 use quorlock::simulation::Fault;
 use quorlock::{AcquireError, Redlock};
@@ -8,7 +8,7 @@ use crate::scripted::nodes::{at_once, ms, redlock, scripted_nodes, yes};
 use crate::scripted::waiting::crowd::{ONE_WAY, assert_nothing_left, manager, servers};
 use common::log::Log;
 
-/// Returns a manager whose nodes fail in this span of seconds from now.
+/// Returns a client whose nodes fail during this range of seconds from now.
 fn with_outage(seconds: std::ops::Range<u64>) -> Redlock {
     let began = Instant::now();
     let nodes = scripted_nodes(3, move |_, action| {

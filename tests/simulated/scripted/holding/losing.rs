@@ -1,4 +1,4 @@
-//! What becomes of a lost lease's keys (E6), and losses that only the release finds (E7).
+//! Tests of what happens to a lost lease's keys (E6), and of losses that are only detected by the release (E7).
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ async fn requests_arrive() {
     sleep(ms(100)).await;
 }
 
-/// Empties two of three servers, and waits until the holder's next renewal has found that out.
+/// Flushes two of three servers, and waits until the holder's next renewal has detected the loss.
 async fn lose(servers: &[Arc<Server>], lost: impl Future<Output = quorlock::Lost>) {
     servers[..2].iter().for_each(|server| server.forget());
     assert!(matches!(lost.await.reason, LossReason::Gone(_)));
@@ -44,7 +44,7 @@ async fn remaining_keys_stay_until_the_lost_lease_is_dropped_or_released() {
         for request in each_kind(&manager) {
             let lease = request.acquire().await.unwrap();
             lose(&servers, lease.lost()).await;
-            // A handle is no owner, so it keeps no key.
+            // A handle does not own the lease, so it does not keep the keys from being deleted.
             let handle = lease.handle();
             assert!(has_key(&servers[2], handle.resource()), "{lease:?}");
             if is_dropped {
@@ -99,7 +99,7 @@ async fn a_lost_lease_that_is_kept_blocks_its_own_process_for_no_longer_than_a_t
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_beside_a_lost_permit_hears_another_process_release_it() {
+async fn lost_permit_does_not_hide_another_process_releasing_it() {
     let servers = servers(3);
     let permit = manager(&servers).semaphore("pool", 1);
     let lost = permit.clone().acquire().await.unwrap();
@@ -126,7 +126,7 @@ fn releases(node: &ScriptedNode) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_expired_lease_keeps_its_keys_because_unconfirmed_renewals_may_have_extended_them() {
+async fn expired_lease_keeps_its_keys() {
     let nodes = scripted_nodes(3, |_, action| match action {
         Action::Extend { .. } => Plan::Never,
         other => at_once(Ok(yes(other))),
@@ -184,7 +184,7 @@ async fn run_reports_a_quorum_of_other_owners_in_any_order_of_the_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn emptied_silent_and_late_nodes_prove_no_loss() {
+async fn flushed_hung_and_late_nodes_prove_no_takeover() {
     let (missing, foreign) = (after(0, Reply::Missing), after(0, Reply::Foreign));
     // The lease has 468 ms left when the work ends.
     let late = after(600, Reply::Foreign);
@@ -202,7 +202,7 @@ async fn emptied_silent_and_late_nodes_prove_no_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn a_resent_release_proves_no_loss() {
-    // The first copy may have deleted the key, and a waiter has taken the lock since.
+    // The release was resent. Its first copy may have deleted the key, and a waiter may have taken the lock since.
     let mut first = Some(Fault::ConnectionLost {
         reason: "reset".into(),
     });

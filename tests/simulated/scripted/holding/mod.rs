@@ -1,4 +1,4 @@
-//! A lease while it is held.
+//! Tests of a lease while it is held.
 
 pub(crate) mod breaking;
 pub(crate) mod healing;

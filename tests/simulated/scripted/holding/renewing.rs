@@ -1,4 +1,4 @@
-//! Extensions and the watchdog, exact to the millisecond.
+//! Tests of extensions and the watchdog, with timings that are exact to the millisecond.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -86,7 +86,7 @@ async fn a_failed_extension_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_confirmation_after_the_deadline_brings_nothing_back() {
+async fn late_confirmation_does_not_revive_the_lease() {
     let nodes = extending(|_| Plan::Answer(ms(200), Ok(Reply::Extended)));
     let (lease, started) = acquire(&nodes, false).await;
     let handle = lease.handle();
@@ -103,7 +103,7 @@ async fn a_confirmation_after_the_deadline_brings_nothing_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_world_of_answers_extends_refuses_or_leaves_it_open() {
+async fn all_combinations_of_replies_to_an_extension() {
     let answers: [Answer; 4] = [
         Ok(Reply::Extended),
         Ok(Reply::Missing),
@@ -161,7 +161,7 @@ async fn the_watchdog_sends_a_third_of_the_ttl_after_the_last_send() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewals_that_fail_are_tried_again_quickly_and_never_after_the_deadline() {
+async fn failed_renewals_are_retried_until_the_deadline() {
     let nodes = extending(|_| at_once(fault()));
     let (lease, started) = acquire(&nodes, true).await;
     let lost = lease.lost().await;
@@ -198,7 +198,7 @@ async fn renewals_that_fail_are_tried_again_quickly_and_never_after_the_deadline
 }
 
 #[tokio::test(start_paused = true)]
-async fn silence_is_announced_at_the_deadline_too() {
+async fn hung_nodes_cause_a_loss_at_the_deadline() {
     let nodes = extending(|_| Plan::Never);
     let (lease, started) = acquire(&nodes, true).await;
     let handle = lease.handle();
@@ -293,7 +293,7 @@ async fn expiring_comes_before_the_end_by_the_lead() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_loses_its_lease_is_cancelled_before_the_deadline_and_not_much() {
+async fn work_is_cancelled_just_before_the_deadline() {
     for watchdog in [false, true] {
         let nodes = extending(|_| at_once(fault()));
         let manager = redlock(&nodes, Redlock::builder());
@@ -306,9 +306,9 @@ async fn a_run_that_loses_its_lease_is_cancelled_before_the_deadline_and_not_muc
     }
 }
 
-/// Extended keys outlive the acquire by more than a TTL (A6).
+/// Extended keys may exist for longer than one TTL after the acquire, so the clean-up must retry for longer, too (A6).
 #[tokio::test(start_paused = true)]
-async fn the_clean_up_of_an_extended_lease_lasts_until_the_extended_keys_have_expired() {
+async fn clean_up_lasts_until_extended_keys_expire() {
     let away = Arc::new(AtomicBool::new(false));
     let nodes = scripted_nodes(3, {
         let away = away.clone();

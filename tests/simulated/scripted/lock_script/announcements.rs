@@ -1,4 +1,4 @@
-//! Announcements: what the script publishes, and how listeners read it (W2).
+//! Tests of announcements: the messages that the lock script publishes, and how subscribers decode them (W2).
 
 use quorlock::simulation::lock_script::Announcement;
 use quorlock::simulation::{Sender, Successor, Turn, WaitNotice, WaiterId};
@@ -64,15 +64,15 @@ fn all() -> Vec<(Announcement, String)> {
 }
 
 #[test]
-fn announcements_are_read_as_they_were_written() {
+fn announcements_round_trip() {
     for (announced, text) in all() {
         assert_eq!(lock_script::announced(&text), Some(announced), "{text}");
     }
 }
 
-/// Earlier versions announce a letter and the token, and understand nothing else.
+/// Earlier versions publish only a letter and the owner token, and cannot decode anything longer.
 #[test]
-fn announcements_without_a_successor_are_those_of_earlier_versions() {
+fn plain_announcements_keep_the_old_format() {
     let token = owner(1).value();
     for (letter, kind) in [
         ("f", ReleaseKind::Free),
@@ -87,7 +87,7 @@ fn announcements_without_a_successor_are_those_of_earlier_versions() {
     }
 }
 
-/// Any client may publish in the channel.
+/// Any client may publish in the channel, so malformed messages must be ignored.
 #[test]
 fn everything_else_is_ignored() {
     let known: Vec<String> = all().into_iter().map(|(_, text)| text).collect();

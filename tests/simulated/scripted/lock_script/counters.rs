@@ -1,11 +1,11 @@
-//! Counters: how they follow the clock, are raised, and expire (F1, F3, F4, F5, E4).
+//! Tests of fencing counters in the lock script: how they follow the clock, are raised, and expire (F1, F3, F4, F5, E4).
 
 use super::*;
 
 const HOUR: i64 = 3_600 * SECOND;
 
 #[test]
-fn a_grant_that_cannot_be_counted_leaves_no_key() {
+fn counter_error_undoes_the_grant() {
     let seed = fencing(NOW, None);
     type Breaks = fn(&mut Script);
     let cases: [(&str, Breaks, Fault); 4] = [
@@ -48,9 +48,9 @@ fn a_grant_that_cannot_be_counted_leaves_no_key() {
     }
 }
 
-/// The key was set by an earlier request, so the client may know of the grant already.
+/// The key must stay: an earlier copy of the request has set it, and the client may already rely on that grant.
 #[test]
-fn a_second_acquire_that_cannot_be_counted_keeps_the_key() {
+fn counter_error_keeps_the_key_of_a_resent_acquire() {
     let mut script = Script::held("5");
     script.keyspace.trouble = Trouble::Forbidden("INCR");
     script.ask(acquire(fencing(NOW, None))).unwrap_err();
@@ -71,9 +71,9 @@ fn a_heal_that_cannot_raise_the_counter_leaves_no_key() {
     assert_eq!(script.state().0, None);
 }
 
-/// A counter is raised if the key is the owner's, and never by a release. It is never lowered (F3, F5).
+/// A counter is raised only while the owner holds the key. A release never changes it, and nothing lowers it (F3, F5).
 #[test]
-fn a_counter_is_raised_only_where_it_may_be() {
+fn only_the_holder_raises_the_counter() {
     let (ours, others) = (Some(owner(1)), Some(owner(2)));
     let raise = |to| Action::Raise { token: token(to) };
     let raised = |counter| {
@@ -82,7 +82,7 @@ fn a_counter_is_raised_only_where_it_may_be() {
         })
     };
     let released = || Ok(Reply::Released { notified: false });
-    // The holder, the counter before, the request, the answer, the counter after.
+    // Columns: the key's holder, the counter before, the request, the reply, the counter after.
     let cases = [
         (ours, Some("5"), raise(9), raised(9), Some("9")),
         (ours, Some("12"), raise(9), raised(12), Some("12")),
@@ -133,9 +133,9 @@ fn assert_moves(since: i64, before: Option<i64>, action: Action, after: i64) {
     );
 }
 
-/// The node's own clock plays no part (F1, F4).
+/// The counter follows the time that the client proposes, not the node's own clock (F1, F4).
 #[test]
-fn a_grant_takes_the_larger_of_the_successor_and_the_proposed_time() {
+fn grant_increments_or_jumps_to_the_proposed_time() {
     for time in [NOW, NOW - SECOND, NOW + SECOND, NOW - HOUR, NOW + HOUR] {
         for (before, after) in [
             (None, time),
@@ -149,9 +149,9 @@ fn a_grant_takes_the_larger_of_the_successor_and_the_proposed_time() {
     }
 }
 
-/// A heal is no grant, and tokens may have been issued that this node has lost (E4).
+/// A repair does not increment the counter. It raises it, because this node may have missed tokens that were issued (E4).
 #[test]
-fn a_heal_raises_a_counter_to_the_token_and_the_time_and_counts_nothing() {
+fn repair_raises_the_counter_without_incrementing() {
     for (before, to, after) in [
         (None, NOW - SECOND, NOW),
         (None, NOW + SECOND, NOW + SECOND),
@@ -169,21 +169,21 @@ fn a_heal_raises_a_counter_to_the_token_and_the_time_and_counts_nothing() {
     assert_eq!(script.state(), (Some(&*owner(1).value()), Some("5")));
 }
 
-/// A counter that was lost with the earlier incarnation may have been a second ahead of the clock (F5).
+/// A counter that was lost with the server's data may have been up to a second ahead of the clock, so a new one skips that second (F5).
 #[test]
-fn the_first_second_of_an_incarnation_counts_as_over() {
+fn new_counter_skips_the_first_second() {
     const HALF: i64 = SECOND / 2;
-    // The incarnation's beginning, the proposed time, the counter.
+    // Columns: when the incarnation began, the proposed time, the expected counter.
     for (since, time, after) in [
         (NOW, NOW, NOW + LEAD),
         (NOW, NOW + SECOND, NOW + LEAD),
-        // A request that was long on its way gets no less than a quick one.
+        // A delayed request gets a counter that is at least as large as that of a fast request.
         (NOW, NOW - HALF, NOW + LEAD),
         (NOW - LEAD, NOW - HALF, NOW),
         // The node's clock is wrong.
         (NOW - HALF, NOW - HOUR, NOW - HOUR + LEAD - HALF),
         (NOW - HALF, NOW + HOUR, NOW + HOUR + LEAD - HALF),
-        // It was put back after the incarnation began.
+        // The node's clock jumped backward after the incarnation began.
         (NOW + HOUR, NOW, NOW + LEAD),
     ] {
         for before in [None, Some(5), Some(after - 1)] {
@@ -196,10 +196,10 @@ fn the_first_second_of_an_incarnation_counts_as_over() {
 
 /// If clients want different retentions for one counter, the longest applies (F5).
 #[test]
-fn each_grant_and_heal_renews_the_life_of_a_counter_and_never_shortens_it() {
+fn counter_expiry_is_renewed_and_never_shortened() {
     let (minute, hour) = (Some(ms(60_000)), Some(ms(3_600_000)));
     let later = NOW + 20 * SECOND;
-    // The first counter, its retention, the one requested 20 s later, the life left after that (ms; -1 is unlimited).
+    // Columns: the first counter, its retention, the retention requested 20 s later, the resulting TTL (ms; -1 means no expiry).
     for (start, first, then, left) in [
         (NOW, minute, minute, 60_000),
         (NOW, minute, hour, 3_600_000),
@@ -223,7 +223,7 @@ fn each_grant_and_heal_renews_the_life_of_a_counter_and_never_shortens_it() {
     }
 }
 
-/// Clients refuse it, and their attempts must not keep it for ever (F5).
+/// Clients reject such a counter, so their attempts must not keep renewing its expiry (F5).
 #[test]
 fn a_counter_that_is_ten_years_ahead_keeps_its_expiry() {
     let mut script = Script::new();

@@ -1,4 +1,5 @@
-//! Nodes with another incarnation than the client expects, or with one that has just begun (M1, M2).
+//! Tests of the lock script on a server that may have lost its keys. Such a server gets a new *incarnation*, a random ID that is stored in
+//! its incarnation record. Each call names the incarnation that the client expects (M1, M2).
 
 use super::*;
 
@@ -19,9 +20,9 @@ fn restarted(ago: u64, remaining: u64) -> Answer {
     })
 }
 
-/// With another record, or none, a node only executes deletions (M1).
+/// If the incarnation record is different or missing, a node executes only deletions (M1).
 #[test]
-fn another_incarnation_releases_and_does_nothing_else() {
+fn other_incarnation_executes_only_releases() {
     let seed = fencing(NOW, None);
     let other = lock_script::record(2, 0);
     // A record that ends after its id.
@@ -99,9 +100,9 @@ fn a_lock_is_not_passed_on_by_another_incarnation() {
     assert_eq!(script.state().0, None);
 }
 
-/// A new incarnation gives locks after the guard window and the heartbeat period P, and confirms extensions after P (M2).
+/// A new incarnation grants locks after the guard window plus a heartbeat period, and confirms extensions after one heartbeat period (M2).
 #[test]
-fn an_incarnation_that_has_just_begun_counts_for_nothing_yet() {
+fn new_incarnation_is_in_the_restart_guard() {
     let seed = fencing(NOW, None);
     for (age, remaining) in [(0, 40_000), (5_000, 35_000), (39_999, 1)] {
         for action in [guarded(Some(seed)), guarded(None)] {
@@ -113,10 +114,10 @@ fn an_incarnation_that_has_just_begun_counts_for_nothing_yet() {
     }
     for (age, remaining) in [(0, 10_000), (9_999, 1)] {
         let mut script = Script::since(NOW - age * MILLISECOND);
-        // It sets keys for clients without a guard, and for heals.
+        // The node still sets keys for repairs, and for clients that have turned the restart guard off.
         assert!(script.ask(acquire(seed)).is_ok());
         assert!(script.ask(heal(seed, NOW)).is_ok());
-        // It extends the key, but does not confirm that.
+        // The node extends the key, but replies with a fault, so that the extension does not count towards a quorum.
         let answer = script.ask(extend(ms(30_000)));
         assert_eq!(answer, restarted(age as u64, remaining), "after {age}");
         assert_eq!(script.ttl(KEY), Resp::Integer(30_000), "after {age}");
@@ -136,7 +137,7 @@ fn an_incarnation_that_has_just_begun_counts_for_nothing_yet() {
 
 /// A restart with all data keeps the incarnation (M1).
 #[test]
-fn an_incarnation_that_goes_on_in_another_process_confirms_at_once_and_gives_locks_after_the_guard() {
+fn restart_with_data_extends_at_once_and_grants_after_the_guard() {
     let never = format!(" {:016} ", 0);
     let resumed = format!(" {:016} ", NOW - 4_000 * MILLISECOND);
     let since = NOW - 100_000 * MILLISECOND;

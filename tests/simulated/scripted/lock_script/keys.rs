@@ -1,9 +1,9 @@
-//! Keys: how they are set, kept, extended and deleted (A7, A9, E1, L1, W2).
+//! Tests of how the lock script sets, extends, shortens and deletes a lock's key (A7, A9, E1, L1, W2).
 
 use super::*;
 
 #[test]
-fn servers_that_refuse_writes_are_named_and_unchanged() {
+fn refused_writes_report_their_cause() {
     for (trouble, fault) in [
         (Trouble::ReadOnly, Fault::ReadOnly),
         (Trouble::OutOfMemory, Fault::OutOfMemory),
@@ -50,7 +50,7 @@ fn other_data_under_the_locks_name_is_not_touched() {
     }
 }
 
-/// An extension counts from now, and only ever prolongs (E1).
+/// An extension sets the TTL from the time of its execution, and never shortens it (E1).
 #[test]
 fn an_extension_never_shortens() {
     for (left, ttl, after) in [
@@ -75,7 +75,7 @@ fn an_extension_never_shortens() {
 
 /// Only the owner's release deletes the key and is announced (L1, W2).
 #[test]
-fn a_release_deletes_and_announces_what_is_the_owners() {
+fn only_the_owner_releases() {
     for (owner_number, answer, announced) in [
         (1, Ok(Reply::Released { notified: true }), 1),
         (2, Ok(Reply::Foreign), 0),
@@ -86,7 +86,7 @@ fn a_release_deletes_and_announces_what_is_the_owners() {
         assert_eq!(script.keyspace.effects.published.len(), announced);
         assert_eq!(script.state().0.is_none(), announced == 1);
     }
-    // Without the right to publish, the key is deleted all the same.
+    // Without the permission to publish, the key is still deleted.
     let mut script = Script::held("5");
     script.keyspace.trouble = Trouble::Forbidden("PUBLISH");
     script.keyspace.subscribers = [(lock_script::channel(KEY), 3)].into();
@@ -103,7 +103,7 @@ fn a_release_deletes_and_announces_what_is_the_owners() {
     assert!(script.keyspace.effects.published.is_empty());
 }
 
-/// A key that is kept expires earlier, and never later (L4).
+/// A release during the minimum hold may shorten the key's TTL, but never extends it (L4).
 #[test]
 fn a_release_with_a_minimum_only_shortens() {
     let keep = |millis| Action::Release {
@@ -129,20 +129,20 @@ fn a_release_with_a_minimum_only_shortens() {
         let announced = &script.keyspace.effects.published[0].1;
         assert_eq!(**announced, *format!("g{}", owner(1).value()).as_bytes());
     }
-    // Not for another owner, and not after the minimum: the key is deleted then.
+    // Another owner's key is not touched. After the minimum hold, the key is deleted.
     let mut script = Script::held("5");
     assert_eq!(script.ask_as(owner(2), keep(1_000)), Ok(Reply::Foreign));
     assert_eq!(script.ttl(KEY), Resp::Integer(10_000));
     assert_eq!(script.ask(keep(0)), Ok(Reply::Released { notified: false }));
     assert_eq!(script.state().0, None);
-    // A key that somebody has made endless ends.
+    // A key whose expiry was removed gets one again.
     let mut script = Script::held("5");
     script.command(&["PERSIST", KEY]);
     assert_eq!(script.ask(keep(60_000)), Ok(Reply::Released { notified: false }));
     assert!(matches!(script.ttl(KEY), Resp::Integer(1..=60_001)));
 }
 
-/// Only the owner sets and reads the mark (L5). A later mark stays, unless it is too late to be right.
+/// Only the holder sets and reads the completion mark (L5). A mark of a later period stays, unless it is implausibly far ahead.
 #[test]
 fn a_mark_is_the_owners_and_never_falls() {
     const HOUR: u64 = 3_600_000;
@@ -171,7 +171,7 @@ fn a_mark_is_the_owners_and_never_falls() {
         (set(END, HOUR), done(END + 2 * HOUR, HOUR)),
         (set(END + 3 * HOUR, HOUR), done(END + 3 * HOUR, HOUR)),
         (set(END, HOUR), done(END, HOUR)),
-        // Another length replaces it.
+        // A mark with another period length replaces the stored one.
         (set(END - HOUR, HOUR / 2), done(END - HOUR, HOUR / 2)),
     ] {
         assert_eq!(script.ask(action), answer, "{action:?}");
@@ -212,7 +212,7 @@ fn a_mark_is_the_owners_and_never_falls() {
     }
 }
 
-/// At the last moment itself, a request still acts (A9).
+/// A request is still executed exactly at its deadline, but not after it (A9).
 #[test]
 fn a_request_that_comes_too_late_changes_nothing() {
     let seed = fencing(NOW, None);
@@ -237,7 +237,7 @@ fn a_request_that_comes_too_late_changes_nothing() {
     assert!(script.ask_by(owner(1), release(None), 0).is_ok());
 }
 
-/// A refusal names the token that holds the key (W3). The own token counts as a grant (A7).
+/// A refusal includes the holder's owner token (W3). If the key already holds the sender's token, that counts as a grant (A7).
 #[test]
 fn a_refusal_names_the_holder_and_the_remaining_time() {
     let seed = fencing(NOW, None);
@@ -250,7 +250,7 @@ fn a_refusal_names_the_holder_and_the_remaining_time() {
         };
         assert_eq!(script.ask_as(owner(2), action), Ok(held), "{action:?}");
     }
-    // The own token: the key's life does not change.
+    // With the sender's own token, the key's TTL does not change.
     assert_eq!(script.ask(acquire(seed)), granted(NOW + 1));
     assert_eq!(script.ttl(KEY), Resp::Integer(6_000));
     // A key without an expiry, whose value is no owner token.

@@ -24,7 +24,7 @@ const SECOND: i64 = 1_000_000;
 const TTL: Duration = ms(10_000);
 /// An incarnation's counters start at least this far ahead of its beginning (F5).
 const LEAD: i64 = SECOND + 1;
-/// The heartbeat period (P).
+/// The client's heartbeat period.
 const LOOK_PERIOD: Duration = ms(10_000);
 
 fn owner(number: u128) -> OwnerToken {
@@ -95,7 +95,7 @@ fn granted(counter: i64) -> Answer {
 
 struct Script {
     keyspace: Keyspace,
-    /// The incarnation that the client believes the node to be.
+    /// The incarnation that the client expects the node to have.
     incarnation: Incarnation,
 }
 
@@ -140,7 +140,7 @@ impl Script {
         }
     }
 
-    /// Sends a request of owner 1 that is in time.
+    /// Sends a request from owner 1 that arrives before its deadline.
     fn ask(&mut self, action: Action) -> Answer {
         self.ask_as(owner(1), action)
     }

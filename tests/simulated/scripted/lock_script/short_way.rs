@@ -1,4 +1,4 @@
-//! The short way does what the general script does, on random nodes and calls.
+//! Checks on random keyspaces and calls that the fast path, `short.lua`, has the same effect as the general `lock.lua`.
 
 use fastrand::Rng;
 
@@ -8,7 +8,7 @@ use crate::node_model::Runner;
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const RETENTION: Duration = ms(100_000);
 
-/// Returns the script without its short way, or with nothing else.
+/// Returns the lock script without its fast path, or the fast path alone.
 fn variant(has_short_way: bool) -> Runner {
     let text = lock_script::TEXT;
     let [begin, end, general] =
@@ -20,7 +20,7 @@ fn variant(has_short_way: bool) -> Runner {
     .unwrap()
 }
 
-/// Mostly returns the first.
+/// Picks a random choice, with a bias towards the first.
 fn mostly<T: Copy>(random: &mut Rng, choices: &[T]) -> T {
     choices[if random.u8(..4) > 0 {
         0
@@ -64,7 +64,7 @@ fn node(random: &mut Rng) -> Script {
         1 => drop(script.command(&["DEL", &lock_script::record_key()])),
         _ => drop(script.command(&["SET", &lock_script::record_key(), &lock_script::record(2, 0)])),
     }
-    // Not GET and INCR, which the short way may do without, nor DEL, with which it takes a grant back.
+    // Never forbid GET or INCR, which the fast path may skip, or DEL, which it needs to undo a grant.
     let forbidden = Trouble::Forbidden(["SET", "PTTL", "PUBLISH", "MGET"][random.usize(..4)]);
     script.keyspace.trouble = mostly(
         random,
@@ -111,7 +111,7 @@ fn exchange(random: &mut Rng) -> Exchange {
     }
 }
 
-/// Runs the call of this seed. Returns the answer, and all that it has left on the node.
+/// Runs the random call for this seed. Returns the reply, and all its effects on the node.
 fn run(runner: &Runner, seed: u64) -> (Resp, String) {
     let random = &mut Rng::with_seed(seed);
     let mut script = node(random);
@@ -130,7 +130,7 @@ fn run(runner: &Runner, seed: u64) -> (Resp, String) {
 }
 
 #[test]
-fn the_short_way_answers_and_writes_as_the_general_script_does() {
+fn fast_path_matches_the_general_script() {
     let (whole, general) = (Runner::new(lock_script::TEXT).unwrap(), variant(false));
     for seed in 0..20_000 {
         assert_eq!(run(&whole, seed), run(&general, seed), "seed {seed}");
@@ -138,7 +138,7 @@ fn the_short_way_answers_and_writes_as_the_general_script_does() {
 }
 
 #[test]
-fn the_short_way_answers_acquires_and_releases_alone_and_together() {
+fn fast_path_handles_acquires_and_releases() {
     let (short, mut script) = (variant(true), Script::new());
     let mut call = |requests: &[(&str, Action)]| {
         let exchange = |(key, action): &(&str, Action)| Exchange {
@@ -158,7 +158,7 @@ fn the_short_way_answers_acquires_and_releases_alone_and_together() {
     let numbers = |numbers: &[i64]| Resp::Array(numbers.iter().copied().map(Resp::Integer).collect());
     let counted = |seed| acquire(fencing(seed, Some(RETENTION)));
     assert_eq!(call(&[("a", counted(NOW))]), numbers(&[NOW, NOW]));
-    // A hand-over, and another lock.
+    // A release and an acquire of the same lock, and a request for another lock.
     let three = [
         ("b", plain_acquire()),
         ("a", release(None)),

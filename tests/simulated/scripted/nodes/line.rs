@@ -1,4 +1,4 @@
-//! The ways from clients to simulated servers: requests and answers take time.
+//! Simulated connections from clients to servers, with latency.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -23,7 +23,7 @@ pub(crate) struct Line {
     server: Arc<Server>,
     /// The one-way latency of this client. `None`: the server's.
     distance: Option<Distance>,
-    /// When the last request arrives.
+    /// When the request that was sent last will arrive at the server.
     last: Mutex<Option<Instant>>,
 }
 
@@ -108,7 +108,7 @@ impl Node for Line {
             latest: micros() + budget.as_micros() as i64,
         };
         let (there, back) = (self.one_way(), self.one_way());
-        // Not before earlier requests of this connection (T1).
+        // A request never overtakes an earlier one on the same connection (T1).
         let arrival = {
             let mut last = self.last.lock().unwrap();
             let arrival = (Instant::now() + there)

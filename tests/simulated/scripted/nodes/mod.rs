@@ -1,4 +1,4 @@
-//! Simulated nodes: scripted ones (`scripted_node`), and ones that run the lock script (`server`, reached over `line`).
+//! Simulated nodes: `scripted_node` replies as a test prescribes, and `server` runs the real lock script behind the latency of `line`.
 
 mod line;
 mod scripted_node;
@@ -20,7 +20,7 @@ pub(crate) const fn ms(millis: u64) -> Duration {
 
 pub(crate) type Answer = Result<Reply, Fault>;
 
-/// Returns a builder whose owner tokens follow `fastrand::seed`. They settle split votes.
+/// Returns a builder whose owner tokens come from the seeded `fastrand`. The tokens decide split votes, so they must be reproducible.
 pub(crate) fn seeded() -> RedlockBuilder {
     Redlock::builder().simulated_owner_tokens(|| fastrand::u128(..))
 }
@@ -30,9 +30,9 @@ pub(crate) fn redlock<N: Reachable>(nodes: &[Arc<N>], builder: RedlockBuilder) -
     builder.custom_nodes(nodes.collect()).unwrap()
 }
 
-/// A simulated node, from which managers can be made.
+/// A simulated node to which clients can connect.
 pub(crate) trait Reachable {
-    /// Returns the node as one client reaches it.
+    /// Returns one client's connection to the node.
     fn reach(self: Arc<Self>) -> Arc<dyn Node>;
 }
 

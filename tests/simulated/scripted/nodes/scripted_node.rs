@@ -1,4 +1,4 @@
-//! Nodes that answer as a test's script says.
+//! Nodes whose replies and delays are prescribed by a closure in the test.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -73,7 +73,7 @@ impl Call {
 
 type Script = Box<dyn FnMut(Action) -> Plan + Send>;
 
-/// A node that answers as a script says. Its only state is a record of the requests.
+/// A node that replies as a closure prescribes. It stores no keys, and only records the requests.
 pub(crate) struct ScriptedNode {
     name: Arc<str>,
     script: Mutex<Script>,
@@ -114,7 +114,7 @@ impl ScriptedNode {
         self.connection.store(connection, SeqCst);
     }
 
-    /// Makes the node another incarnation.
+    /// Simulates a data loss, which invalidates the node's earlier votes.
     pub(crate) fn begin_anew(&self) {
         self.epoch.fetch_add(1, SeqCst);
     }

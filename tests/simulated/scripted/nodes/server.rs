@@ -32,7 +32,7 @@ pub(super) struct State {
     pub(super) listeners: Vec<Subscriber>,
     pub(super) next_listener: u64,
     pub(super) mute: bool,
-    /// A keyspace that has the node's record only.
+    /// A keyspace that contains only the incarnation record.
     empty: Snapshot,
 }
 
@@ -84,7 +84,7 @@ impl Server {
         self.state().keyspace.execute(&set);
     }
 
-    /// Sets a counter an hour and `more` ahead of the time, so that grants only count it.
+    /// Sets a counter an hour plus `more` ahead of the current time, so that a grant only increments it.
     pub(crate) fn set_counter_ahead(&self, key: &str, more: u64) {
         self.set_counter(key, micros() as u64 + 3_600_000_000 + more);
     }
@@ -128,13 +128,13 @@ impl Server {
         self.state().healed
     }
 
-    /// Deletes everything but the node's record.
+    /// Deletes all keys except the incarnation record, so that clients do not notice a data loss.
     pub(crate) fn forget(&self) {
         let state = &mut *self.state();
         state.keyspace.restore(state.empty.clone());
     }
 
-    /// Deletes everything. Another incarnation begins, which clients know at once.
+    /// Deletes all keys, and starts a new incarnation, which clients see immediately.
     pub(crate) fn begin_anew(&self) {
         let (record, state) = (
             lock_script::record(fastrand::u128(..), micros()),
@@ -165,7 +165,7 @@ impl Server {
 impl State {
     /// Returns a server whose incarnation began long ago.
     fn new(number: usize) -> State {
-        // Before 1970, so that counters may be small.
+        // The incarnation begins before 1970, so that it puts no lower bound on counters.
         let record = lock_script::record(number as u128 + 1, -2_000_000);
         let mut keyspace = Keyspace::default();
         keyspace.execute(&["SET", &lock_script::record_key(), &record]);
