@@ -7,6 +7,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use quorlock::DetachedLease;
 use quorlock::simulation::OwnerToken;
 
+use super::server::acquiring_or_extending_owner;
+
 /// An interval in which a client may rely on a lease. Times are in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hold {
@@ -38,7 +40,10 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Updates `last_sent` from the bytes that a client has written.
     pub(super) fn note_sent(&mut self, time: u64, client: usize, bytes: &[u8]) {
-        for owner in acquiring_or_extending_owners(bytes) {
+        for owner in bytes
+            .split(|byte| *byte == b'\n')
+            .filter_map(acquiring_or_extending_owner)
+        {
             self.last_sent.insert(owner, (client, time));
         }
     }
@@ -46,18 +51,6 @@ impl Ledger {
     /// Records that a node has executed `requests` from a client.
     pub(super) fn trace(&mut self, time: u64, client: usize, node: usize, requests: &[u8], replies: &[u8]) {
         (time, client, node, requests, replies).hash(&mut self.traffic);
-        if acquiring_or_extending_owners(requests).next().is_some() {
-            for line in replies.split(|byte| *byte == b'\n') {
-                // The codes of `lock.lua`.
-                let event = match line {
-                    b":-1\r" => "late request rejected",
-                    b":-4\r" => "rejected by another incarnation",
-                    b":-5\r" => "rejected by the restart guard",
-                    _ => continue,
-                };
-                self.note(time, event, format_args!("client {client} at node {node}"));
-            }
-        }
         if self.logs_traffic {
             let (requests, replies) = (readable(requests), readable(replies));
             let detail = format_args!("client {client} to node {node}: {requests} => {replies}");
@@ -123,18 +116,6 @@ impl Ledger {
             self.violations.push(format!("{what}: {}; {}", show(a), show(b)));
         }
     }
-}
-
-/// Returns the owner tokens of the acquires and extensions in RESP commands. `lock.lua` describes the format of a request.
-fn acquiring_or_extending_owners(commands: &[u8]) -> impl Iterator<Item = OwnerToken> {
-    commands
-        .split(|byte| *byte == b'\n')
-        .filter_map(|line| match line {
-            [b'a' | b'A' | b's' | b'S' | b'e', rest @ ..] => {
-                OwnerToken::from_value(str::from_utf8(rest.get(..36)?).ok()?)
-            }
-            _ => None,
-        })
 }
 
 /// Renders RESP on one line, without the lengths and the texts of scripts.

@@ -120,8 +120,11 @@ impl World {
         let reply = node.server.serve(node.clock.read(self.now), &request);
         let mut ledger = self.ledger.borrow_mut();
         ledger.trace(self.now, connection.client, connection.node, &request, &reply);
+        let detail = format_args!("client {} to node {}", connection.client, connection.node);
+        for reason in node.server.rejections.drain(..) {
+            ledger.note(self.now, reason, detail);
+        }
         if connection.wire.is_none() {
-            let detail = format_args!("client {} to node {}", connection.client, connection.node);
             ledger.note(self.now, "request after its connection was closed", detail);
             return;
         }

@@ -25,6 +25,8 @@ pub(super) struct Server {
     pub(super) evicted: usize,
     /// The digests in the server's script cache.
     pub(super) scripts: BTreeSet<String>,
+    /// The reasons for which lock requests were rejected, until the network moves them to the log.
+    pub(super) rejections: Vec<&'static str>,
 }
 
 impl Server {
@@ -37,6 +39,7 @@ impl Server {
             former_master: 0,
             evicted: 0,
             scripts: BTreeSet::new(),
+            rejections: Vec::new(),
         };
         server.write_info();
         server
@@ -130,13 +133,40 @@ impl Server {
             return Resp::Error("NOSCRIPT No matching script. Please use EVAL.".into());
         }
         let (keys, args) = words[1..].split_at(number(words[0]));
-        let (keys, args) = (keys.iter().copied(), args.iter().copied());
-        match SCRIPTS.with_borrow(|scripts| scripts[digest].run(&mut self.keyspace, keys, args)) {
+        let reply = SCRIPTS.with_borrow(|scripts| {
+            scripts[digest].run(&mut self.keyspace, keys.iter().copied(), args.iter().copied())
+        });
+        match &reply {
             // A script error is a bug: no other application writes to this server, and there are no ACLs.
             Resp::Error(error) => panic!("a script has failed: {error}"),
-            reply => reply,
+            Resp::Array(answers) => self.note_rejections(args, answers),
+            _ => {}
+        }
+        reply
+    }
+
+    /// The lock script returns one answer for each request. `lock.lua` defines the codes.
+    fn note_rejections(&mut self, requests: &[&[u8]], answers: &[Resp]) {
+        for (request, answer) in requests.iter().zip(answers) {
+            let reason = match answer {
+                Resp::Integer(-1) => "late request rejected",
+                Resp::Integer(-4) => "rejected by another incarnation",
+                Resp::Integer(-5) => "rejected by the restart guard",
+                _ => continue,
+            };
+            if acquiring_or_extending_owner(request).is_some() {
+                self.rejections.push(reason);
+            }
         }
     }
+}
+
+/// Returns the owner token if `request` is an acquire or an extension. `lock.lua` describes the format of a request.
+pub(super) fn acquiring_or_extending_owner(request: &[u8]) -> Option<OwnerToken> {
+    let [b'a' | b'A' | b's' | b'S' | b'e', rest @ ..] = request else {
+        return None;
+    };
+    OwnerToken::from_value(str::from_utf8(rest.get(..36)?).ok()?)
 }
 
 /// Consumes the header of a RESP array or bulk string, and returns the length in it.
