@@ -204,7 +204,9 @@ impl Acceptors {
 
     /// Returns a node's state, after applying `swap` if there is one.
     async fn read(&self, address: &Arc<str>, swap: Option<Swap>) -> Result<NodeSnapshot, Fault> {
-        let agreement = self.with_timeout(self.node(address)?.agreement(swap)).await?;
+        let agreement = self
+            .with_timeout(self.node(address)?.admin().agreement(swap))
+            .await?;
         let acceptor = Acceptor::decode(&agreement.state).ok_or_else(|| Fault::Protocol {
             detail: "the node list stored on this node is damaged".into(),
         })?;

@@ -45,7 +45,9 @@ async fn prefixes_on(acceptors: &Acceptors, address: &str) -> Result<Vec<Arc<str
     let mut prefixes = Vec::new();
     let mut next = Some(0);
     while let Some(cursor) = next {
-        let page = acceptors.with_timeout(node.scan(&pattern, cursor)).await?;
+        let page = acceptors
+            .with_timeout(node.admin().scan(&pattern, cursor))
+            .await?;
         let found = page.keys.iter().filter_map(|key| key.strip_suffix(RECORD_SUFFIX));
         prefixes.extend(found.map(Arc::from));
         next = page.next;

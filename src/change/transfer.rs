@@ -149,7 +149,9 @@ async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
     let mut marks = Vec::new();
     let mut next = Some(0);
     while let Some(cursor) = next {
-        let page = acceptors.with_timeout(node.export(state.memory, cursor)).await?;
+        let page = acceptors
+            .with_timeout(node.admin().export(state.memory, cursor))
+            .await?;
         // Skip a counter that is ten years or more ahead of the node's clock. Clients reject such counters, so no token
         // came from it (F5).
         let plausible = page
@@ -192,11 +194,11 @@ async fn import(
     let state = &snapshot.agreement;
     let node = acceptors.node(&snapshot.address)?;
     if let Some(window) = window.filter(|window| state.window != Some(*window)) {
-        acceptors.with_timeout(node.store_window(window)).await?;
+        acceptors.with_timeout(node.admin().store_window(window)).await?;
     }
     for page in marks.chunks(MARKS_PER_REQUEST) {
         acceptors
-            .with_timeout(node.import(state.memory, page.to_vec()))
+            .with_timeout(node.admin().import(state.memory, page.to_vec()))
             .await?;
     }
     Ok(state.clock)

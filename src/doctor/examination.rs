@@ -25,7 +25,6 @@ use crate::redis::discovery::cluster::Cluster;
 use crate::redis::discovery::poll::Witnesses;
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::address::{Addresses, shown};
-use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::{Setup, authentication};
 
@@ -69,7 +68,7 @@ pub(crate) async fn examine(
 ) -> Vec<Result<ServerFacts, Fault>> {
     let examinations = configs.iter().cloned().map(|config| async move {
         let examined = timeout(limit, examine_one(&config, cluster, prefix)).await;
-        examined.unwrap_or_else(|_| Err(fault::disconnected("no answer in time".into())))
+        examined.unwrap_or_else(|_| Err(Fault::disconnected("no answer in time")))
     });
     join_all(examinations).await
 }

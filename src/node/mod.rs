@@ -1,22 +1,37 @@
-//! The interface between locks and nodes: requests, replies and faults. It knows nothing of Redis or leases.
+//! The interface between the lock algorithm and its nodes: requests, replies and faults. It knows nothing of Redis or of leases.
 //!
-//! Entry point: the trait `Node`. [`crate::Redlock::connect`] uses Redis and Valkey masters as nodes; a simulation has its own.
+//! [`crate::Redlock::connect`] uses Redis and Valkey masters as nodes. A simulation implements the trait `Node` itself.
+
+// | file | job |
+// |---|---|
+// | `interface.rs`, `admin.rs` | the traits `Node` and, for operators' commands, `Admin` |
+// | `request.rs`, `operation.rs`, `owner.rs` | lock requests, their replies, and the owner token in each |
+// | `announcement.rs`, `news.rs` | pub/sub messages about releases and waiters; their names in version 0.1 |
+// | `inspection.rs`, `client.rs`, `agreement.rs` | what inspections and changes of the node set read |
+// | `nodes.rs`, `set.rs` | the nodes of one view; the current view of a client |
+// | `health.rs` | the snapshot that every wait for nodes checks |
+// | `votes.rs` | all nodes' answers to one request |
 #![cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 
+pub(crate) mod admin;
 pub(crate) mod agreement;
 pub(crate) mod announcement;
 mod client;
-mod fault;
+pub(crate) mod health;
 pub(crate) mod inspection;
+pub(crate) mod interface;
 mod news;
 mod nodes;
 mod operation;
 pub(crate) mod owner;
-pub(crate) mod port;
 pub(crate) mod request;
 pub(crate) mod set;
 pub(crate) mod votes;
 
+pub(crate) use crate::protocol::node::fault::way_out_of_guard;
+pub use crate::protocol::node::fault::{Fault, ListConflict, Unfit};
+pub use crate::protocol::node::machine::NodeState;
+pub(crate) use admin::Admin;
 pub(crate) use agreement::{Agreement, Export, StoredMark, Swap};
 pub(crate) use announcement::{
     Announcement, ControlMessage, LONGEST_SLOT, ReleaseKind, ReleaseNotice, ReleaseSink, Sender, Successor,
@@ -24,14 +39,11 @@ pub(crate) use announcement::{
 };
 pub(crate) use client::LocalClient;
 pub use client::{ClientId, ClientInfo, Holder};
-pub(crate) use fault::way_out_of_guard;
-pub use fault::{Fault, ListConflict, Unfit};
 pub(crate) use inspection::MarkPage;
 pub use inspection::{Counter, GroupEntry, KeyPage, KeyState, KeyValue, MarkState};
 pub(crate) use nodes::{Nodes, begin_in_one_call, in_one_call, listen_to_all};
 pub(crate) use operation::Operation;
 pub use owner::OwnerToken;
-pub use port::NodeState;
 pub use request::Reply;
 pub(crate) use request::{Answer, GroupDetail, SetMark, time_left};
 pub(crate) use set::{Connector, NodeSet};
@@ -41,7 +53,7 @@ pub(crate) use set::{Connector, NodeSet};
 #[allow(deprecated)]
 pub use {
     announcement::{Listener, Listening},
+    interface::Node,
     news::News,
-    port::Node,
     request::{Action, Fencing, Request},
 };

@@ -1,4 +1,6 @@
-//! The nodes of one view. A round keeps them, so it runs under one view (N2).
+//! An immutable snapshot of a client's nodes under one view, which is one version of the node list.
+//!
+//! A round of requests keeps its snapshot, so a change of the node set never mixes votes from two views (N2).
 
 use std::fmt;
 use std::future::poll_fn;
@@ -11,14 +13,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::Instant;
 
 use super::announcement::{Listener, Listening, ReleaseSink};
-use super::port::Node;
+use super::interface::Node;
 use crate::protocol::fencing;
 use crate::protocol::quorum::Lists;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::token::FencingToken;
 
-/// The nodes of one view, in the order of [`Lists`]. A node's number is valid within its view only.
+/// The nodes of one view, in the order of [`Lists`]. A node's index is valid only within this view.
 #[derive(Clone)]
 pub(crate) struct Nodes(Arc<Inner>);
 
@@ -32,16 +34,16 @@ struct Inner {
 
 #[derive(Default)]
 struct Voter {
-    /// The only incarnation that may vote here. `None`: any.
+    /// The only incarnation of this node that may vote under this view. `None` if any may.
     pinned: Option<IncarnationId>,
-    /// How far the node's clock is known to have been put forward, in microseconds.
+    /// How far the node's clock had jumped forward when `observe_clock` last looked, in microseconds.
     advanced: AtomicU64,
     /// Until when the node counts as unresponsive, in microseconds since `began`; zero if it does not.
     unresponsive: AtomicU64,
 }
 
 impl Nodes {
-    /// Returns the nodes of a client's own list.
+    /// Returns the snapshot for a client's configured list, before any change of the node set.
     pub(crate) fn initial(nodes: Vec<Arc<dyn Node>>) -> Nodes {
         Nodes(Arc::new(Inner {
             view: Arc::new(AgreedView::initial(nodes.iter().map(|node| node.name().clone()))),
@@ -67,7 +69,7 @@ impl Nodes {
         }))
     }
 
-    /// Returns each of these sets once. Locks in different partitions have different nodes (G7).
+    /// Removes duplicates. The locks of a multi-lock may be in different partitions of a cluster, each with its own nodes (G7).
     pub(crate) fn distinct(all: impl Iterator<Item = Nodes>) -> Vec<Nodes> {
         let mut sets: Vec<Nodes> = Vec::new();
         for nodes in all {
@@ -90,7 +92,8 @@ impl Nodes {
         self.0.lists
     }
 
-    /// Returns the nodes without those that are joining. Each holder has a quorum of them, so waiters and observers need no others.
+    /// Returns the nodes, except those that a change is still adding. Every holder has a quorum among these, so waiters and observers
+    /// can ignore the others.
     pub(crate) fn members(&self) -> &[Arc<dyn Node>] {
         &self[self.lists().members()]
     }
@@ -104,22 +107,22 @@ impl Nodes {
         fencing::seed(clocks, self.len(), micros(own))
     }
 
-    /// Returns the number of a node; `None` if it is not in this view.
+    /// Returns the index of a node; `None` if it is not in this view.
     pub(crate) fn number_of(&self, node: &Arc<dyn Node>) -> Option<usize> {
         self.iter().position(|ours| Arc::ptr_eq(ours, node))
     }
 
-    /// Returns whether the view is pinned to another incarnation than the node's (N10).
+    /// Returns whether the node may not vote, because it has lost the data with which this view admitted it (N10).
     pub(crate) fn excludes(&self, number: usize) -> bool {
-        let is_other = |pinned| {
-            self[number]
-                .memory()
-                .is_some_and(|incarnation| incarnation != pinned)
+        let Some(pinned) = self.0.voters[number].pinned else {
+            return false;
         };
-        self.0.voters[number].pinned.is_some_and(is_other)
+        self[number]
+            .memory()
+            .is_some_and(|incarnation| incarnation != pinned)
     }
 
-    /// Returns whether a node's clock was put forward since the last call, as its answers have shown.
+    /// Returns whether a node's replies have shown a forward jump of its clock since the previous call.
     pub(crate) fn observe_clock(&self, number: usize) -> bool {
         let advanced = micros(self[number].clock_advanced());
         self.0.voters[number].advanced.fetch_max(advanced, Relaxed) < advanced
@@ -158,23 +161,24 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Listens to one lock on all members that can announce. Called within the manager's runtime.
+/// Subscribes to one lock's announcements on all members that support that. Called within the manager's runtime.
 pub(crate) fn listen_to_all(nodes: &Nodes, key: &Arc<str>, sink: Arc<dyn ReleaseSink>) -> Vec<Listening> {
     let listen =
         |(number, node): (usize, &Arc<dyn Node>)| node.listen(key, Listener::new(number, sink.clone()));
     nodes.members().iter().enumerate().filter_map(listen).collect()
 }
 
-/// Runs `send`. The requests that it makes go to each node in one call (C1).
+/// Runs `send`, and batches its requests into one script call for each node (C1).
 pub(crate) fn in_one_call<T>(sets: &[Nodes], send: impl FnOnce() -> T) -> T {
     let nodes = sets.iter().flat_map(|nodes| nodes.iter());
     let _batches: Vec<_> = nodes.filter_map(|node| node.batch()).collect();
     send()
 }
 
-/// Awaits `work`. The requests that it makes before it first waits go to each node in one call.
+/// Awaits `work`, and batches the requests of its first poll into one script call for each node.
 pub(crate) async fn begin_in_one_call<W: Future>(sets: &[Nodes], work: W) -> W::Output {
-    let (mut work, mut sets) = (pin!(work), Some(sets));
+    let mut work = pin!(work);
+    let mut sets = Some(sets);
     poll_fn(|cx| match sets.take() {
         Some(sets) => in_one_call(sets, || work.as_mut().poll(cx)),
         None => work.as_mut().poll(cx),

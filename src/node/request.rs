@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::announcement::{ReleaseNotice, WaitNotice};
-use super::fault::Fault;
 use super::owner::OwnerToken;
 use crate::protocol::group::{Barrier, Share};
+use crate::protocol::node::fault::Fault;
 use crate::protocol::set::agreed_view::ViewId;
 use crate::protocol::token::FencingToken;
 use crate::schedule::occurrence::MarkKey;

@@ -1,4 +1,4 @@
-//! The latest view that a client knows, with its nodes (N2, N13).
+//! The node set of one client. It holds the current view, the versioned list of nodes, and follows operators' changes to it (N2, N13).
 
 use std::future::ready;
 use std::sync::{Arc, Mutex};
@@ -7,11 +7,13 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::sync::watch;
 
-use super::fault::{Fault, ListConflict};
+use super::admin::Admin;
 use super::inspection::{KeyPage, KeyState};
+use super::interface::Node;
 use super::nodes::Nodes;
-use super::port::{Node, NodeState};
 use super::request::{Answer, Request};
+use crate::protocol::node::fault::{Fault, ListConflict};
+use crate::protocol::node::machine::NodeState;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::restart_guard::Window;
 use crate::sys::changes::ChangeCount;
@@ -20,18 +22,24 @@ use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::node::set";
 
-/// Makes nodes from their addresses.
+/// Creates nodes from their addresses.
 pub trait Connector: Send + Sync + 'static {
     /// Returns the nodes at `addresses`, for use under `view`, and disconnects all others. Leaves out the addresses that this client
-    /// may not connect to. An address of the last call gets the same node again.
+    /// may not connect to. An address that was also in the previous call keeps its node.
     fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Node>>;
+
+    /// Returns a future that completes at the first change, after this call, of any node's `status`, `left_out` or `is_recovering`.
+    /// The passing of time is no such change. `None` if the nodes cannot signal changes: waits then read their state periodically.
+    fn health_changed(&self) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
 
     /// Returns the guard window that the nodes store. `None` if they store none.
     fn window(&self) -> Option<Window> {
         None
     }
 
-    /// Withdraws a registration that would make other clients wait too long (M4). The client holds no lease, and takes no more.
+    /// Called at shutdown. Withdraws the client's registration from the nodes, if it would block other clients for long (M4).
     fn leave(&self) -> BoxFuture<'static, ()> {
         ready(()).boxed()
     }
@@ -66,12 +74,12 @@ impl NodeSet {
         lock(&self.current).version()
     }
 
-    /// Moves to a view that a node has installed, if it is later than the current one.
+    /// Switches to a view that a node stores, if it is newer than the current view.
     pub(crate) fn learn(&self, view: &Arc<AgreedView>) {
         self.learn_from(std::slice::from_ref(view));
     }
 
-    /// Moves to the latest of the views that different nodes have installed, if it is later than the current one.
+    /// Switches to the newest of the views that the nodes store, if it is newer than the current view.
     pub(crate) fn learn_from(&self, stored: &[Arc<AgreedView>]) {
         let mut current = lock(&self.current);
         let Some(view) = current.view().view_to_follow(stored) else {
@@ -107,7 +115,7 @@ impl NodeSet {
         }
     }
 
-    /// Waits for a view that is later than that of `nodes`. Cancel safe.
+    /// Waits until the client has switched to a newer view than that of `nodes`. Cancel safe.
     pub(crate) async fn changed_since(&self, nodes: &Nodes) {
         let mut count = self.changes.count();
         while self.version() == nodes.version() {
@@ -120,7 +128,7 @@ impl NodeSet {
     }
 }
 
-/// Connects to nodes that exist already.
+/// The connector for a fixed list of custom nodes.
 impl Connector for Vec<Arc<dyn Node>> {
     fn connect(&self, addresses: &[Arc<str>], _: &Arc<AgreedView>) -> Vec<Arc<dyn Node>> {
         self.iter()
@@ -130,7 +138,7 @@ impl Connector for Vec<Arc<dyn Node>> {
     }
 }
 
-/// A node of the view that this client may not connect to. It counts as one that is down.
+/// Stands in for a member of the view whose address this client may not connect to. It is always down.
 #[derive(Debug)]
 struct UnknownNode {
     name: Arc<str>,
@@ -150,11 +158,17 @@ impl Node for UnknownNode {
         ready(Err(self.fault.clone())).boxed()
     }
 
-    fn scan(&self, _: &str, _: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
-        ready(Err(self.fault.clone())).boxed()
+    fn admin(&self) -> &dyn Admin {
+        self
     }
 
     fn status(&self) -> NodeState {
         NodeState::Down(self.fault.clone())
+    }
+}
+
+impl Admin for UnknownNode {
+    fn scan(&self, _: &str, _: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
+        ready(Err(self.fault.clone())).boxed()
     }
 }

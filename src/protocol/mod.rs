@@ -1,18 +1,32 @@
-//! The decisions, as pure functions of what was observed.
+//! The algorithm's decisions, as pure functions and state machines.
 //!
-//! Entry points: `quorum` (votes), `validity` and `expiry` (deadlines), `fencing` (tokens), `tie_break` (split votes), and `set`
-//! (which nodes count). Nothing here knows a runtime, a client library, a clock or a random source; `tests/source/purity.rs` checks this.
-//! Rules: A4, A5, A9, E1, F2, F3, F5, W3, W4.
+//! Nothing here uses a runtime, a socket, a clock or a random source, so the models in `tests/models/` can run this same code.
+//! `tests/source/purity.rs` checks that.
+//!
+//! | entry | decides |
+//! |---|---|
+//! | `quorum.rs` | whether a round of votes has succeeded |
+//! | `validity.rs`, `expiry.rs` | until when a lease is valid, and when its keys expire |
+//! | `fencing.rs`, `token.rs` | which fencing token a lease gets |
+//! | `tie_break.rs` | which client continues after a split vote |
+//! | `group.rs` | which readers, permits and writers may hold a lock together |
+//! | `node/` | whether a node is connected, and whether its votes count |
+//! | `set/` | which nodes form the set, and when a restarted node may vote again |
+//! | `node_clock.rs` | what a server's clock shows |
+//! | `ttl.rs`, `backoff.rs`, `timeouts.rs` | recommended TTLs, retry delays, and the fixed timeouts of connections |
+//! | `format.rs` | the version of the stored data |
 
 pub(crate) mod backoff;
 pub(crate) mod expiry;
 pub(crate) mod fencing;
 pub(crate) mod format;
 pub(crate) mod group;
+pub(crate) mod node;
 pub(crate) mod node_clock;
 pub(crate) mod quorum;
 pub(crate) mod set;
 pub(crate) mod tie_break;
+pub(crate) mod timeouts;
 pub(crate) mod token;
 pub(crate) mod ttl;
 pub(crate) mod validity;

@@ -1,13 +1,13 @@
-//! Redis and Valkey masters as nodes (`src/node/`). Only this folder and `doctor/examination.rs` name the client library, fred.
+//! Implements the `Node` trait of `src/node/` on Redis and Valkey servers: single masters, Sentinel groups and cluster slots.
 //!
-//! Entry point: [`RedisConnector`]. This folder knows nothing of attempts, leases or waiting. Rules: T, M, R1 to R3.
-//! Each folder imports only those below it.
+//! Start with [`RedisConnector`], which creates the nodes. This folder knows nothing of attempts, leases or waiting. Each folder below
+//! imports only folders further down.
 //!
 //! | folder | job |
 //! |---|---|
-//! | `master/` | one master as a node: keeps it connected |
-//! | `heartbeat/` | registers this client on all nodes, and learns whose votes count |
-//! | `admin/` | requests of operators: inspections, changes of the set |
+//! | `master/` | one node, and the task that keeps it connected |
+//! | `heartbeat/` | registers this client on all nodes, and learns which nodes' votes count |
+//! | `admin/` | the commands behind inspections and changes of the node set |
 //! | `connection/` | the connections to one node: probe, request pipeline, subscriptions |
 //! | `discovery/` | finds the master of a Sentinel group or a hash slot |
 //! | `scripts/` | all Lua, and the encoding of its arguments |
@@ -31,8 +31,6 @@ pub use config::node_config::NodeConfig;
 pub(crate) use config::rules::{Participation, Rules};
 pub(crate) use config::settings::Settings;
 pub(crate) use config::slots::partition_of;
-pub(crate) use heartbeat::GATHER;
-pub(crate) use master::RedisNode;
 pub(crate) use master::connector::{RedisConnector, SharedBySlots};
 pub(crate) use scripts::client_info::this_process;
 #[cfg(feature = "tls")]

@@ -1,15 +1,16 @@
-//! Nodes of your own making, for simulations: implement [`Node`], and pass the nodes to
+//! Custom nodes, for simulations: implement [`Node`], and pass the nodes to
 //! [`RedlockBuilder::custom_nodes`](crate::RedlockBuilder::custom_nodes).
 //!
 //! This module is not covered by semantic versioning: it changes whenever the protocol does.
 
+pub use crate::node::admin::Admin;
 pub use crate::node::agreement::{Agreement, Export, StoredMark, Swap};
 pub use crate::node::announcement::{
     Announcement, Listener, Listening, ReleaseKind, ReleaseNotice, Sender, Successor, Turn, WaitNotice,
     WaiterId,
 };
 pub use crate::node::inspection::MarkPage;
-pub use crate::node::port::Node;
+pub use crate::node::interface::Node;
 pub use crate::node::request::{Action, Fencing, Request, SetMark};
 pub use crate::node::set::Connector;
 pub use crate::node::{

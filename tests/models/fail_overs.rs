@@ -10,6 +10,7 @@
 
 use stateright::{Checker, Model, Property};
 
+use crate::node::Decided;
 use crate::protocol::set::poll::{Count, Master, Report};
 
 const MOST_SENTINELS: usize = 5;
@@ -219,7 +220,15 @@ impl Rules {
 
     /// Returns the client's epoch, and the age of its server's record, if that server's votes count for it now.
     fn voter(self, state: &State, client: usize) -> Option<(u8, u8)> {
-        let (epoch, _) = state.clients[client].confirmed.filter(|(_, fresh)| *fresh > 0)?;
+        let (epoch, fresh) = state.clients[client].confirmed?;
+        let decided = Decided {
+            is_admitted: true,
+            is_fresh: fresh > 0,
+            ..Decided::default()
+        };
+        if !decided.counts_grant() {
+            return None;
+        }
         Some((epoch, self.age(&state.servers[server_of(epoch)], epoch)?))
     }
 }

@@ -7,6 +7,7 @@ mod fail_overs;
 mod fencing;
 mod groups;
 mod identity;
+mod node;
 mod partitions;
 mod reconfiguration;
 

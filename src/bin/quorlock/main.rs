@@ -34,7 +34,7 @@ use exit::Failure;
 use exit::end::End;
 use output::log;
 use output::report::Report;
-use process::{reaper, signals, suspension, witness};
+use process::{ctrl_c, reaper, signals, suspension};
 use settings::command_line::CommandLine;
 use settings::{definition, usage};
 
@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     if let Some(grace) = reaper::requested(&argv) {
         return reaper::run(grace);
     }
-    if let Some(code) = witness::run_if_requested(&argv) {
+    if let Some(code) = ctrl_c::run_if_requested(&argv) {
         return code;
     }
     let command_line = match CommandLine::parse(argv.clone()) {

@@ -1,4 +1,4 @@
-//! Declares nodes new, so that they give locks without the restart guard (M2).
+//! Implements `quorlock init`: checks that no client has ever used the nodes, and then ends their restart guard (M2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,34 +17,34 @@ use crate::sys::timer::sleep_until;
 #[non_exhaustive]
 pub enum InitError {
     /// A node did not answer, or did not list its keys (`+scan`).
-    #[error("all nodes must answer, because any of them may know of a lock; but {node}: {fault}")]
+    #[error("all nodes must answer, because any of them may show that a lock is held; but {node}: {fault}")]
     #[non_exhaustive]
     Unavailable {
         /// The node's name.
         node: Arc<str>,
-        /// Why.
+        /// Why the node failed.
         fault: Fault,
     },
     /// The nodes are not new. Nothing was changed.
-    #[error("wait for the restart guard instead: locks may be held, for {node} {sign}")]
+    #[error("wait for the restart guard instead: locks may be held, because {node} {sign}")]
     #[non_exhaustive]
     InUse {
         /// The node's name.
         node: Arc<str>,
-        /// The sign of use, in words.
+        /// The evidence that the node has been used.
         sign: String,
     },
 }
 
 impl Redlock {
-    /// Lets new nodes give locks at once, without the [restart guard](crate::RedlockBuilder::restart_guard). Clients that are already
+    /// Lets new nodes grant locks at once, without the [restart guard](crate::RedlockBuilder::restart_guard). Clients that are already
     /// connected still wait it out.
     ///
     /// **For operators only: never call it at start-up.** Emptied nodes look like new ones, and a lock that they have forgotten would
     /// get a second holder. The Redis user needs the right `+scan`.
     ///
-    /// Takes up to five seconds, counted from when a client first met the nodes. Running clients show themselves within that time.
-    /// Detached leases and paused holders do not.
+    /// Takes up to five seconds, counted from the first connection of any client to the nodes. Running clients register within that
+    /// time. Detached leases and paused holders do not, and so go unnoticed.
     ///
     /// # Errors
     /// [`InitError`] unless all nodes answer, and none shows a sign of use.
@@ -53,7 +53,7 @@ impl Redlock {
     /// Some nodes may keep their guard.
     pub async fn declare_new(&self) -> Result<(), InitError> {
         self.check_new().await?;
-        let declared = self.ask_all_nodes(|node| node.declare_new()).await;
+        let declared = self.ask_all_nodes(|node| node.admin().declare_new()).await;
         declared.map(drop).map_err(unavailable)
     }
 
@@ -84,7 +84,7 @@ impl Redlock {
         Ok(())
     }
 
-    /// Looks at each node once. Fails if one shows a sign of use.
+    /// Examines each node once. Fails if a node shows evidence that clients have used it.
     async fn unused_nodes(&self) -> Result<Vec<NodeUse>, InitError> {
         let pattern = format!("{}*", literal(&self.inner.prefix));
         let guard = self
@@ -106,11 +106,11 @@ impl Redlock {
     }
 }
 
-/// What one node shows of its use.
+/// The result of examining one node.
 struct NodeUse {
     name: Arc<str>,
     incarnation: IncarnationId,
-    /// For how long clients could register on the incarnation before the node was searched.
+    /// The age of the node's incarnation. Running clients have had that much time to register.
     age: Duration,
     sign: Option<String>,
 }
@@ -120,7 +120,7 @@ fn unavailable((node, fault): (Arc<str>, Fault)) -> InitError {
 }
 
 async fn read_use(node: Arc<dyn Node>, pattern: String, guard: Option<Duration>) -> Result<NodeUse, Fault> {
-    let state = node.agreement(None).await?;
+    let state = node.admin().agreement(None).await?;
     let sign = match sign_in_records(&*node, &state, guard).await? {
         Some(sign) => Some(sign.to_owned()),
         None => sign_in_keys(&*node, &pattern).await?,
@@ -133,33 +133,33 @@ async fn read_use(node: Arc<dyn Node>, pattern: String, guard: Option<Duration>)
     })
 }
 
-/// Returns a sign of use in the node's records. A client that the restart guard refused leaves no such sign.
+/// Returns evidence of use from the node's records. A client that was only rejected by the restart guard leaves none.
 async fn sign_in_records(
     node: &dyn Node,
     state: &Agreement,
     guard: Option<Duration>,
 ) -> Result<Option<&'static str>, Fault> {
     if !state.state.is_empty() {
-        return Ok(Some("knows of a change of the set"));
+        return Ok(Some("stores a change of the node set"));
     }
     Ok(match node.left_out(guard) {
         Some(Fault::Replaced { .. }) => Some("was emptied or replaced after a client had used it"),
         Some(Fault::OtherNodes(_)) => Some("serves another list of nodes"),
-        None if !state.used_lists.is_empty() => Some("gives locks already, and clients use it"),
-        _ if node.was_used_before_guard().await? => Some("was used before its restart guard began"),
+        None if !state.used_lists.is_empty() => Some("already grants locks, and clients use it"),
+        _ if node.admin().was_used_before_guard().await? => Some("was used before its restart guard began"),
         _ => None,
     })
 }
 
-/// Returns a sign of use among the keys that match `pattern`.
+/// Returns evidence of use from the keys that match `pattern`.
 async fn sign_in_keys(node: &dyn Node, pattern: &str) -> Result<Option<String>, Fault> {
     let mut next = Some(0);
     while let Some(from) = next {
-        let page = node.scan(pattern, from).await?;
+        let page = node.admin().scan(pattern, from).await?;
         for key in &page.keys {
             if let Some(client) = key.strip_suffix(CLIENT_SUFFIX).and_then(ClientId::at_end_of) {
-                if node.has_held_lock(client).await? {
-                    return Ok(Some("knows a client that has held a lock".into()));
+                if node.admin().has_held_lock(client).await? {
+                    return Ok(Some("is used by a client that has held a lock".into()));
                 }
             } else if ![RECORD_SUFFIX, VIEWS_SUFFIX, PROBE_SUFFIX]
                 .iter()

@@ -136,33 +136,7 @@ impl Redlock {
     /// [is connected to](crate::RedlockBuilder::for_resources). A lock needs a quorum of its own partition. Nodes that are not a
     /// cluster's slots are one partition.
     pub fn partitions(&self) -> Vec<Vec<NodeStatus>> {
-        self.inner
-            .partitions
-            .started()
-            .map(|partition| self.nodes_of(partition))
-            .collect()
-    }
-
-    fn nodes_of(&self, partition: &Partition) -> Vec<NodeStatus> {
-        let guard = partition.under_window(self.inner.defaults()).guard();
-        let nodes = partition.context.nodes();
-        let mut statuses = Vec::new();
-        for number in nodes.lists().members() {
-            let node = &nodes[number];
-            let state = node.status();
-            let is_excluded = nodes.excludes(number);
-            let left_out = node.left_out(guard);
-            statuses.push(NodeStatus {
-                name: node.name().clone(),
-                state,
-                left_out: if is_excluded {
-                    Some(Fault::NoMember)
-                } else {
-                    left_out
-                },
-            });
-        }
-        statuses
+        self.health().partitions
     }
 
     /// Returns a watch channel with the node set that this manager uses. The manager detects a [change](crate::change)

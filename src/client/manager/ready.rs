@@ -1,4 +1,6 @@
-//! Waits until the nodes give locks: the restart guard is start-up time, not contention.
+//! Waits until a quorum of nodes grants locks. After a restart, that takes until the restart guard ends.
+//!
+//! This wait is separate from an acquire's wait for a holder, so that a short acquire timeout can coexist with a long start-up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,46 +8,38 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{NodeStatus, Redlock};
+use crate::node::health::{self, Health};
 use crate::node::votes::short;
 use crate::node::{Fault, NodeState, way_out_of_guard};
 use crate::options::ConfigError;
 use crate::protocol::quorum::quorum;
-use crate::sys::timer::sleep_until;
+use crate::protocol::timeouts::{FIRST_USE_DELAY, READY_TIMEOUT, RECONNECT_GRACE, REGISTRATION_TIMEOUT};
 
-/// How often the nodes' states are read. Reading them sends nothing.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long nodes may be down, or be left out beyond the time in their faults.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a node that has just connected may take to register this client.
-const REGISTERING: Duration = Duration::from_secs(5);
-/// The longest wait before a new list gives locks (M8). `Fault::Unsettled` names a later time, in case a heartbeat fails.
-const SETTLING: Duration = Duration::from_millis(2_500);
-
-/// Why the nodes give no locks. Returned by [`Redlock::ready`].
+/// Why the nodes grant no locks. Returned by [`Redlock::ready`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotReady {
     /// The restart guard lasts longer than the limit.
     #[error(
-        "the nodes give no locks for another {}, because they are new, restarted or emptied (restart guard): {advice}",
+        "the nodes grant no locks for another {}, because they are new, restarted or emptied (restart guard): {advice}",
         short(*remaining)
     )]
     #[non_exhaustive]
     Guard {
-        /// Until a quorum gives locks.
+        /// The time until a quorum grants locks.
         remaining: Duration,
-        /// What to do, for people.
+        /// Advice for the user.
         #[doc(hidden)]
         advice: &'static str,
     },
-    /// Too many nodes are down, or are left out again and again.
+    /// Too many nodes are down, or keep being excluded, for example because they keep evicting keys.
     #[error(
-        "`quorlock doctor` says what to do: too few nodes give locks{}",
+        "run `quorlock doctor` to find the cause: too few nodes grant locks{}",
         listed(faults)
     )]
     #[non_exhaustive]
     NoQuorum {
-        /// The nodes that give none, and why.
+        /// The nodes that grant no locks, and why.
         faults: Vec<(Arc<str>, Fault)>,
     },
     /// The blocking client was called within a task of tokio.
@@ -60,23 +54,43 @@ fn listed(faults: &[(Arc<str>, Fault)]) -> String {
         .collect()
 }
 
+/// The health of all partitions that a client is connected to.
+pub(super) struct ClientHealth {
+    /// The members of each partition, in the form that users see.
+    pub(super) partitions: Vec<Vec<NodeStatus>>,
+    snapshots: Vec<Health>,
+}
+
+impl ClientHealth {
+    fn nodes(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.partitions.iter().flatten()
+    }
+
+    /// Returns whether the wait for a quorum is over, or no node is about to reconnect and change the estimate.
+    fn is_steady(&self) -> bool {
+        let mut nodes = self.snapshots.iter().flat_map(|health| &health.nodes);
+        self.ready_in() == Some(Duration::ZERO) || !nodes.any(|node| node.is_recovering)
+    }
+
+    /// Returns the time until each partition has a quorum that grants locks. `None` if waiting alone will not achieve that.
+    fn ready_in(&self) -> Option<Duration> {
+        let mut longest = Duration::ZERO;
+        for nodes in &self.partitions {
+            let mut waits: Vec<_> = nodes.iter().filter_map(grants_locks_in).collect();
+            waits.sort_unstable();
+            longest = longest.max(*waits.get(quorum(nodes.len()) - 1)?);
+        }
+        Some(longest)
+    }
+}
+
 impl Redlock {
-    /// Returns the time until a quorum of nodes gives locks: zero if one does now, `None` if waiting alone will not help. Sends nothing.
+    /// Returns the time until a quorum of nodes grants locks: zero if one does now, `None` if waiting alone will not help. Sends no
+    /// request.
     ///
     /// Here and in [`ready`](Self::ready), each of the [`partitions`](Self::partitions) needs a quorum.
     pub fn ready_in(&self) -> Option<Duration> {
-        let wait = |node: &NodeStatus| match fault(node) {
-            None => Some(Duration::ZERO),
-            Some(Fault::Unsettled { remaining }) => Some(remaining.min(SETTLING)),
-            Some(fault) => fault.gives_locks_in(),
-        };
-        self.partitions()
-            .iter()
-            .try_fold(Duration::ZERO, |longest, nodes| {
-                let mut waits = Vec::from_iter(nodes.iter().filter_map(wait));
-                waits.sort_unstable();
-                Some(longest.max(*waits.get(quorum(nodes.len()) - 1)?))
-            })
+        self.health().ready_in()
     }
 
     /// Returns whether the [restart guard](crate::RedlockBuilder::restart_guard) is on for this client.
@@ -84,33 +98,11 @@ impl Redlock {
         self.inner.defaults().restart_guard
     }
 
-    /// Waits while the restart guard keeps a quorum from giving locks, and a node that may complete one is still connecting. For
-    /// `limit` at most.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    #[doc(hidden)]
-    pub async fn wait_for_late_nodes(&self, limit: Duration) {
-        let started = Instant::now();
-        let is_late = |node: &NodeStatus| {
-            node.state == NodeState::Connecting
-                || node.left_out == Some(Fault::Unregistered) && started.elapsed() < REGISTERING
-        };
-        let is_guarded = |node: &NodeStatus| node.left_out.as_ref().is_some_and(Fault::is_restart_guard);
-        while started.elapsed() < limit && self.ready_in() != Some(Duration::ZERO) {
-            let nodes = self.nodes();
-            if !(nodes.iter().any(is_late) && nodes.iter().any(is_guarded)) {
-                return;
-            }
-            sleep_until(&self.inner.context.runtime, Instant::now() + POLL_INTERVAL / 10).await;
-        }
-    }
-
-    /// Waits until a quorum of nodes gives locks. Normally that is at once. New, restarted and emptied nodes first wait out the
-    /// [restart guard](crate::RedlockBuilder::restart_guard), which is longer than most acquires wait.
+    /// Waits until a quorum of nodes grants locks. Normally that is at once. New, restarted and flushed nodes must first wait for the end
+    /// of their [restart guard](crate::RedlockBuilder::restart_guard), which is longer than most acquires wait.
     ///
     /// # Errors
-    /// [`NotReady::NoQuorum`] if too many nodes are down for ten seconds, or are left out ten seconds longer than expected: because they
+    /// [`NotReady::NoQuorum`] if too many nodes are down for ten seconds, or stay excluded ten seconds longer than expected: because they
     /// keep evicting keys, for instance.
     ///
     /// # Cancel safety
@@ -127,52 +119,156 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn ready_within(&self, limit: Duration) -> Result<(), NotReady> {
-        let (context, started) = (&self.inner.context, Instant::now());
-        let mut patience = None;
+        let context = &self.inner.context;
+        let started = Instant::now();
+        // Set once the nodes have announced when they will be ready. Counts from `started`, as `limit` does.
+        let mut extended_timeout = None;
         self.wait_for_late_nodes(limit).await;
         loop {
-            let (waited, ready_in) = (started.elapsed(), self.ready_in());
+            // A reconnect takes milliseconds, and must not turn a short wait into an error.
+            let remaining = limit.saturating_sub(started.elapsed());
+            let health = self
+                .wait_for_health(remaining.min(RECONNECT_GRACE), ClientHealth::is_steady)
+                .await;
+            let ready_in = health.ready_in();
             if ready_in == Some(Duration::ZERO) {
                 return Ok(());
             }
-            let faults = self
+            let faults: Vec<_> = health
                 .nodes()
-                .into_iter()
-                .filter_map(|node| Some((node.name.clone(), fault(&node)?)));
-            let faults = Vec::from_iter(faults);
-            let is_restarted = faults
+                .filter_map(|node| Some((node.name.clone(), fault_of(node)?)))
+                .collect();
+            let waited = started.elapsed();
+            let expected_total = waited.saturating_add(ready_in.unwrap_or_default());
+            // Only a restart extends the timeout a second time. Other causes, such as evictions, could recur forever.
+            let has_restarted = faults
                 .iter()
                 .any(|(_, fault)| matches!(fault, Fault::Restarted { .. }));
-            let is_guarded = faults.iter().any(|(_, fault)| fault.is_restart_guard());
-            let end = waited.saturating_add(ready_in.unwrap_or_default());
-            // Only a restart extends the patience. Other causes may recur for ever.
-            if ready_in.is_some() && (is_restarted || patience.is_none()) {
-                patience = Some(end.saturating_add(PATIENCE));
+            if ready_in.is_some() && (has_restarted || extended_timeout.is_none()) {
+                extended_timeout = Some(expected_total.saturating_add(READY_TIMEOUT));
             }
-            match ready_in {
-                Some(remaining) if end > limit && is_guarded => {
-                    let was_used = faults
-                        .iter()
-                        .any(|(_, fault)| matches!(fault, Fault::Replaced { .. }));
-                    let advice = way_out_of_guard(was_used);
-                    return Err(NotReady::Guard { remaining, advice });
-                }
-                _ if end > limit.min(patience.unwrap_or(PATIENCE)) || context.closed.is_cancelled() => {
-                    return Err(NotReady::NoQuorum { faults });
-                }
-                _ => sleep_until(&context.runtime, Instant::now() + POLL_INTERVAL).await,
+            if let Some(remaining) = ready_in
+                && expected_total > limit
+                && faults.iter().any(|(_, fault)| fault.is_restart_guard())
+            {
+                let was_used = faults
+                    .iter()
+                    .any(|(_, fault)| matches!(fault, Fault::Replaced { .. }));
+                let advice = way_out_of_guard(was_used);
+                return Err(NotReady::Guard { remaining, advice });
             }
+            let timeout = limit.min(extended_timeout.unwrap_or(READY_TIMEOUT));
+            if expected_total > timeout || waited >= timeout || context.closed.is_cancelled() {
+                return Err(NotReady::NoQuorum { faults });
+            }
+            let outdated = health::outdated(&context.runtime, health.snapshots, timeout - waited);
+            context.closed.run_until_cancelled(outdated).await;
+        }
+    }
+
+    /// Waits, for `limit` at most, while some nodes are in their restart guard and others are still connecting. The latter might
+    /// complete a quorum without the guarded nodes.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    #[doc(hidden)]
+    pub async fn wait_for_late_nodes(&self, limit: Duration) {
+        let started = Instant::now();
+        // A node that is connected but has not registered the client is awaited only at first, because it may never do so.
+        self.wait_for_health(limit.min(REGISTRATION_TIMEOUT), |health| {
+            !awaits_node(health, |node| {
+                is_connecting(node) || node.left_out == Some(Fault::Unregistered)
+            })
+        })
+        .await;
+        let remaining = limit.saturating_sub(started.elapsed());
+        self.wait_for_health(remaining, |health| !awaits_node(health, is_connecting))
+            .await;
+    }
+
+    /// For the CLI. Waits until `condition` holds for [`nodes`](Self::nodes), but for `limit` at most. The condition is checked whenever
+    /// the nodes' health changes.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    #[doc(hidden)]
+    pub async fn wait_for_nodes(&self, limit: Duration, mut condition: impl FnMut(&[NodeStatus]) -> bool) {
+        self.wait_for_health(limit, |health| condition(&health.partitions.concat()))
+            .await;
+    }
+
+    /// Returns the first snapshot for which `condition` holds, or the last one within `limit`.
+    async fn wait_for_health(
+        &self,
+        limit: Duration,
+        mut condition: impl FnMut(&ClientHealth) -> bool,
+    ) -> ClientHealth {
+        let started = Instant::now();
+        loop {
+            let health = self.health();
+            let remaining = limit.saturating_sub(started.elapsed());
+            if condition(&health) || remaining.is_zero() {
+                return health;
+            }
+            health::outdated(&self.inner.context.runtime, health.snapshots, remaining).await;
+        }
+    }
+
+    pub(super) fn health(&self) -> ClientHealth {
+        let mut partitions = Vec::new();
+        let mut snapshots = Vec::new();
+        for partition in self.inner.partitions.started() {
+            let guard = partition.under_window(self.inner.defaults()).guard();
+            let (nodes, health) = Health::current(&partition.context.set, guard);
+            let members = nodes.lists().members().map(|number| {
+                let node = &health.nodes[number];
+                NodeStatus {
+                    name: node.name.clone(),
+                    state: node.state.clone(),
+                    left_out: if nodes.excludes(number) {
+                        Some(Fault::NoMember)
+                    } else {
+                        node.left_out.clone()
+                    },
+                }
+            });
+            partitions.push(members.collect());
+            snapshots.push(health);
+        }
+        ClientHealth {
+            partitions,
+            snapshots,
         }
     }
 }
 
-/// Returns why a node gives no locks.
-fn fault(node: &NodeStatus) -> Option<Fault> {
+/// Returns whether the restart guard prevents a quorum, while a node that `is_late` might still complete one.
+fn awaits_node(health: &ClientHealth, is_late: impl Fn(&NodeStatus) -> bool) -> bool {
+    let has_guarded_node = health
+        .nodes()
+        .any(|node| node.left_out.as_ref().is_some_and(Fault::is_restart_guard));
+    has_guarded_node && health.nodes().any(is_late) && health.ready_in() != Some(Duration::ZERO)
+}
+
+fn is_connecting(node: &NodeStatus) -> bool {
+    node.state == NodeState::Connecting
+}
+
+/// Returns the time until a node grants locks. `None` if waiting alone will not achieve that.
+fn grants_locks_in(node: &NodeStatus) -> Option<Duration> {
+    match fault_of(node) {
+        None => Some(Duration::ZERO),
+        // This fault's own time includes a margin for a failed heartbeat.
+        Some(Fault::Unsettled { remaining }) => Some(remaining.min(FIRST_USE_DELAY)),
+        Some(fault) => fault.gives_locks_in(),
+    }
+}
+
+/// Returns why a node grants no locks.
+fn fault_of(node: &NodeStatus) -> Option<Fault> {
     match &node.state {
         NodeState::Up { .. } => node.left_out.clone(),
         NodeState::Down(fault) => Some(fault.clone()),
-        NodeState::Connecting => Some(Fault::Disconnected {
-            reason: "no answer yet".into(),
-        }),
+        NodeState::Connecting => Some(Fault::not_connected_yet()),
     }
 }

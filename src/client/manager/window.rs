@@ -1,4 +1,4 @@
-//! The guard window that a set's nodes store (M8).
+//! Reads and changes the guard window that the nodes store. It limits every client's TTL, and sets the length of the restart guard (M8).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::Redlock;
-use crate::node::{Fault, Node};
+use crate::node::{Agreement, Fault, Node};
 use crate::options::{DEFAULT_GUARD_WINDOW, MAX_TTL, MIN_TTL};
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 
@@ -18,7 +18,7 @@ pub enum WindowError {
     #[error("a guard window must be from 10ms to 365days, not {}", humantime::format_duration(*window))]
     #[non_exhaustive]
     OutOfBounds {
-        /// As given.
+        /// The rejected window.
         window: Duration,
     },
     /// A node failed. Until the call is repeated, clients may use the shorter window for TTLs and the longer one for the guard.
@@ -27,7 +27,7 @@ pub enum WindowError {
     Unavailable {
         /// The node's name.
         node: Arc<str>,
-        /// Why.
+        /// Why the node failed.
         fault: Fault,
     },
     /// Clients have used these nodes only in lists of another length. Nothing was changed.
@@ -58,7 +58,7 @@ impl Redlock {
         stored.min().flatten()
     }
 
-    /// Stores the guard window on all nodes, in whole milliseconds. Within five seconds, each client leaves restarted nodes out for that
+    /// Stores the guard window on all nodes, in whole milliseconds. Within five seconds, each client excludes restarted nodes for that
     /// long, and refuses longer TTLs. For operators: use a manager that [observes](crate::RedlockBuilder::observe).
     ///
     /// # Errors
@@ -86,55 +86,78 @@ impl Redlock {
         if !(MIN_TTL..=MAX_TTL).contains(&window) {
             return Err(WindowError::OutOfBounds { window });
         }
+        // No client that respects the new window registers for longer than this.
         let longest = window + heartbeat_period(window);
-        let check = async || {
-            let states = self.on_all_nodes(|node| node.agreement(None)).await?;
-            match states.iter().map(|state| state.registered_for).max() {
-                Some(remaining) if remaining > longest && !is_forced => Err(WindowError::InUse { remaining }),
-                registered => Ok((states, registered.unwrap_or_default())),
-            }
-        };
-        let shorten = || self.on_all_nodes(|node| node.shorten_registrations(longest));
         if is_forced {
             // Shorten even if a node is dead: a long registration may block the change that replaces that node.
-            shorten().await?;
+            self.shorten_registrations(longest).await?;
         }
-        let (states, registered) = check().await?;
-        // Compare only lengths: addresses have many spellings, but a partial list is shorter.
+        let states = self.read_states().await?;
+        let stored = states
+            .iter()
+            .filter_map(|state| state.window)
+            .reduce(Window::strictest);
+        if !is_forced {
+            check_registrations(&states, longest)?;
+            self.check_node_list(&states)?;
+            if stored.is_some() {
+                self.check_guards(longest)?;
+            }
+        }
+        // Store the stricter of the old and new values first, so that no client uses a longer TTL before all nodes have the longer guard.
+        let old = stored.unwrap_or(longest_registration(&states).max(DEFAULT_GUARD_WINDOW).into());
+        self.store_on_all_nodes(old.strictest(window.into())).await?;
+        // A client may have registered in the meantime.
+        if is_forced {
+            self.shorten_registrations(longest).await?;
+        } else {
+            check_registrations(&self.read_states().await?, longest)?;
+        }
+        self.store_on_all_nodes(window.into()).await
+    }
+
+    /// Fails if the operator has listed only some of the nodes. Compares only lengths, because an address has many spellings.
+    fn check_node_list(&self, states: &[Agreement]) -> Result<(), WindowError> {
+        if self.inner.context.set.version() > 0 {
+            return Ok(());
+        }
         let length = self.inner.context.nodes().len();
-        let is_other = |lists: &&Vec<Vec<Arc<str>>>| lists.iter().all(|list| list.len() != length);
-        let mut others = states.iter().map(|state| &state.used_lists).filter(is_other);
-        let is_checked = !is_forced && self.inner.context.set.version() == 0;
-        if let Some(list) = others
-            .find_map(|lists| lists.last().cloned())
-            .filter(|_| is_checked)
-        {
-            return Err(WindowError::OtherList { list });
+        for state in states {
+            if let Some(list) = state.used_lists.last()
+                && state.used_lists.iter().all(|list| list.len() != length)
+            {
+                return Err(WindowError::OtherList { list: list.clone() });
+            }
         }
-        let stored = states.iter().filter_map(|state| state.window).reduce(Window::and);
-        // A node in its guard may have lost the registration of a long lease.
+        Ok(())
+    }
+
+    /// Fails if a node's restart guard outlasts `longest`, because that node may have lost the registration of a long lease.
+    fn check_guards(&self, longest: Duration) -> Result<(), WindowError> {
         let guards = self
             .nodes()
             .into_iter()
             .filter_map(|node| node.left_out?.gives_locks_in());
-        if let Some(remaining) = guards
-            .max()
-            .filter(|left| *left > longest && stored.is_some() && !is_forced)
-        {
-            return Err(WindowError::InUse { remaining });
+        match guards.max() {
+            Some(remaining) if remaining > longest => Err(WindowError::InUse { remaining }),
+            _ => Ok(()),
         }
-        // No client may take a longer TTL before all nodes have the longer guard.
-        let before = stored.unwrap_or(registered.max(DEFAULT_GUARD_WINDOW).into());
-        self.on_all_nodes(|node| node.store_window(before.and(window.into())))
+    }
+
+    async fn read_states(&self) -> Result<Vec<Agreement>, WindowError> {
+        self.on_all_nodes(|node| node.admin().agreement(None)).await
+    }
+
+    async fn shorten_registrations(&self, longest: Duration) -> Result<(), WindowError> {
+        self.on_all_nodes(|node| node.admin().shorten_registrations(longest))
             .await?;
-        match is_forced {
-            true => drop(shorten().await?),
-            // A client may have registered meanwhile.
-            false => drop(check().await?),
-        }
-        self.on_all_nodes(|node| node.store_window(window.into()))
-            .await
-            .map(drop)
+        Ok(())
+    }
+
+    async fn store_on_all_nodes(&self, window: Window) -> Result<(), WindowError> {
+        self.on_all_nodes(|node| node.admin().store_window(window))
+            .await?;
+        Ok(())
     }
 
     async fn on_all_nodes<T>(
@@ -144,4 +167,21 @@ impl Redlock {
         let answers = self.ask_all_nodes(ask).await;
         answers.map_err(|(node, fault)| WindowError::Unavailable { node, fault })
     }
+}
+
+fn longest_registration(states: &[Agreement]) -> Duration {
+    states
+        .iter()
+        .map(|state| state.registered_for)
+        .max()
+        .unwrap_or_default()
+}
+
+/// Fails if a client is registered for longer than `longest`, and so may hold a lease that the new window does not cover.
+fn check_registrations(states: &[Agreement], longest: Duration) -> Result<(), WindowError> {
+    let remaining = longest_registration(states);
+    if remaining > longest {
+        return Err(WindowError::InUse { remaining });
+    }
+    Ok(())
 }

@@ -108,7 +108,7 @@ impl Listing {
         if self.cursor == 0 && self.pattern == 0 {
             self.connection = connection;
         }
-        let scan = node.scan(&self.patterns[self.pattern], self.cursor);
+        let scan = node.admin().scan(&self.patterns[self.pattern], self.cursor);
         let page = match self.inspector.with_timeout(scan).await {
             Ok(_) if self.connection != connection => Err(Fault::Disconnected {
                 reason: "the connection was reopened while the locks were being listed; list them again"
@@ -300,7 +300,7 @@ mod tests {
 
     use super::*;
     use crate::Redlock;
-    use crate::node::{KeyPage, OwnerToken, Reply, Request};
+    use crate::node::{Admin, KeyPage, OwnerToken, Reply, Request};
     use crate::testing::simulation::Node;
 
     /// A node with one lock. The lock is released after `held_for` reads, counted over all nodes.
@@ -330,6 +330,12 @@ mod tests {
             ready(Ok(vec![state; keys.len()])).boxed()
         }
 
+        fn admin(&self) -> &dyn Admin {
+            self
+        }
+    }
+
+    impl Admin for FakeNode {
         fn scan(&self, _: &str, _: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
             ready(Ok(KeyPage::new(vec!["quorlock:job".into()], None))).boxed()
         }

@@ -36,7 +36,7 @@ impl Inspector {
         let mut by_name = BTreeMap::new();
         let mut next = Some(0);
         while let Some(from) = next {
-            let page = self.with_timeout(node.marks(key.clone(), from)).await?;
+            let page = self.with_timeout(node.admin().marks(key.clone(), from)).await?;
             by_name.extend(page.marks.into_iter().map(|mark| (mark.name.clone(), mark)));
             next = page.next;
         }
@@ -44,7 +44,7 @@ impl Inspector {
     }
 
     pub(crate) async fn break_mark(&self, key: Arc<str>, name: Arc<str>) -> Votes {
-        self.delete_on_all(|node| node.delete_mark(key.clone(), name.clone()))
+        self.delete_on_all(|node| node.admin().delete_mark(key.clone(), name.clone()))
             .await
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::inspection::parse_mark;
-use crate::node::{Agreement, Export, Fault, NodeState, StoredMark, Swap};
+use crate::node::{Agreement, Export, Fault, StoredMark, Swap};
 use crate::options::{DONE_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::incarnation::{IncarnationId, Record};
@@ -38,9 +38,7 @@ impl ChangeScript {
     pub(crate) async fn agreement(self, swap: Option<Swap>) -> Result<Agreement, Fault> {
         // Wait for the outcome of the first connection attempt.
         if self.pipeline.link().is_none() {
-            let mut status = self.pipeline.status().subscribe();
-            // Waiting cannot fail: the pipeline owns the sender.
-            let _ = status.wait_for(|state| *state != NodeState::Connecting).await;
+            self.pipeline.wait_for_first_status().await;
         }
         let record = self.pipeline.connected()?.incarnation().clone();
         let arguments = match swap {

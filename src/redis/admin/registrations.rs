@@ -205,7 +205,7 @@ async fn with_timeout<T>(
 ) -> Result<T, Fault> {
     timeout(limit, answer)
         .await
-        .unwrap_or_else(|_| Err(fault::disconnected("no answer in time".into())))
+        .unwrap_or_else(|_| Err(Fault::disconnected("no answer in time")))
 }
 
 async fn read(client: &Client, prefix: &str, request_timeout: Duration) -> Result<NodeRegistrations, Fault> {

@@ -113,8 +113,8 @@ async fn run_on(
 ) -> Result<(), Fault> {
     match runtime.spawn(work).await {
         Ok(outcome) => outcome,
-        Err(_) => Err(fault::disconnected(
-            "the runtime that it was connected on has ended".into(),
+        Err(_) => Err(Fault::disconnected(
+            "the runtime that it was connected on has ended",
         )),
     }
 }

@@ -17,6 +17,8 @@ use super::poll::Witnesses;
 use crate::node::{Fault, Unfit};
 use crate::options::PARTITIONS_SUFFIX;
 use crate::protocol::set::partitions::{Verdict, judge};
+use crate::protocol::timeouts::METADATA_GRACE_PERIOD;
+use crate::protocol::timeouts::METADATA_REPORT_TIMEOUT;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::slots::Slot;
 use crate::redis::wire::fault;
@@ -25,11 +27,6 @@ use crate::sys::mutex::lock;
 
 /// The format version, with which the stored value begins.
 const FORMAT: &str = "1 ";
-/// Grace period for the remaining metadata slots once enough have answered. A late reply may still change the verdict.
-const GRACE_PERIOD: Duration = Duration::from_millis(100);
-/// Timeout for reading the metadata slots for a status report. It is shorter than the two seconds for which such a
-/// report waits for a node.
-const REPORT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// One client's partition count, and the check against the count that the cluster stores.
 pub(crate) struct PartitionCount {
@@ -98,7 +95,7 @@ impl PartitionCount {
     ) -> Self {
         PartitionCount {
             own: node.partitions(),
-            store_grace_period: GRACE_PERIOD.max(timeout / 4),
+            store_grace_period: METADATA_GRACE_PERIOD.max(timeout / 4),
             connections: connections.clone(),
             slots: Slot::METADATA.map(|slot| {
                 let key = format!("{prefix}{}{PARTITIONS_SUFFIX}", slot.tag());
@@ -198,13 +195,14 @@ impl PartitionCount {
             .map(|slot| async move { (slot, self.read(slot, check, stores_if_missing).await) })
             .collect();
         let mut replies = SlotReplies::default();
-        let mut deadline = (check.purpose == Purpose::Reporting).then(|| Instant::now() + REPORT_TIMEOUT);
+        let mut deadline =
+            (check.purpose == Purpose::Reporting).then(|| Instant::now() + METADATA_REPORT_TIMEOUT);
         let replies_before_grace_period = if check.purpose == Purpose::Voting { 2 } else { 1 };
         while !check.purpose.is_settled_by(self.judge(&replies)) {
             if replies.stored.len() >= replies_before_grace_period {
                 let grace_period = match self.judge(&replies) {
                     Verdict::Open => self.store_grace_period,
-                    _ => GRACE_PERIOD,
+                    _ => METADATA_GRACE_PERIOD,
                 };
                 deadline.get_or_insert(Instant::now() + grace_period);
             }
@@ -250,7 +248,7 @@ impl PartitionCount {
                 .and_then(|text| text.strip_prefix(FORMAT)?.parse().ok()),
             Err(Fault::WrongType) => None,
             Err(Fault::Unfit(Unfit::ClusterMember)) => {
-                return Err(fault::disconnected("the slot is moving to another server".into()));
+                return Err(Fault::disconnected("the slot is moving to another server"));
             }
             Err(fault) => return Err(fault),
         };

@@ -7,23 +7,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tokio::time::timeout;
 
 use super::question::{Answer, Question};
 use crate::node::Fault;
+use crate::protocol::timeouts::DISCOVERY_QUERY_TIMEOUT;
+use crate::protocol::timeouts::DISCOVERY_REUSE_TIMEOUT;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{Addresses, HostAndPort};
-use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
+use crate::redis::wire::reusable::{Replies, ReplyTimeouts, ReusableConnection};
 use crate::redis::wire::socket::Setup;
 use crate::sys::mutex::lock;
-
-/// Timeout for one query to a peer, including connecting. Two queries in a row fit into the default connect timeout.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for a query over an existing connection. It leaves half of `QUERY_TIMEOUT` for a retry on a new connection.
-const REUSED_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A counter value that orders a client's polls and queries. A poll may use an answer only if the query was sent after
 /// the poll began, so that it never confirms a master from stale answers (G2).
@@ -32,7 +28,6 @@ pub(crate) struct LogicalTime(u64);
 
 /// A peer's answer, and when the query was sent.
 type Outcome = Result<(LogicalTime, Arc<Answer>), Fault>;
-type Replies = Vec<Result<Value, Fault>>;
 
 /// The connections to the sentinels of one group, or to the masters of one cluster.
 pub(crate) struct WitnessLinks {
@@ -46,9 +41,7 @@ pub(crate) struct WitnessLinks {
 
 #[derive(Default)]
 struct Peer {
-    /// Taken out during a query. A cancelled query thus drops the connection, and its unread reply cannot be mistaken
-    /// for the answer to a later query.
-    connection: Option<Setup>,
+    connection: ReusableConnection,
     /// When the last query was sent, and its outcome.
     last: Option<(LogicalTime, Outcome)>,
 }
@@ -132,21 +125,17 @@ impl WitnessLinks {
         commands: &[Vec<String>],
         parse: impl Fn(Replies) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        let commands: Vec<_> = commands.iter().map(|words| resp::command(words)).collect();
-        if let Some(mut connection) = peer.connection.take()
-            && let Ok(Ok(replies)) =
-                timeout(REUSED_CONNECTION_TIMEOUT, connection.ask_all(commands.clone())).await
-            && let Ok(answer) = parse(replies)
-        {
-            peer.connection = Some(connection);
-            return Ok(answer);
-        }
-        let config = self.node.for_discovery_peer(to).await?;
-        let address = Addresses::new(&config).resolve().await?;
-        let mut connection = Setup::open(&config, address, &self.client_name).await?;
-        let answer = parse(connection.ask_all(commands).await?)?;
-        peer.connection = Some(connection);
-        Ok(answer)
+        let commands = commands.iter().map(|words| resp::command(words)).collect();
+        let timeouts = ReplyTimeouts {
+            reused: DISCOVERY_REUSE_TIMEOUT,
+            new: DISCOVERY_QUERY_TIMEOUT,
+        };
+        let open = async {
+            let config = self.node.for_discovery_peer(to).await?;
+            let address = Addresses::new(&config).resolve().await?;
+            Setup::open(&config, address, &self.client_name).await
+        };
+        peer.connection.ask(commands, timeouts, open, parse).await
     }
 }
 
@@ -165,9 +154,9 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, Fault>> + Send + 'static,
 {
-    let task = tokio::spawn(timeout(QUERY_TIMEOUT, query));
+    let task = tokio::spawn(timeout(DISCOVERY_QUERY_TIMEOUT, query));
     async move {
         let answer = task.await.ok().and_then(Result::ok);
-        answer.unwrap_or_else(|| Err(fault::disconnected("no answer".into())))
+        answer.unwrap_or_else(|| Err(Fault::disconnected("no answer")))
     }
 }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
@@ -15,15 +14,12 @@ use super::question::{Answer, Question};
 use crate::node::{Fault, Unfit};
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::poll::{Count, Master, Report};
+use crate::protocol::timeouts::SEED_GRACE_PERIOD;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::slots::Slot;
 use crate::redis::wire::address::{HostAndPort, shown};
-use crate::redis::wire::fault;
 use crate::sys::mutex::lock;
 
-/// Grace period for the remaining seeds once the first poll has a majority. If the URL mixes sentinels of two groups,
-/// their late answers reveal that mistake.
-const SEED_GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// The most addresses that one poll queries, however many the answers list. No real cluster has more masters.
 const MAX_PEERS: usize = 1_024;
 
@@ -269,7 +265,7 @@ impl Poll {
             reason.push_str("; ");
             reason.push_str(&failure);
         }
-        Err(fault::disconnected(reason.into()))
+        Err(Fault::disconnected(reason))
     }
 }
 

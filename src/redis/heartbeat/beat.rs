@@ -1,4 +1,6 @@
-//! One heartbeat: asks all nodes, has their answers judged, and tells each pipeline whether its votes count.
+//! One heartbeat: registers the client on all connected nodes, and reports to each node's state machine which votes count.
+//!
+//! The decisions are made in `membership/`. This file does the I/O around them.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -7,192 +9,323 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::decide::{Beginning, HeartbeatAnswer};
 use super::guard_log::{Guarded, log_guarded};
-use super::register::{Act, Registered, Registration};
-use super::{Heartbeat, MOST_TRIES, Participant, Roster};
+use super::membership::{Decision, HeartbeatAnswer, HeartbeatStart};
+use super::register::{Mode, Registered, Registration};
+use super::{Heartbeat, MAX_ATTEMPTS, NodeHandle, Roster};
 use crate::node::{Fault, NodeSet, Swap};
+use crate::protocol::node::admission::Admission;
+use crate::protocol::node::event::Event;
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
-use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::record::SetRecord;
 use crate::protocol::set::restart_guard::Window;
 use crate::protocol::set::view::View;
 use crate::redis::config::rules::Participation;
 use crate::redis::connection::link::Link;
-use crate::redis::connection::pipeline::admission::Admission;
 use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::redis::heartbeat::beat";
+const FAIL_OVER_LOG_TARGET: &str = "quorlock::redis::link";
+
+/// The nodes of one heartbeat, as they were when it began.
+struct Recipients {
+    roster: Arc<Roster>,
+    /// The connection of each node in the roster. `None` if the node is not connected.
+    links: Vec<Option<Arc<Link>>>,
+}
+
+impl Recipients {
+    fn get(&self, number: usize) -> Option<(&NodeHandle, &Arc<Link>)> {
+        Some((&self.roster.nodes[number], self.links[number].as_ref()?))
+    }
+}
 
 impl Heartbeat {
-    /// Registers the current list on all connected nodes, and decides whether their votes count. Returns whether a node was left
-    /// undecided, because other clients kept registering lists there.
+    /// Runs one heartbeat. Returns whether it must be repeated soon, because other clients' writes left a node undecided.
     pub(super) async fn beat(&self, set: &Weak<NodeSet>) -> bool {
-        let (started, roster) = (self.clock.now(), self.roster());
-        let addresses = roster.nodes.iter().map(|node| node.address().clone());
-        lock(&self.membership).set_nodes(addresses, roster.agreed.clone());
-        let links: Vec<(usize, Arc<Link>)> = roster
-            .nodes
-            .iter()
-            .enumerate()
-            .filter_map(|(number, node)| Some((number, node.pipeline.link()?)))
-            .collect();
-        let connected: Vec<(usize, IncarnationId)> = Vec::from_iter(
-            links
-                .iter()
-                .map(|(number, link)| (*number, link.incarnation().id)),
-        );
-        let Beginning {
-            view,
-            is_new,
-            was_stopped,
-        } = lock(&self.membership).begin(started, connected.iter().copied());
-        let registers = self.rules.participation.registers();
-        // A new client reads the other lists first, so that its own does not get in the way of clients that hold locks.
-        let mut act = if is_new || !registers { Act::Read } else { Act::Add };
-        let mut asked = links.clone();
-        let mut answers = Vec::new();
-        for _ in 0..MOST_TRIES {
-            let registration = self.registration(act, &view);
-            let asking = asked
-                .iter()
-                .map(|(number, link)| self.ask(&roster, *number, link, &registration, was_stopped));
-            answers = Vec::from_iter(join_all(asking).await.into_iter().flatten());
-            let stored = answers
-                .iter()
-                .filter_map(|answer: &HeartbeatAnswer| Acceptor::decode(&answer.registered.acceptor)?.view);
-            if let Some(set) = set.upgrade() {
-                set.learn_from(&Vec::from_iter(stored));
-            }
-            // The nodes have changed. The next heartbeat begins at once.
-            if !Arc::ptr_eq(&roster, &self.roster()) {
-                lock(&self.membership).abandon(was_stopped);
-                return false;
-            }
-            // A node that has not answered waits for the next heartbeat.
-            asked.retain(|(number, _)| {
-                answers
-                    .iter()
-                    .any(|answer: &HeartbeatAnswer| answer.number == *number)
-            });
-            let in_conflict = lock(&self.membership).judge(self.clock.now(), &view, &answers);
-            let added_or_full = |registered: &Registered| registered.added || registered.is_full;
-            // A registration must last as long as the window allows.
-            let is_window_new = self.adopt_window(&answers);
-            let all_added = !is_window_new && answers.iter().all(|answer| added_or_full(&answer.registered));
-            let waits = || !self.may_hold() && lock(&self.membership).is_newcomer(&view, &answers);
-            act = match in_conflict {
-                // Clients that come later must know that a lease may be held.
-                true if self.may_hold() && act != Act::Keep => Act::Keep,
-                false if !all_added && registers && !waits() => Act::Add,
-                _ => break,
-            };
-        }
-        // Write the set records first: a client may exit as soon as it learns that the guard has begun.
-        self.keep_set_records(&roster, &links, &view, &mut answers).await;
-        let decisions = lock(&self.membership).decide(started, self.clock.now(), &view, &connected, &answers);
-        let was_overtaken = decisions.len() < answers.len();
-        *lock(&self.admitted_window) = self.stored();
-        let mut left_out = Vec::new();
-        for (number, decision) in decisions {
-            let pipeline = &roster.nodes[number].pipeline;
-            match decision {
-                Some((id, mut admission)) => {
-                    admission.conflict = admission.conflict.or(roster.conflict.clone());
-                    left_out.extend(self.newly_guarded(&roster.nodes[number], &admission));
-                    pipeline.admit(id, admission);
-                }
-                None => pipeline.not_admitted(&Fault::OutOfMemory),
+        let started = self.uptime.now();
+        let roster = self.roster();
+        let links = roster.nodes.iter().map(|node| node.pipeline.link()).collect();
+        let recipients = Recipients { roster, links };
+        let roster = &recipients.roster;
+        let mut connected = Vec::new();
+        for (number, link) in recipients.links.iter().enumerate() {
+            if let Some(link) = link {
+                connected.push((number, link.incarnation().id));
             }
         }
-        log_guarded(&left_out);
-        if let Some(view) = roster.agreed.as_ref().filter(|_| registers) {
-            join_all(
-                answers
-                    .iter()
-                    .map(|answer| self.install(view, &roster.nodes[answer.number], answer)),
-            )
-            .await;
+        let start = {
+            let mut membership = lock(&self.membership);
+            let addresses = roster.nodes.iter().map(|node| node.address().clone());
+            membership.set_nodes(addresses, roster.agreed.clone());
+            membership.begin(started, connected.iter().copied())
+        };
+        let Some(mut answers) = self.register_everywhere(&recipients, &start, set).await else {
+            // The new roster has triggered the next heartbeat already.
+            lock(&self.membership).abandon(start.was_paused);
+            return false;
+        };
+        // Store the start of a restart guard before reporting it: a short-lived client may exit as soon as it learns of the guard.
+        self.update_records(&recipients, &start.view, &mut answers).await;
+        let decisions =
+            lock(&self.membership).decide(started, self.uptime.now(), &start.view, &connected, &answers);
+        let must_retry = decisions.len() < answers.len();
+        self.window.admit();
+        self.report_decisions(&recipients, decisions);
+        if let Some(view) = &roster.agreed
+            && self.rules.participation.registers()
+        {
+            let installs = answers
+                .iter()
+                .map(|answer| self.install_view(view, &roster.nodes[answer.number], answer));
+            join_all(installs).await;
         }
-        was_overtaken
+        must_retry
     }
 
-    /// Returns whether the nodes store another window than before.
+    /// Reads the other clients' lists on all connected nodes, and registers this client's list unless there is a conflict. Returns the
+    /// nodes' last answers, or `None` if the node set has changed meanwhile.
+    async fn register_everywhere(
+        &self,
+        recipients: &Recipients,
+        start: &HeartbeatStart,
+        set: &Weak<NodeSet>,
+    ) -> Option<Vec<HeartbeatAnswer>> {
+        let registers = self.rules.participation.registers();
+        // A new client only reads at first, so that a wrong list does not block the clients that already hold locks.
+        let mut mode = if start.must_read_first || !registers {
+            Mode::Read
+        } else {
+            Mode::Add
+        };
+        let mut numbers: Vec<usize> = (0..recipients.links.len()).collect();
+        let mut answers = Vec::new();
+        for _ in 0..MAX_ATTEMPTS {
+            let registration = self.registration(mode, &start.view);
+            let requests = numbers
+                .iter()
+                .map(|number| self.ask(recipients, *number, &registration, start.was_paused));
+            answers = join_all(requests).await.into_iter().flatten().collect();
+            if let Some(set) = set.upgrade() {
+                set.learn_from(&stored_views(&answers));
+            }
+            if !Arc::ptr_eq(&recipients.roster, &self.roster()) {
+                return None;
+            }
+            // A node that has failed is not asked again within this heartbeat.
+            numbers = answers.iter().map(|answer| answer.number).collect();
+            let has_conflict =
+                lock(&self.membership).check_conflicts(self.uptime.now(), &start.view, &answers);
+            // A registration's lifetime depends on the guard window, so a new window requires a new registration.
+            let is_window_new = self.adopt_window(&answers);
+            let is_complete = !is_window_new && answers.iter().all(|answer| answer.registered.is_final());
+            let may_hold_leases = self.may_hold_leases();
+            if has_conflict {
+                if !may_hold_leases || mode == Mode::Force {
+                    break;
+                }
+                // Despite the conflict, other clients must be able to see that this client holds leases (M5).
+                mode = Mode::Force;
+                continue;
+            }
+            if is_complete || !registers {
+                break;
+            }
+            if !may_hold_leases && lock(&self.membership).waits_for_joining_nodes(&start.view, &answers) {
+                break;
+            }
+            mode = Mode::Add;
+        }
+        Some(answers)
+    }
+
+    fn may_hold_leases(&self) -> bool {
+        self.uptime.clock.has_leases() && lock(&self.membership).is_admitted_anywhere()
+    }
+
+    /// Sends the heartbeat to one node. Returns `None` if the node is not connected, has failed, or was rolled back.
+    async fn ask(
+        &self,
+        recipients: &Recipients,
+        number: usize,
+        registration: &Registration,
+        was_paused: bool,
+    ) -> Option<HeartbeatAnswer> {
+        let (node, link) = recipients.get(number)?;
+        let name = &**node.address();
+        let after = self.reply_timeout();
+        let replies = timeout(after, async {
+            tokio::try_join!(
+                confirm_master(node, link),
+                self.register_on(node, link, registration, was_paused)
+            )
+        });
+        let registered = match replies.await.unwrap_or(Err(Fault::Timeout { after })) {
+            Ok(((), registered)) => registered,
+            Err(fault) => {
+                tracing::debug!(target: LOG_TARGET, node = name, %fault, "heartbeat failed: the client is not registered on this node");
+                node.pipeline.report(Event::HeartbeatFailed(link.id, fault));
+                return None;
+            }
+        };
+        let incarnation = link.incarnation().id;
+        if link.incarnation().is_from_after(registered.node.now) {
+            tracing::info!(
+                target: LOG_TARGET,
+                node = name,
+                "the node's clock has jumped back to before its incarnation began: the node gets a new restart guard"
+            );
+            node.pipeline.report(Event::RolledBack(incarnation));
+            return None;
+        }
+        let lifetime = guaranteed_lifetime(registration, &registered);
+        if !lock(&self.membership).has_kept_registration(number, incarnation, &registered, lifetime) {
+            tracing::warn!(
+                target: LOG_TARGET,
+                node = name,
+                "the node's data was put back to an older state, or replaced by a copy: it may have forgotten locks, so it gets a new restart guard"
+            );
+            node.pipeline.report(Event::RolledBack(incarnation));
+            return None;
+        }
+        node.endpoint.record_use(incarnation);
+        Some(HeartbeatAnswer {
+            number,
+            incarnation,
+            registered,
+        })
+    }
+
+    async fn register_on(
+        &self,
+        node: &NodeHandle,
+        link: &Arc<Link>,
+        registration: &Registration,
+        was_paused: bool,
+    ) -> Result<Registered, Fault> {
+        // A process that was paused has missed its regular DNS lookups.
+        if was_paused && !link.addresses(&node.endpoint).still_leads_to(link.peer()).await {
+            return Err(Fault::disconnected(
+                "the node's host name resolves to another address",
+            ));
+        }
+        match self.registrar.register(&node.pipeline, link, registration).await {
+            // A server at its memory limit grants no locks to any client, so reading is enough to keep renewals going.
+            Err(Fault::OutOfMemory) => {
+                let read = Registration {
+                    mode: Mode::Read,
+                    ..registration.clone()
+                };
+                let mut registered = self.registrar.register(&node.pipeline, link, &read).await?;
+                registered.is_full = true;
+                Ok(registered)
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Adopts the guard window that the nodes store. Returns whether it has changed.
     fn adopt_window(&self, answers: &[HeartbeatAnswer]) -> bool {
         let stored = lock(&self.membership).adopt_window(answers);
-        let is_new = self
-            .window
-            .send_if_modified(|known| std::mem::replace(known, stored) != stored);
-        let own = self.rules.window;
-        if let Some(Window { shortest, longest }) =
-            stored.filter(|_| is_new && !self.has_stored_window.load(Relaxed))
+        let is_new = self.window.set_seen(stored);
+        if let Some(window) = stored
+            && is_new
+            && !self.has_stored_window.load(Relaxed)
         {
-            if shortest != longest {
-                tracing::warn!(
-                    target: LOG_TARGET,
-                    "the set's guard window is being changed between {shortest:?} and {longest:?}: if that lasts, store it again (quorlock window)"
-                );
-            } else if self.rules.is_window_set && own != longest {
-                tracing::warn!(
-                    target: LOG_TARGET,
-                    "this client's guard window is {own:?}, but the set's is {longest:?}: remove the client's setting"
-                );
-            }
+            self.warn_about_window(window);
         }
         is_new
     }
 
-    /// Writes the set records that have changed. After a failure, the next heartbeat tries again.
-    async fn keep_set_records(
-        &self,
-        roster: &Roster,
-        links: &[(usize, Arc<Link>)],
-        view: &View,
-        answers: &mut [HeartbeatAnswer],
-    ) {
+    fn warn_about_window(&self, Window { shortest, longest }: Window) {
+        let own = self.rules.window;
+        if shortest != longest {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "the set's guard window is being changed between {shortest:?} and {longest:?}: if that lasts, store it again (quorlock window)"
+            );
+        } else if self.rules.is_window_set && own != longest {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "this client's guard window is {own:?}, but the set's is {longest:?}: remove the client's setting"
+            );
+        }
+    }
+
+    /// Brings each node's membership record up to date. If that fails, the next heartbeat tries again.
+    async fn update_records(&self, recipients: &Recipients, view: &View, answers: &mut [HeartbeatAnswer]) {
         if self.rules.participation == Participation::Alone {
             return;
         }
-        let reading = self.registration(Act::Read, view);
-        // Returns `Some` if another client was faster. The answer then has that client's record.
-        let swap = async |answer: &mut HeartbeatAnswer, new: SetRecord| {
-            let (pipeline, node) = (&roster.nodes[answer.number].pipeline, &mut answer.registered.node);
-            let (_, link) = links.iter().find(|(number, _)| *number == answer.number)?;
-            let read = node.set_record.as_ref();
-            if read == Some(&new) || self.registrar.swap(pipeline, link, read, &new).await.ok()? {
-                node.set_record = Some(new);
-                return None;
+        let read = self.registration(Mode::Read, view);
+        for _ in 0..MAX_ATTEMPTS {
+            let records = lock(&self.membership).records_and_guards(view, answers);
+            let mut updates = Vec::new();
+            for (answer, (record, _)) in answers.iter_mut().zip(records) {
+                updates.push(timeout(
+                    self.reply_timeout(),
+                    self.update_record(recipients, answer, record, &read),
+                ));
             }
-            *node = self.registrar.register(pipeline, link, &reading).await.ok()?.node;
-            Some(())
-        };
-        for _ in 0..MOST_TRIES {
-            let records = lock(&self.membership).guards(view, answers);
-            let mut swaps = Vec::new();
-            for (answer, (new, _)) in answers.iter_mut().zip(records) {
-                swaps.push(timeout(self.answer_timeout(), swap(answer, new)));
-            }
-            if !join_all(swaps).await.contains(&Ok(Some(()))) {
+            if !join_all(updates).await.contains(&Ok(Ok(Update::LostRace))) {
                 break;
             }
         }
     }
 
-    /// Returns why the guard leaves a node out, once for each incarnation and process. `left_out` reports it from then on.
-    fn newly_guarded(&self, node: &Participant, admission: &Admission) -> Option<Guarded> {
+    /// Writes one membership record by compare-and-set, and leaves the record that is now stored in `answer`.
+    async fn update_record(
+        &self,
+        recipients: &Recipients,
+        answer: &mut HeartbeatAnswer,
+        record: SetRecord,
+        read: &Registration,
+    ) -> Result<Update, Fault> {
+        let (node, link) = recipients
+            .get(answer.number)
+            .ok_or_else(Fault::not_connected_yet)?;
+        let seen = &mut answer.registered.node;
+        let old = seen.set_record.as_ref();
+        if old == Some(&record) || self.registrar.swap(&node.pipeline, link, old, &record).await? {
+            seen.set_record = Some(record);
+            return Ok(Update::Stored);
+        }
+        *seen = self.registrar.register(&node.pipeline, link, read).await?.node;
+        Ok(Update::LostRace)
+    }
+
+    fn report_decisions(&self, recipients: &Recipients, decisions: Vec<(usize, Decision)>) {
+        let mut newly_guarded = Vec::new();
+        for (number, decision) in decisions {
+            let node = &recipients.roster.nodes[number];
+            let event = match decision {
+                Decision::Admit(incarnation, mut admission) => {
+                    admission.conflict = admission.conflict.or(recipients.roster.conflict.clone());
+                    newly_guarded.extend(self.newly_guarded(node, &admission));
+                    Event::HeartbeatSucceeded(incarnation, admission)
+                }
+                Decision::OutOfMemory => Event::RegistrationFailed(Fault::OutOfMemory),
+            };
+            node.pipeline.report(event);
+        }
+        log_guarded(&newly_guarded);
+    }
+
+    /// Returns the log entry for a node in its restart guard, but only once for each server process and incarnation.
+    fn newly_guarded(&self, node: &NodeHandle, admission: &Admission) -> Option<Guarded> {
         let link = node.pipeline.link()?;
-        let fault = link.too_early(&admission.guard, self.rules.guard(self.stored()))?;
-        let event = format!("{} {}", link.run_id(), link.incarnation().id);
-        node.endpoint.is_news(event).then(|| Guarded {
+        let fault = link.guard_fault(&admission.guard, self.rules.guard(self.window.seen()))?;
+        let key = format!("{} {}", link.run_id(), link.incarnation().id);
+        node.endpoint.is_first_warning(key).then(|| Guarded {
             node: node.address().clone(),
             fault,
             was_used: admission.replaced_until.is_some() || link.incarnation().has_predecessor(),
         })
     }
 
-    /// Installs the view on a node that has missed it, or has lost it (N5). After a failure, the next heartbeat tries again.
-    async fn install(&self, view: &Arc<AgreedView>, node: &Participant, answer: &HeartbeatAnswer) {
+    /// Stores the agreed node list on a node that has missed or lost it. If that fails, the next heartbeat tries again (N5).
+    async fn install_view(&self, view: &Arc<AgreedView>, node: &NodeHandle, answer: &HeartbeatAnswer) {
         let expected = answer.registered.acceptor.clone();
         let Some(new) = Acceptor::decode(&expected).and_then(|acceptor| acceptor.install(view)) else {
             return;
@@ -202,102 +335,55 @@ impl Heartbeat {
             expected,
             new: new.encode(),
         };
-        let installed = timeout(self.answer_timeout(), node.change_script().agreement(Some(swap))).await;
+        let installed = timeout(self.reply_timeout(), node.change_script().agreement(Some(swap))).await;
         if let Ok(Err(fault)) = installed {
-            tracing::debug!(target: LOG_TARGET, node = &**node.address(), %fault, "set of nodes not stored");
+            tracing::debug!(target: LOG_TARGET, node = &**node.address(), %fault, "the agreed node list could not be stored on this node");
         }
     }
+}
 
-    /// Returns whether leases may be held that other clients must know of.
-    fn may_hold(&self) -> bool {
-        self.clock.has_leases() && lock(&self.membership).is_admitted_anywhere()
+#[derive(PartialEq)]
+enum Update {
+    Stored,
+    /// Another client has written the record first, so the update must be computed again.
+    LostRace,
+}
+
+/// Fails unless a new discovery poll still names the server behind `link` as the master. Nodes with a fixed address always pass (G2).
+async fn confirm_master(node: &NodeHandle, link: &Link) -> Result<(), Fault> {
+    let Some(master) = node.endpoint.poll_master().await? else {
+        return Ok(());
+    };
+    if link.master() == Some(&master) {
+        return Ok(());
     }
+    tracing::info!(target: FAIL_OVER_LOG_TARGET, node = &**node.address(), %master, epoch = master.epoch, "fail-over: another master is named");
+    node.pipeline.report(Event::MasterChanged(link.id));
+    Err(Fault::server_changed())
+}
 
-    /// Asks one node. `None` if it gave no answer.
-    async fn ask(
-        &self,
-        roster: &Roster,
-        number: usize,
-        link: &Arc<Link>,
-        registration: &Registration,
-        was_stopped: bool,
-    ) -> Option<HeartbeatAnswer> {
-        let node = &roster.nodes[number];
-        let asked = async {
-            if was_stopped && !link.addresses(&node.endpoint).still_leads_to(link.peer()).await {
-                return Err(Fault::Disconnected {
-                    reason: "its name leads elsewhere".into(),
-                });
-            }
-            match self.registrar.register(&node.pipeline, link, registration).await {
-                // A node at its memory limit grants no locks to other clients either. Leases go on.
-                Err(Fault::OutOfMemory) => {
-                    let read = Registration {
-                        act: Act::Read,
-                        ..registration.clone()
-                    };
-                    let answer = self.registrar.register(&node.pipeline, link, &read).await;
-                    answer.map(|registered| Registered {
-                        is_full: true,
-                        ..registered
-                    })
-                }
-                outcome => outcome,
-            }
-        };
-        let confirmed =
-            async { tokio::try_join!(link.confirm(&node.endpoint), asked).map(|((), answer)| answer) };
-        let after = self.answer_timeout();
-        let late = |_| Err(Fault::Timeout { after });
-        let registered = match timeout(after, confirmed).await.unwrap_or_else(late) {
-            Ok(registered) => registered,
-            Err(fault) => {
-                tracing::debug!(target: LOG_TARGET, node = &**node.address(), %fault, "list of nodes not registered");
-                node.pipeline.not_admitted(&fault);
-                link.reprobe_if_changed(Some(&fault));
-                // The master's votes have stopped counting (G2). Connecting again reports the node as down, with the reason.
-                if link.master().is_some() && node.pipeline.is_overdue() {
-                    link.reprobe();
-                }
-                return None;
-            }
-        };
-        if link.incarnation().is_from_after(registered.node.now) {
-            tracing::info!(
-                target: LOG_TARGET,
-                node = &**node.address(),
-                "clock was put back to before the node's record was made: the node counts as new"
-            );
-            link.reject_incarnation();
-            return None;
-        }
-        let incarnation = link.incarnation().id;
-        // An operator may shorten an unshared registration. A stored window may shorten any registration.
-        let stored = registered
-            .node
-            .set_record
-            .as_ref()
-            .and_then(|record| record.window);
-        let lifetime = match registration.is_own {
-            true => Duration::ZERO,
-            false => stored.map_or(registration.lifetime, |stored| {
-                stored.shortest.min(registration.lifetime)
-            }),
-        };
-        if !lock(&self.membership).remembers(number, incarnation, &registered, lifetime) {
-            tracing::warn!(
-                target: LOG_TARGET,
-                node = &**node.address(),
-                "put back to an older state, or replaced by a copy: may have forgotten locks, so it counts as new"
-            );
-            link.reject_incarnation();
-            return None;
-        }
-        node.endpoint.record_use(incarnation);
-        Some(HeartbeatAnswer {
-            number,
-            incarnation,
-            registered,
-        })
+/// Returns the agreed node lists that the nodes store.
+fn stored_views(answers: &[HeartbeatAnswer]) -> Vec<Arc<AgreedView>> {
+    answers
+        .iter()
+        .filter_map(|answer| Acceptor::decode(&answer.registered.acceptor)?.view)
+        .collect()
+}
+
+/// Returns how long the registration is certain to stay on the node. If it vanishes sooner, the node's data was rolled back.
+fn guaranteed_lifetime(registration: &Registration, registered: &Registered) -> Duration {
+    // An operator may shorten a registration that belongs to a single client at any time.
+    if registration.is_own {
+        return Duration::ZERO;
+    }
+    // Storing a guard window may shorten any registration to that window.
+    match registered
+        .node
+        .set_record
+        .as_ref()
+        .and_then(|record| record.window)
+    {
+        Some(window) => window.shortest.min(registration.lifetime),
+        None => registration.lifetime,
     }
 }

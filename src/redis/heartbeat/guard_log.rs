@@ -1,14 +1,14 @@
-//! Logs the nodes that a heartbeat has found in the restart guard: one line for each cause, however many nodes have it.
+//! Logs the nodes that a heartbeat has found to be in their restart guard. Nodes with the same cause share one line.
 
 use std::sync::Arc;
 
 use crate::node::{Fault, way_out_of_guard};
 
-/// A node that the restart guard leaves out.
+/// A node that grants no locks until its restart guard ends.
 pub(super) struct Guarded {
     pub(super) node: Arc<str>,
     pub(super) fault: Fault,
-    /// Whether the node is known not to be new.
+    /// Whether clients have used the node before, so that `quorlock init` would be the wrong advice.
     pub(super) was_used: bool,
 }
 
@@ -18,7 +18,7 @@ pub(super) fn log_guarded(guarded: &[Guarded]) {
     }
 }
 
-/// Returns the nodes' names and the text of each line. The text is that of the node that waits longest.
+/// Returns the nodes' names and the text of each line. The text describes the node whose guard ends last.
 fn lines(guarded: &[Guarded]) -> Vec<(String, String)> {
     let (restarted, evicted): (Vec<_>, Vec<_>) =
         guarded.iter().partition(|node| node.fault.is_restart_guard());
@@ -35,7 +35,7 @@ fn lines(guarded: &[Guarded]) -> Vec<(String, String)> {
                 way_out_of_guard(nodes.iter().any(|node| node.was_used))
             );
         }
-        let names = Vec::from_iter(nodes.iter().map(|node| &*node.node));
+        let names: Vec<_> = nodes.iter().map(|node| &*node.node).collect();
         lines.push((names.join(", "), text));
     }
     lines
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_cause_has_one_line_with_its_way_out() {
+    fn one_line_with_advice_per_cause() {
         let remaining = Duration::from_secs(35);
         let restarted = |node: &str, was_used| Guarded {
             node: node.into(),

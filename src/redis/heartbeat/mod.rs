@@ -1,316 +1,239 @@
-//! The heartbeat: a client registers its list of nodes on every node, and learns whose votes count (M3 to M6, M8).
+//! The heartbeat: a client periodically registers its node list on every node, and learns which nodes' votes count (M3 to M6, M8).
 //!
-//! A node refuses the registration while another list is registered there. So two clients whose lists differ meet on any node that
-//! both reach, and the later one takes no locks.
+//! Two quorums exclude each other only if their clients use the same servers. A node therefore rejects a registration while an
+//! incompatible list is registered there. So clients with different lists notice each other on any node that both reach, and the later
+//! client takes no locks.
 //!
-//! This file has the loop, and `beat.rs` one heartbeat. `register.rs` talks to one node. `decide/` draws the conclusions, without I/O.
+//! | file | job |
+//! |---|---|
+//! | `mod.rs` | schedules the heartbeats |
+//! | `beat.rs` | one heartbeat on all nodes |
+//! | `membership/` | decides from the replies, without I/O |
+//! | `register.rs` | the commands that a heartbeat sends to one node |
+//! | `operator.rs` | operators' changes to what heartbeats store |
+//! | `handle.rs` | what the heartbeat has of each node |
+//! | `guard_log.rs` | logs nodes that enter the restart guard |
 
 mod beat;
-mod decide;
 mod guard_log;
+mod handle;
+mod membership;
+mod operator;
 pub(crate) mod register;
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::node::{Fault, ListConflict, NodeSet, NodeState};
+use crate::node::{ListConflict, NodeSet};
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::AgreedView;
-use crate::protocol::set::record::SetRecord;
-use crate::protocol::set::restart_guard::Window;
 use crate::protocol::set::view::View;
-use crate::redis::admin::change::ChangeScript;
+use crate::protocol::timeouts::{FIRST_HEARTBEAT_DELAY, MIN_HEARTBEAT_TIMEOUT};
 use crate::redis::config::rules::{Participation, Rules};
 use crate::redis::config::settings::Settings;
-use crate::redis::connection::link::endpoint::Endpoint;
-use crate::redis::connection::pipeline::Pipeline;
-use crate::sys::clock::Clock;
+use crate::redis::connection::link::time::UptimeClock;
+use crate::redis::connection::link::window::StoredWindow;
 use crate::sys::mutex::lock;
-use decide::Membership;
-use register::{Act, Registrar, Registration, date_back};
+pub(super) use handle::NodeHandle;
+use membership::Membership;
+use register::{Mode, Registrar, Registration};
 
-/// How long the first registration waits for other nodes after the first one has connected.
-pub(crate) const GATHER: Duration = Duration::from_millis(100);
-const SHORTEST_ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
-/// Most times that lists are judged in one heartbeat. Another client may register one meanwhile.
-const MOST_TRIES: u32 = 4;
+/// The limit for attempts of a step that another client's concurrent write can invalidate.
+const MAX_ATTEMPTS: u32 = 4;
 
-/// The nodes of one set, and the registration of this client on them.
+/// The heartbeats of one client on one node set.
 pub(super) struct Heartbeat {
     roster: Mutex<Arc<Roster>>,
     registrar: Registrar,
     rules: Rules,
-    /// How long the other nodes may take once a quorum has connected.
-    grace: Duration,
-    /// The guard window that the nodes store (M8).
-    pub(super) window: watch::Sender<Option<Window>>,
-    /// The window under which the pipelines admit requests. It follows `window` at the end of the heartbeat.
-    pub(super) admitted_window: Mutex<Option<Window>>,
-    clock: Clock,
-    /// Cancelled once the manager takes no new locks.
+    /// How long the first heartbeat waits for the remaining nodes once a quorum has connected.
+    connect_grace: Duration,
+    pub(super) window: Arc<StoredWindow>,
+    uptime: UptimeClock,
+    /// Cancelled when the client shuts down.
     closed: CancellationToken,
-    /// The moment from which the heartbeats of a client's partitions count, so that they share their polls (G9).
-    in_step_from: Option<Instant>,
-    /// Whether this client has stored a window. It then knows why that is being changed.
+    /// The common origin of the schedules of a cluster's partitions. Simultaneous heartbeats share their discovery polls (G9).
+    schedule_origin: Option<Instant>,
+    /// Whether this client has changed the guard window itself, so that a warning about that change would be noise.
     has_stored_window: AtomicBool,
-    changed: Notify,
-    /// Held during a heartbeat, so that none registers the client again after `leave`.
-    beating: tokio::sync::Mutex<()>,
+    triggered: Notify,
+    /// Held during a heartbeat, so that a heartbeat in progress cannot register the client again after `leave`.
+    in_progress: tokio::sync::Mutex<()>,
     membership: Mutex<Membership>,
 }
 
-/// The nodes that the client is connected to under one view.
+/// The nodes that heartbeats go to. A change of the node set replaces the roster.
 #[derive(Default)]
 pub(super) struct Roster {
-    pub(super) nodes: Vec<Participant>,
-    /// `None` if they are the client's own list.
+    pub(super) nodes: Vec<NodeHandle>,
+    /// The node list that the nodes have agreed on in a change. `None` while the client uses its configured list.
     pub(super) agreed: Option<Arc<AgreedView>>,
-    /// Set if the client does not know some of the members, and so takes no new locks (N13).
+    /// Set if the agreed list has nodes that the client may not connect to. The client then takes no new locks (N13).
     pub(super) conflict: Option<Arc<ListConflict>>,
-}
-
-#[derive(Clone)]
-pub(super) struct Participant {
-    pub(super) endpoint: Arc<Endpoint>,
-    pub(super) pipeline: Arc<Pipeline>,
-}
-
-impl Participant {
-    fn address(&self) -> &Arc<str> {
-        &self.endpoint.name
-    }
-
-    pub(super) fn change_script(&self) -> ChangeScript {
-        ChangeScript {
-            pipeline: self.pipeline.clone(),
-            prefix: self.endpoint.prefix.clone(),
-        }
-    }
 }
 
 impl Heartbeat {
     pub(super) fn new(
         settings: &Settings,
-        clock: Clock,
+        uptime: UptimeClock,
         closed: CancellationToken,
-        in_step_from: Option<Instant>,
+        schedule_origin: Option<Instant>,
     ) -> Heartbeat {
-        let membership = Mutex::new(Membership::new(settings.rules));
         Heartbeat {
             roster: Mutex::default(),
             registrar: Registrar::new(settings.client.clone()),
             rules: settings.rules,
-            grace: settings.grace,
-            window: watch::Sender::default(),
-            admitted_window: Mutex::default(),
-            clock,
+            connect_grace: settings.grace,
+            window: Arc::default(),
+            uptime,
             closed,
-            in_step_from,
+            schedule_origin,
             has_stored_window: AtomicBool::new(false),
-            changed: Notify::new(),
-            beating: tokio::sync::Mutex::default(),
-            membership,
+            triggered: Notify::new(),
+            in_progress: tokio::sync::Mutex::default(),
+            membership: Mutex::new(Membership::new(settings.rules)),
         }
+    }
+
+    /// Sends heartbeats until the future is dropped. Changes of the node set that the nodes report are passed to `set`.
+    pub(super) async fn run(self: Arc<Self>, set: Weak<NodeSet>) {
+        self.wait_for_first_connections().await;
+        let clock = &self.uptime.clock;
+        let mut seen_jumps = clock.jumps().count();
+        loop {
+            let started = Instant::now();
+            let in_progress = self.in_progress.lock().await;
+            // Leases outlive a shutdown, and other clients must see this client's registration while they do.
+            let is_needed = !self.closed.is_cancelled() || clock.has_leases();
+            let must_retry = is_needed && self.beat(&set).await;
+            drop(in_progress);
+            for node in &self.roster().nodes {
+                node.pipeline.record_metrics(self.rules.guard(self.window.seen()));
+            }
+            tokio::select! {
+                biased;
+                () = self.triggered.notified() => {}
+                // After a suspension of this machine, the last heartbeat is older than the timers show.
+                count = clock.jumps().after(seen_jumps) => seen_jumps = count,
+                () = sleep_until(started + self.interval(started, must_retry)) => {}
+            }
+        }
+    }
+
+    /// Starts a heartbeat now, or right after the one in progress.
+    pub(super) fn trigger(&self) {
+        self.triggered.notify_one();
     }
 
     pub(super) fn set_roster(&self, roster: Roster) {
         *lock(&self.roster) = Arc::new(roster);
-        self.changed();
-    }
-
-    fn roster(&self) -> Arc<Roster> {
-        lock(&self.roster).clone()
-    }
-
-    /// Starts a heartbeat at once: a node was connected, or an attempt to connect failed.
-    pub(super) fn changed(&self) {
-        self.changed.notify_one();
+        self.trigger();
     }
 
     pub(super) fn only_observes(&self) -> bool {
         self.rules.participation == Participation::Observer
     }
 
-    fn stored(&self) -> Option<Window> {
-        *self.window.borrow()
-    }
-
-    fn period(&self) -> Duration {
-        self.rules.heartbeat_period(self.stored())
-    }
-
-    /// Returns whether the client has a registration of its own that no lease needs.
+    /// Returns whether the client has a long-lived registration that it should withdraw at shutdown, because no lease needs it.
     pub(super) fn has_to_leave(&self) -> bool {
-        self.rules.registers_alone(self.stored()) && !self.clock.may_have_leases()
+        self.rules.registers_alone(self.window.seen()) && !self.uptime.clock.may_have_leases()
     }
 
-    /// Withdraws the client's own registration. Where that fails, it expires.
+    /// Withdraws the client's registration from all nodes. Where that fails, the registration expires.
     pub(super) async fn leave(self: Arc<Self>) {
-        let (_beating, roster) = (self.beating.lock().await, self.roster());
-        let left = |node: &'_ Participant| {
-            let (this, Participant { endpoint, pipeline }) = (&self, node.clone());
-            async move {
-                timeout(
-                    this.answer_timeout(),
-                    this.registrar.leave(&pipeline, &endpoint.prefix),
-                )
-                .await
-            }
-        };
-        join_all(Vec::from_iter(roster.nodes.iter().map(left))).await;
-    }
-
-    /// Stores the set's window on one node.
-    pub(super) async fn store_window(
-        self: Arc<Self>,
-        node: Participant,
-        window: Window,
-    ) -> Result<(), Fault> {
-        node.endpoint.store_partition_count().await?;
-        self.has_stored_window.store(true, Relaxed);
-        self.edit_set_record(&node, |record| record.window = Some(window))
-            .await
-    }
-
-    /// Backdates a node's records, as if it had always been in this client's list.
-    pub(super) async fn declare_new(self: Arc<Self>, node: Participant) -> Result<(), Fault> {
-        node.endpoint.store_partition_count().await?;
-        let view = self.own_view();
-        self.edit_set_record(&node, |record| record.found(view.clone()))
-            .await?;
-        date_back(&node.pipeline, &node.endpoint.prefix).await
-    }
-
-    /// Reads whether clients used a node before its guard for this client's list began.
-    pub(super) async fn was_used_before_guard(self: Arc<Self>, node: Participant) -> Result<bool, Fault> {
-        let link = node.pipeline.connected()?;
-        let view = self.own_view();
-        let reading = self.registration(Act::Read, &view);
-        let seen = self
-            .registrar
-            .register(&node.pipeline, &link, &reading)
-            .await?
-            .node;
-        Ok(seen.counted().was_used_before_guard(&seen.record, &view))
-    }
-
-    fn own_view(&self) -> View {
+        let _in_progress = self.in_progress.lock().await;
         let roster = self.roster();
-        let nodes = roster.nodes.iter();
-        View::new(nodes.map(|node| (node.pipeline.incarnation(), node.address().clone())))
-    }
-
-    async fn edit_set_record(&self, node: &Participant, edit: impl Fn(&mut SetRecord)) -> Result<(), Fault> {
-        let link = node.pipeline.connected()?;
-        let reading = self.registration(Act::Read, &View::new([]));
-        for _ in 0..MOST_TRIES {
-            let seen = self
-                .registrar
-                .register(&node.pipeline, &link, &reading)
-                .await?
-                .node;
-            let mut new = seen.counted();
-            edit(&mut new);
-            if self
-                .registrar
-                .swap(&node.pipeline, &link, seen.set_record.as_ref(), &new)
-                .await?
-            {
-                self.changed();
-                return Ok(());
-            }
+        let mut withdrawals = Vec::new();
+        for node in &roster.nodes {
+            withdrawals.push(timeout(self.reply_timeout(), self.registrar.leave(node)));
         }
-        Err(Fault::Server {
-            message: "other clients keep changing its set record".into(),
-        })
+        join_all(withdrawals).await;
     }
 
-    /// Runs heartbeats until dropped.
-    pub(super) async fn keep(self: Arc<Self>, set: Weak<NodeSet>) {
-        self.gather().await;
-        let mut jumps = self.clock.jumps().count();
-        loop {
-            let started = Instant::now();
-            let beating = self.beating.lock().await;
-            // After a shutdown, leases go on, and other clients must still know of this one.
-            let is_needed = !self.closed.is_cancelled() || self.clock.has_leases();
-            let was_overtaken = is_needed && self.beat(&set).await;
-            drop(beating);
-            let measure = |node: &Participant| node.pipeline.measure(self.rules.guard(self.stored()));
-            self.roster().nodes.iter().for_each(measure);
-            let mut pause = self.pause(started);
-            if was_overtaken {
-                pause = pause.min(started.elapsed() + Duration::from_millis(fastrand::u64(50..250)));
-            }
-            // A new list gives locks only after another heartbeat.
-            let settling = lock(&self.membership).settles_in(self.clock.now());
-            let settling = settling.filter(|left| !left.is_zero());
-            let pause = settling.map_or(pause, |left| {
-                pause.min(started.elapsed() + left + Duration::from_millis(1))
-            });
-            tokio::select! {
-                () = self.changed.notified() => {}
-                // The machine was suspended, so the last heartbeat is older than the timers show.
-                count = self.clock.jumps().after(jumps) => jumps = count,
-                () = sleep_until(started + pause) => {}
-            }
+    fn roster(&self) -> Arc<Roster> {
+        lock(&self.roster).clone()
+    }
+
+    /// Returns the heartbeat period: how long a heartbeat's decision stays valid.
+    fn period(&self) -> Duration {
+        self.rules.heartbeat_period(self.window.seen())
+    }
+
+    /// Returns how long a node may take to reply. A slower node misses this heartbeat.
+    fn reply_timeout(&self) -> Duration {
+        MIN_HEARTBEAT_TIMEOUT.max(self.period() / 4)
+    }
+
+    /// Returns the time from the start of one heartbeat to the start of the next.
+    fn interval(&self, started: Instant, must_retry: bool) -> Duration {
+        let mut interval = self.regular_interval(started);
+        if must_retry {
+            // Random, so that the competing clients do not collide again.
+            interval = interval.min(started.elapsed() + Duration::from_millis(fastrand::u64(50..250)));
         }
+        // A node list that waits for its first use needs another heartbeat as soon as that wait is over.
+        if let Some(wait) = lock(&self.membership).first_use_in(self.uptime.now())
+            && !wait.is_zero()
+        {
+            interval = interval.min(started.elapsed() + wait + Duration::from_millis(1));
+        }
+        interval
     }
 
-    /// Returns the time from one heartbeat to the next: two to four in a period, so that one may fail or take long.
-    fn pause(&self, started: Instant) -> Duration {
-        let Some(from) = self.in_step_from else {
+    /// Spaces two to four heartbeats over a period, so that one heartbeat may fail without votes expiring.
+    fn regular_interval(&self, started: Instant) -> Duration {
+        let Some(origin) = self.schedule_origin else {
             return self.period().mul_f64(0.25 + fastrand::f64() / 4.0);
         };
         let step = self.period() * 3 / 8;
-        let past = (started - from).as_nanos() % step.as_nanos().max(1);
-        step.saturating_sub(Duration::from_nanos(u64::try_from(past).unwrap_or(0)))
+        let past_step = (started - origin).as_nanos() % step.as_nanos().max(1);
+        step.saturating_sub(Duration::from_nanos(u64::try_from(past_step).unwrap_or(0)))
     }
 
-    /// Waits until each node has connected or failed to, but not longer than `GATHER` after the first has, or than the grace
-    /// after a quorum has.
-    async fn gather(&self) {
-        let settled = |Participant { pipeline, .. }: &Participant| {
-            pipeline.link().is_some() || matches!(*pipeline.status().borrow(), NodeState::Down(_))
-        };
-        let (started, mut end) = (Instant::now(), None::<Instant>);
-        while !self.roster().nodes.iter().all(settled) {
-            let (roster, now) = (self.roster(), Instant::now());
-            let connected = roster
-                .nodes
-                .iter()
-                .filter(|node| node.pipeline.link().is_some())
-                .count();
-            let left = match connected {
-                0 => None,
-                _ if connected < quorum(roster.nodes.len()) => Some(GATHER),
-                // On a slow network or machine, all nodes are further apart.
-                _ => Some(self.grace.max((now - started) / 2).min(GATHER)),
-            };
-            end = end.into_iter().chain(left.map(|left| now + left)).min();
-            let over = async {
-                match end {
-                    Some(end) => sleep_until(end).await,
-                    None => std::future::pending().await,
+    /// Delays the first heartbeat until every node has connected or failed, so that one heartbeat covers all nodes. Slow nodes get only
+    /// a short time after the first connection.
+    async fn wait_for_first_connections(&self) {
+        let started = Instant::now();
+        let mut deadline: Option<Instant> = None;
+        loop {
+            let roster = self.roster();
+            if roster.nodes.iter().all(NodeHandle::has_connected_or_failed) {
+                return;
+            }
+            let connected = roster.nodes.iter().filter(|node| node.is_connected()).count();
+            if connected > 0 {
+                let mut wait = FIRST_HEARTBEAT_DELAY;
+                if connected >= quorum(roster.nodes.len()) {
+                    // On a slow network or machine, the nodes also connect further apart.
+                    wait = wait.min(self.connect_grace.max(started.elapsed() / 2));
                 }
-            };
-            tokio::select! {
-                () = self.changed.notified() => {}
-                () = over => return,
+                let end = Instant::now() + wait;
+                deadline = Some(deadline.map_or(end, |earlier| earlier.min(end)));
+            }
+            // Each node triggers a heartbeat when it connects or fails.
+            let triggered = self.triggered.notified();
+            match deadline {
+                None => triggered.await,
+                Some(deadline) => {
+                    if timeout_at(deadline, triggered).await.is_err() {
+                        return;
+                    }
+                }
             }
         }
     }
 
-    fn registration(&self, act: Act, view: &View) -> Registration {
-        let (stored, period) = (self.stored(), self.period());
+    fn registration(&self, mode: Mode, view: &View) -> Registration {
+        let stored = self.window.seen();
+        let period = self.period();
         Registration {
-            act,
+            mode,
             lifetime: self.rules.longest_ttl(stored) + period,
             fresh: period,
             view: view.to_string(),
@@ -321,13 +244,8 @@ impl Heartbeat {
             } else {
                 self.rules.window(stored)
             },
-            locks: self.clock.leases(),
-            has_held_lock: self.clock.has_had_lease(),
+            locks: self.uptime.clock.leases(),
+            has_held_lock: self.uptime.clock.has_had_lease(),
         }
-    }
-
-    /// Returns how long a node may take to answer. A slower node waits for the next heartbeat.
-    fn answer_timeout(&self) -> Duration {
-        SHORTEST_ANSWER_TIMEOUT.max(self.period() / 4)
     }
 }

@@ -1,10 +1,13 @@
-//! A heartbeat on one node: registers this client's list of nodes, reads the other lists, and keeps the set record (M4, M8).
+//! The commands that a heartbeat sends to one node: register this client's view, read the other views, and update the node's
+//! membership record (M4, M8). A view is a node list, with the incarnation at each address. `views.lua` is the server's side.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::handle::NodeHandle;
 use crate::node::{ClientId, ClientInfo, Fault, LocalClient};
 use crate::options::{CLIENT_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX};
+use crate::protocol::node::event::Event;
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::record::{SetRecord, Sighting};
@@ -19,279 +22,297 @@ use crate::redis::scripts::{RECORD, SHORTEN, SWAP, VIEWS, client_info};
 use crate::redis::wire::fault::unknown_format;
 use crate::redis::wire::resp::{self, Value};
 
-/// A request to register a list, or to read the other lists only.
+/// The arguments of one heartbeat.
 #[derive(Clone)]
-pub(crate) struct Registration {
-    pub(crate) act: Act,
-    /// How long the list counts as in use.
-    pub(crate) lifetime: Duration,
+pub(super) struct Registration {
+    pub(super) mode: Mode,
+    /// How long the registration stays on the node. It must outlast the client's longest lease.
+    pub(super) lifetime: Duration,
     /// How long this client may take locks without another heartbeat.
-    pub(crate) fresh: Duration,
-    /// This client's list, in its written form.
-    pub(crate) view: String,
-    /// Other lists that are no conflict with this one.
-    pub(crate) compatible: Vec<String>,
-    /// Whether the client may take the registration back.
-    pub(crate) is_own: bool,
-    /// The guard window that the client uses.
-    pub(crate) window: Duration,
-    /// How many locks this client holds.
-    pub(crate) locks: usize,
-    /// Whether this client has ever held a lock. On emptied nodes, nothing else shows that they are not new.
-    pub(crate) has_held_lock: bool,
+    pub(super) fresh: Duration,
+    /// This client's view, serialised.
+    pub(super) view: String,
+    /// The other views that the client has already found to be compatible with its own.
+    pub(super) compatible: Vec<String>,
+    /// Whether the registration belongs to this client alone, which may then withdraw it. Normally equal views share one.
+    pub(super) is_own: bool,
+    /// The client's guard window, for operators to see.
+    pub(super) window: Duration,
+    /// How many locks the client holds.
+    pub(super) locks: usize,
+    /// Whether the client has ever held a lock. After a flush, only this tells `quorlock init` that the nodes are not new.
+    pub(super) has_held_lock: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
+pub(super) enum Mode {
+    /// Only read the other views.
     Read,
-    /// Adds the list, unless an unknown list is there.
+    /// Register the view, unless the node has a view that is not listed as compatible.
     Add,
-    /// Adds the list whatever is there: leases are held.
-    Keep,
+    /// Register the view in any case, because the client holds leases.
+    Force,
 }
 
-pub(crate) struct Registered {
-    pub(crate) added: bool,
-    /// The list could not be added, because the node is at its memory limit.
-    pub(crate) is_full: bool,
-    /// When this client registered there before, in milliseconds of the node's clock. Zero if the node does not know.
-    pub(crate) registered_at_millis: i64,
-    pub(crate) node: Sighting,
-    pub(crate) others: Vec<Other>,
-    /// The node's state as an acceptor, in its written form (N4).
-    pub(crate) acceptor: String,
+/// A node's reply to a heartbeat.
+pub(super) struct Registered {
+    /// Whether the view was registered.
+    pub(super) added: bool,
+    /// Whether the view could not be registered because the server is at its memory limit.
+    pub(super) is_full: bool,
+    /// When this client had registered before, in milliseconds of the server's clock. Zero if the node has no such registration.
+    pub(super) registered_at_millis: i64,
+    pub(super) node: Sighting,
+    pub(super) others: Vec<OtherView>,
+    /// The node's serialised Paxos state for changes of the node set (N4).
+    pub(super) acceptor: String,
 }
 
-/// Another list in use.
-pub(crate) struct Other {
-    /// The list in its written form.
-    pub(crate) text: String,
-    pub(crate) view: View,
-    pub(crate) remaining: Duration,
-    /// How long clients may take locks under the list without another heartbeat.
-    pub(crate) fresh: Duration,
-    pub(crate) user: String,
+impl Registered {
+    /// Returns whether another attempt to register would change nothing.
+    pub(super) fn is_final(&self) -> bool {
+        self.added || self.is_full
+    }
 }
 
-pub(crate) struct Registrar {
+/// A view that another client has registered.
+pub(super) struct OtherView {
+    /// The view as the node stores it.
+    pub(super) text: String,
+    pub(super) view: View,
+    /// The time until the registration expires.
+    pub(super) remaining: Duration,
+    /// How long clients may still take locks under this view without another heartbeat.
+    pub(super) fresh: Duration,
+    /// The description of the client that registered it last.
+    pub(super) user: String,
+}
+
+/// Sends heartbeats under one client's identity.
+pub(super) struct Registrar {
     id: ClientId,
-    /// This client's description. `None` if the client is anonymous.
-    client: Option<ClientInfo>,
+    /// The client's host, process and name. `None` if the client is anonymous.
+    info: Option<ClientInfo>,
 }
 
 impl Registrar {
-    pub(crate) fn new(client: LocalClient) -> Registrar {
+    pub(super) fn new(client: LocalClient) -> Registrar {
         Registrar {
             id: client.id,
-            client: client.info,
+            info: client.info,
         }
     }
 
-    /// Sends the request to the link's node. Fails if the node has another incarnation than the link.
-    pub(crate) async fn register(
+    /// Sends `INFO` and the registration over `link`. Fails if the server's process or incarnation has changed since the probe.
+    pub(super) async fn register(
         &self,
         pipeline: &Pipeline,
         link: &Arc<Link>,
         registration: &Registration,
     ) -> Result<Registered, Fault> {
-        let Target {
-            prefix, record_key, ..
-        } = link.target();
+        let target = link.target();
         let keys = [
-            format!("{prefix}{VIEWS_SUFFIX}"),
-            record_key.to_string(),
-            client_key(prefix, self.id),
-            format!("{prefix}{SET_SUFFIX}"),
+            format!("{}{VIEWS_SUFFIX}", target.prefix),
+            target.record_key.to_string(),
+            client_key(&target.prefix, self.id),
+            format!("{}{SET_SUFFIX}", target.prefix),
         ];
-        let act = match registration.act {
-            Act::Read => "read",
-            Act::Add => "add",
-            Act::Keep => "keep",
-        };
-        let mut who = client_info::encode(self.client.as_ref(), registration.locks);
-        if self.client.is_some() {
-            who += &client_info::window_field(registration.window);
-        }
-        if registration.has_held_lock {
-            who += client_info::HELD_FIELD;
-        }
-        if registration.is_own {
-            who += &format!("&own={}", self.id);
-        }
-        let mut args = vec![
-            Record::stamp(link.incarnation().id),
-            act.to_owned(),
-            registration.lifetime.as_millis().to_string(),
-            registration.view.clone(),
-            who,
-            registration.fresh.as_millis().to_string(),
-        ];
-        args.extend(registration.compatible.iter().cloned());
-        let ask = async |call| pipeline.ask(link, &[resp::command(&["INFO"]), call]).await;
+        let arguments = self.arguments(link, registration);
         let sent = pipeline.time().now();
-        let by_digest = match link.digest() {
-            Some(_) => ask(VIEWS.by_digest(&keys, &args)).await,
-            None => Err(Fault::NoScript),
-        };
-        let mut replies = match by_digest {
-            Err(Fault::NoScript) => ask(VIEWS.by_text(&keys, &args)).await?.into_iter(),
-            replies => replies?.into_iter(),
-        };
+        let mut replies = Err(Fault::NoScript);
+        if link.digest().is_some() {
+            let commands = [resp::command(&["INFO"]), VIEWS.by_digest(&keys, &arguments)];
+            replies = pipeline.ask(link, &commands).await;
+        }
+        if replies == Err(Fault::NoScript) {
+            let commands = [resp::command(&["INFO"]), VIEWS.by_text(&keys, &arguments)];
+            replies = pipeline.ask(link, &commands).await;
+        }
+        let mut replies = replies?.into_iter();
         let info = replies.next().unwrap_or(Value::Nil);
         let info = Info::read(info.as_str().unwrap_or_default());
-        link.check_process(&info)?;
-        let answer = replies.next().unwrap_or(Value::Nil);
-        if answer == Value::Integer(OTHER_INCARNATION) {
+        if !link.is_same_process(&info) {
+            pipeline.report(Event::ServerChanged(link.id));
+            return Err(Fault::server_changed());
+        }
+        let reply = replies.next().unwrap_or(Value::Nil);
+        if reply == Value::Integer(OTHER_INCARNATION) {
             return Err(Fault::OtherMemory);
         }
-        let registered = Registrar::read(answer, link.target(), &info)?;
-        // A later connection may lead to another server, with another clock.
+        let registered = parse_reply(reply, target, &info)?;
+        // A newer connection may lead to another server, whose clock this sample would distort.
         if pipeline.is_current(link) {
             pipeline.time().observe(sent, registered.node.now);
         }
-        match Acceptor::decode(&registered.acceptor) {
-            Some(_) => Ok(registered),
-            // The unreadable state may describe a change of the set.
-            None => Err(unknown_format(&link.target().record_key)),
+        // Unreadable Paxos state might describe a change of the node set, so it cannot be ignored.
+        if Acceptor::decode(&registered.acceptor).is_none() {
+            return Err(unknown_format(&target.record_key));
         }
+        Ok(registered)
     }
 
-    /// Takes this client's own registrations back.
-    pub(crate) async fn leave(&self, pipeline: &Pipeline, prefix: &str) -> Result<(), Fault> {
-        shorten(pipeline, prefix, Duration::ZERO, Some(self.id)).await
+    fn arguments(&self, link: &Link, registration: &Registration) -> Vec<String> {
+        let mode = match registration.mode {
+            Mode::Read => "read",
+            Mode::Add => "add",
+            Mode::Force => "keep",
+        };
+        let mut description = client_info::encode(self.info.as_ref(), registration.locks);
+        if self.info.is_some() {
+            description += &client_info::window_field(registration.window);
+        }
+        if registration.has_held_lock {
+            description += client_info::HELD_FIELD;
+        }
+        if registration.is_own {
+            description += &format!("&own={}", self.id);
+        }
+        let mut arguments = vec![
+            Record::stamp(link.incarnation().id),
+            mode.to_owned(),
+            registration.lifetime.as_millis().to_string(),
+            registration.view.clone(),
+            description,
+            registration.fresh.as_millis().to_string(),
+        ];
+        arguments.extend(registration.compatible.iter().cloned());
+        arguments
     }
 
-    /// Replaces the set record that a heartbeat over this link has read. Returns `false` if another client was faster.
-    pub(crate) async fn swap(
+    /// Withdraws the registrations that belong to this client alone.
+    pub(super) async fn leave(&self, node: &NodeHandle) -> Result<(), Fault> {
+        shorten(node, Duration::ZERO, Some(self.id)).await
+    }
+
+    /// Replaces the membership record if it still equals `old`. Returns `false` if another client has changed it.
+    pub(super) async fn swap(
         &self,
         pipeline: &Pipeline,
         link: &Arc<Link>,
-        read: Option<&SetRecord>,
+        old: Option<&SetRecord>,
         new: &SetRecord,
     ) -> Result<bool, Fault> {
-        let args = [
-            read.map(SetRecord::to_string).unwrap_or_default(),
-            new.to_string(),
-        ];
-        let command = resp::eval(SWAP, &[format!("{}{SET_SUFFIX}", link.target().prefix)], &args);
-        Ok(pipeline.ask(link, &[command]).await? == [Value::Integer(1)])
-    }
-
-    fn read(answer: Value, Target { prefix, record, .. }: &Target, info: &Info) -> Result<Registered, Fault> {
-        let Value::List(parts) = answer else {
-            return Err(nonsense());
-        };
-        let [
-            added,
-            registered_at,
-            now,
-            Value::List(others),
-            acceptor,
-            set_record,
-        ] = &parts[..]
-        else {
-            return Err(nonsense());
-        };
-        let number = |value: &Value| value.as_i64().ok_or_else(nonsense);
-        let text = |value: &Value| value.as_str().map(str::to_owned).ok_or_else(nonsense);
-        let millis = |value: &Value| {
-            number(value)?
-                .try_into()
-                .map(Duration::from_millis)
-                .map_err(|_| nonsense())
-        };
-        let other = |parts: &[Value]| {
-            let written = text(&parts[0])?;
-            Ok(Other {
-                view: written
-                    .parse()
-                    .map_err(|()| unknown_format(&format!("{prefix}{VIEWS_SUFFIX}")))?,
-                text: written,
-                remaining: millis(&parts[1])?,
-                fresh: millis(&parts[2])?,
-                user: text(&parts[3])?,
-            })
-        };
-        let set_record = Some(text(set_record)?)
-            .filter(|text| !text.is_empty())
-            .map(|text| text.parse());
-        Ok(Registered {
-            added: number(added)? == 1,
-            is_full: false,
-            acceptor: text(acceptor)?,
-            registered_at_millis: number(registered_at)?,
-            node: Sighting {
-                record: record.clone(),
-                set_record: set_record
-                    .transpose()
-                    .map_err(|()| unknown_format(&format!("{prefix}{SET_SUFFIX}")))?,
-                now: number(now)?,
-                may_evict: eviction_policy(info).is_some(),
-                evictions: info.number("evicted_keys"),
-            },
-            others: others.chunks_exact(4).map(other).collect::<Result<_, Fault>>()?,
-        })
+        let keys = [format!("{}{SET_SUFFIX}", link.target().prefix)];
+        let arguments = [old.map(SetRecord::to_string).unwrap_or_default(), new.to_string()];
+        let replies = pipeline.ask(link, &[resp::eval(SWAP, &keys, &arguments)]).await?;
+        Ok(replies == [Value::Integer(1)])
     }
 }
 
-/// Lets registrations end after `longest` at the latest: all, or one client's own.
-pub(crate) async fn shorten(
-    pipeline: &Pipeline,
-    prefix: &str,
-    longest: Duration,
-    of: Option<ClientId>,
-) -> Result<(), Fault> {
-    let keys = [format!("{prefix}{VIEWS_SUFFIX}")];
-    let mut args = vec![longest.as_millis().to_string(), prefix.to_owned()];
-    args.extend(of.map(|client| client.to_string()));
-    pipeline
-        .ask_one(resp::eval(SHORTEN, &keys, &args))
-        .await
-        .map(drop)
-}
-
-/// Backdates the connected node's record, so that no guard applies to it. The node is then probed again.
-pub(crate) async fn date_back(pipeline: &Pipeline, prefix: &str) -> Result<(), Fault> {
-    let link = pipeline.connected()?;
-    let args = [
-        link.incarnation().to_string(),
-        link.incarnation().dated_back().to_string(),
-    ];
-    let command = RECORD.by_text(&[format!("{prefix}{RECORD_SUFFIX}")], &args);
-    let is_written = match pipeline.ask_one(command).await? {
-        Value::List(parts) => parts.first().and_then(Value::as_str) == Some(&args[1]),
-        _ => false,
+fn parse_reply(reply: Value, target: &Target, info: &Info) -> Result<Registered, Fault> {
+    let Value::List(parts) = reply else {
+        return Err(malformed_reply());
     };
-    link.reprobe_if_changed(Some(&Fault::OtherMemory));
-    is_written.then_some(()).ok_or(Fault::OtherMemory)
+    let [
+        added,
+        registered_at,
+        now,
+        Value::List(others),
+        acceptor,
+        set_record,
+    ] = &parts[..]
+    else {
+        return Err(malformed_reply());
+    };
+    let set_record = match text(set_record)? {
+        "" => None,
+        stored => Some(
+            stored
+                .parse()
+                .map_err(|()| unknown_format(&format!("{}{SET_SUFFIX}", target.prefix)))?,
+        ),
+    };
+    Ok(Registered {
+        added: number(added)? == 1,
+        is_full: false,
+        acceptor: text(acceptor)?.to_owned(),
+        registered_at_millis: number(registered_at)?,
+        node: Sighting {
+            record: target.record.clone(),
+            set_record,
+            now: number(now)?,
+            may_evict: eviction_policy(info).is_some(),
+            evictions: info.number("evicted_keys"),
+        },
+        others: others
+            .chunks_exact(4)
+            .map(|fields| parse_other_view(fields, &target.prefix))
+            .collect::<Result<_, Fault>>()?,
+    })
 }
 
-/// Reads a client's description. `None` if there is none.
-pub(crate) async fn client_info(pipeline: &Pipeline, key: &str) -> Result<Option<ClientInfo>, Fault> {
-    let description = description(pipeline, key).await?;
-    Ok(description.as_deref().and_then(client_info::decode))
+fn parse_other_view(fields: &[Value], prefix: &str) -> Result<OtherView, Fault> {
+    let stored = text(&fields[0])?;
+    Ok(OtherView {
+        view: stored
+            .parse()
+            .map_err(|()| unknown_format(&format!("{prefix}{VIEWS_SUFFIX}")))?,
+        text: stored.to_owned(),
+        remaining: millis(&fields[1])?,
+        fresh: millis(&fields[2])?,
+        user: text(&fields[3])?.to_owned(),
+    })
 }
 
-/// Reads whether a client has ever held a lock. `false` if the client is not registered.
-pub(crate) async fn has_held_lock(pipeline: &Pipeline, key: &str) -> Result<bool, Fault> {
-    let description = description(pipeline, key).await?;
-    Ok(description.as_deref().is_some_and(client_info::has_held_lock))
+fn number(value: &Value) -> Result<i64, Fault> {
+    value.as_i64().ok_or_else(malformed_reply)
 }
 
-async fn description(pipeline: &Pipeline, key: &str) -> Result<Option<String>, Fault> {
-    // The value has the time of registration, the description, and the list of nodes.
-    let registered = pipeline.ask_one(resp::command(&["GET", key])).await?;
-    let word = registered.as_str().and_then(|text| text.split(' ').nth(1));
-    Ok(word.map(str::to_owned))
+fn text(value: &Value) -> Result<&str, Fault> {
+    value.as_str().ok_or_else(malformed_reply)
 }
 
-/// Returns the key of a client's description.
-pub(crate) fn client_key(prefix: &str, client: ClientId) -> String {
-    format!("{prefix}{client}{CLIENT_SUFFIX}")
+fn millis(value: &Value) -> Result<Duration, Fault> {
+    let millis = u64::try_from(number(value)?).map_err(|_| malformed_reply())?;
+    Ok(Duration::from_millis(millis))
 }
 
-fn nonsense() -> Fault {
+fn malformed_reply() -> Fault {
     Fault::Protocol {
-        detail: "an answer to the registration without lists of nodes".into(),
+        detail: "the reply to a heartbeat lacks the registered node lists".into(),
     }
+}
+
+/// Makes registrations expire within `longest`: all of them, or only those that belong to `owner` alone.
+pub(crate) async fn shorten(
+    node: &NodeHandle,
+    longest: Duration,
+    owner: Option<ClientId>,
+) -> Result<(), Fault> {
+    let prefix = &node.endpoint.prefix;
+    let keys = [format!("{prefix}{VIEWS_SUFFIX}")];
+    let mut arguments = vec![longest.as_millis().to_string(), prefix.to_string()];
+    arguments.extend(owner.map(|client| client.to_string()));
+    node.pipeline
+        .ask_one(resp::eval(SHORTEN, &keys, &arguments))
+        .await?;
+    Ok(())
+}
+
+/// Backdates the node's incarnation record, which ends its restart guard.
+pub(super) async fn date_back(node: &NodeHandle) -> Result<(), Fault> {
+    let link = node.pipeline.connected()?;
+    let backdated = link.incarnation().dated_back().to_string();
+    let keys = [format!("{}{RECORD_SUFFIX}", node.endpoint.prefix)];
+    let arguments = [link.incarnation().to_string(), backdated.clone()];
+    let reply = node.pipeline.ask_one(RECORD.by_text(&keys, &arguments)).await?;
+    // The connection still has the old record, so it must be probed again.
+    node.pipeline.report(Event::ServerChanged(link.id));
+    match reply {
+        Value::List(parts) if parts.first().and_then(Value::as_str) == Some(&backdated) => Ok(()),
+        _ => Err(Fault::OtherMemory),
+    }
+}
+
+/// Reads the description that a client has registered on this node. `None` if that client is not registered.
+pub(crate) async fn client_description(node: &NodeHandle, client: ClientId) -> Result<Option<String>, Fault> {
+    let key = client_key(&node.endpoint.prefix, client);
+    let stored = node.pipeline.ask_one(resp::command(&["GET", &key])).await?;
+    // The value is `<time of registration> <description> <view>`.
+    let description = stored.as_str().and_then(|text| text.split(' ').nth(1));
+    Ok(description.map(str::to_owned))
+}
+
+fn client_key(prefix: &str, client: ClientId) -> String {
+    format!("{prefix}{client}{CLIENT_SUFFIX}")
 }

@@ -1,4 +1,4 @@
-//! Connects a client to the nodes of its current view, and disconnects those that have left (N13).
+//! Creates the Redis nodes of one node set. After a change of the set, connects to new nodes and retires those that have left (N13).
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -17,7 +17,7 @@ use crate::redis::config::address_book::AddressBook;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::settings::Settings;
 use crate::redis::connection::link::endpoint::Endpoint;
-use crate::redis::connection::link::time::ServerTime;
+use crate::redis::connection::link::time::{ServerTime, UptimeClock};
 use crate::redis::connection::probe::RunIds;
 use crate::redis::connection::pubsub::subscriber::Subscribers;
 use crate::redis::discovery::cluster::Cluster;
@@ -26,15 +26,18 @@ use crate::redis::heartbeat::{Heartbeat, Roster};
 use crate::redis::scripts::client_info;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::connect_timeout::Patience;
+use crate::sys::changes::ChangeCount;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
 
-/// What the connectors of one client's partitions share (G9). Nodes that are no cluster's slots share only the warnings.
+/// What the partitions of one client on a Redis Cluster share. Each partition is a node set with its own connector (G9).
 #[derive(Clone, Default)]
 pub(crate) struct SharedBySlots {
+    /// `None` if the nodes are not hash slots of a cluster.
     cluster: Option<Arc<Cluster>>,
     subscribers: Subscribers,
-    in_step_from: Option<Instant>,
+    /// The common origin of the partitions' heartbeat schedules.
+    schedule_origin: Option<Instant>,
     warned_of_settings: Arc<Mutex<HashSet<String>>>,
 }
 
@@ -49,26 +52,27 @@ impl SharedBySlots {
         SharedBySlots {
             cluster: Some(Arc::new(cluster)),
             subscribers: Subscribers::default(),
-            in_step_from: (slot.partitions() > 1).then(Instant::now),
+            schedule_origin: (slot.partitions() > 1).then(Instant::now),
             warned_of_settings: Arc::default(),
         }
     }
 }
 
-/// The masters of one set of one client. No server may appear twice among them.
+/// Owns the nodes of one node set, and their heartbeat.
 pub(crate) struct RedisConnector {
     book: AddressBook,
     settings: Settings,
     shared: SharedBySlots,
     runtime: Handle,
-    clock: Clock,
+    uptime: UptimeClock,
     run_ids: Arc<RunIds>,
     heartbeat: Arc<Heartbeat>,
-    connected: Mutex<Vec<Arc<RedisNode>>>,
-    /// How many nodes were made so far.
-    made: AtomicUsize,
-    /// Ends the heartbeats when the connector is dropped.
-    stop: (CancellationToken, DropGuard),
+    /// Rises whenever the state machine of any node has changed, or the nodes themselves have.
+    health_changes: Arc<ChangeCount>,
+    nodes: Mutex<Vec<Arc<RedisNode>>>,
+    next_node_number: AtomicUsize,
+    stop_heartbeats: CancellationToken,
+    _stop_on_drop: DropGuard,
 }
 
 impl RedisConnector {
@@ -80,53 +84,65 @@ impl RedisConnector {
         clock: &Clock,
         closed: CancellationToken,
     ) -> RedisConnector {
-        let stop = CancellationToken::new();
+        let uptime = UptimeClock::start(clock.clone());
+        let stop_heartbeats = CancellationToken::new();
         RedisConnector {
             heartbeat: Arc::new(Heartbeat::new(
                 &settings,
-                clock.clone(),
+                uptime.clone(),
                 closed,
-                shared.in_step_from,
+                shared.schedule_origin,
             )),
             book,
             settings,
             shared,
             runtime: runtime.clone(),
-            clock: clock.clone(),
+            uptime,
             run_ids: Arc::default(),
-            connected: Mutex::default(),
-            made: AtomicUsize::new(0),
-            stop: (stop.clone(), stop.drop_guard()),
+            health_changes: Arc::default(),
+            nodes: Mutex::default(),
+            next_node_number: AtomicUsize::new(0),
+            _stop_on_drop: stop_heartbeats.clone().drop_guard(),
+            stop_heartbeats,
         }
     }
 
-    /// Starts the heartbeats (M3). Views that the nodes have installed go to `set`.
+    /// Spawns the heartbeat task. It passes changes of the node set, which it reads from the nodes, on to `set` (M3).
     pub(crate) fn start_heartbeats(&self, set: Weak<NodeSet>) {
-        let heartbeats = self.heartbeat.clone().keep(set);
+        let heartbeats = self.heartbeat.clone().run(set);
         self.runtime
-            .spawn(self.stop.0.clone().run_until_cancelled_owned(heartbeats));
+            .spawn(self.stop_heartbeats.clone().run_until_cancelled_owned(heartbeats));
     }
 
-    pub(crate) fn connected(&self) -> Vec<Arc<RedisNode>> {
-        lock(&self.connected).clone()
+    /// Starts connecting to a node. Returns `None` if the client is not allowed to connect to that address.
+    fn start_node(&self, address: &Arc<str>) -> Option<Arc<RedisNode>> {
+        let node = RedisNode::start(
+            self.endpoint(self.book.find(address)?),
+            &self.heartbeat,
+            self.health_changes.clone(),
+            self.shared.subscribers.clone(),
+            &self.runtime,
+        );
+        Some(Arc::new(node))
     }
 
     fn endpoint(&self, config: NodeConfig) -> Endpoint {
+        let settings = &self.settings;
         let cluster = self.shared.cluster.as_ref();
-        let (settings, name) = (&self.settings, config.name().clone());
+        let name = config.name().clone();
         let client_name: Arc<str> = client_info::connection_name(&settings.client).into();
         Endpoint {
-            number: self.made.fetch_add(1, Relaxed),
-            time: Arc::new(ServerTime::new(name.clone(), self.clock.clone())),
+            number: self.next_node_number.fetch_add(1, Relaxed),
+            time: Arc::new(ServerTime::new(name.clone(), self.uptime.clone())),
             name,
             addresses: Addresses::new(config.config()),
-            witnesses: Witnesses::of(
+            discovery: Witnesses::of(
                 &config,
                 &client_name,
                 cluster.map(|cluster| &cluster.witness_links),
             ),
             cluster: cluster.cloned(),
-            // Two slots on one server are two nodes (G4).
+            // Two hash slots may be on the same server, so slots are exempt from the check for duplicate servers (G4).
             run_ids: if config.is_on_cluster() {
                 Arc::default()
             } else {
@@ -136,12 +152,11 @@ impl RedisConnector {
             common_prefix: settings.prefix.clone(),
             node: config,
             timeout: settings.timeout,
-            patience: Patience::new(settings.timeout),
-            announcement_patience: Patience::new(settings.timeout),
+            lock_connect_timeout: Patience::new(settings.timeout),
+            pubsub_connect_timeout: Patience::new(settings.timeout),
             rules: settings.rules,
-            window: self.heartbeat.window.subscribe(),
-            rejected_incarnation: Arc::default(),
-            last_used: Default::default(),
+            window: self.heartbeat.window.clone(),
+            last_used: Mutex::default(),
             client_name,
             warned: Mutex::default(),
             warned_of_settings: self.shared.warned_of_settings.clone(),
@@ -151,51 +166,46 @@ impl RedisConnector {
 
 impl Connector for RedisConnector {
     fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Node>> {
-        let mut connected = lock(&self.connected);
-        // Retire first: the view may have the same server under another address.
-        let leaving = connected.iter().filter(|node| !addresses.contains(node.name()));
-        leaving.for_each(|node| node.retire());
-        let node_at = |address: &Arc<str>| {
-            let known = connected.iter().find(|node| node.name() == address).cloned();
-            known.or_else(|| {
-                let (endpoint, subscribers) = (
-                    self.endpoint(self.book.find(address)?),
-                    self.shared.subscribers.clone(),
-                );
-                Some(Arc::new(RedisNode::start(
-                    endpoint,
-                    &self.heartbeat,
-                    subscribers,
-                    &self.runtime,
-                )))
-            })
-        };
-        *connected = addresses.iter().filter_map(node_at).collect();
-        let is_outdated = connected.len() < addresses.len() && view.target.is_none();
+        let mut nodes = lock(&self.nodes);
+        // Retire first, because the new list may name the same server by another address.
+        for node in nodes.iter() {
+            if !addresses.contains(node.name()) {
+                node.retire();
+            }
+        }
+        let previous = std::mem::take(&mut *nodes);
+        for address in addresses {
+            let existing = previous.iter().find(|node| node.name() == address).cloned();
+            nodes.extend(existing.or_else(|| self.start_node(address)));
+        }
+        let lacks_members = nodes.len() < addresses.len() && view.target.is_none();
         self.heartbeat.set_roster(Roster {
-            nodes: connected.iter().map(|node| node.participant.clone()).collect(),
-            agreed: Some(view.clone()).filter(|view| view.version() > 0),
-            conflict: is_outdated.then(|| ListConflict::with_agreed(&self.book.own_list(), view)),
+            nodes: nodes.iter().map(|node| node.handle.clone()).collect(),
+            agreed: (view.version() > 0).then(|| view.clone()),
+            conflict: lacks_members.then(|| ListConflict::with_agreed(&self.book.own_list(), view)),
         });
-        connected
-            .iter()
-            .map(|node| node.clone() as Arc<dyn Node>)
-            .collect()
+        self.health_changes.add();
+        nodes.iter().map(|node| node.clone() as Arc<dyn Node>).collect()
+    }
+
+    fn health_changed(&self) -> Option<BoxFuture<'static, ()>> {
+        let changes = self.health_changes.clone();
+        let seen = changes.count();
+        Some(async move { changes.after(seen).await }.map(drop).boxed())
     }
 
     fn window(&self) -> Option<Window> {
-        *lock(&self.heartbeat.admitted_window)
+        self.heartbeat.window.admitted()
     }
 
     fn leave(&self) -> BoxFuture<'static, ()> {
-        match self.heartbeat.has_to_leave() {
-            // The caller may be on a runtime without timers.
-            true => self
-                .runtime
-                .spawn(self.heartbeat.clone().leave())
-                .map(drop)
-                .boxed(),
-            false => ready(()).boxed(),
+        if !self.heartbeat.has_to_leave() {
+            return ready(()).boxed();
         }
+        // Spawned, because the caller may run on a runtime without timers.
+        self.runtime
+            .spawn(self.heartbeat.clone().leave())
+            .map(drop)
+            .boxed()
     }
 }

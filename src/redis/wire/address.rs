@@ -19,12 +19,10 @@ use tokio::time::sleep;
 
 use super::blocking::on_a_thread;
 use crate::node::Fault;
+use crate::protocol::timeouts::CONNECTION_ATTEMPT_DELAY;
 use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::redis::wire::address";
-
-/// How long a connection attempt may take before the next address is tried in parallel (RFC 8305).
-const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 type Resolver = dyn Fn(Arc<str>, u16) -> BoxFuture<'static, LookUpResult> + Send + Sync;
 /// At least one address, or the reason why the look-up failed.

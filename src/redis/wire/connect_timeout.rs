@@ -8,13 +8,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::fault;
 use crate::node::Fault;
+use crate::protocol::timeouts::MIN_ADAPTIVE_CONNECT_TIMEOUT;
 use crate::sys::mutex::lock;
 
-/// The lower bound of the timeout, however fast the server is. It exceeds `GRACE` in `master/reconnect.rs`, so that the
-/// two timers do not expire together.
-const MIN_TIMEOUT: Duration = Duration::from_millis(600);
 /// The next timeout is this multiple of the last successful attempt's duration, or of the timeout that has just
 /// expired.
 const GROWTH_FACTOR: u32 = 4;
@@ -46,13 +43,13 @@ impl Patience {
         let opened = match timeout(limit, opening).await {
             Ok(opened) => opened,
             Err(_) if limit == self.connect_timeout => Err(too_late(limit)),
-            Err(_) => Err(fault::disconnected(
-                "the new connection took much longer to answer its first commands than earlier ones".into(),
+            Err(_) => Err(Fault::disconnected(
+                "the new connection took much longer to answer its first commands than earlier ones",
             )),
         };
         // An early failure leaves the timeout unchanged: it does not show how long a successful attempt takes.
         match &opened {
-            Ok(_) => self.set((started.elapsed() * GROWTH_FACTOR).max(MIN_TIMEOUT)),
+            Ok(_) => self.set((started.elapsed() * GROWTH_FACTOR).max(MIN_ADAPTIVE_CONNECT_TIMEOUT)),
             Err(_) if started.elapsed() >= limit => self.set(limit * GROWTH_FACTOR),
             Err(_) => {}
         }
@@ -67,7 +64,7 @@ impl Patience {
 /// Returns the fault for a connection that did not open within `limit`.
 pub(crate) fn too_late(limit: Duration) -> Fault {
     let limit = humantime::format_duration(limit);
-    fault::disconnected(format!("no answer to the first commands within {limit}").into())
+    Fault::disconnected(format!("no answer to the first commands within {limit}"))
 }
 
 #[cfg(test)]
@@ -124,7 +121,7 @@ mod tests {
         assert!(opens_after(&adaptive, Duration::ZERO).await);
         let refused = async { Err::<(), _>(Fault::Loading) };
         assert_eq!(adaptive.wait_for(refused).await, Err(Fault::Loading));
-        assert_eq!(time_to_give_up(&adaptive).await, MIN_TIMEOUT);
+        assert_eq!(time_to_give_up(&adaptive).await, MIN_ADAPTIVE_CONNECT_TIMEOUT);
     }
 
     /// The message must not state the adaptive timeout. No option sets that value, and it varies, which would defeat

@@ -95,10 +95,6 @@ pub(crate) fn unknown_format(key: &str) -> Fault {
     Fault::UnknownFormat { key: short(key) }
 }
 
-pub(crate) fn disconnected(reason: Arc<str>) -> Fault {
-    Fault::Disconnected { reason }
-}
-
 /// Adapts the fault of the first script on a new connection: a server without scripting is unfit to be a node.
 pub(crate) fn of_first_script(fault: Fault) -> Fault {
     match fault {

@@ -11,6 +11,7 @@
 //! | `connect_timeout.rs` | an adaptive timeout for opening a connection |
 //! | `shared_connection.rs` | multiplexes the hash slots on one cluster server over one connection |
 //! | `pool.rs` | finds the shared connection to a server |
+//! | `reusable.rs` | a connection that is kept between requests, and reopened if it has died |
 //! | `resp.rs` | encodes commands and decodes replies |
 //! | `fault.rs` | classifies error replies and I/O errors; its tests use `fault_samples.tsv` |
 //! | `blocking.rs` | runs DNS look-ups and file reads on their own threads |
@@ -24,6 +25,7 @@ pub(crate) mod node_url;
 mod pinning;
 pub(crate) mod pool;
 pub(crate) mod resp;
+pub(crate) mod reusable;
 pub(crate) mod shared_connection;
 pub(crate) mod socket;
 #[cfg(feature = "tls")]

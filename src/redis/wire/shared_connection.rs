@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -17,11 +16,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::resp::Value;
 use super::socket::{Channel, Reader, Setup, Writer};
 use crate::node::Fault;
+use crate::protocol::timeouts::MIN_SILENCE;
 use crate::sys::mutex::lock;
-
-/// A connection that has waited this long for a reply may be dead. No channel suspects its connection sooner than this
-/// (T4).
-const REPLY_OVERDUE_AFTER: Duration = Duration::from_millis(50);
 
 /// A connection that several channels share. It closes when its last channel is dropped.
 pub(crate) struct Trunk(Mutex<State>);
@@ -83,7 +79,7 @@ impl Trunk {
     /// Returns whether a reply is overdue.
     pub(crate) fn is_reply_overdue(&self) -> bool {
         let state = self.state();
-        !state.pending.is_empty() && state.waiting_since.elapsed() >= REPLY_OVERDUE_AFTER
+        !state.pending.is_empty() && state.waiting_since.elapsed() >= MIN_SILENCE
     }
 
     /// Returns the number of replies that this connection has received.

@@ -25,9 +25,7 @@ use tokio_util::codec::{Decoder, FramedRead};
 use super::fault;
 use super::resp::{self, Value};
 use crate::node::Fault;
-
-/// TCP keepalive: the idle time before the first probe, and the interval between probes.
-pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
+use crate::protocol::timeouts::TCP_KEEPALIVE;
 
 /// A socket: TCP, Unix, TLS, or a simulation's stream.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -186,9 +184,11 @@ impl Setup {
         match connection.introduce(config, client_name).await {
             // A TLS port closes a plain-text connection, but so does a proxy without a backend. The message names both
             // causes.
-            Err(Fault::Disconnected { reason }) if !config.uses_tls() && is_tcp => Err(fault::disconnected(
-                format!("{reason} during the first commands; if the port is for TLS, write rediss://; if it belongs to a proxy, run quorlock doctor").into(),
-            )),
+            Err(Fault::Disconnected { reason }) if !config.uses_tls() && is_tcp => {
+                Err(Fault::disconnected(format!(
+                    "{reason} during the first commands; if the port is for TLS, write rediss://; if it belongs to a proxy, run quorlock doctor"
+                )))
+            }
             outcome => outcome.map(|()| connection),
         }
     }
@@ -302,7 +302,7 @@ async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<BoxSocket,
         ServerConfig::Unix { path } => {
             return Ok(Box::new(UnixStream::connect(path).await.map_err(io_fault)?));
         }
-        _ => return Err(fault::disconnected("more than one server configured".into())),
+        _ => return Err(Fault::disconnected("more than one server configured")),
     };
     #[cfg(feature = "simulation")]
     if let Some(stream) = DIAL.with_borrow(|dial| Some(dial.as_ref()?(&server.host))) {
@@ -323,7 +323,11 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     // Reset the connection on close. Otherwise the kernel could still deliver buffered requests much later, when a
     // network partition ends.
     socket.set_linger(Some(Duration::ZERO))?;
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))
+    socket.set_tcp_keepalive(
+        &TcpKeepalive::new()
+            .with_time(TCP_KEEPALIVE)
+            .with_interval(TCP_KEEPALIVE),
+    )
 }
 
 #[cfg(feature = "tls")]
@@ -346,7 +350,7 @@ async fn start_tls_if_configured(config: &Config, _: &Server, stream: TcpStream)
     // Another crate may have enabled fred's TLS, so `config` can ask for TLS although this build cannot provide it.
     // Fail rather than send a password in plain text.
     if config.uses_tls() {
-        return Err(fault::disconnected(super::node_url::NEEDS_TLS.into()));
+        return Err(Fault::disconnected(super::node_url::NEEDS_TLS.into()));
     }
     Ok(Box::new(stream))
 }

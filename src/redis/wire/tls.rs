@@ -8,7 +8,6 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use fred::types::config::TlsConnector;
 use rustls::client::WebPkiServerVerifier;
@@ -24,6 +23,7 @@ use super::blocking::read_file;
 use super::fault;
 use super::pinning::Pinning;
 use crate::node::Fault;
+use crate::protocol::timeouts::PLAIN_TEXT_CHECK_DELAY;
 
 /// The size limit for a PEM file. A bundle of all public certificate authorities is smaller than 1 MB.
 const MAX_PEM_FILE_MEGABYTES: u64 = 16;
@@ -202,9 +202,6 @@ fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'st
     }
     Ok(found)
 }
-
-/// How long a handshake may take before the client checks whether the port uses plain text.
-const PLAIN_TEXT_CHECK_DELAY: Duration = Duration::from_millis(500);
 
 /// Performs the TLS handshake. The server's certificate must be valid for `name`, or pinned.
 pub(crate) async fn handshake(

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::server::{self, Keyspace, Snapshot};
 use crate::node::{
-    Announcement, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, Node,
+    Admin, Announcement, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, Node,
     NodeState, Reply, Request,
 };
 use crate::redis::scripts::exchange::{self, Exchange, Incarnation};
@@ -246,6 +246,20 @@ impl Node for MockNode {
         self.answer(|keyspace| server::inspect(keyspace, &keys))
     }
 
+    fn status(&self) -> NodeState {
+        if lock(&self.state).is_down {
+            NodeState::Down(down())
+        } else {
+            NodeState::Up { warnings: Vec::new() }
+        }
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+}
+
+impl Admin for MockNode {
     fn marks(&self, key: Arc<str>, _: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {
         self.answer(|keyspace| server::list_marks(keyspace, &key))
     }
@@ -265,14 +279,6 @@ impl Node for MockNode {
 
     fn check_write(&self) -> BoxFuture<'static, Result<Duration, Fault>> {
         self.answer(|_| Ok(Duration::ZERO))
-    }
-
-    fn status(&self) -> NodeState {
-        if lock(&self.state).is_down {
-            NodeState::Down(down())
-        } else {
-            NodeState::Up { warnings: Vec::new() }
-        }
     }
 }
 

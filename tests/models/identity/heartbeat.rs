@@ -1,12 +1,13 @@
 //! A heartbeat: a client connects, registers its view, judges the other views, and finds the guards (M3 to M6, M8).
 //!
-//! This follows `src/redis/heartbeat/mod.rs` and `decide/`. Nothing forces a heartbeat, so a client may be stopped at any time.
+//! This follows `src/redis/heartbeat/mod.rs` and `membership/`. Nothing forces a heartbeat, so a client may be stopped at any time.
 
 use crate::identity::library::{Verdict, ViewNumber, Visit};
 use crate::identity::rules::Omitted;
 use crate::identity::search::{Search, Steps};
 use crate::identity::state::{Client, KnownNode, Link, Registration, Set, State};
 use crate::identity::step::Step;
+use crate::node::new_incarnation_voids_votes;
 use crate::protocol::set::view::Difference;
 
 impl Search<'_> {
@@ -93,7 +94,7 @@ impl Search<'_> {
                     id,
                     ..KnownNode::default()
                 };
-                if id.is_some() && !self.world.omits(Omitted::StaleVotes) {
+                if id.is_some() && new_incarnation_voids_votes() && !self.world.omits(Omitted::StaleVotes) {
                     known.round.addresses = known.round.addresses.without(address);
                 }
             }

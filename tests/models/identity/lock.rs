@@ -1,4 +1,5 @@
-//! Steps of the lock: grants, renewals and releases. This follows `src/redis/connection/pipeline/admission.rs` and `lock.lua`.
+//! Steps of the lock: grants, renewals and releases. The server's side follows `lock.lua`. The library's node state machine
+//! decides which votes count.
 //!
 //! The worst case stands for all TTLs up to W: a key that the last confirmation has not counted expires at once, and a holder
 //! heals any free node. A vote counts at once, because a later reply would have the same effect. A lost message is a step that
@@ -8,6 +9,7 @@ use crate::identity::rules::Omitted;
 use crate::identity::search::{Search, Steps};
 use crate::identity::state::{Set, State};
 use crate::identity::step::Step;
+use crate::node::Decided;
 
 impl Search<'_> {
     pub(crate) fn lock_steps(&mut self, state: &State, client: usize, steps: &mut Steps) {
@@ -54,8 +56,15 @@ impl Search<'_> {
     fn votes(&mut self, state: &State, client: usize, address: usize) -> bool {
         let (world, known, other) = (self.world, &state.clients[client], 1 - client);
         let node = &known.nodes[address];
-        let Some(link) = node.link.filter(|_| node.is_admitted) else {
+        let Some(link) = node.link else {
             return false;
+        };
+        let decided = Decided {
+            is_admitted: node.is_admitted,
+            is_fresh: node.fresh > 0,
+            is_replaced: node.replaced > 0,
+            is_in_use: node.in_use > 0 && !world.omits(Omitted::DisputeInRenewals),
+            is_in_conflict: known.is_in_conflict,
         };
         if state.leases[other].keys.has(link.server) || state.clients[other].round.keys.has(link.server) {
             return false;
@@ -68,12 +77,11 @@ impl Search<'_> {
             return (is_expected || world.omits(Omitted::IdInRenewals))
                 && gets_key
                 && link.renewals_in == 0
-                && (node.in_use == 0 || world.omits(Omitted::DisputeInRenewals));
+                && decided.counts_renewal();
         }
         (is_expected || world.omits(Omitted::IdInGrants))
             && link.locks_in == 0
             && (!has_evicted || world.omits(Omitted::EvictionCount))
-            && node.replaced == 0
-            && !known.is_in_conflict
+            && decided.counts_grant()
     }
 }

@@ -20,7 +20,7 @@ const MIN_TOLERATED_OUTAGE: Duration = Duration::from_secs(10);
 
 /// How long a subcommand may wait before it gives up on the lock.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct WaitLimits {
     /// How long to wait for the lock. `None` means a single attempt.
     pub(crate) wait: Option<Wait>,
     /// How long to wait for restarted nodes to vote again (the restart guard), before `wait` begins. With
@@ -121,7 +121,7 @@ pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guard
 
 /// Returns the wait limits, counted from now. The time already spent connecting is deducted from an explicit
 /// `--wait`.
-pub(crate) fn wait(lock: &Locking) -> Patience {
+pub(crate) fn wait(lock: &Locking) -> WaitLimits {
     let wait = match lock.wait {
         _ if lock.no_wait => None,
         Wait::Within(Duration::ZERO) => None,
@@ -136,7 +136,7 @@ pub(crate) fn wait(lock: &Locking) -> Patience {
         None if !has_limit => Some(Wait::Forever),
         guard_wait => guard_wait,
     };
-    Patience { wait, guard }
+    WaitLimits { wait, guard }
 }
 
 /// Applies `--conflict-exit-code` to a failure that means the lock is held. Other failures are unchanged.

@@ -1,15 +1,15 @@
-//! Acquires the lock, and reports why it waits.
+//! Acquires the lock for a CLI command, and tells the user the reason for any wait.
 
 use std::time::Duration;
 
 use quorlock::node::NodeState;
-use quorlock::{AcquireError, Lease, LockRequest, NodeVote, Redlock};
+use quorlock::{AcquireError, Lease, LockRequest, NodeVote, Redlock, Votes};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{nested, ready};
 use crate::args::{Locking, Wait};
-use crate::connect::locking::{self, Patience};
+use crate::connect::locking::{self, WaitLimits};
 use crate::connect::nodes::quorum;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, Obstacle};
@@ -17,10 +17,10 @@ use crate::output::format::millis;
 use crate::output::holder;
 use crate::output::report::Report;
 
-/// How often the nodes' states are read during a wait. Reading them sends nothing.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A change in the nodes' health is reported only if it lasts this long. A reconnect takes milliseconds, and is not worth a line.
+const REPORT_DELAY: Duration = Duration::from_millis(250);
 
-/// Acquires the lock, unless this process would wait for itself. As cancel safe as the library's acquire.
+/// Acquires the lock. Fails at once if an enclosing `quorlock run` holds it, since that would deadlock. Cancel safe.
 pub(crate) async fn acquire(
     redlock: &Redlock,
     resource: &str,
@@ -31,45 +31,41 @@ pub(crate) async fn acquire(
     if lock.shared && nested::is_within_a_reader(redlock, resource).await {
         request = request.overtaking();
     }
-    let patience = locking::wait(lock);
-    let acquiring = after_the_guard(redlock, resource, request, patience, report);
-    let (shared, permits) = (lock.shared, lock.permits);
-    nested::refuse(
-        redlock,
-        resource,
-        nested::Wanted { shared, permits },
-        patience.wait,
-        report,
-        acquiring,
-    )
-    .await
+    let limits = locking::wait(lock);
+    let acquiring = after_the_guard(redlock, resource, request, limits, report);
+    let wanted = nested::Wanted {
+        shared: lock.shared,
+        permits: lock.permits,
+    };
+    nested::refuse(redlock, resource, wanted, limits.wait, report, acquiring).await
 }
 
-/// Waits out the restart guard, and then asks for the lock.
+/// Waits until the nodes' restart guard has ended, and then acquires the lock.
 async fn after_the_guard(
     redlock: &Redlock,
     resource: &str,
     request: LockRequest,
-    patience: Patience,
+    limits: WaitLimits,
     report: &Report,
 ) -> Result<Lease, Failure> {
-    let (started, mut wait) = (Instant::now(), patience.wait);
-    let limit = patience.guard.or(wait).map_or(Duration::ZERO, Wait::limit);
+    let started = Instant::now();
+    let mut wait = limits.wait;
+    let limit = limits.guard.or(wait).map_or(Duration::ZERO, Wait::limit);
     loop {
-        let left = |limit: Duration| limit.saturating_sub(started.elapsed());
-        ready::wait_out(redlock, resource, left(limit), report).await?;
-        if let (None, Some(Wait::Within(limit))) = (patience.guard, patience.wait) {
-            wait = Some(Wait::Within(left(limit)));
+        ready::wait_out(redlock, resource, limit.saturating_sub(started.elapsed()), report).await?;
+        // Without a limit of its own, the wait for the guard counts against `--wait`.
+        if let (None, Some(Wait::Within(limit))) = (limits.guard, limits.wait) {
+            wait = Some(Wait::Within(limit.saturating_sub(started.elapsed())));
         }
         match contend(redlock, resource, request.clone(), wait, report).await {
-            // Nodes were restarted meanwhile.
+            // Nodes were restarted during the wait, so wait for their new guard.
             Err(failure) if failure.code == exit::NO_QUORUM && ready::remaining(redlock).is_some() => {}
             outcome => return outcome,
         }
     }
 }
 
-/// Asks for the lock. Without `wait`, tries once.
+/// Acquires the lock, waiting for its holder if necessary. Without `wait`, makes a single attempt.
 async fn contend(
     redlock: &Redlock,
     resource: &str,
@@ -112,48 +108,92 @@ async fn identified(redlock: &Redlock, mut error: AcquireError) -> AcquireError 
     error
 }
 
-/// Reports the obstacle, and again when its kind changes. Returns when a restart guard that was reported has ended.
+/// Reports why the command waits, and reports again whenever that reason changes. Returns when a restart guard has ended.
 async fn report_obstacle(redlock: &Redlock, resource: &str, mut first: Obstacle, report: &Report) {
     if let Obstacle::Held(_, holder) = &mut first
         && let Some(known) = holder.take()
     {
         *holder = Some(redlock.identify(known).await);
     }
-    let held = match &first {
-        Obstacle::Held(votes, _) => Some(votes.clone()),
-        Obstacle::NoQuorum(_) | Obstacle::Guard(_) => None,
-    };
-    let mut reported = first;
     report.event(&Event::Waiting {
         resource,
-        why: &reported,
+        why: &first,
     });
-    let mut was_guarded = false;
+    let mut watch = ObstacleWatch::new(first);
     loop {
-        sleep(POLL_INTERVAL).await;
-        let guard = ready::obstacle(redlock);
-        was_guarded |= guard.is_some();
-        if was_guarded && redlock.ready_in() == Some(Duration::ZERO) {
-            return;
-        }
-        let now = match (too_few(redlock).map(Obstacle::NoQuorum).or(guard), &held) {
-            (Some(obstacle), _) => obstacle,
-            // The nodes have lost the keys of the earlier holder.
-            (None, Some(_)) if was_guarded => continue,
-            // Another client may hold it by now.
-            (None, Some(votes)) => Obstacle::Held(votes.clone(), None),
-            // Enough nodes are up. Only the acquire shows whether the lock is held.
-            (None, None) => continue,
-        };
-        if !now.is_like(&reported) {
-            report.event(&Event::Waiting { resource, why: &now });
-            reported = now;
+        redlock
+            .wait_for_nodes(Duration::MAX, |_| {
+                watch.change(redlock).is_some() || watch.has_new_guard(redlock)
+            })
+            .await;
+        sleep(REPORT_DELAY).await;
+        watch.was_guarded |= watch.has_new_guard(redlock);
+        match watch.change(redlock) {
+            Some(Change::GuardEnded) => return,
+            Some(Change::Obstacle(obstacle)) => {
+                report.event(&Event::Waiting {
+                    resource,
+                    why: &obstacle,
+                });
+                watch.reported = obstacle;
+            }
+            None => {}
         }
     }
 }
 
-/// Returns which nodes are down. `None` if the others are a quorum.
-fn too_few(redlock: &Redlock) -> Option<String> {
+/// Compares the nodes' health with what was last reported to the user.
+struct ObstacleWatch {
+    reported: Obstacle,
+    /// The votes of the first attempt, if it found the lock held.
+    held: Option<Votes>,
+    /// Whether a restart guard has prevented a quorum during this wait.
+    was_guarded: bool,
+}
+
+enum Change {
+    Obstacle(Obstacle),
+    GuardEnded,
+}
+
+impl ObstacleWatch {
+    fn new(first: Obstacle) -> ObstacleWatch {
+        let held = match &first {
+            Obstacle::Held(votes, _) => Some(votes.clone()),
+            Obstacle::NoQuorum(_) | Obstacle::Guard(_) => None,
+        };
+        ObstacleWatch {
+            reported: first,
+            held,
+            was_guarded: false,
+        }
+    }
+
+    fn has_new_guard(&self, redlock: &Redlock) -> bool {
+        !self.was_guarded && ready::remaining(redlock).is_some()
+    }
+
+    fn change(&self, redlock: &Redlock) -> Option<Change> {
+        let guard = ready::obstacle(redlock);
+        if self.was_guarded && redlock.ready_in() == Some(Duration::ZERO) {
+            return Some(Change::GuardEnded);
+        }
+        let obstacle = match (
+            missing_quorum(redlock).map(Obstacle::NoQuorum).or(guard),
+            &self.held,
+        ) {
+            (Some(obstacle), _) => obstacle,
+            // The nodes are back. The holder is left out, because another client may hold the lock by now.
+            (None, Some(votes)) if !self.was_guarded => Obstacle::Held(votes.clone(), None),
+            // The first attempt saw no holder, or a restart has erased that holder's keys. Only an acquire can tell more.
+            (None, _) => return None,
+        };
+        (!obstacle.is_like(&self.reported)).then_some(Change::Obstacle(obstacle))
+    }
+}
+
+/// Describes the nodes that are down. `None` if the remaining nodes still form a quorum.
+fn missing_quorum(redlock: &Redlock) -> Option<String> {
     let nodes = redlock.nodes();
     let down: Vec<String> = nodes
         .iter()
@@ -172,7 +212,7 @@ fn too_few(redlock: &Redlock) -> Option<String> {
     })
 }
 
-/// Returns the obstacle that another attempt would wait for. `None` if waiting is useless.
+/// Returns the reason to wait after this error. `None` if waiting cannot help.
 fn obstacle(error: &AcquireError) -> Option<Obstacle> {
     match error {
         AcquireError::Held { votes, holder, .. } => Some(Obstacle::Held(votes.clone(), holder.clone())),
@@ -196,7 +236,7 @@ pub(crate) fn not_acquired(error: &AcquireError) -> Failure {
         AcquireError::OtherNodes { .. } | AcquireError::OtherKind { .. } => (exit::MISCONFIGURED, ""),
         AcquireError::NoQuorum { votes, .. } if votes.iter().any(is_guarded) => (
             exit::NO_QUORUM,
-            "; nodes in the restart guard give locks later: use a longer --wait",
+            "; nodes in the restart guard grant locks later: use a longer --wait",
         ),
         _ => (exit::NO_QUORUM, ""),
     };

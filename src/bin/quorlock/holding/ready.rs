@@ -1,4 +1,4 @@
-//! Waits for nodes that are new, restarted or emptied. That is start-up time, not contention.
+//! Waits, with a countdown, until new, restarted or flushed nodes have finished their restart guard and grant locks.
 
 use std::time::{Duration, SystemTime};
 
@@ -12,22 +12,26 @@ use crate::output::event::{Event, Obstacle, Weight};
 use crate::output::format::utc;
 use crate::output::report::Report;
 
-const SECOND: Duration = Duration::from_secs(1);
+/// How often the countdown is redrawn.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns how long the guard keeps a quorum from giving locks. `None` if it does not.
+/// Returns how much longer the restart guard prevents a quorum. `None` if it does not.
 pub(crate) fn remaining(redlock: &Redlock) -> Option<Duration> {
-    let is_guarded = |node: quorlock::NodeStatus| node.left_out.as_ref().is_some_and(Fault::is_restart_guard);
-    let remaining = redlock.ready_in().filter(|remaining| !remaining.is_zero());
-    remaining.filter(|_| redlock.nodes().into_iter().any(is_guarded))
+    let remaining = redlock.ready_in()?;
+    let has_guarded_node = redlock
+        .nodes()
+        .iter()
+        .any(|node| node.left_out.as_ref().is_some_and(Fault::is_restart_guard));
+    (has_guarded_node && !remaining.is_zero()).then_some(remaining)
 }
 
-/// Returns the restart guard as the reason for a wait. `None` if the guard does not keep a quorum from giving locks.
+/// Returns the restart guard as the reason for a wait. `None` if the guard does not prevent a quorum.
 pub(crate) fn obstacle(redlock: &Redlock) -> Option<Obstacle> {
     let remaining = remaining(redlock)?;
     Some(Obstacle::Guard(cause(redlock, remaining)))
 }
 
-/// Waits until the restart guard lets a quorum give locks. Fails at once if that takes longer than `limit`.
+/// Waits until enough nodes have finished their restart guard. Fails at once if that takes longer than `limit`.
 pub(crate) async fn wait_out(
     redlock: &Redlock,
     resource: &str,
@@ -42,8 +46,11 @@ pub(crate) async fn wait_out(
     };
     for node in redlock.nodes() {
         if let Some(fault) = node.left_out {
-            let (weight, text) = (Weight::Detail, &format!("{}: {fault}", node.name));
-            report.event(&Event::Log { weight, text });
+            let text = &format!("{}: {fault}", node.name);
+            report.event(&Event::Log {
+                weight: Weight::Detail,
+                text,
+            });
         }
     }
     if first > limit {
@@ -54,17 +61,18 @@ pub(crate) async fn wait_out(
     }
     let countdown = async {
         loop {
-            let (left, all) = (seconds(remaining(redlock).unwrap_or_default()), seconds(first));
+            let left = seconds(remaining(redlock).unwrap_or_default());
+            let all = seconds(first);
             let text = format!("{} to go", humantime::format_duration(left));
             report.progress(Some((
                 all.saturating_sub(left).as_secs() as usize,
                 all.as_secs() as usize,
                 &text,
             )));
-            sleep(SECOND / 4).await;
+            sleep(REDRAW_INTERVAL).await;
         }
     };
-    let _bar = Hidden(report);
+    let _bar = ClearCountdown(report);
     tokio::select! {
         ready = redlock.ready_within(limit) => match ready {
             Ok(()) => Ok(()),
@@ -75,10 +83,10 @@ pub(crate) async fn wait_out(
     }
 }
 
-/// Hides the countdown when the wait ends, also by a signal.
-struct Hidden<'a>(&'a Report);
+/// Clears the countdown when the wait ends, even if a signal cancels it.
+struct ClearCountdown<'a>(&'a Report);
 
-impl Drop for Hidden<'_> {
+impl Drop for ClearCountdown<'_> {
     fn drop(&mut self) {
         self.0.progress(None);
     }
@@ -92,7 +100,7 @@ fn too_long(redlock: &Redlock, resource: &str, remaining: Duration) -> Failure {
     Failure::new(exit::NO_QUORUM, message)
 }
 
-/// Returns how long the guard lasts, and the way out.
+/// Describes how long the restart guard lasts, and what the user can do about it.
 fn cause(redlock: &Redlock, remaining: Duration) -> String {
     let remaining = seconds(remaining);
     format!(
@@ -103,7 +111,7 @@ fn cause(redlock: &Redlock, remaining: Duration) -> String {
     )
 }
 
-/// Rounds up.
+/// Rounds up to whole seconds.
 fn seconds(time: Duration) -> Duration {
     Duration::from_secs(time.as_secs() + u64::from(time.subsec_nanos() > 0))
 }

@@ -21,5 +21,3 @@ pub(crate) mod reaper;
 pub(crate) mod signals;
 pub(crate) mod suspension;
 pub(crate) mod terminal;
-
-pub(crate) use ctrl_c as witness;

@@ -144,7 +144,7 @@ impl RedlockBuilder {
             let nodes = (in_memory.nodes)(client, heartbeat_period(self.defaults.own_window()));
             let clock = Clock::new(self.slept.clone()).with_wall_clock(in_memory.wall_clock);
             let redlock = self.with_nodes(nodes.clone(), Arc::new(nodes), id, clock)?;
-            let outage = missing_quorum(&redlock.inner.context.nodes());
+            let outage = missing_quorum(&redlock.inner.context.set);
             return Ok((redlock, Box::pin(ready(outage.map_or(Ok(()), Err)))));
         }
         let runtime = Runtime::current_with_io()?;

@@ -1,131 +1,205 @@
-//! The wait for a quorum of nodes, when a manager connects.
+//! The wait in `connect`: until a quorum of nodes is up, or until it is clear that the configuration is wrong.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::ConnectError;
+use crate::node::health::{self, Health, NodeHealth};
 use crate::node::votes::{NodeVote, Votes};
-use crate::node::{Fault, Node, NodeState, Nodes};
+use crate::node::{Fault, ListConflict, NodeSet, NodeState, Nodes};
 use crate::protocol::quorum::quorum;
-use crate::redis::{GATHER, Participation, RedisNode, Settings};
+use crate::protocol::timeouts::FIRST_HEARTBEAT_DELAY;
+use crate::redis::{Participation, Settings};
 use crate::sys::runtime::Runtime;
-use crate::sys::timer::sleep_until;
 
 const LOG_TARGET: &str = "quorlock::manager::builder::quorum_wait";
 
-/// Waits until a quorum of nodes is up, and none is known to be misconfigured.
+/// Waits until a quorum of `nodes` is up, and no node is known to be misconfigured. The timeouts count from `started`.
 pub(super) async fn wait_for_quorum(
+    set: &NodeSet,
     nodes: &Nodes,
-    connected: Vec<Arc<RedisNode>>,
     settings: &Settings,
     started: Instant,
     runtime: &Runtime,
 ) -> Result<(), ConnectError> {
-    let (timeout, participation) = (settings.timeout, settings.rules.participation);
-    // A short grace was spent before the first heartbeat.
-    let grace = Some(settings.grace)
-        .filter(|grace| *grace > GATHER)
-        .unwrap_or_default();
-    let guard = settings.rules.is_guarded.then_some(Duration::ZERO);
-    let (mut end, last) = (started + timeout, started + settings.connect_within);
-    // Cleared if the quorum is lost again, so that a brief quorum does not shorten the wait.
-    let mut grace_end = None;
-    let mut watches: Vec<watch::Receiver<NodeState>> = connected.iter().map(|node| node.watch()).collect();
-    // During a change, one list is enough: a client that knows only the new nodes waits in its acquires until the change ends.
-    let is_quorum = |counts: &dyn Fn(usize) -> bool| {
-        let mut lists = [nodes.lists().members(), nodes.lists().target()].into_iter();
-        lists.any(|list| list.clone().filter(|node| counts(*node)).count() >= quorum(list.len()))
+    let mut wait = QuorumWait {
+        nodes,
+        settings,
+        started,
+        deadline: started + settings.timeout,
+        grace_deadline: None,
     };
+    // `connect` does not wait for the restart guard, but it does wait for the first use of a node list, which a guarded client sees.
+    let guard = settings.rules.is_guarded.then_some(Duration::ZERO);
     loop {
-        watches.iter_mut().for_each(watch::Receiver::mark_unchanged);
-        let states: Vec<NodeState> = nodes.iter().map(|node| node.status()).collect();
-        let is_up = |node: usize| matches!(states[node], NodeState::Up { .. });
-        let all_answered = !states.iter().any(|state| matches!(state, NodeState::Connecting));
-        let quorum_up = is_quorum(&is_up);
-        let unknown = states.iter().find_map(|state| match state {
-            NodeState::Down(Fault::OtherNodes(conflict)) if nodes.view().target.is_none() => Some(conflict),
-            _ => None,
-        });
-        if let Some(conflict) = unknown.filter(|_| all_answered || Instant::now() >= end) {
-            return Err(ConnectError::OtherNodes(conflict.clone()));
+        let health = Health::of(set, nodes, guard);
+        if let Some(outcome) = wait.check(&health) {
+            return outcome;
         }
-        let conflict = unknown
-            .cloned()
-            .or(nodes.iter().find_map(|node| match node.left_out(None) {
-                Some(Fault::OtherNodes(conflict)) if participation == Participation::Full => Some(conflict),
-                _ => None,
-            }));
-        // Locks must be available on return, so nodes do not count while the list waits for its first use.
-        let is_unsettled = |node: usize| matches!(nodes[node].left_out(guard), Some(Fault::Unsettled { .. }));
-        let settled = is_quorum(&|node| is_up(node) && !is_unsettled(node));
-        grace_end =
-            (settled && conflict.is_none()).then(|| grace_end.unwrap_or_else(|| Instant::now() + grace));
-        let is_outage =
-            !quorum_up && conflict.is_none() && is_quorum(&|node| !is_permanently_down(&states[node]));
-        if is_outage && end < last && Instant::now() >= end {
-            if end == started + timeout {
-                let (waited, votes) = (timeout, votes(nodes, &states));
-                tracing::warn!(target: LOG_TARGET, "still waiting: {}", ConnectError::NoQuorum { waited, votes });
-            }
-            // One timeout at a time, so that a conflicting list is still reported within a timeout.
-            end = last.min(Instant::now() + timeout);
-        }
-        let end = grace_end.map_or(end, |grace_end| end.min(grace_end));
-        let over = Instant::now() >= end;
-        if all_answered || over {
-            // A demoted master is unfit only for the moment, so the other nodes may go on without it.
-            let may_have_quorum = is_quorum(&|node| !is_permanently_down(&states[node]));
-            let is_fatal = |state: &NodeState| match state {
-                NodeState::Down(Fault::Unfit(unfit)) => !unfit.is_passing() || !may_have_quorum,
-                _ => false,
-            };
-            if states.iter().any(is_fatal) {
-                return Err(ConnectError::Misconfigured(votes(nodes, &states)));
-            }
-            match conflict {
-                Some(conflict) if over => return Err(ConnectError::OtherNodes(conflict)),
-                None if settled || quorum_up && over => return Ok(()),
-                _ => {}
-            }
-            let is_refused = settings.fails_when_refused && !is_quorum(&|node| !has_refused(&states[node]));
-            // Waiting does not correct a wrong password or certificate.
-            if over || !may_have_quorum || is_refused {
-                return Err(ConnectError::NoQuorum {
-                    waited: started.elapsed(),
-                    votes: votes(nodes, &states),
-                });
-            }
-        }
-        let mut changes: FuturesUnordered<_> = watches.iter_mut().map(|watch| watch.changed()).collect();
-        tokio::select! {
-            _ = changes.next() => {}
-            () = sleep_until(runtime, end) => {}
-        }
+        let limit = wait.next_deadline().saturating_duration_since(Instant::now());
+        health::outdated(runtime, vec![health], limit).await;
     }
 }
 
-/// Returns the error if no quorum is up now.
-pub(super) fn missing_quorum(nodes: &Nodes) -> Option<ConnectError> {
-    let states = Vec::from_iter(nodes.iter().map(|node| node.status()));
-    let is_up = |node: usize| matches!(states[node], NodeState::Up { .. });
-    (!nodes.lists().have_quorum(is_up)).then(|| ConnectError::NoQuorum {
+/// Returns the error for a node set in which no quorum is up at present.
+pub(super) fn missing_quorum(set: &NodeSet) -> Option<ConnectError> {
+    let (nodes, health) = Health::current(set, None);
+    if nodes.lists().have_quorum(|number| health.nodes[number].is_up()) {
+        return None;
+    }
+    Some(ConnectError::NoQuorum {
         waited: Duration::ZERO,
-        votes: votes(nodes, &states),
+        votes: votes(&health),
     })
 }
 
-/// Returns whether nothing listens at the node's address. The fault keeps only the system's text for ECONNREFUSED.
-fn has_refused(state: &NodeState) -> bool {
-    matches!(state, NodeState::Down(Fault::Disconnected { reason }) if reason.ends_with("Connection refused"))
+struct QuorumWait<'a> {
+    nodes: &'a Nodes,
+    settings: &'a Settings,
+    started: Instant,
+    /// The end of the connect timeout. During an outage, it is extended up to the limit `connect_within`.
+    deadline: Instant,
+    /// While a quorum is ready: until when the remaining nodes are awaited.
+    grace_deadline: Option<Instant>,
 }
 
-fn is_permanently_down(state: &NodeState) -> bool {
+impl QuorumWait<'_> {
+    /// Returns the result of `connect`, or `None` to keep waiting.
+    fn check(&mut self, health: &Health) -> Option<Result<(), ConnectError>> {
+        let now = Instant::now();
+        let all_answered = health
+            .nodes
+            .iter()
+            .all(|node| node.state != NodeState::Connecting);
+        let unknown_nodes = self.unknown_nodes(health);
+        if let Some(conflict) = &unknown_nodes
+            && (all_answered || now >= self.deadline)
+        {
+            return Some(Err(ConnectError::OtherNodes(conflict.clone())));
+        }
+        let conflict = unknown_nodes.or_else(|| self.conflict(health));
+        let is_quorum_up = self.has_quorum(health, NodeHealth::is_up);
+        let is_quorum_ready = self.has_quorum(health, is_ready);
+        let is_quorum_possible = self.has_quorum(health, |node| !needs_reconfiguration(node));
+        if is_quorum_ready && conflict.is_none() {
+            let grace = self.grace();
+            self.grace_deadline.get_or_insert(now + grace);
+        } else {
+            // A quorum that was lost again must not shorten the wait.
+            self.grace_deadline = None;
+        }
+        if !is_quorum_up && is_quorum_possible && conflict.is_none() && now >= self.deadline {
+            self.extend_for_outage(health, now);
+        }
+
+        let is_time_up = now >= self.next_deadline();
+        if !all_answered && !is_time_up {
+            return None;
+        }
+        // A demoted master may be unfit only for a moment, so it is an error only if no quorum is possible without it.
+        let is_misconfigured = health.nodes.iter().any(|node| match &node.state {
+            NodeState::Down(Fault::Unfit(unfit)) => !unfit.is_passing() || !is_quorum_possible,
+            _ => false,
+        });
+        if is_misconfigured {
+            return Some(Err(ConnectError::Misconfigured(votes(health))));
+        }
+        match conflict {
+            Some(conflict) if is_time_up => return Some(Err(ConnectError::OtherNodes(conflict))),
+            None if is_quorum_ready || (is_quorum_up && is_time_up) => return Some(Ok(())),
+            _ => {}
+        }
+        let is_refused =
+            self.settings.fails_when_refused && !self.has_quorum(health, |node| !has_refused(node));
+        if is_time_up || !is_quorum_possible || is_refused {
+            return Some(Err(ConnectError::NoQuorum {
+                waited: self.started.elapsed(),
+                votes: votes(health),
+            }));
+        }
+        None
+    }
+
+    fn next_deadline(&self) -> Instant {
+        self.grace_deadline
+            .map_or(self.deadline, |grace| grace.min(self.deadline))
+    }
+
+    /// Returns how long slow nodes are awaited after a quorum is ready. The first heartbeat has already waited for a short grace.
+    fn grace(&self) -> Duration {
+        if self.settings.grace > FIRST_HEARTBEAT_DELAY {
+            self.settings.grace
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// Extends the deadline by one connect timeout at a time, so that a conflict which appears later is still reported promptly.
+    fn extend_for_outage(&mut self, health: &Health, now: Instant) {
+        let timeout = self.settings.timeout;
+        let limit = self.started + self.settings.connect_within;
+        if self.deadline >= limit {
+            return;
+        }
+        if self.deadline == self.started + timeout {
+            let error = ConnectError::NoQuorum {
+                waited: timeout,
+                votes: votes(health),
+            };
+            tracing::warn!(target: LOG_TARGET, "still waiting: {error}");
+        }
+        self.deadline = limit.min(now + timeout);
+    }
+
+    /// While the node set is being changed, a quorum of either the old or the new list is enough to connect. A client that knows only
+    /// the new nodes then waits in its acquires until the change has ended.
+    fn has_quorum(&self, health: &Health, counts: impl Fn(&NodeHealth) -> bool) -> bool {
+        let lists = self.nodes.lists();
+        [lists.members(), lists.target()].into_iter().any(|list| {
+            let nodes = &health.nodes[list];
+            nodes.iter().filter(|node| counts(node)).count() >= quorum(nodes.len())
+        })
+    }
+
+    /// Returns the error for a node set that has been changed to include nodes that this client may not connect to.
+    fn unknown_nodes(&self, health: &Health) -> Option<Arc<ListConflict>> {
+        if self.nodes.view().target.is_some() {
+            return None;
+        }
+        health.nodes.iter().find_map(|node| match &node.state {
+            NodeState::Down(Fault::OtherNodes(conflict)) => Some(conflict.clone()),
+            _ => None,
+        })
+    }
+
+    /// Returns the conflict with another client's node list. Observers ignore conflicts.
+    fn conflict(&self, health: &Health) -> Option<Arc<ListConflict>> {
+        if self.settings.rules.participation != Participation::Full {
+            return None;
+        }
+        health.nodes.iter().find_map(|node| match &node.left_out {
+            Some(Fault::OtherNodes(conflict)) => Some(conflict.clone()),
+            _ => None,
+        })
+    }
+}
+
+/// Returns whether the node is up, and does not wait for the first use of the node list. An acquire right after `connect` needs that.
+fn is_ready(node: &NodeHealth) -> bool {
+    node.is_up() && !matches!(node.left_out, Some(Fault::Unsettled { .. }))
+}
+
+/// Returns whether nothing listens at the node's address. The fault keeps only the system's text for `ECONNREFUSED`.
+fn has_refused(node: &NodeHealth) -> bool {
+    matches!(&node.state, NodeState::Down(Fault::Disconnected { reason }) if reason.ends_with("Connection refused"))
+}
+
+/// Returns whether the node is down for a reason that waiting does not fix, such as a wrong password or certificate.
+fn needs_reconfiguration(node: &NodeHealth) -> bool {
     matches!(
-        state,
+        node.state,
         NodeState::Down(
             Fault::Unfit(_)
                 | Fault::OtherNodes(_)
@@ -137,16 +211,15 @@ fn is_permanently_down(state: &NodeState) -> bool {
     )
 }
 
-fn votes(nodes: &Nodes, states: &[NodeState]) -> Votes {
-    let vote = |(node, state): (&Arc<dyn Node>, &NodeState)| NodeVote {
-        node: node.name().clone(),
-        answer: match state {
+/// Describes the nodes that are not up, in the form that errors use.
+fn votes(health: &Health) -> Votes {
+    let votes = health.nodes.iter().map(|node| NodeVote {
+        node: node.name.clone(),
+        answer: match &node.state {
             NodeState::Down(fault) => Some(Err(fault.clone())),
-            NodeState::Connecting => Some(Err(Fault::Disconnected {
-                reason: "no answer yet".into(),
-            })),
+            NodeState::Connecting => Some(Err(Fault::not_connected_yet())),
             NodeState::Up { .. } => None,
         },
-    };
-    Votes::new(nodes.iter().zip(states).map(vote).collect())
+    });
+    Votes::new(votes.collect())
 }

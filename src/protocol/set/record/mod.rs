@@ -157,11 +157,6 @@ impl Sighting {
         }
     }
 
-    /// Same as [`updated_record`](Self::updated_record).
-    pub(crate) fn counted(&self) -> SetRecord {
-        self.updated_record()
-    }
-
     /// Adds the client's node list to `lists` if it is new. Returns when the node joined that list, and whether clients
     /// have used the list.
     fn join(&self, lists: &mut Vec<JoinedList>, visitor: Visitor<'_>) -> (i64, bool) {
@@ -238,11 +233,6 @@ impl SetRecord {
             used: None,
         }];
         self.evicted = NEVER;
-    }
-
-    /// Same as [`reset_to_founder`](Self::reset_to_founder).
-    pub(crate) fn found(&mut self, view: View) {
-        self.reset_to_founder(view);
     }
 
     /// Returns whether clients used the node before its restart guard for the node list `view` started, so that leases

@@ -15,12 +15,12 @@ use crate::node::Fault;
 use crate::options::ConfigError;
 use crate::redis::wire::address::{HostAndPort, shown};
 use crate::redis::wire::node_url::{self, Login, NodeUrl};
+use crate::redis::wire::unix;
 #[cfg(feature = "tls")]
 use crate::redis::wire::{
     blocking::on_a_thread,
     tls::{TlsError, TlsOptions},
 };
-use crate::redis::wire::{fault, unix};
 
 /// How to reach one node: its address and credentials.
 ///
@@ -380,7 +380,7 @@ impl NodeConfig {
         if let Some(options) = self.tls.clone() {
             let read = on_a_thread(move || options.connector()).await;
             let connector = read.and_then(|read| read.map_err(|error| error.to_string()));
-            let connector = connector.map_err(|reason| fault::disconnected(reason.into()))?;
+            let connector = connector.map_err(|reason| Fault::disconnected(reason))?;
             config.tls = Some(connector.into());
         }
         if let (Some(name), ServerConfig::Centralized { server }) = (&self.server_name, &mut config.server) {
@@ -401,7 +401,7 @@ impl NodeConfig {
         if let Some(provider) = &self.credentials {
             let provided = provider.provide().await.map_err(|reason| {
                 let reason = format!("no credentials: {reason}");
-                fault::disconnected(reason.into())
+                Fault::disconnected(reason)
             })?;
             config.username = provided.username.or(config.username);
             config.password = Some(provided.password);

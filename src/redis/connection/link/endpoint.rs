@@ -1,16 +1,15 @@
-//! How to reach one node of the set, and what its connections have in common.
+//! How to reach one node, and the data that all connections to that node share.
 
 use std::collections::HashSet;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use super::time::ServerTime;
+use super::window::StoredWindow;
 use crate::node::Fault;
 use crate::protocol::set::incarnation::IncarnationId;
-use crate::protocol::set::restart_guard::Window;
+use crate::protocol::set::poll::Master;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::rules::Rules;
 use crate::redis::connection::probe::RunIds;
@@ -25,73 +24,80 @@ use crate::sys::mutex::lock;
 const LOG_TARGET: &str = "quorlock::redis::link::endpoint";
 
 pub(crate) struct Endpoint {
+    /// Identifies the node in `run_ids`.
     pub(crate) number: usize,
     pub(crate) name: Arc<str>,
     pub(crate) node: NodeConfig,
     pub(crate) addresses: Addresses,
-    /// `None` if the node is a single server.
-    pub(crate) witnesses: Option<Witnesses>,
-    /// `None` if the node is no slot.
+    /// The sentinels or cluster masters that name this node's master. `None` for a node with a fixed address.
+    pub(crate) discovery: Option<Witnesses>,
+    /// Present if the node is a hash slot of a cluster.
     pub(crate) cluster: Option<Arc<Cluster>>,
+    /// The server processes behind all nodes of the set. Reveals a server that is listed twice.
     pub(crate) run_ids: Arc<RunIds>,
-    /// What the node's keys begin with. On a cluster, it ends with the slot's tag.
+    /// The prefix of the node's keys. On a cluster, it ends with the slot's hash tag.
     pub(crate) prefix: Arc<str>,
-    /// The key prefix that the client was given.
+    /// The key prefix that the user configured, without a hash tag.
     pub(crate) common_prefix: Arc<str>,
+    /// The connect timeout that the user configured.
     pub(crate) timeout: Duration,
-    /// For connections for locks, and for those for announcements.
-    pub(crate) patience: Patience,
-    pub(crate) announcement_patience: Patience,
+    /// A shorter timeout for opening the connection for locks. It adapts to the node's latency.
+    pub(crate) lock_connect_timeout: Patience,
+    /// The same for the pub/sub connection, which takes another number of round trips to open.
+    pub(crate) pubsub_connect_timeout: Patience,
     pub(crate) time: Arc<ServerTime>,
     pub(crate) rules: Rules,
-    /// The guard window that the nodes store.
-    pub(crate) window: watch::Receiver<Option<Window>>,
-    /// The incarnation whose data or clock was put back, if any. The next probe replaces it.
-    pub(crate) rejected_incarnation: Arc<Mutex<Option<IncarnationId>>>,
-    /// The incarnation last used at this address, and when it was last seen, in microseconds of our clock.
+    pub(crate) window: Arc<StoredWindow>,
+    /// The incarnation that the client last saw at this address, and the local time of that, in microseconds.
     pub(crate) last_used: Mutex<Option<(IncarnationId, i64)>>,
-    /// The name of the connections, in the server's list of clients.
+    /// The name that `CLIENT LIST` shows for the connections.
     pub(crate) client_name: Arc<str>,
-    /// Warnings that were logged already. Each is logged once, and not with every connection.
+    /// The warnings that were logged for this node, so that a reconnect does not repeat them.
     pub(crate) warned: Mutex<HashSet<String>>,
-    /// Warnings about server settings that were logged for any node of this client.
+    /// The warnings about server settings that were logged for any node of this client.
     pub(crate) warned_of_settings: Arc<Mutex<HashSet<String>>>,
 }
 
 impl Endpoint {
-    /// Returns the key that a lock has on this node.
+    /// Returns a lock's key on this node. On a cluster, that includes the slot's hash tag.
     pub(crate) fn key(&self, key: &Arc<str>) -> Arc<str> {
-        match self
-            .node
-            .slot()
-            .and_then(|_| key.strip_prefix(&*self.common_prefix))
+        if self.node.slot().is_some()
+            && let Some(resource) = key.strip_prefix(&*self.common_prefix)
         {
-            Some(resource) => format!("{}{resource}", self.prefix).into(),
-            None => key.clone(),
+            return format!("{}{resource}", self.prefix).into();
         }
+        key.clone()
     }
 
-    /// Finds out where the node is now.
+    /// Finds the node's current server, through DNS or discovery.
     pub(crate) async fn route(&self) -> Result<Route, Fault> {
-        let route = Route::find(&self.node, &self.addresses, self.witnesses.as_ref());
+        let route = Route::find(&self.node, &self.addresses, self.discovery.as_ref());
         self.with_partition_count(route).await
     }
 
-    /// Awaits a poll. On a cluster, also fails unless the number of partitions is confirmed (G8).
-    pub(super) async fn with_partition_count<T>(
+    /// Returns the master that a majority of the sentinels or cluster masters names now. `None` for a node with a fixed address (G2).
+    pub(crate) async fn poll_master(&self) -> Result<Option<Master>, Fault> {
+        match &self.discovery {
+            Some(discovery) => self.with_partition_count(discovery.master()).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Awaits a discovery poll. On a cluster, also checks that the stored number of partitions equals this client's (G8).
+    async fn with_partition_count<T>(
         &self,
         poll: impl Future<Output = Result<T, Fault>>,
     ) -> Result<T, Fault> {
         let Some(cluster) = &self.cluster else {
             return poll.await;
         };
-        // The poll's own fault says more about this slot.
+        // Wrapped in `Ok`, so that a failed poll takes precedence: its fault is more specific to this slot.
         let count = async { Ok(cluster.partition_count.confirm().await) };
         let (found, count) = tokio::try_join!(poll, count)?;
         count.map(|()| found)
     }
 
-    /// Opens a connection for locks. On a cluster, it is a lane.
+    /// Opens a connection for locks. On a cluster, that is a channel within the connection that all slots on the server share.
     pub(super) async fn dial(&self, route: &Route) -> Result<Setup, Fault> {
         match self.cluster.as_ref().zip(route.shared_server()) {
             Some((cluster, server)) => cluster.open_lane(server, route, &self.client_name).await,
@@ -99,7 +105,7 @@ impl Endpoint {
         }
     }
 
-    /// Stores the number of partitions of a cluster, if it has none.
+    /// On a cluster, stores this client's number of partitions, unless a number is stored already.
     pub(crate) async fn store_partition_count(&self) -> Result<(), Fault> {
         match &self.cluster {
             Some(cluster) => cluster.clone().store_partition_count().await,
@@ -107,44 +113,43 @@ impl Endpoint {
         }
     }
 
-    /// Returns the heartbeat period (P).
     pub(crate) fn heartbeat_period(&self) -> Duration {
-        self.rules.heartbeat_period(*self.window.borrow())
+        self.rules.heartbeat_period(self.window.seen())
     }
 
-    /// Records that this client has just seen the incarnation.
+    /// Records that the client has just seen this incarnation at the node's address.
     pub(crate) fn record_use(&self, incarnation: IncarnationId) {
         *lock(&self.last_used) = Some((incarnation, self.time.now()));
     }
 
-    /// Returns whether the address has led back to an earlier server: `incarnation` began over a heartbeat period before this client
-    /// last saw another one here. Its guard began too early, because the other server has granted locks since. `age` and `now` are in
-    /// microseconds.
-    pub(crate) fn is_outdated(&self, incarnation: IncarnationId, age: i64, now: i64) -> bool {
+    /// Returns whether the address has switched back to a former server. That is so if `incarnation` began more than a heartbeat period
+    /// before the client last saw a different one here. The former server has missed locks, and needs a new restart guard. `age` and
+    /// the local time `now` are in microseconds.
+    pub(super) fn is_former_server(&self, incarnation: IncarnationId, age: i64, now: i64) -> bool {
         let period = i64::try_from(self.heartbeat_period().as_micros()).unwrap_or(i64::MAX);
-        let last = *lock(&self.last_used);
-        last.is_some_and(|(used, at)| {
-            used != incarnation && age > now.saturating_sub(at).saturating_add(period)
-        })
+        let Some((used, used_at)) = *lock(&self.last_used) else {
+            return false;
+        };
+        used != incarnation && age > now.saturating_sub(used_at).saturating_add(period)
     }
 
-    /// Lets another node of this client lead to the same server.
+    /// Forgets which server is behind this node, so that another node of the client may use that server.
     pub(crate) fn forget_server(&self) {
         self.run_ids.remove(self.number);
     }
 
-    /// Returns `true` the first time that it gets this `what`.
-    pub(crate) fn is_news(&self, what: String) -> bool {
-        lock(&self.warned).insert(what)
+    /// Returns `true` only the first time that it is called with this key.
+    pub(crate) fn is_first_warning(&self, key: String) -> bool {
+        lock(&self.warned).insert(key)
     }
 
-    pub(crate) fn warn_once(&self, what: String, warning: &dyn fmt::Display) {
-        if self.is_news(what) {
+    pub(crate) fn warn_once(&self, key: String, warning: &dyn fmt::Display) {
+        if self.is_first_warning(key) {
             tracing::warn!(target: LOG_TARGET, node = &*self.name, "{warning}");
         }
     }
 
-    /// Logs a warning about a server's settings, for the first node that has it: the nodes of a set are usually configured alike.
+    /// Logs a warning about a server setting for the first node that has it, because all nodes are usually configured alike.
     pub(crate) fn warn_of_setting(&self, warning: &str) {
         let is_new = lock(&self.warned_of_settings).insert(warning.to_owned());
         if is_new {

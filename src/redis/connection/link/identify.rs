@@ -1,6 +1,10 @@
-//! Identifies a server's incarnation, and writes a record for a new one (M1).
+//! Finds out whether a server still has the data that it had before (M1).
+//!
+//! Each node stores an incarnation record: a random ID, and the server process that the record was written under. If the record is
+//! missing, or the process has changed and may have lost writes, the probe writes a record with a new ID. That starts the restart guard.
 
 use super::endpoint::Endpoint;
+use super::time::ClockSample;
 use crate::node::{Fault, Unfit};
 use crate::options::RECORD_SUFFIX;
 use crate::protocol::set::incarnation::{Continuity, IncarnationId, Process, Record};
@@ -10,148 +14,165 @@ use crate::redis::scripts::RECORD;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Setup;
-use crate::sys::mutex::lock;
+use crate::sys::host::random_uuid;
 
 const LOG_TARGET: &str = "quorlock::redis::link::identify";
 
-/// Most times that a record is judged. Another client may write one meanwhile.
-const MOST_TRIES: u32 = 8;
+/// The limit for compare-and-set attempts on the record. Other clients may write it at the same time.
+const MAX_ATTEMPTS: u32 = 8;
 
-pub(crate) struct Identity {
-    pub(crate) record: Record,
-    /// Why the server may lose what it has acknowledged. `None` if it keeps everything.
-    pub(crate) shortcoming: Option<Finding>,
-    /// Our times before and after the node's clock was read, and its reading.
-    pub(crate) time: (i64, i64, i64),
+pub(super) struct Identity {
+    pub(super) record: Record,
+    /// Why the server may lose acknowledged writes in a restart. `None` if it syncs every write to disk.
+    pub(super) persistence_finding: Option<Finding>,
+    pub(super) clock_sample: ClockSample,
 }
 
-/// Reads the record of a server that is being probed, or makes one.
-pub(crate) async fn identify(
-    setup: &mut Setup,
+/// Reads the server's incarnation record, and replaces it if it is missing, outdated or `rejected`.
+pub(super) async fn identify(
+    connection: &mut Setup,
     endpoint: &Endpoint,
     info: &Info,
     process: &Process,
+    rejected: Option<IncarnationId>,
 ) -> Result<Identity, Fault> {
-    let known = endpoint.run_ids.check(endpoint.number, &process.run_id);
-    known.map_err(Fault::Unfit)?;
-    let (durability, shortcoming) = settings::durability(info, &fsync_settings(setup).await);
-    let new = || {
-        Record::new(
-            IncarnationId::from(crate::sys::host::random_uuid().as_u128()),
-            0,
-            process.clone(),
-            durability,
-        )
-    };
-    let mut seen = exchange(setup, endpoint, Vec::new()).await?;
-    for _ in 0..MOST_TRIES {
-        let found = match seen.record.parse::<Record>() {
-            Ok(record) => Some(record),
-            Err(()) if seen.record.is_empty() => None,
-            Err(()) => {
-                return Err(Fault::Unfit(Unfit::OtherRecord {
-                    key: format!("{}{RECORD_SUFFIX}", endpoint.prefix).into(),
-                }));
+    endpoint
+        .run_ids
+        .check(endpoint.number, &process.run_id)
+        .map_err(Fault::Unfit)?;
+    let (durability, persistence_finding) = settings::durability(info, &fsync_settings(connection).await);
+    let mut stored = read_or_swap(connection, endpoint, Vec::new()).await?;
+    for _ in 0..MAX_ATTEMPTS {
+        let record = stored.parse(endpoint)?;
+        let continuity = match &record {
+            Some(record)
+                if Some(record.id) != rejected && is_trustworthy(record, endpoint, process, stored.clock) =>
+            {
+                record.judge(process, durability)
             }
+            _ => Continuity::New,
         };
-        let finding = found.as_ref().map_or(Continuity::New, |record| {
-            let is_rejected = *lock(&endpoint.rejected_incarnation) == Some(record.id);
-            let is_copy = endpoint
-                .run_ids
-                .is_taken(endpoint.number, &process.run_id, record.id);
-            let age = seen.time.2.saturating_sub(record.began());
-            let is_outdated = endpoint.is_outdated(record.id, age, seen.time.1);
-            // A guard that counts from a time in the future could last for ever.
-            match is_rejected || is_copy || is_outdated || record.is_from_after(seen.time.2) {
-                true => Continuity::New,
-                false => record.judge(process, durability),
-            }
-        });
-        let mut args = vec![seen.record.clone()];
-        match finding {
-            Continuity::Same => {
+        let mut arguments = vec![stored.text.clone()];
+        match (continuity, record) {
+            (Continuity::Same, Some(record)) => {
                 return Ok(Identity {
-                    record: found.unwrap_or_else(new),
-                    shortcoming,
-                    time: seen.time,
+                    record,
+                    persistence_finding,
+                    clock_sample: stored.clock,
                 });
             }
-            Continuity::Renamed(record) => args.push(record.to_string()),
-            Continuity::Resumed(record) => {
+            (Continuity::Renamed(record), _) => arguments.push(record.to_string()),
+            (Continuity::Resumed(record), _) => {
+                // The script inserts the server's current time between the two parts.
                 let (head, tail) = record.around_since();
-                args.extend([head, tail]);
+                arguments.extend([head, tail]);
                 tracing::debug!(
                     target: LOG_TARGET,
                     node = &*endpoint.name,
-                    "restarted with its data: confirms leases, and gives new locks after the guard"
+                    "node has restarted with its data: it confirms renewals at once, and grants new locks after the restart guard"
                 );
             }
-            Continuity::New => {
-                let (head, tail) = new().around_since();
-                args.extend([head, tail]);
+            (Continuity::New | Continuity::Same, old) => {
+                let id = IncarnationId::from(random_uuid().as_u128());
+                let (head, tail) = Record::new(id, 0, process.clone(), durability).around_since();
+                arguments.extend([head, tail]);
                 tracing::info!(
                     target: LOG_TARGET,
                     node = &*endpoint.name,
-                    known = found.is_some(),
+                    known = old.is_some(),
                     "node is new, restarted or emptied: it may have forgotten locks"
                 );
             }
         }
-        // Judge again: the record is the one just written, which is right, or another client's.
-        seen = exchange(setup, endpoint, args).await?;
+        // Check the result again, because another client may have won the compare-and-set.
+        stored = read_or_swap(connection, endpoint, arguments).await?;
     }
-    Err(fault::disconnected(
-        "its record keeps changing: other clients or programs write it, too".into(),
+    Err(Fault::disconnected(
+        "the node's incarnation record keeps changing: check whether another program writes keys under this key prefix",
     ))
 }
 
-struct Seen {
-    /// Empty if there is none.
-    record: String,
-    time: (i64, i64, i64),
+/// Returns `false` if the record's start time would give the node a wrong restart guard.
+fn is_trustworthy(record: &Record, endpoint: &Endpoint, process: &Process, clock: ClockSample) -> bool {
+    let is_copy_of_other_node = endpoint
+        .run_ids
+        .is_taken(endpoint.number, &process.run_id, record.id);
+    let age = clock.server_time.saturating_sub(record.began());
+    let is_former_server = endpoint.is_former_server(record.id, age, clock.received);
+    // A guard that starts in the future could last arbitrarily long.
+    let is_from_future = record.is_from_after(clock.server_time);
+    !is_copy_of_other_node && !is_former_server && !is_from_future
 }
 
-/// Reads the record, or replaces it if it is still the one that was read.
-async fn exchange(setup: &mut Setup, endpoint: &Endpoint, args: Vec<String>) -> Result<Seen, Fault> {
-    let sent = endpoint.time.now();
-    let keys = [format!("{}{RECORD_SUFFIX}", endpoint.prefix)];
-    let answer = match setup.ask(RECORD.by_digest(&keys, &args)).await {
-        // A user may lack the right to call a script by its digest.
-        Err(Fault::NoScript | Fault::NoPermission { .. } | Fault::Server { .. }) => {
-            setup.ask(RECORD.by_text(&keys, &args)).await
+/// The reply of `record.lua`.
+struct Stored {
+    /// The incarnation record. Empty if the server has none.
+    text: String,
+    clock: ClockSample,
+}
+
+impl Stored {
+    fn parse(&self, endpoint: &Endpoint) -> Result<Option<Record>, Fault> {
+        match self.text.parse() {
+            Ok(record) => Ok(Some(record)),
+            Err(()) if self.text.is_empty() => Ok(None),
+            Err(()) => Err(Fault::Unfit(Unfit::OtherRecord {
+                key: record_key(endpoint).into(),
+            })),
         }
-        answer => answer,
-    };
-    let Value::List(parts) = answer.map_err(fault::of_first_script)? else {
-        return Err(nonsense());
-    };
-    let [record, Value::Integer(now)] = &parts[..] else {
-        return Err(nonsense());
-    };
-    Ok(Seen {
-        record: record.as_str().ok_or_else(nonsense)?.to_owned(),
-        time: (sent, endpoint.time.now(), *now),
-    })
-}
-
-fn nonsense() -> Fault {
-    Fault::Protocol {
-        detail: "an answer to the record script without record and time".into(),
     }
 }
 
-/// Returns the settings with `appendfsync` in their name. An empty list: the server does not show them.
-pub(crate) async fn fsync_settings(setup: &mut Setup) -> Vec<(String, String)> {
+fn record_key(endpoint: &Endpoint) -> String {
+    format!("{}{RECORD_SUFFIX}", endpoint.prefix)
+}
+
+/// Reads the record. With `arguments`, first replaces the record if it still equals the first argument.
+async fn read_or_swap(
+    connection: &mut Setup,
+    endpoint: &Endpoint,
+    arguments: Vec<String>,
+) -> Result<Stored, Fault> {
+    let sent = endpoint.time.now();
+    let keys = [record_key(endpoint)];
+    let reply = match connection.ask(RECORD.by_digest(&keys, &arguments)).await {
+        // The user may have the permission for `EVAL` only.
+        Err(Fault::NoScript | Fault::NoPermission { .. } | Fault::Server { .. }) => {
+            connection.ask(RECORD.by_text(&keys, &arguments)).await
+        }
+        reply => reply,
+    };
+    let Value::List(parts) = reply.map_err(fault::of_first_script)? else {
+        return Err(malformed_reply());
+    };
+    let [record, Value::Integer(server_time)] = &parts[..] else {
+        return Err(malformed_reply());
+    };
+    Ok(Stored {
+        text: record.as_str().ok_or_else(malformed_reply)?.to_owned(),
+        clock: ClockSample {
+            sent,
+            received: endpoint.time.now(),
+            server_time: *server_time,
+        },
+    })
+}
+
+fn malformed_reply() -> Fault {
+    Fault::Protocol {
+        detail: "the reply of the incarnation script lacks the record or the time".into(),
+    }
+}
+
+/// Returns the server's settings that contain `appendfsync` in their name. The list is empty if `CONFIG GET` is not allowed.
+pub(crate) async fn fsync_settings(connection: &mut Setup) -> Vec<(String, String)> {
     // The pattern also matches `no-appendfsync-on-rewrite`.
-    let Ok(Value::List(settings)) = setup
-        .ask(resp::command(&["CONFIG", "GET", "*appendfsync*"]))
-        .await
-    else {
+    let command = resp::command(&["CONFIG", "GET", "*appendfsync*"]);
+    let Ok(Value::List(settings)) = connection.ask(command).await else {
         return Vec::new();
     };
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    let pairs = settings.chunks_exact(2);
-    pairs
-        .filter_map(|pair| Some((text(&pair[0])?, text(&pair[1])?)))
+    settings
+        .chunks_exact(2)
+        .filter_map(|pair| Some((pair[0].as_str()?.to_owned(), pair[1].as_str()?.to_owned())))
         .collect()
 }

@@ -1,255 +1,224 @@
-//! Opens a connection for locks: a [`Link`]. It is used until it breaks; `master/reconnect.rs` opens the next one.
+//! Opens and probes a connection for locks. A [`Link`] holds what the probe has learned about the server, and never changes.
 //!
-//! `route.rs` chooses an address and dials it. `poll.rs`, `question.rs` and `witness_links.rs` find the master of a group or a slot.
-//! `cluster.rs` is what a client's slots share, and `partition_count.rs` checks how many there are.
-//! `identify.rs` finds out whether the server still has its data. `endpoint.rs` is what
-//! the links to one node share, and `time.rs` the node's clock.
+//! The probe checks that the server may vote: it must be a master of a supported version, and run the lock script for this user (R1).
+//!
+//! | file | job |
+//! |---|---|
+//! | `endpoint.rs` | how to reach the node, and what all its connections share |
+//! | `identify.rs` | finds out whether the server still has the data that it had before |
+//! | `window.rs` | the guard window that the nodes store |
+//! | `time.rs` | estimates the server's clock |
 
 pub(crate) mod endpoint;
 pub(crate) mod identify;
 pub(crate) mod time;
+pub(crate) mod window;
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
 use tokio_util::bytes::BytesMut;
-use tokio_util::sync::CancellationToken;
 
-use crate::node::{Fault, Reply, Unfit};
+use super::probe::finding::Finding;
+use super::probe::info::Info;
+use super::probe::{self, settings};
+use crate::node::{Fault, Unfit};
+use crate::protocol::node::event::{ConnectionId, Probed};
 use crate::protocol::set::incarnation::{IncarnationId, Process, Record};
 use crate::protocol::set::poll::Master;
 use crate::protocol::set::restart_guard::Guard;
-use crate::redis::connection::probe::finding::Finding;
-use crate::redis::connection::probe::info::Info;
-use crate::redis::connection::probe::{self, settings};
 use crate::redis::discovery::route::Route;
+use crate::redis::scripts::announcement;
 use crate::redis::scripts::lock::{self, Dialect, Target};
-use crate::redis::scripts::{announcement, answer};
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::connect_timeout::too_late;
 use crate::redis::wire::fault;
-use crate::redis::wire::resp::{self, Value};
+use crate::redis::wire::resp;
 use crate::redis::wire::socket::{Reader, Setup, Writer};
-use crate::sys::mutex::lock;
 use endpoint::Endpoint;
-use identify::Identity;
-use time::ServerTime;
+use time::{ClockSample, ServerTime};
 
 const LOG_TARGET: &str = "quorlock::redis::link";
 
+/// The facts about one connection and its server.
+#[derive(Clone)]
 pub(crate) struct Link {
-    /// The address that its server's name was resolved to. `None` if it has no name.
+    /// Assigned by the driver when it puts the connection to use.
+    pub(crate) id: ConnectionId,
+    /// The IP address that the server's host name resolved to. `None` if the URL has no host name.
     peer: Option<SocketAddr>,
-    /// For a Sentinel group: the configuration that named this server, and the addresses of its host.
-    named: Option<Arc<(Master, Addresses)>>,
-    /// Whether the server knows the lock script by its digest.
+    /// For a Sentinel group or a slot: the master that discovery named, and the resolver of that master's host name.
+    discovered: Option<Arc<(Master, Addresses)>>,
+    /// Whether the server accepts `EVALSHA` for the lock script.
     has_script: bool,
     time: Arc<ServerTime>,
-    /// Our times before and after the server's clock was read, and its reading. `None` if the clock is known already.
-    first_time: Option<(i64, i64, i64)>,
-    rejected_incarnation: Arc<Mutex<Option<IncarnationId>>>,
     process: Process,
     target: Target,
     warnings: Vec<String>,
-    served: AtomicBool,
-    /// Whether a cluster has sent a request elsewhere.
-    is_redirected: AtomicBool,
-    changed: CancellationToken,
 }
 
-/// A connection that has passed the probe, with its two halves.
+/// A connection that has passed the probe, and is not in use yet.
 pub(crate) struct Opened {
     pub(crate) link: Link,
     pub(crate) reader: Reader,
     pub(crate) writer: Writer,
-    /// How long its credentials are valid. `None` if they do not expire.
+    /// How long the connection's credentials are valid. `None` if they do not expire.
     pub(crate) valid_for: Option<Duration>,
+    /// The probe's reading of the server's clock. `None` if the probe was skipped.
+    clock_sample: Option<ClockSample>,
+}
+
+impl Opened {
+    /// Records this server as the node's, in place of the server of `current`. Fails if another node already uses this server, which
+    /// would then vote twice.
+    pub(crate) fn adopt(self, endpoint: &Endpoint, current: Option<&Link>) -> Result<Opened, Fault> {
+        let run_id = self.link.run_id();
+        let incarnation = self.link.incarnation().id;
+        endpoint
+            .run_ids
+            .enter(endpoint.number, &endpoint.name, run_id, incarnation)
+            .map_err(Fault::Unfit)?;
+        endpoint.record_use(incarnation);
+        if let Some(sample) = self.clock_sample {
+            if current.is_some_and(|current| current.run_id() != run_id) {
+                endpoint.time.reset(sample);
+            } else {
+                endpoint.time.add_sample(sample);
+            }
+        }
+        Ok(self)
+    }
 }
 
 impl Link {
-    /// Connects and probes (R1). Dropping the future closes what it had opened.
+    /// Finds the node's server, connects, and probes. Dropping the future closes the socket.
     ///
-    /// `closed` is a link that ended a moment ago. If the server is unchanged, the probe ends after `INFO`. So a client gets through
-    /// even where connections live for milliseconds.
-    pub(crate) async fn open(endpoint: &Endpoint, closed: Option<Arc<Link>>) -> Result<Opened, Fault> {
-        let opening = async {
+    /// If the server process is still that of `previous`, the probe ends after `INFO`. So requests get through even where a proxy closes
+    /// connections within milliseconds. If the server has the incarnation `rejected`, the probe replaces that incarnation.
+    pub(crate) async fn open(
+        endpoint: &Endpoint,
+        previous: Option<&Link>,
+        rejected: Option<IncarnationId>,
+    ) -> Result<Opened, Fault> {
+        with_connect_timeout(endpoint, async {
             let route = endpoint.route().await?;
-            let opened = Link::connect(endpoint, &route, closed.as_deref());
-            endpoint
-                .patience
-                .wait_for(opened)
-                .await
-                .map_err(|fault| of_master(&route, fault))
-        };
-        in_time(endpoint, opening).await
+            let connecting = Link::connect(endpoint, &route, previous, rejected);
+            let opened = endpoint.lock_connect_timeout.wait_for(connecting).await;
+            opened.map_err(|fault| name_master_in_fault(&route, fault))
+        })
+        .await
     }
 
-    /// Connects to one of these addresses and probes.
-    pub(crate) async fn open_at(endpoint: &Endpoint, found: Vec<SocketAddr>) -> Result<Opened, Fault> {
-        let opening = async {
-            let route = Route::to(&endpoint.node, endpoint.addresses.choose(found).await?, None).await?;
-            Link::connect(endpoint, &route, None).await
-        };
-        in_time(endpoint, opening).await
+    /// Connects to one of these addresses, and probes.
+    pub(crate) async fn open_at(
+        endpoint: &Endpoint,
+        addresses: Vec<SocketAddr>,
+        rejected: Option<IncarnationId>,
+    ) -> Result<Opened, Fault> {
+        with_connect_timeout(endpoint, async {
+            let peer = endpoint.addresses.choose(addresses).await?;
+            let route = Route::to(&endpoint.node, peer, None).await?;
+            Link::connect(endpoint, &route, None, rejected).await
+        })
+        .await
     }
 
-    async fn connect(endpoint: &Endpoint, route: &Route, closed: Option<&Link>) -> Result<Opened, Fault> {
-        let mut setup = endpoint.dial(route).await?;
-        let info = setup.ask(resp::command(&["INFO"])).await?;
+    async fn connect(
+        endpoint: &Endpoint,
+        route: &Route,
+        previous: Option<&Link>,
+        rejected: Option<IncarnationId>,
+    ) -> Result<Opened, Fault> {
+        let mut connection = endpoint.dial(route).await?;
+        let info = connection.ask(resp::command(&["INFO"])).await?;
         let info = Info::read(info.as_str().unwrap_or_default());
-        let link = match closed.and_then(|closed| closed.again(route, &info)) {
-            Some(link) => link,
-            None => Link::probe(&mut setup, &info, route, endpoint).await?,
+        let (link, clock_sample) = match previous {
+            // A flush goes unnoticed here, but each request checks the incarnation on the server (M1).
+            Some(previous)
+                if previous.is_same_process(&info) && previous.master() == route.master.as_ref() =>
+            {
+                let mut link = previous.clone();
+                link.peer = route.peer;
+                (link, None)
+            }
+            _ => {
+                let (link, sample) = Link::probe(&mut connection, &info, route, endpoint, rejected).await?;
+                (link, Some(sample))
+            }
         };
         tracing::debug!(target: LOG_TARGET, node = &*endpoint.name, version = info.version(), "node connected");
-        let (reader, writer) = setup.into_parts();
+        let (reader, writer) = connection.into_parts();
         Ok(Opened {
             link,
             reader,
             writer,
             valid_for: route.valid_for,
+            clock_sample,
         })
     }
 
-    /// Copies this link for a new connection. `None` if the server may have changed. Each request checks the record (M1).
-    fn again(&self, route: &Route, info: &Info) -> Option<Link> {
-        let is_same = !self.changed.is_cancelled() && probe::is_still(info, &self.process);
-        (is_same && self.master() == route.master.as_ref()).then(|| Link {
-            peer: route.peer,
-            named: self.named.clone(),
-            has_script: self.has_script,
-            time: self.time.clone(),
-            first_time: None,
-            rejected_incarnation: self.rejected_incarnation.clone(),
-            process: self.process.clone(),
-            target: self.target.clone(),
-            warnings: self.warnings.clone(),
-            served: AtomicBool::new(false),
-            is_redirected: AtomicBool::new(false),
-            changed: CancellationToken::new(),
-        })
-    }
-
-    /// Probes a server that has just been connected to: whether it may vote, and which incarnation it has (R1, R2).
+    /// Checks that the server may vote, and identifies its incarnation (R1, R2).
     async fn probe(
-        setup: &mut Setup,
+        connection: &mut Setup,
         info: &Info,
         route: &Route,
         endpoint: &Endpoint,
-    ) -> Result<Link, Fault> {
+        rejected: Option<IncarnationId>,
+    ) -> Result<(Link, ClockSample), Fault> {
         let is_slot = endpoint.node.slot().is_some();
-        let epoch = route
-            .master
-            .as_ref()
-            .filter(|_| !is_slot)
-            .map(|master| master.epoch);
+        // Only a Sentinel epoch identifies a fail-over. A cluster's epoch also rises when a master imports an unrelated slot.
+        let epoch = match &route.master {
+            Some(master) if !is_slot => Some(master.epoch),
+            _ => None,
+        };
         let process = probe::process(info, epoch, is_slot).map_err(Fault::Unfit)?;
         if info.text("loading") == Some("1") {
             return Err(Fault::Loading);
         }
-        let Identity {
-            record,
-            shortcoming,
-            time,
-        } = identify::identify(setup, endpoint, info, &process).await?;
-        let mut target = Target::new(&endpoint.prefix, endpoint.database(), record);
+        let identity = identify::identify(connection, endpoint, info, &process, rejected).await?;
+        let mut target = Target::new(&endpoint.prefix, endpoint.database(), identity.record);
         if is_slot {
             target.dialect = Dialect::Cluster {
                 has_sharded_channels: probe::has_sharded_channels(info),
             };
         }
-        let publish = if target.dialect.has_sharded_channels() {
-            "SPUBLISH"
-        } else {
-            "PUBLISH"
-        };
-        let channel = announcement::channel(&endpoint.prefix, endpoint.database());
-        let script = target.dialect.script();
-        // A call without requests changes nothing. It shows whether the server runs the script for this user (R1).
-        let empty_call = |digest| {
-            let mut call = BytesMut::new();
-            lock::encode(digest, &target, std::iter::empty(), &mut call);
-            call
-        };
-        let commands = vec![
-            resp::command(&[publish, &channel, ""]),
-            empty_call(Some(script.digest())),
-            // Other scripts go by their text, and so does this one after the server has lost it.
-            resp::eval("return 0", &[], &[]),
-        ];
-        let mut replies = setup.ask_all(commands).await?.into_iter();
-        let published = replies.next();
-        let mut has_script = matches!(replies.next(), Some(Ok(_)));
-        replies
-            .try_for_each(|reply| reply.map(drop))
-            .map_err(fault::of_first_script)?;
-        if !has_script {
-            // Without the right to load the script, each call carries its text.
-            let loaded = setup
-                .ask_all(vec![resp::command(&["SCRIPT", "LOAD", script.text()])])
-                .await?;
-            has_script = matches!(&loaded[..], [Ok(digest)] if digest.as_str() == Some(script.digest()));
-            let call = empty_call(has_script.then(|| script.digest()));
-            setup.ask(call).await.map_err(fault::of_first_script)?;
-        }
-        let may_publish = matches!(published, Some(Ok(_)));
-        let cannot_publish =
-            (!may_publish).then(|| settings::cannot_publish(publish, &endpoint.common_prefix));
+        let permissions = check_permissions(connection, endpoint, &target).await?;
         let eviction = settings::eviction(info);
-        // The restart guard covers the other findings. They are not logged, because a job may run every minute.
-        let marks_at_risk = eviction.as_ref().filter(|_| settings::may_evict_marks(info));
-        let logged = Vec::from_iter(
-            marks_at_risk
-                .into_iter()
-                .chain(&cannot_publish)
-                .map(Finding::to_string),
-        );
-        let findings = Vec::from_iter([eviction, shortcoming, cannot_publish].into_iter().flatten());
+        // The restart guard makes the other findings safe. They are not logged, because a job may connect every minute.
+        if let Some(finding) = &eviction
+            && settings::may_evict_marks(info)
+        {
+            endpoint.warn_of_setting(&finding.to_string());
+        }
+        if let Some(finding) = &permissions.cannot_publish {
+            endpoint.warn_of_setting(&finding.to_string());
+        }
+        let findings = [eviction, identity.persistence_finding, permissions.cannot_publish];
         let link = Link {
+            id: ConnectionId::default(),
             peer: route.peer,
-            named: route
+            discovered: route
                 .master
                 .clone()
                 .map(|master| Arc::new((master, Addresses::new(&route.config)))),
-            has_script,
+            has_script: permissions.has_script,
             time: endpoint.time.clone(),
-            first_time: Some(time),
-            rejected_incarnation: endpoint.rejected_incarnation.clone(),
             process,
             target,
-            warnings: findings.iter().map(Finding::to_string).collect(),
-            served: AtomicBool::new(false),
-            is_redirected: AtomicBool::new(false),
-            changed: CancellationToken::new(),
+            warnings: findings.iter().flatten().map(Finding::to_string).collect(),
         };
-        for warning in logged {
-            endpoint.warn_of_setting(&warning);
-        }
-        Ok(link)
+        Ok((link, identity.clock_sample))
     }
 
-    /// Assigns this server to the node, replacing the server of `before`. Fails if another node of the set has the same server.
-    pub(crate) fn adopt(&self, endpoint: &Endpoint, before: Option<&Link>) -> Result<(), Fault> {
-        let entered = endpoint.run_ids.enter(
-            endpoint.number,
-            &endpoint.name,
-            &self.process.run_id,
-            self.incarnation().id,
-        );
-        entered.map_err(Fault::Unfit)?;
-        endpoint.record_use(self.incarnation().id);
-        let Some((sent, received, time)) = self.first_time else {
-            return Ok(());
-        };
-        // Another server has another clock.
-        match before.is_some_and(|before| before.process.run_id != self.process.run_id) {
-            true => self.time.start_over(sent, received, time),
-            false => self.time.observe_between(sent, received, time),
+    /// Returns what the node's state machine needs to know about this connection.
+    pub(crate) fn probed(&self) -> Probed {
+        Probed {
+            id: self.id,
+            incarnation: self.incarnation().id,
+            warnings: self.warnings.clone(),
         }
-        Ok(())
     }
 
     pub(crate) fn run_id(&self) -> &Arc<str> {
@@ -260,191 +229,118 @@ impl Link {
         self.peer
     }
 
-    /// Returns the configuration of a Sentinel group that named this server.
+    /// Returns the master that discovery named when this connection was opened. `None` for a node with a fixed address.
     pub(crate) fn master(&self) -> Option<&Master> {
-        self.named.as_deref().map(|(master, _)| master)
+        self.discovered.as_deref().map(|(master, _)| master)
     }
 
-    /// Returns the addresses of the name that led to this server.
+    /// Returns the resolver of the host name that led to this server.
     pub(crate) fn addresses<'a>(&'a self, endpoint: &'a Endpoint) -> &'a Addresses {
-        self.named
-            .as_deref()
-            .map_or(&endpoint.addresses, |(_, addresses)| addresses)
-    }
-
-    /// Fails unless a new poll confirms this server as the master of its group or slot (G2). Other nodes need no confirmation.
-    pub(crate) async fn confirm(&self, endpoint: &Endpoint) -> Result<(), Fault> {
-        let Some(witnesses) = &endpoint.witnesses else {
-            return Ok(());
-        };
-        let master = endpoint.with_partition_count(witnesses.master()).await?;
-        if self.master() == Some(&master) {
-            return Ok(());
+        match self.discovered.as_deref() {
+            Some((_, addresses)) => addresses,
+            None => &endpoint.addresses,
         }
-        tracing::info!(target: LOG_TARGET, node = &*endpoint.name, %master, epoch = master.epoch, "fail-over: another master is named");
-        self.reprobe();
-        Err(may_have_changed())
     }
 
-    /// Ends this link, so that the node is found and probed again.
-    pub(crate) fn reprobe(&self) {
-        self.changed.cancel();
-    }
-
-    /// Returns whether the connection is about to be closed, so that the server is probed again.
-    pub(crate) fn awaits_probe(&self) -> bool {
-        self.changed.is_cancelled()
-    }
-
-    pub(crate) fn warnings(&self) -> &[String] {
-        &self.warnings
-    }
-
-    /// Returns the record of the incarnation that the connection leads to.
+    /// Returns the server's incarnation record, as the probe has read it.
     pub(crate) fn incarnation(&self) -> &Record {
         &self.target.record
-    }
-
-    /// Returns the restart guard's objection to a lock. `None` if there is none, or if the node's clock is not known.
-    pub(crate) fn too_early(&self, guard: &Guard, own: Option<Duration>) -> Option<Fault> {
-        // Not the best guess: a caller that has waited for the guard may have only one attempt.
-        let now = self.time.earliest()?;
-        self.target
-            .too_early(guard, guard.locks_from(self.incarnation(), own), now)
-    }
-
-    /// Returns the script's digest on this server. `None` if calls must carry its text.
-    pub(crate) fn digest(&self) -> Option<&str> {
-        self.has_script.then(|| self.target.dialect.script().digest())
-    }
-
-    /// Decodes the script's answer to the call that was sent at `sent`. Learns the node's clock from it.
-    pub(crate) fn replies<'a>(
-        &self,
-        sent: i64,
-        answer: Value,
-        items: impl ExactSizeIterator<Item = lock::Item<'a>> + Clone,
-    ) -> Result<Vec<Result<Reply, Fault>>, Fault> {
-        let answer =
-            answer::read(answer, &self.target, items).inspect_err(|_| self.mark_replies_unmatched())?;
-        if let Some(node_time) = answer.node_time {
-            self.time.observe(sent, node_time);
-        }
-        answer
-            .replies
-            .iter()
-            .for_each(|reply| self.reprobe_if_changed(reply.as_ref().err()));
-        Ok(answer.replies)
-    }
-
-    /// Has the connection replaced: an answer of the wrong shape may belong to another request, and so may all later ones.
-    fn mark_replies_unmatched(&self) {
-        self.changed.cancel();
-    }
-
-    /// Returns a reply; an error as the fault that it stands for. After a redirection, the slot's server is looked for again.
-    pub(crate) fn result(&self, reply: Value) -> Result<Value, Fault> {
-        match reply.into_result() {
-            Err(Fault::Unfit(Unfit::ClusterMember)) if self.target.dialect != Dialect::Standalone => {
-                self.is_redirected.store(true, Relaxed);
-                self.reprobe();
-                Err(slot_is_moving())
-            }
-            result => result,
-        }
-    }
-
-    /// Returns the reply to a request for locks; an error as the fault that it stands for.
-    pub(crate) fn examine(&self, reply: Value) -> Result<Value, Fault> {
-        let reply = self.result(reply);
-        match &reply {
-            Ok(_) => self.served.store(true, Relaxed),
-            Err(fault) => self.reprobe_if_changed(Some(fault)),
-        }
-        reply
-    }
-
-    /// Has the server probed again if the fault shows that its role, its rights or its incarnation have changed (R1, M1).
-    pub(crate) fn reprobe_if_changed(&self, fault: Option<&Fault>) {
-        if matches!(
-            fault,
-            Some(
-                Fault::OtherMemory
-                    | Fault::ReadOnly
-                    | Fault::MasterDown
-                    | Fault::ClusterDown
-                    | Fault::Unfit(_)
-                    | Fault::Auth { .. }
-            )
-        ) {
-            self.changed.cancel();
-        }
-    }
-
-    /// Has the server probed again if `INFO` shows another process, role or history: it may have been a replica (R1).
-    pub(crate) fn check_process(&self, info: &Info) -> Result<(), Fault> {
-        if !probe::is_still(info, &self.process) {
-            self.changed.cancel();
-            return Err(may_have_changed());
-        }
-        Ok(())
     }
 
     pub(crate) fn target(&self) -> &Target {
         &self.target
     }
 
-    /// Rejects the server's incarnation, because its data or its clock was put back. The next probe starts a new one.
-    pub(crate) fn reject_incarnation(&self) {
-        *lock(&self.rejected_incarnation) = Some(self.incarnation().id);
-        self.changed.cancel();
+    /// Returns the lock script's digest, or `None` if each call must carry the script's text.
+    pub(crate) fn digest(&self) -> Option<&str> {
+        self.has_script.then(|| self.target.dialect.script().digest())
     }
 
-    /// Returns whether a request for a lock has been answered.
-    pub(crate) fn has_served(&self) -> bool {
-        self.served.load(Relaxed)
+    /// Returns whether `INFO` shows the same process as during the probe, and that this process has been a master ever since (R1).
+    pub(crate) fn is_same_process(&self, info: &Info) -> bool {
+        probe::is_still(info, &self.process)
     }
 
-    /// Waits until the server must be probed again (R1).
-    pub(crate) async fn changed(&self) -> Fault {
-        self.changed.cancelled().await;
-        match self.is_redirected.load(Relaxed) {
-            true => slot_is_moving(),
-            false => may_have_changed(),
-        }
+    /// Returns the restart guard's fault, or `None` if the guard is over or the server's clock is unknown.
+    pub(crate) fn guard_fault(&self, guard: &Guard, own_window: Option<Duration>) -> Option<Fault> {
+        // Use the lower bound of the server's time: a caller that has waited for the guard may make only one attempt.
+        let now = self.time.earliest()?;
+        self.target
+            .too_early(guard, guard.locks_from(self.incarnation(), own_window), now)
     }
 }
 
-fn slot_is_moving() -> Fault {
-    fault::disconnected(
-        "the slot is moving to another master; if that lasts, let redis-cli --cluster fix finish the move"
-            .into(),
-    )
+/// The optional permissions of the Redis user.
+struct Permissions {
+    has_script: bool,
+    cannot_publish: Option<Finding>,
 }
 
-fn may_have_changed() -> Fault {
-    fault::disconnected("the server may have changed, so it is probed again".into())
+/// Runs the lock script without any request, which changes nothing. Fails if the user may not run that script (R1).
+async fn check_permissions(
+    connection: &mut Setup,
+    endpoint: &Endpoint,
+    target: &Target,
+) -> Result<Permissions, Fault> {
+    let publish = if target.dialect.has_sharded_channels() {
+        "SPUBLISH"
+    } else {
+        "PUBLISH"
+    };
+    let channel = announcement::channel(&endpoint.prefix, endpoint.database());
+    let script = target.dialect.script();
+    let commands = vec![
+        resp::command(&[publish, &channel, ""]),
+        empty_call(target, Some(script.digest())),
+        // `EVAL` is required: the other scripts use it, and so does the lock script after a `SCRIPT FLUSH`.
+        resp::eval("return 0", &[], &[]),
+    ];
+    let mut replies = connection.ask_all(commands).await?.into_iter();
+    let may_publish = matches!(replies.next(), Some(Ok(_)));
+    let mut has_script = matches!(replies.next(), Some(Ok(_)));
+    if let Some(Err(fault)) = replies.next() {
+        return Err(fault::of_first_script(fault));
+    }
+    if !has_script {
+        // Without the permission for `SCRIPT LOAD`, each call carries the script's text.
+        let load = resp::command(&["SCRIPT", "LOAD", script.text()]);
+        let loaded = connection.ask_all(vec![load]).await?;
+        has_script = matches!(&loaded[..], [Ok(digest)] if digest.as_str() == Some(script.digest()));
+        let call = empty_call(target, has_script.then(|| script.digest()));
+        connection.ask(call).await.map_err(fault::of_first_script)?;
+    }
+    Ok(Permissions {
+        has_script,
+        cannot_publish: (!may_publish).then(|| settings::cannot_publish(publish, &endpoint.common_prefix)),
+    })
 }
 
-/// Names the master in the fault of a group or a slot, because the node's name does not. A fail-over mends these faults.
-fn of_master(route: &Route, fault: Fault) -> Fault {
+fn empty_call(target: &Target, digest: Option<&str>) -> BytesMut {
+    let mut call = BytesMut::new();
+    lock::encode(digest, target, std::iter::empty(), &mut call);
+    call
+}
+
+/// Adds the master's address to a fault of a Sentinel group or a slot, whose node name does not show that address. These faults
+/// become `Disconnected`, because a fail-over resolves them.
+fn name_master_in_fault(route: &Route, fault: Fault) -> Fault {
     match (&route.master, &fault) {
         (Some(master), Fault::Disconnected { reason }) => {
-            fault::disconnected(format!("its master {master}: {reason}").into())
+            Fault::disconnected(format!("its master {master}: {reason}"))
         }
         (Some(master), Fault::Unfit(Unfit::Replica)) => {
-            fault::disconnected(format!("{master} is still named as its master, but is a replica").into())
+            Fault::disconnected(format!("{master} is still named as its master, but is a replica"))
         }
-        (Some(_), Fault::Unfit(Unfit::ClusterMember)) if route.is_slot => slot_is_moving(),
+        (Some(_), Fault::Unfit(Unfit::ClusterMember)) if route.is_slot => Fault::slot_moving(),
         _ => fault,
     }
 }
 
-/// Limits the whole opening, because name servers and credentials providers may be slow, too.
-async fn in_time<T>(
+/// Applies the connect timeout to all steps together, because DNS and credential providers can be slow, too.
+async fn with_connect_timeout(
     endpoint: &Endpoint,
-    opening: impl Future<Output = Result<T, Fault>>,
-) -> Result<T, Fault> {
+    opening: impl Future<Output = Result<Opened, Fault>>,
+) -> Result<Opened, Fault> {
     timeout(endpoint.timeout, opening)
         .await
         .unwrap_or_else(|_| Err(too_late(endpoint.timeout)))

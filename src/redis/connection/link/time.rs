@@ -1,4 +1,7 @@
-//! A node's clock, learned from its answers over all its connections (A9, F5).
+//! The client's estimate of one node's clock, from the timestamps in the node's replies (A9, F5).
+//!
+//! Keys expire by the server's clock, so the client must notice when that clock jumps. Server times are in microseconds since 1970.
+//! Local times are in microseconds of the client's uptime.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -6,30 +9,58 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::protocol::node::uptime::Uptime;
 use crate::protocol::node_clock::NodeClock;
 use crate::sys::clock::{Clock, Moment};
 use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::redis::link::time";
 
-/// One node's clock, as far as it is known. Its times are microseconds since 1970, ours since a fixed point.
+/// Measures [`Uptime`]. The nodes of a set and their heartbeat share one, so that their times are comparable.
+#[derive(Clone, Debug)]
+pub(crate) struct UptimeClock {
+    pub(crate) clock: Clock,
+    started: Moment,
+}
+
+impl UptimeClock {
+    pub(crate) fn start(clock: Clock) -> UptimeClock {
+        UptimeClock {
+            started: clock.now(),
+            clock,
+        }
+    }
+
+    pub(crate) fn now(&self) -> Uptime {
+        Uptime(self.clock.now().since(self.started))
+    }
+}
+
+/// One reading of a server's clock, which was taken between two local times.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClockSample {
+    pub(crate) sent: i64,
+    pub(crate) received: i64,
+    pub(crate) server_time: i64,
+}
+
 #[derive(Debug)]
 pub(crate) struct ServerTime {
     node: Arc<str>,
-    clock: Clock,
-    epoch: Moment,
-    seen: Mutex<Option<NodeClock>>,
-    advanced: AtomicU64,
+    local: UptimeClock,
+    /// `None` before the first reply.
+    estimate: Mutex<Option<NodeClock>>,
+    /// The sum of the server clock's forward jumps, in microseconds.
+    jumped_forward: AtomicU64,
 }
 
 impl ServerTime {
-    pub(crate) fn new(node: Arc<str>, clock: Clock) -> Self {
+    pub(crate) fn new(node: Arc<str>, local: UptimeClock) -> Self {
         ServerTime {
             node,
-            epoch: clock.now(),
-            clock,
-            seen: Mutex::default(),
-            advanced: AtomicU64::new(0),
+            local,
+            estimate: Mutex::default(),
+            jumped_forward: AtomicU64::new(0),
         }
     }
 
@@ -37,105 +68,104 @@ impl ServerTime {
         &self.node
     }
 
-    /// Returns our time.
+    /// Returns the local time in microseconds.
     pub(crate) fn now(&self) -> i64 {
-        self.micros(self.clock.now())
+        micros(self.local.now().0)
     }
 
-    /// Converts a recent instant to our time, see [`Clock::roughly`]. The result may be too early, which widens an interval or gets a
-    /// request refused as late.
-    pub(crate) fn at(&self, now: Instant) -> i64 {
-        self.micros(self.moment(now))
+    /// Converts a recent instant without reading a clock, which matters for each request. Right after the machine has resumed from
+    /// suspension, the result may be too early. That is safe: it widens the estimate's error, or gets a request rejected as late.
+    pub(crate) fn uptime(&self, now: Instant) -> Uptime {
+        Uptime(self.local.clock.roughly(now).since(self.local.started))
     }
 
-    /// Converts a recent instant to a moment, as exactly as [`at`](Self::at).
-    pub(crate) fn moment(&self, now: Instant) -> Moment {
-        self.clock.roughly(now)
+    /// Returns [`uptime`](Self::uptime) in microseconds.
+    pub(crate) fn micros_at(&self, now: Instant) -> i64 {
+        micros(self.uptime(now).0)
     }
 
-    fn micros(&self, moment: Moment) -> i64 {
-        i64::try_from(moment.since(self.epoch).as_micros()).unwrap_or(i64::MAX)
+    /// Records the timestamp in a reply that has just arrived, to a request that was sent at the local time `sent`.
+    pub(crate) fn observe(&self, sent: i64, server_time: i64) {
+        self.add_sample(ClockSample {
+            sent,
+            received: self.now(),
+            server_time,
+        });
     }
 
-    /// Records that the clock showed `time` between our time `sent` and now.
-    pub(crate) fn observe(&self, sent: i64, time: i64) {
-        self.observe_between(sent, self.now(), time);
+    /// Discards the estimate, and starts from this sample. Another server's different clock is not a jump.
+    pub(crate) fn reset(&self, sample: ClockSample) {
+        *self.estimated() = Some(NodeClock::new(sample.sent, sample.received, sample.server_time));
     }
 
-    /// Replaces the clock by that of another server, which showed `time` between these times of ours.
-    pub(crate) fn start_over(&self, sent: i64, received: i64, time: i64) {
-        *self.seen() = Some(NodeClock::new(sent, received, time));
-    }
-
-    /// Records that the clock showed `time` between these times of ours.
-    pub(crate) fn observe_between(&self, sent: i64, received: i64, time: i64) {
-        let step = {
-            let mut seen = self.seen();
-            match seen.as_mut() {
-                Some(seen) => seen.observe(sent, received, time),
-                None => {
-                    *seen = Some(NodeClock::new(sent, received, time));
-                    None
-                }
-            }
+    /// Refines the estimate. If the sample contradicts it, the server's clock has jumped.
+    pub(crate) fn add_sample(&self, sample: ClockSample) {
+        let mut estimate = self.estimated();
+        let Some(clock) = estimate.as_mut() else {
+            *estimate = Some(NodeClock::new(sample.sent, sample.received, sample.server_time));
+            return;
         };
-        let Some(step) = step else { return };
-        let by = Duration::from_micros(step.unsigned_abs());
-        if step > 0 {
-            tracing::warn!(
-                target: LOG_TARGET,
-                node = &*self.node,
-                ?by,
-                "clock was put forward: its keys expire early"
-            );
-            // Saturates, so that it never falls.
-            let _ = self.advanced.fetch_update(Relaxed, Relaxed, |advanced| {
-                Some(advanced.saturating_add(step.unsigned_abs()))
-            });
-            self.clock.jumped();
-        } else {
-            tracing::warn!(
-                target: LOG_TARGET,
-                node = &*self.node,
-                ?by,
-                "clock was put back: its keys expire late"
-            );
+        let jump = clock.observe(sample.sent, sample.received, sample.server_time);
+        drop(estimate);
+        if let Some(jump) = jump {
+            self.record_jump(jump);
         }
     }
 
-    /// Returns how far the clock has been put forward so far.
-    pub(crate) fn advanced(&self) -> Duration {
-        Duration::from_micros(self.advanced.load(Relaxed))
+    fn record_jump(&self, jump: i64) {
+        let by = Duration::from_micros(jump.unsigned_abs());
+        if jump <= 0 {
+            tracing::warn!(target: LOG_TARGET, node = &*self.node, ?by, "clock was put back: keys on this node expire later than planned");
+            return;
+        }
+        tracing::warn!(target: LOG_TARGET, node = &*self.node, ?by, "clock was put forward: keys on this node expire earlier than planned");
+        // Saturating, because leases rely on this sum never falling.
+        let _ = self.jumped_forward.fetch_update(Relaxed, Relaxed, |sum| {
+            Some(sum.saturating_add(jump.unsigned_abs()))
+        });
+        self.local.clock.jumped();
     }
 
-    /// Returns the best guess of the clock's time now. `None` before the first answer.
+    /// Returns how far the server's clock has jumped forward in total.
+    pub(crate) fn jumped_forward(&self) -> Duration {
+        Duration::from_micros(self.jumped_forward.load(Relaxed))
+    }
+
+    /// Returns the most likely current time of the server, or `None` before the first reply.
     pub(crate) fn estimate(&self) -> Option<u64> {
-        let now = self.at(Instant::now());
-        let time = self.seen().as_ref()?.estimate(now);
+        let now = self.micros_at(Instant::now());
+        let time = self.estimated().as_ref()?.estimate(now);
         u64::try_from(time).ok()
     }
 
-    /// Returns the time that the clock has reached for sure. `None` before the first answer.
+    /// Returns a lower bound of the server's current time, or `None` before the first reply.
     pub(crate) fn earliest(&self) -> Option<i64> {
-        let (now, seen) = (self.at(Instant::now()), (*self.seen())?);
-        Some(seen.latest(now).saturating_sub(seen.uncertainty(now)))
+        let now = self.micros_at(Instant::now());
+        let clock = (*self.estimated())?;
+        Some(clock.latest(now).saturating_sub(clock.uncertainty(now)))
     }
 
-    /// Returns the last moment, on the node's clock, for a request that has `budget` from our time `now` (A9).
-    pub(crate) fn latest(&self, now: i64, budget: Duration) -> i64 {
-        let budget = i64::try_from(budget.as_micros()).unwrap_or(i64::MAX);
-        let latest = self.seen().as_ref().map_or(0, |seen| seen.latest(now));
-        latest.saturating_add(budget)
+    /// Returns the server time after which a request that is made `now` with this timeout must be rejected (A9).
+    pub(crate) fn deadline(&self, now: Uptime, timeout: Duration) -> i64 {
+        let latest = self
+            .estimated()
+            .as_ref()
+            .map_or(0, |clock| clock.latest(micros(now.0)));
+        latest.saturating_add(micros(timeout))
     }
 
-    /// Returns how much later than its budget a request that is sent now may still act (A9). `None` before the first answer.
-    pub(crate) fn late_by(&self) -> Option<Duration> {
-        let now = self.at(Instant::now());
-        let uncertainty = self.seen().as_ref()?.uncertainty(now);
+    /// Returns the estimate's error: how long after its timeout a request may still be executed. `None` before the first reply.
+    pub(crate) fn uncertainty(&self) -> Option<Duration> {
+        let now = self.micros_at(Instant::now());
+        let uncertainty = self.estimated().as_ref()?.uncertainty(now);
         Some(Duration::from_micros(u64::try_from(uncertainty).unwrap_or(0)))
     }
 
-    fn seen(&self) -> MutexGuard<'_, Option<NodeClock>> {
-        lock(&self.seen)
+    fn estimated(&self) -> MutexGuard<'_, Option<NodeClock>> {
+        lock(&self.estimate)
     }
+}
+
+fn micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }

@@ -1,4 +1,4 @@
-//! Several requests of one caller, which go out in one call (C1).
+//! Holds the queue back while one caller adds several requests, so that the server executes them in one script call (C1).
 
 use super::Pipeline;
 
@@ -7,7 +7,7 @@ struct Batch<'a>(&'a Pipeline);
 
 impl Pipeline {
     /// Holds requests back until the returned value is dropped.
-    pub(in crate::redis) fn batch(&self) -> impl Send + '_ {
+    pub(crate) fn batch(&self) -> impl Send + '_ {
         self.state().open_batches += 1;
         Batch(self)
     }
@@ -19,7 +19,7 @@ impl Drop for Batch<'_> {
         state.open_batches -= 1;
         // Send even if another thread has a batch open: overlapping batches must not stall the pipeline for ever.
         while state.has_room() && !state.queue.is_empty() {
-            self.0.send_next(&mut state);
+            self.0.send_queued(&mut state);
         }
     }
 }

@@ -1,96 +1,112 @@
-//! A pipeline's connection, its queue, and what is in flight.
+//! The data behind a pipeline's mutex: the node's state machine, the socket's writing half, the queue, and the calls in flight.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
 
-use super::admission::Admission;
-use super::call::{InFlight, PendingRequest};
+use super::call::{InFlight, PendingRequest, connection_ended};
 use crate::node::Fault;
-use crate::protocol::set::incarnation::IncarnationId;
+use crate::protocol::node::event::Action;
+use crate::protocol::node::machine::NodeMachine;
 use crate::redis::connection::link::Link;
+use crate::redis::wire::resp::Value;
 use crate::redis::wire::socket::Writer;
 
-/// From this length on, the queue is searched for requests whose caller has given up.
-pub(super) const LONG_QUEUE: usize = 1_024;
-/// Most calls in flight from the queue. More would only make the batches smaller.
-const MOST_CALLS: usize = 2;
+/// A shorter queue is not searched for abandoned requests.
+pub(super) const MIN_PRUNE_LENGTH: usize = 1_024;
+/// The maximum number of script calls in flight. Allowing more would only make each batch smaller.
+const MAX_CALLS_IN_FLIGHT: usize = 2;
 
-/// The state behind a pipeline's mutex.
 pub(super) struct State {
-    pub(super) up: Option<(Arc<Link>, Writer)>,
-    pub(super) down: Fault,
-    pub(super) admission: Admission,
-    /// Whether a good connection was closed, and the next one has neither failed nor been admitted.
-    pub(super) is_returning: bool,
-    /// The incarnation that the last connection led to.
-    pub(super) incarnation: Option<IncarnationId>,
+    pub(super) node: NodeMachine,
+    /// Present exactly while the machine is connected.
+    pub(super) socket: Option<(Arc<Link>, Writer)>,
+    /// A failed write, kept until the driver's task sees it.
+    pub(super) write_error: Option<Fault>,
+
     pub(super) queue: VecDeque<PendingRequest>,
+    /// The queue length at which abandoned requests are removed next.
     pub(super) prune_at: usize,
-    /// The number of callers that are still adding requests for one call.
+    /// The number of callers that are still adding requests to a batch. The queue is held back meanwhile.
     pub(super) open_batches: usize,
-    /// The calls in flight, in the order in which the replies come.
+    /// In the order in which they were sent, which is also the order of their replies.
     pub(super) in_flight: VecDeque<InFlight>,
-    /// When the connection was made, or the last reply came (T4).
-    pub(super) heard: Instant,
-    pub(super) has_answered: bool,
-    /// The task that serves the connection. Woken when there may be something to send, or a silence to watch.
-    pub(super) task: Waker,
-    /// When the serving task checks for a silent connection (T4). `None` if it does not.
-    pub(super) watched_until: Option<Instant>,
-    /// Why the connection cannot be written to any more.
-    pub(super) broken: Option<Fault>,
+    /// When the last reply arrived, or else when the connection was opened.
+    pub(super) last_reply: Instant,
+    /// When the driver's timer for overdue replies fires. `None` if that timer is not armed.
+    pub(super) silence_deadline: Option<Instant>,
+
+    /// Wakes the driver's task.
+    pub(super) driver: Waker,
+    /// The machine's actions that the driver has not carried out yet.
+    pub(super) actions: Vec<Action>,
+    /// Whether the machine has changed since the driver last took its actions and read its timeout.
+    pub(super) needs_driver: bool,
 }
 
 impl State {
-    pub(super) fn new() -> State {
+    pub(super) fn new(node: NodeMachine) -> State {
         State {
-            up: None,
-            down: Fault::Disconnected {
-                reason: "no answer yet".into(),
-            },
-            admission: Admission::pending(),
-            is_returning: false,
-            incarnation: None,
+            node,
+            socket: None,
+            write_error: None,
             queue: VecDeque::new(),
-            prune_at: LONG_QUEUE,
+            prune_at: MIN_PRUNE_LENGTH,
             open_batches: 0,
             in_flight: VecDeque::new(),
-            heard: Instant::now(),
-            has_answered: false,
-            task: Waker::noop().clone(),
-            watched_until: None,
-            broken: None,
+            last_reply: Instant::now(),
+            silence_deadline: None,
+            driver: Waker::noop().clone(),
+            actions: Vec::new(),
+            needs_driver: false,
         }
+    }
+
+    /// Wakes the driver, so that it carries out these actions and reads the machine's timeout again.
+    pub(super) fn call_driver(&mut self, actions: Vec<Action>) {
+        self.actions.extend(actions);
+        self.needs_driver = true;
+        self.driver.wake_by_ref();
     }
 
     pub(super) fn link(&self) -> Option<&Arc<Link>> {
-        self.up.as_ref().map(|(link, _)| link)
-    }
-
-    /// Returns the objection to a lock, or the restart guard's. The guard's replaces `Unregistered` and `Unsettled`: a client need not
-    /// be registered during the guard.
-    pub(super) fn or_too_early(&self, objection: Option<Fault>, own: Option<Duration>) -> Option<Fault> {
-        let too_early = || self.link()?.too_early(&self.admission.guard, own);
-        match objection {
-            None => too_early(),
-            Some(Fault::Unregistered | Fault::Unsettled { .. }) if self.admission.fresh_until.is_some() => {
-                too_early().or(objection)
-            }
-            other => other,
-        }
+        self.socket.as_ref().map(|(link, _)| link)
     }
 
     pub(super) fn is_current(&self, link: &Arc<Link>) -> bool {
         self.link().is_some_and(|current| Arc::ptr_eq(current, link))
     }
 
-    /// Returns whether a request may be sent at once: nothing is queued, fewer than `MOST_CALLS` calls are in flight, and none is
-    /// a batch. So a release goes out at once to a node that has not answered the acquire yet.
+    /// Returns why there is no connection.
+    pub(super) fn offline_fault(&self) -> Fault {
+        self.node
+            .offline_fault()
+            .cloned()
+            .unwrap_or_else(connection_ended)
+    }
+
+    /// Returns the restart guard's fault, if the guard still keeps the node from granting locks.
+    pub(super) fn guard_fault(&self, own_window: Option<Duration>) -> Option<Fault> {
+        self.link()?.guard_fault(&self.node.admission().guard, own_window)
+    }
+
+    /// Replaces a fault about the client's registration by the restart guard's fault, which lasts longer and explains more. A client
+    /// may deliberately stay unregistered during the guard.
+    pub(super) fn prefer_guard_fault(&self, fault: Fault, own_window: Option<Duration>) -> Fault {
+        let knows_guard = self.node.admission().fresh_until.is_some();
+        if knows_guard && matches!(fault, Fault::Unregistered | Fault::Unsettled { .. }) {
+            return self.guard_fault(own_window).unwrap_or(fault);
+        }
+        fault
+    }
+
+    /// Returns whether a request may bypass the queue. One single request may be in flight, so that a release need not wait for a
+    /// slow node's reply to the acquire.
     pub(super) fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.may_send() && !self.in_flight.iter().any(InFlight::is_batch)
     }
@@ -100,43 +116,68 @@ impl State {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.in_flight.iter().filter(|pending| pending.is_call()).count() < MOST_CALLS
+        self.in_flight.iter().filter(|sent| sent.is_call()).count() < MAX_CALLS_IN_FLIGHT
     }
 
-    /// Appends a command to the buffer of this connection. If another connection is in use by now, drops `pending`.
-    pub(super) fn put(&mut self, link: &Arc<Link>, pending: InFlight, encode: impl FnOnce(&mut BytesMut)) {
-        if !self.is_current(link) {
-            return;
+    pub(super) fn enqueue(&mut self, request: PendingRequest) {
+        // While a node hangs, callers time out and leave their requests behind. Pruning bounds the queue's memory.
+        if self.queue.len() >= self.prune_at {
+            self.queue.retain(|request| !request.is_abandoned());
+            self.prune_at = MIN_PRUNE_LENGTH.max(2 * self.queue.len());
         }
-        if let Some((_, writer)) = &mut self.up {
-            encode(writer.next_command());
-            self.watch(pending);
+        self.queue.push_back(request);
+        if self.may_send() {
+            self.driver.wake_by_ref();
         }
     }
 
-    /// Adds a call or command to those in flight.
-    pub(super) fn watch(&mut self, pending: InFlight) {
-        let due = pending.sent + pending.suspect_after;
-        if self.watched_until.is_none_or(|until| due < until) {
-            self.task.wake_by_ref();
+    /// Writes plain commands, and returns the receivers of their replies. If `link` was replaced, the receivers fail.
+    pub(super) fn send_commands(
+        &mut self,
+        link: &Arc<Link>,
+        commands: &[BytesMut],
+    ) -> Vec<oneshot::Receiver<Result<Value, Fault>>> {
+        let now = Instant::now();
+        let mut receivers = Vec::with_capacity(commands.len());
+        for command in commands {
+            let (sender, receiver) = oneshot::channel();
+            receivers.push(receiver);
+            if let Some((current, writer)) = &mut self.socket
+                && Arc::ptr_eq(current, link)
+            {
+                writer.next_command().extend_from_slice(command);
+                self.track(InFlight::command(sender, now));
+            }
         }
-        self.in_flight.push_back(pending);
+        self.flush();
+        receivers
     }
 
-    /// Returns when the connection becomes suspect unless a reply comes (T4). `None` if nothing is in flight.
-    pub(super) fn suspect_from(&self) -> Option<Instant> {
-        let due = |pending: &InFlight| self.heard.max(pending.sent) + pending.suspect_after;
-        self.in_flight.iter().map(due).min()
+    /// Records a call or command as in flight, and wakes the driver if its timer would miss the overdue reply.
+    pub(super) fn track(&mut self, sent: InFlight) {
+        let due = sent.sent + sent.max_silence;
+        if self.silence_deadline.is_none_or(|armed| due < armed) {
+            self.driver.wake_by_ref();
+        }
+        self.in_flight.push_back(sent);
     }
 
-    /// Sends what the socket takes at once. The serving task sends the rest.
+    /// Returns when a reply becomes overdue, or `None` if nothing is in flight. Any reply restarts the wait (T4).
+    pub(super) fn overdue_at(&self) -> Option<Instant> {
+        self.in_flight
+            .iter()
+            .map(|sent| self.last_reply.max(sent.sent) + sent.max_silence)
+            .min()
+    }
+
+    /// Writes as much as the socket accepts without blocking. The driver's task writes the rest.
     pub(super) fn flush(&mut self) {
-        if let Some((_, writer)) = &mut self.up
+        if let Some((_, writer)) = &mut self.socket
             && !writer.is_flushed()
-            && let Poll::Ready(Err(fault)) = writer.poll_flush(&mut Context::from_waker(&self.task))
+            && let Poll::Ready(Err(fault)) = writer.poll_flush(&mut Context::from_waker(&self.driver))
         {
-            self.broken = Some(fault);
-            self.task.wake_by_ref();
+            self.write_error = Some(fault);
+            self.driver.wake_by_ref();
         }
     }
 }

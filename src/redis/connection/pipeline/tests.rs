@@ -5,9 +5,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use crate::node::{
-    Action, ClientId, Connector, Fencing, LocalClient, Node, NodeState, OwnerToken, Reply, Request,
-};
+use crate::node::{Action, ClientId, Connector, Fencing, LocalClient, NodeState, OwnerToken, Reply, Request};
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::token::FencingToken;
 use crate::redis::{AddressBook, NodeConfig, Participation, RedisConnector, Rules, Settings};
@@ -16,9 +14,9 @@ use crate::testing::testbed::Testbed;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An acquire that is sent again may be behind its own deletion. "No such key" is then not final (A6).
+/// A resent acquire may arrive after its own deletion, so a deletion that finds no key proves nothing (A6).
 #[tokio::test]
-async fn an_acquire_that_is_sent_again_changes_the_number_of_the_connection() {
+async fn resent_acquire_changes_the_generation() {
     let testbed = Testbed::start(1).await.unwrap();
     let config = NodeConfig::from_url(&testbed.urls()[0]).unwrap();
     let clock = Clock::new(machine());
@@ -55,12 +53,16 @@ async fn an_acquire_that_is_sent_again_changes_the_number_of_the_connection() {
         &clock,
         CancellationToken::new(),
     );
-    connector.connect(&view.members(), &view.into());
+    let nodes = connector.connect(&view.members(), &view.into());
     connector.start_heartbeats(Default::default());
-    let set = connector.connected();
-    let node = &set[0];
-    let is_up = |state: &NodeState| matches!(state, NodeState::Up { .. });
-    node.watch().wait_for(is_up).await.unwrap();
+    let node = &nodes[0];
+    loop {
+        let changed = connector.health_changed().unwrap();
+        if matches!(node.status(), NodeState::Up { .. }) {
+            break;
+        }
+        changed.await;
+    }
     let acquire = async |key: &str| {
         let before = node.connection();
         let fencing = Fencing {

@@ -1,7 +1,8 @@
-//! Subscriptions to announcements (W2), on a connection of their own (T5): it opens for the first listener and closes some time
-//! after the last has left. On the lock connection, any publisher could delay replies.
+//! The task that keeps one node's subscriptions alive, so that waiters hear at once when a lock is released (W2).
+//!
+//! It has a connection of its own, because on the connection for locks any publisher could delay replies (T5). That connection opens for
+//! the first listener, and closes some time after the last listener has left.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,30 +19,26 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::fred_client;
+use super::listeners::{Change, Listeners, Order, Subscription};
 use super::subscriber::{Subscriber, Subscribers};
 use crate::node::{Fault, Listener, Listening};
 use crate::protocol::backoff::Backoff;
+use crate::protocol::timeouts::{
+    MAX_PUBSUB_RECONNECT_DELAY, MIN_PUBSUB_RECONNECT_DELAY, PUBSUB_IDLE_TIMEOUT, PUBSUB_PING_INTERVAL,
+};
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::discovery::poll::Witnesses;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::announcement;
 use crate::redis::wire::address::Addresses;
-use crate::redis::wire::fault;
 
 const LOG_TARGET: &str = "quorlock::redis::pubsub::announcements";
 
-/// How long the connection stays open without listeners.
-const KEPT: Duration = Duration::from_secs(10);
-/// Shortest pause between attempts to connect.
-const FASTEST: Duration = Duration::from_millis(50);
-const SLOWEST: Duration = Duration::from_secs(10);
-/// After this many failures in a row while the connection for locks works, a warning is logged.
-const LASTING: u32 = 6;
+/// A warning is logged after this many consecutive failures while the connection for locks works.
+const FAILURES_BEFORE_WARNING: u32 = 6;
 const CANNOT_SUBSCRIBE: &str =
     "cannot subscribe to releases, so waiters poll, and a broken lock is noticed with the next renewal";
-/// Interval of pings while there are listeners, and how long an answer may take. The connection may have died silently.
-const PING: Duration = Duration::from_secs(1);
 
 /// A handle that adds listeners to one node's announcements.
 #[derive(Clone, Debug)]
@@ -49,19 +46,6 @@ pub(crate) struct Announcements {
     orders: mpsc::UnboundedSender<Order>,
     database: u8,
     next: Arc<AtomicU64>,
-}
-
-#[derive(Debug)]
-enum Order {
-    Listen {
-        channel: Arc<str>,
-        id: u64,
-        listener: Listener,
-    },
-    Leave {
-        channel: Arc<str>,
-        id: u64,
-    },
 }
 
 impl Announcements {
@@ -86,7 +70,7 @@ impl Announcements {
     pub(crate) fn listen(&self, key: &str, listener: Listener) -> Listening {
         let channel: Arc<str> = announcement::channel(key, self.database).into();
         let id = self.next.fetch_add(1, Relaxed);
-        // Fails only if the node has ended, which announces nothing more.
+        // Fails only if the node has been dropped. There are then no announcements to miss.
         let _ = self.orders.send(Order::Listen {
             channel: channel.clone(),
             id,
@@ -122,223 +106,108 @@ async fn run_subscriptions(
     shared: Subscribers,
     mut inbox: mpsc::UnboundedReceiver<Order>,
 ) {
-    let backoff = Backoff::new(FASTEST, SLOWEST);
+    let backoff = Backoff::new(MIN_PUBSUB_RECONNECT_DELAY, MAX_PUBSUB_RECONNECT_DELAY);
     let mut listeners = Listeners::default();
-    let (mut failures, mut failures_while_up, mut has_warned) = (0, 0, false);
+    let mut failures = 0;
+    let mut failures_while_up = 0;
+    let mut has_warned = false;
     loop {
-        while listeners.channels.is_empty() {
+        while listeners.is_empty() {
             match inbox.recv().await {
-                Some(order) => drop(listeners.take(order)),
+                Some(order) => drop(listeners.apply(order)),
                 None => return,
             }
         }
         let since = Instant::now();
-        let fault = match Connection::open(&endpoint, &pipeline, &shared).await {
+        let fault = match Session::open(&endpoint, &pipeline, &shared).await {
             Ok(mut connection) => {
                 let fault = connection
                     .serve(&endpoint.addresses, &mut listeners, &mut inbox)
                     .await;
-                // After a fault, other slots could get this one's answers.
+                // Close the shared connection: other slots could otherwise receive replies that were meant for this slot.
                 fault.inspect(|fault| connection.subscriber.close(fault.clone()))
             }
             Err(fault) => Some(fault),
         };
-        let was_subscribed = listeners.channels.values().any(|channel| channel.subscribed);
-        listeners.mark_all_unsubscribed(Listener::unsubscribed);
+        let was_subscribed = listeners.has_subscription();
+        listeners.mark_all_unsubscribed();
         let Some(fault) = fault else {
             // Closed for lack of listeners.
-            (failures, failures_while_up) = (0, 0);
+            failures = 0;
+            failures_while_up = 0;
             continue;
         };
-        if was_subscribed || since.elapsed() > SLOWEST {
+        if was_subscribed || since.elapsed() > MAX_PUBSUB_RECONNECT_DELAY {
             failures = 0;
         }
         failures += 1;
-        // Do not count failures while the node is down: that has its own report.
-        failures_while_up = match was_subscribed || pipeline.link().is_none() {
-            true => 0,
-            false => failures_while_up + 1,
-        };
+        // An outage of the whole node is logged elsewhere, and needs no second warning.
+        if was_subscribed || pipeline.link().is_none() {
+            failures_while_up = 0;
+        } else {
+            failures_while_up += 1;
+        }
         has_warned &= !was_subscribed;
         if matches!(fault, Fault::NoPermission { .. }) {
-            // A missing right does not come back by itself.
+            // A missing permission is permanent, so warn at once.
             endpoint.warn_of_setting(&format!(
                 "{CANNOT_SUBSCRIBE}: give the user +subscribe (on a cluster, +ssubscribe) and the channels &<prefix>*"
             ));
-        } else if failures_while_up >= LASTING && !has_warned {
+        } else if failures_while_up >= FAILURES_BEFORE_WARNING && !has_warned {
             has_warned = true;
             tracing::warn!(target: LOG_TARGET, node = &*endpoint.name, "{CANNOT_SUBSCRIBE}: {fault}");
         } else if failures == 1 {
             tracing::debug!(target: LOG_TARGET, node = &*endpoint.name, %fault, "no announcements: waiters poll");
         }
         sleep(backoff.delay(failures, fastrand::u32(..))).await;
-        // Listeners that left during the pause are dropped before connecting.
+        // Listeners may have left during the delay, which can make the reconnect unnecessary.
         while let Ok(order) = inbox.try_recv() {
-            listeners.take(order);
+            listeners.apply(order);
         }
     }
 }
 
-#[derive(Default)]
-struct Listeners {
-    channels: HashMap<Arc<str>, Channel>,
-    generations: u64,
-}
-
-struct Channel {
-    /// Distinguishes it from earlier channels of the same name.
-    generation: u64,
-    /// Whether the server has confirmed the subscription.
-    subscribed: bool,
-    listeners: Vec<(u64, Listener)>,
-}
-
-enum Change {
-    Subscribe(Name),
-    Unsubscribe(Arc<str>),
-}
-
-/// A channel's name and generation.
-type Name = (Arc<str>, u64);
-
-impl Listeners {
-    fn take(&mut self, order: Order) -> Option<Change> {
-        match order {
-            Order::Listen {
-                channel: name,
-                id,
-                listener,
-            } => {
-                let generation = &mut self.generations;
-                let channel = self.channels.entry(name.clone()).or_insert_with(|| {
-                    *generation += 1;
-                    Channel {
-                        generation: *generation,
-                        subscribed: false,
-                        listeners: Vec::new(),
-                    }
-                });
-                if channel.subscribed {
-                    listener.subscribed();
-                }
-                channel.listeners.push((id, listener));
-                let is_new = channel.listeners.len() == 1;
-                is_new.then_some(Change::Subscribe((name, channel.generation)))
-            }
-            Order::Leave { channel: name, id } => {
-                let channel = self.channels.get_mut(&name)?;
-                channel.listeners.retain(|(listener, _)| *listener != id);
-                if !channel.listeners.is_empty() {
-                    return None;
-                }
-                self.channels.remove(&name);
-                Some(Change::Unsubscribe(name))
-            }
-        }
-    }
-
-    /// Marks the channel as subscribed, and tells its listeners.
-    fn mark_subscribed(&mut self, (name, generation): &Name) {
-        let channel = self.channels.get_mut(name);
-        if let Some(channel) = channel.filter(|channel| channel.generation == *generation) {
-            channel.subscribed = true;
-            channel
-                .listeners
-                .iter()
-                .for_each(|(_, listener)| listener.subscribed());
-        }
-    }
-
-    fn names(&self) -> Vec<Name> {
-        let name = |(name, channel): (&Arc<str>, &Channel)| (name.clone(), channel.generation);
-        self.channels.iter().map(name).collect()
-    }
-
-    /// Calls `what` for each listener, and marks all channels as not subscribed.
-    fn mark_all_unsubscribed(&mut self, what: impl Fn(&Listener)) {
-        for channel in self.channels.values_mut() {
-            channel.subscribed = false;
-            channel.listeners.iter().for_each(|(_, listener)| what(listener));
-        }
-    }
-
-    /// Tells the listeners of subscribed channels that announcements were missed.
-    fn report_missed(&self) {
-        for channel in self.channels.values().filter(|channel| channel.subscribed) {
-            for (_, listener) in &channel.listeners {
-                listener.unsubscribed();
-                listener.subscribed();
-            }
-        }
-    }
-
-    fn deliver(&self, message: &Message) {
-        let Some(channel) = self.channels.get(&*message.channel) else {
-            return;
-        };
-        // Any client may publish there, so other texts are ignored.
-        let announced = message.value.as_str();
-        let Some(announced) = announced.and_then(|text| announcement::announced(&text)) else {
-            return;
-        };
-        for (_, listener) in &channel.listeners {
-            listener.announced(announced);
-        }
-    }
-}
-
-impl Drop for Listeners {
-    /// Tells all listeners that nothing more is announced: the node or its runtime has ended.
-    fn drop(&mut self) {
-        self.mark_all_unsubscribed(Listener::unsubscribed);
-    }
-}
-
-/// One node's use of a connection.
-struct Connection {
+/// One node's subscriptions on one connection. On a cluster, several slots share that connection.
+struct Session {
     subscriber: Arc<Subscriber>,
     is_sharded: bool,
-    /// The address that the node's name was resolved to. `None` if it has no name.
+    /// The IP address that the node's host name resolved to. `None` if the URL has no host name.
     peer: Option<SocketAddr>,
     messages: Receiver<Message>,
     answer_timeout: Duration,
 }
 
 /// The channels of one subscription, and whether the server has confirmed it.
-type Confirmation = BoxFuture<'static, (Vec<Name>, Result<(), Fault>)>;
+type Confirmation = BoxFuture<'static, (Vec<Subscription>, Result<(), Fault>)>;
 
-impl Connection {
-    /// Connects to the address that locks are taken at. Chooses one if there is none.
-    async fn open(
-        endpoint: &Endpoint,
-        pipeline: &Pipeline,
-        shared: &Subscribers,
-    ) -> Result<Connection, Fault> {
-        // On a cluster, the connection for locks knows which kind of channels its server has.
+impl Session {
+    /// Connects to the same address as the connection for locks. If that connection is down, looks the address up.
+    async fn open(endpoint: &Endpoint, pipeline: &Pipeline, shared: &Subscribers) -> Result<Session, Fault> {
+        // On a cluster, the probe of the connection for locks has found out whether the server supports sharded pub/sub.
         let is_sharded =
             endpoint.node.is_on_cluster() && pipeline.connected()?.target().dialect.has_sharded_channels();
         timeout(
             endpoint.timeout,
-            Connection::open_without_limit(endpoint, is_sharded, shared),
+            Session::open_without_limit(endpoint, is_sharded, shared),
         )
         .await
-        .unwrap_or_else(|_| Err(fault::disconnected("no answer".into())))
+        .unwrap_or_else(|_| Err(Fault::disconnected("no answer")))
     }
 
     async fn open_without_limit(
         endpoint: &Endpoint,
         is_sharded: bool,
         shared: &Subscribers,
-    ) -> Result<Connection, Fault> {
+    ) -> Result<Session, Fault> {
         let route = match endpoint.addresses.current() {
             None => endpoint.route().await?,
             current => {
-                let master = endpoint.witnesses.as_ref().and_then(Witnesses::last_master);
+                let master = endpoint.discovery.as_ref().and_then(Witnesses::last_master);
                 Route::to(&endpoint.node, current, master).await?
             }
         };
         let subscriber = Subscriber::find(endpoint, &route, shared).await?;
-        Ok(Connection {
+        Ok(Session {
             messages: subscriber.client.message_rx(),
             subscriber,
             is_sharded,
@@ -355,14 +224,14 @@ impl Connection {
         inbox: &mut mpsc::UnboundedReceiver<Order>,
     ) -> Option<Fault> {
         let mut confirmations = FuturesUnordered::new();
-        let confirmation = self.subscribe(listeners.names()).await;
+        let confirmation = self.subscribe(listeners.subscriptions()).await;
         confirmations.push(confirmation);
         let mut idle_since = Instant::now();
         let mut elsewhere = pin!(addresses.wait_until_elsewhere(self.peer));
         let expires = self.subscriber.expires.unwrap_or(idle_since);
-        let mut next_ping = Instant::now() + PING;
+        let mut next_ping = Instant::now() + PUBSUB_PING_INTERVAL;
         loop {
-            let is_idle = listeners.channels.is_empty();
+            let is_idle = listeners.is_empty();
             tokio::select! {
                 biased;
                 message = self.messages.recv() => match message {
@@ -370,7 +239,7 @@ impl Connection {
                     Err(RecvError::Lagged(_)) => {
                         listeners.report_missed();
                     }
-                    Err(RecvError::Closed) => return Some(fault::disconnected("connection closed".into())),
+                    Err(RecvError::Closed) => return Some(Fault::disconnected("connection closed")),
                 },
                 Some((channels, outcome)) = confirmations.next() => match outcome {
                     Ok(()) => channels.iter().for_each(|name| listeners.mark_subscribed(name)),
@@ -379,12 +248,12 @@ impl Connection {
                 order = inbox.recv() => {
                     let mut to_subscribe = Vec::new();
                     let mut order = Some(order?);
-                    // Orders that wait together go out as one subscription.
+                    // Combine all waiting orders into one `SUBSCRIBE`.
                     while let Some(next) = order {
-                        match listeners.take(next) {
+                        match listeners.apply(next) {
                             Some(Change::Subscribe(name)) => to_subscribe.push(name),
                             Some(Change::Unsubscribe(name)) => {
-                                to_subscribe.retain(|(new, _): &Name| *new != name);
+                                to_subscribe.retain(|(new, _): &Subscription| *new != name);
                                 self.unsubscribe(&name).await;
                             }
                             None => {}
@@ -398,37 +267,40 @@ impl Connection {
                     idle_since = Instant::now();
                 }
                 () = sleep_until(next_ping), if !is_idle => {
-                    next_ping = Instant::now() + PING;
-                    let alive = confirm(self.subscriber.client.clone(), PING);
+                    next_ping = Instant::now() + PUBSUB_PING_INTERVAL;
+                    let alive = confirm(self.subscriber.client.clone(), PUBSUB_PING_INTERVAL);
                     confirmations.push(alive.map(|outcome| (Vec::new(), outcome)).boxed());
                 }
                 fault = self.subscriber.ended() => return Some(fault),
                 () = sleep_until(expires), if self.subscriber.expires.is_some() => {
-                    return Some(fault::disconnected("its credentials expire".into()));
+                    return Some(Fault::disconnected("reconnecting, because the credentials are about to expire"));
                 }
-                () = &mut elsewhere => return Some(fault::disconnected("the node has moved".into())),
-                () = sleep_until(idle_since + KEPT), if is_idle => return None,
+                () = &mut elsewhere => return Some(Fault::disconnected("the node has moved")),
+                () = sleep_until(idle_since + PUBSUB_IDLE_TIMEOUT), if is_idle => return None,
             }
         }
     }
 
-    /// An error needs no handling: the connection's end shows in its task.
+    /// Ignores errors, because `serve` notices a broken connection anyway.
     async fn unsubscribe(&self, channel: &str) {
-        let _ = match self.is_sharded {
-            true => self.subscriber.client.sunsubscribe(channel).await,
-            false => self.subscriber.client.unsubscribe(channel).await,
+        let _ = if self.is_sharded {
+            self.subscriber.client.sunsubscribe(channel).await
+        } else {
+            self.subscriber.client.unsubscribe(channel).await
         };
     }
 
-    /// Subscribes, then pings: the ping's answer confirms the subscription. If the subscription fails, the client library mistakes the
-    /// error for that answer. Later answers cannot be matched, so the connection is given up.
-    async fn subscribe(&self, channels: Vec<Name>) -> Confirmation {
+    /// Sends `SUBSCRIBE` and `PING`. fred does not wait for the former, so the reply to the ping serves as the confirmation. If
+    /// `SUBSCRIBE` fails, fred mistakes its error for the ping's reply. All later replies would be mismatched, so the caller reconnects.
+    async fn subscribe(&self, channels: Vec<Subscription>) -> Confirmation {
         let names: Vec<String> = channels.iter().map(|(name, _)| (**name).to_owned()).collect();
-        let subscribed = match self.is_sharded {
-            true => self.subscriber.client.ssubscribe(names).await,
-            false => self.subscriber.client.subscribe(names).await,
+        let subscribed = if self.is_sharded {
+            self.subscriber.client.ssubscribe(names).await
+        } else {
+            self.subscriber.client.subscribe(names).await
         };
-        let (client, answer_timeout) = (self.subscriber.client.clone(), self.answer_timeout);
+        let client = self.subscriber.client.clone();
+        let answer_timeout = self.answer_timeout;
         Box::pin(async move {
             let outcome = match subscribed {
                 Ok(()) => confirm(client, answer_timeout).await,
@@ -445,67 +317,10 @@ async fn confirm(client: Client, answer_timeout: Duration) -> Result<(), Fault> 
     let asked = client.custom::<Value, Value>(fred_client::command("PING"), question);
     match timeout(answer_timeout, asked).await {
         Ok(Ok(answer)) if answer.as_str().as_deref() == Some("subscribed") => Ok(()),
-        Ok(Ok(_)) => Err(fault::disconnected("an answer to another command".into())),
+        Ok(Ok(_)) => Err(Fault::disconnected(
+            "the reply to PING belongs to another command",
+        )),
         Ok(Err(error)) => Err(fred_client::refusal(&error)),
-        Err(_) => Err(fault::disconnected("no answer".into())),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Mutex;
-
-    use super::*;
-    use crate::node::{OwnerToken, ReleaseNotice, ReleaseSink, WaitNotice};
-
-    #[derive(Default)]
-    struct Notes(Mutex<Vec<bool>>);
-
-    impl ReleaseSink for Notes {
-        fn set_subscribed(&self, _: usize, subscribed: bool) {
-            self.0.lock().unwrap().push(subscribed);
-        }
-
-        fn released(&self, _: usize, _: OwnerToken, _: ReleaseNotice) {}
-
-        fn waits(&self, _: WaitNotice) {}
-    }
-
-    impl Notes {
-        fn taken(&self) -> Vec<bool> {
-            std::mem::take(&mut *self.0.lock().unwrap())
-        }
-    }
-
-    fn listens(listeners: &mut Listeners, channel: &str, id: u64) -> (Option<Change>, Arc<Notes>) {
-        let notes = Arc::new(Notes::default());
-        let order = Order::Listen {
-            channel: channel.into(),
-            id,
-            listener: Listener::new(0, notes.clone()),
-        };
-        (listeners.take(order), notes)
-    }
-
-    #[test]
-    fn missed_announcements_are_reported_to_subscribed_listeners_only() {
-        let mut listeners = Listeners::default();
-        let (change, one) = listens(&mut listeners, "one", 1);
-        let Some(Change::Subscribe(name)) = change else {
-            panic!("not subscribed")
-        };
-        listeners.mark_subscribed(&name);
-        let (_, other) = listens(&mut listeners, "other", 2);
-        assert_eq!((one.taken(), other.taken()), (vec![true], vec![]));
-        listeners.report_missed();
-        assert_eq!((one.taken(), other.taken()), (vec![false, true], vec![]));
-    }
-
-    #[test]
-    fn listeners_are_notified_when_the_node_ends() {
-        let mut listeners = Listeners::default();
-        let (_, notes) = listens(&mut listeners, "one", 1);
-        drop(listeners);
-        assert_eq!(notes.taken(), [false]);
+        Err(_) => Err(Fault::disconnected("no answer")),
     }
 }

@@ -1,4 +1,4 @@
-//! Connections of fred, for announcements and for listing registrations. They never reconnect by themselves.
+//! Configures the Redis client library fred, which serves pub/sub and `quorlock members`. Its automatic reconnects are turned off.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use fred::types::config::{Config, ConnectionConfig, TcpConfig};
 use fred::types::{ConnectHandle, CustomCommand, Value};
 
 use crate::node::Fault;
+use crate::protocol::timeouts::TCP_KEEPALIVE;
 use crate::redis::wire::fault;
-use crate::redis::wire::socket::KEEPALIVE;
 
-/// The client's own task, which owns the socket. Dropping the client alone would leak both.
+/// fred's background task, which owns the socket. Dropping only the fred client would leak that task and the socket.
 pub(crate) struct Task(ConnectHandle);
 
 impl Task {
     /// Waits until the connection ends. Returns why it ended.
     pub(crate) async fn ended(&mut self) -> Fault {
-        fault::disconnected(match (&mut self.0).await {
+        Fault::disconnected(match (&mut self.0).await {
             Ok(Ok(())) => "connection closed".into(),
             Ok(Err(error)) => reason(&error),
             Err(_) => "connection task ended".into(),
@@ -36,10 +36,10 @@ impl Drop for Task {
     }
 }
 
-/// Connects. The library's `init` would leave its task running if its future is dropped.
+/// Connects. Avoids fred's `init`, which leaves the background task running if its future is dropped.
 pub(crate) async fn start(client: &Client) -> Result<Task, Fault> {
     let mut connected = pin!(client.wait_for_connect());
-    // The first poll subscribes to the outcome, before the task can report it.
+    // Poll once before the task starts, because only the first poll subscribes to the result of connecting.
     let _ = futures_util::poll!(connected.as_mut());
     let task = Task(client.connect());
     connected.await.map_err(|error| refusal(&error))?;
@@ -50,7 +50,7 @@ pub(crate) fn client(config: Config, timeout: Duration) -> Client {
     Client::new(config, None, Some(settings(timeout)), None)
 }
 
-/// Runs a script of one key by its text.
+/// Runs a script with `EVAL` and a single key.
 pub(crate) async fn run(client: &Client, script: &'static str, key: String) -> Result<Value, Fault> {
     let all = vec![
         Value::from_static_str(script),
@@ -69,39 +69,43 @@ pub(crate) fn settings(timeout: Duration) -> ConnectionConfig {
     ConnectionConfig {
         connection_timeout: timeout,
         internal_command_timeout: timeout,
-        // The library must not resend a command (A8).
+        // fred must not retry commands on its own (A8).
         max_command_attempts: 1,
         max_redirections: 0,
-        // A name would cost one more command, and one more right.
+        // Naming the connection would need another command, and another ACL permission.
         auto_client_setname: false,
         tcp: TcpConfig {
             nodelay: Some(true),
-            // A closed connection is reset: the kernel must not deliver buffered data when a partition ends.
+            // Close with a TCP reset, so that the kernel does not deliver buffered commands after a network partition has healed.
             linger: Some(Duration::ZERO),
-            keepalive: Some(TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE)),
+            keepalive: Some(
+                TcpKeepalive::new()
+                    .with_time(TCP_KEEPALIVE)
+                    .with_interval(TCP_KEEPALIVE),
+            ),
             ..TcpConfig::default()
         },
         ..ConnectionConfig::default()
     }
 }
 
-/// Turns the client library's error into a fault. A lost connection is `Disconnected`: no command sent here can set a lock's key.
+/// Converts fred's error into a fault. A lost connection becomes `Disconnected`, which promises that no lock was set: fred sets none.
 pub(crate) fn refusal(error: &Error) -> Fault {
     match error.kind() {
-        ErrorKind::Timeout => fault::disconnected("no answer for too long".into()),
-        ErrorKind::IO | ErrorKind::Canceled => fault::disconnected(reason(error)),
+        ErrorKind::Timeout => Fault::disconnected("no answer for too long"),
+        ErrorKind::IO | ErrorKind::Canceled => Fault::disconnected(reason(error)),
         _ => fault::named(error.details()).unwrap_or_else(|| unknown(error)),
     }
 }
 
 fn unknown(error: &Error) -> Fault {
     let details = error.details();
-    // The library's texts for a command whose connection has ended.
+    // fred's error texts for a command whose connection has ended.
     if ["channel closed", "not initialized", "send command to router"]
         .iter()
         .any(|text| details.contains(text))
     {
-        return fault::disconnected(fault::short(details));
+        return Fault::disconnected(fault::short(details));
     }
     match error.kind() {
         ErrorKind::Protocol | ErrorKind::Parse => Fault::Protocol {
@@ -113,7 +117,7 @@ fn unknown(error: &Error) -> Fault {
     }
 }
 
-/// Returns the library's error without the Rust syntax that it prints around an I/O error.
+/// Returns fred's error message without the `Debug` syntax that fred prints around an I/O error.
 fn reason(error: &Error) -> Arc<str> {
     fault::short(plain(error.details()))
 }

@@ -1,6 +1,14 @@
-//! Subscriptions to announcements (`announcements.rs`). They need a connection of their own (`subscriber.rs`), which fred makes
-//! (`fred_client.rs`).
+//! Receives the pub/sub messages that announce releases and waiting processes. This is the only use of the client library fred on
+//! the path of a lock.
+//!
+//! | file | job |
+//! |---|---|
+//! | `announcements.rs` | the task that subscribes, and reconnects |
+//! | `listeners.rs` | which local waiters listen to which channel |
+//! | `subscriber.rs` | opens the connection, which a cluster's slots share |
+//! | `fred_client.rs` | configures and starts a fred client |
 
 pub(crate) mod announcements;
 pub(crate) mod fred_client;
+mod listeners;
 pub(crate) mod subscriber;

@@ -1,4 +1,4 @@
-//! Opens a connection for announcements. The slots on one server of a cluster share it (G9).
+//! Opens the pub/sub connection to a server. On a cluster, all slots on that server share one such connection (G9).
 
 use std::fmt::Write as _;
 use std::sync::{Arc, OnceLock};
@@ -15,12 +15,11 @@ use crate::node::Fault;
 use crate::redis::config::credentials::renewed_after;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::discovery::route::Route;
-use crate::redis::wire::fault;
 use crate::redis::wire::pool::Pool;
 
-/// Most unread announcements: as many as one script call makes. Beyond that, all listeners are told that some are missing. The client
-/// library reserves this many slots in each of its nine channels.
-const MOST_WAITING: usize = 128;
+/// The buffer for unread announcements holds as many as one script call can publish. On overflow, listeners are told that they have
+/// missed some. It is small because fred allocates this capacity for each of its nine broadcast channels.
+const MAX_UNREAD_MESSAGES: usize = 128;
 
 /// A client's connections for announcements on a cluster.
 pub(crate) type Subscribers = Arc<Pool<Subscriber>>;
@@ -48,7 +47,7 @@ impl Ending {
 }
 
 impl Subscriber {
-    /// Returns the connection that another slot has to the route's server, or else a new one.
+    /// Returns the pub/sub connection that another slot already has to this server, or opens a new one.
     pub(super) async fn find(
         endpoint: &Endpoint,
         route: &Route,
@@ -69,7 +68,7 @@ impl Subscriber {
     async fn open(endpoint: &Endpoint, route: &Route) -> Result<Arc<Subscriber>, Fault> {
         let config = route.for_fred();
         let config = Config {
-            // Lets announcements come between answers.
+            // RESP3 allows ordinary commands on a subscribed connection.
             version: RespVersion::RESP3,
             username: config.username.as_deref().map(inline),
             password: config.password.as_deref().map(inline),
@@ -77,20 +76,20 @@ impl Subscriber {
         };
         let performance = PerformanceConfig {
             default_command_timeout: endpoint.timeout,
-            broadcast_channel_capacity: MOST_WAITING,
+            broadcast_channel_capacity: MAX_UNREAD_MESSAGES,
             ..Default::default()
         };
         let connection = fred_client::settings(endpoint.timeout);
         let client = Client::new(config, Some(performance), Some(connection), None);
         let started = async {
             let task = fred_client::start(&client).await?;
-            // A user may lack the right to give the connection a name.
+            // The error is ignored, because the Redis user may lack the permission for `CLIENT SETNAME`.
             let name = format!("{}/announcements", endpoint.client_name);
             let name = vec![Value::from_static_str("SETNAME"), Value::from(name)];
             let _ = client.custom::<Value, Value>(command("CLIENT"), name).await;
             Ok(task)
         };
-        let mut task = endpoint.announcement_patience.wait_for(started).await?;
+        let mut task = endpoint.pubsub_connect_timeout.wait_for(started).await?;
         let ending = Ending::default();
         tokio::spawn(ending.ended.clone().run_until_cancelled_owned({
             let ending = ending.clone();
@@ -115,11 +114,11 @@ impl Subscriber {
     pub(super) async fn ended(&self) -> Fault {
         self.ending.ended.cancelled().await;
         let why = self.ending.why.get().cloned();
-        why.unwrap_or_else(|| fault::disconnected("connection closed".into()))
+        why.unwrap_or_else(|| Fault::disconnected("connection closed"))
     }
 }
 
-/// Quotes a word for an inline command, where needed. The client library sends `HELLO` as one, and quotes nothing.
+/// Quotes a user name or password where necessary. fred sends `HELLO` as an inline command, and does no quoting itself.
 fn inline(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'".contains(&byte);
     if !word.is_empty() && word.bytes().all(is_plain) {

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use quorlock::simulation::{
-    Action, Agreement, Export, Fault, IncarnationId, Listener, Listening, Node, NodeState, Request, Swap,
+    Action, Admin, Agreement, Export, Fault, IncarnationId, Listener, Listening, Node, NodeState, Request,
+    Swap,
 };
 use tokio::sync::oneshot;
 
@@ -177,16 +178,22 @@ impl Node for SimulatedNode {
             .map(|(_, incarnation)| incarnation.id())
     }
 
+    fn status(&self) -> NodeState {
+        NodeState::Up { warnings: Vec::new() }
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+}
+
+impl Admin for SimulatedNode {
     fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
         self.command(|keyspace| change::agreement(keyspace, swap))
     }
 
     fn export(&self, incarnation: IncarnationId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
         self.command(move |keyspace| change::export(keyspace, incarnation, from))
-    }
-
-    fn status(&self) -> NodeState {
-        NodeState::Up { warnings: Vec::new() }
     }
 }
 

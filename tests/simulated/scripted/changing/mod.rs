@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 use quorlock::change::{AgreedView, ChangeError, Proposer};
 use quorlock::simulation::{
-    Agreement, Export, Fault, IncarnationId, Listener, Listening, Node, Request, StoredMark, Swap,
+    Admin, Agreement, Export, Fault, IncarnationId, Listener, Listening, Node, Request, StoredMark, Swap,
 };
 use quorlock::{Redlock, RedlockBuilder};
 use tokio::time::sleep;
@@ -193,6 +193,12 @@ impl Node for Wire {
             .with_keyspace(|keyspace| change::incarnation(keyspace))
     }
 
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+}
+
+impl Admin for Wire {
     fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
         self.command(|keyspace| change::agreement(keyspace, swap))
     }

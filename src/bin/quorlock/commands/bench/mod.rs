@@ -27,7 +27,7 @@ use quorlock::node::NodeState;
 use quorlock::testbed::Testbed;
 use quorlock::{Redlock, RedlockBuilder};
 use rustix::process::Signal;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::args::Bench;
@@ -49,8 +49,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum time for measuring round trips in one cluster partition. It is long enough to give each of the
 /// partition's nodes a turn.
 const MIN_DURATION_PER_PARTITION: Duration = Duration::from_millis(50);
-/// How often to check whether all nodes have finished connecting. The check reads local state, and sends no request.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(crate) struct Results {
@@ -214,16 +212,11 @@ fn configure(builder: RedlockBuilder, args: &Bench) -> RedlockBuilder {
 /// Waits up to `limit` until every node has either connected or failed. `connect` waits only for a quorum, which would
 /// leave distant nodes unmeasured.
 async fn wait_for_connections(redlock: &Redlock, limit: Duration) {
-    let deadline = Instant::now() + limit;
-
-    while redlock
-        .nodes()
-        .iter()
-        .any(|node| matches!(node.state, NodeState::Connecting))
-        && Instant::now() < deadline
-    {
-        sleep(POLL_INTERVAL).await;
-    }
+    redlock
+        .wait_for_nodes(limit, |nodes| {
+            nodes.iter().all(|node| node.state != NodeState::Connecting)
+        })
+        .await;
 }
 
 /// Runs the measurements in order, and stores their outcomes in `results`. Returns early if `stop` is cancelled.

@@ -1,46 +1,52 @@
-//! Nodes that are slow to connect: whether to start without them, and how they get the lock afterwards.
+//! Nodes that are slow to connect. Decides whether `run` may start without them, and sets the lock on them once they are connected.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorlock::node::NodeState;
-use quorlock::{LeaseHandle, Redlock};
-use tokio::time::sleep;
+use quorlock::{LeaseHandle, NodeStatus, Redlock};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::args::{Run, Wait};
 use crate::connect::guard;
 
-/// Lets a node in the same network catch up, and adds little to a short job.
+/// Long enough for a slightly slower node in the same network, and short enough not to delay a short job.
 const SHORT_GRACE: Duration = Duration::from_millis(3);
-/// A wait of this length has attempts that a slow node takes part in.
+/// With a `--wait` of at least this length, a slow node connects in time for a later attempt.
 const LONG_WAIT: Duration = Duration::from_secs(1);
-/// How often the nodes' states are read. Reading them sends nothing.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns how long to wait for slow nodes. `None` for the library's default, where such a node could change the outcome.
+/// Returns how long to wait for slow nodes once a quorum is connected. Returns `None`, which selects the library's longer default, if
+/// a slow node could change the outcome.
 pub(super) fn grace(arguments: &Run, is_once: bool) -> Option<Duration> {
     let lock = &arguments.lock;
-    // It may be the deciding vote, if another node has a stale key.
-    let is_hasty = lock.no_wait || matches!(lock.wait, Wait::Within(limit) if limit < LONG_WAIT);
-    // It may be the only node that has the period's mark. Without the guard, a new list does not wait for it either (M8).
-    let needs_all = is_once || is_hasty || guard::is_off(&arguments.nodes);
-    // A minimum hold outlasts this process, which then cannot hand it to the node.
-    let needs_all = needs_all || !arguments.min_hold.is_zero();
-    arguments.connect_grace.or((!needs_all).then_some(SHORT_GRACE))
+    // If another node has a stale key, the slow node has the deciding vote, and there is no time for a second attempt.
+    let has_short_wait = lock.no_wait || matches!(lock.wait, Wait::Within(limit) if limit < LONG_WAIT);
+    // The slow node may be the only one that records the period's work as done. And without the restart guard, nothing else waits
+    // for that node to report a conflicting node list (M8).
+    let may_know_more = is_once || guard::is_off(&arguments.nodes);
+    // A minimum hold outlasts this process, so nobody could set the key on the slow node later.
+    let has_min_hold = !arguments.min_hold.is_zero();
+    let needs_all_nodes = has_short_wait || may_know_more || has_min_hold;
+    arguments
+        .connect_grace
+        .or((!needs_all_nodes).then_some(SHORT_GRACE))
 }
 
-/// Returns the nodes whose first attempt to connect has not ended.
+/// Returns the nodes whose first connection attempt is still in progress.
 pub(super) fn of(redlock: &Redlock) -> Vec<Arc<str>> {
-    let connecting = redlock
-        .nodes()
-        .into_iter()
-        .filter(|node| node.state == NodeState::Connecting);
-    connecting.map(|node| node.name).collect()
+    connecting(&redlock.nodes())
 }
 
-/// Renews the lease whenever one of the `late` nodes has answered, until the returned task is dropped. Otherwise they get the
-/// key only with the first renewal, and until then the lease may not survive the loss of one node.
+fn connecting(nodes: &[NodeStatus]) -> Vec<Arc<str>> {
+    nodes
+        .iter()
+        .filter(|node| node.state == NodeState::Connecting)
+        .map(|node| node.name.clone())
+        .collect()
+}
+
+/// Extends the lease whenever one of the `late` nodes has connected, which sets the key there. Otherwise those nodes would lack the key
+/// until the first regular renewal, and the lease might not survive the loss of one node. Dropping the returned handle ends the task.
 pub(super) fn give_lock(
     redlock: &Redlock,
     lease: LeaseHandle,
@@ -49,13 +55,16 @@ pub(super) fn give_lock(
     let redlock = redlock.clone();
     AbortOnDropHandle::new(tokio::spawn(async move {
         while !late.is_empty() {
-            sleep(POLL_INTERVAL).await;
-            let still = of(&redlock);
-            if late.iter().any(|node| !still.contains(node)) {
-                // The watchdog deals with a failure.
-                let _ = lease.extend().await;
-            }
-            late.retain(|node| still.contains(node));
+            let count = late.len();
+            redlock
+                .wait_for_nodes(Duration::MAX, |nodes| {
+                    let still_connecting = connecting(nodes);
+                    late.retain(|node| still_connecting.contains(node));
+                    late.len() < count
+                })
+                .await;
+            // If this fails, the regular renewals take over.
+            let _ = lease.extend().await;
         }
     }))
 }

@@ -253,6 +253,42 @@ pub enum Fault {
 }
 
 impl Fault {
+    pub(crate) fn disconnected(reason: impl Into<Arc<str>>) -> Fault {
+        Fault::Disconnected {
+            reason: reason.into(),
+        }
+    }
+
+    /// Returns the fault of a node whose first connection attempt is still in progress.
+    pub(crate) fn not_connected_yet() -> Fault {
+        Fault::disconnected("no answer yet")
+    }
+
+    pub(crate) fn server_changed() -> Fault {
+        Fault::disconnected(
+            "the server's role or data may have changed, so the client is reconnecting to check it",
+        )
+    }
+
+    pub(crate) fn slot_moving() -> Fault {
+        Fault::disconnected(
+            "the slot is moving to another master; if that lasts, let redis-cli --cluster fix finish the move",
+        )
+    }
+
+    /// Returns whether the server's role, permissions or data have changed since the connection was probed (R1, M1).
+    pub(crate) fn shows_changed_server(&self) -> bool {
+        matches!(
+            self,
+            Fault::OtherMemory
+                | Fault::ReadOnly
+                | Fault::MasterDown
+                | Fault::ClusterDown
+                | Fault::Unfit(_)
+                | Fault::Auth { .. }
+        )
+    }
+
     /// Returns the fault's stable, machine-readable name.
     #[doc(hidden)]
     pub fn kind(&self) -> &'static str {

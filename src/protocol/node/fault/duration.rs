@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::sys::millis;
-
 /// Formats a duration for a message, rounded up to a tenth of a second.
 pub(super) fn seconds(duration: Duration) -> humantime::FormattedDuration {
-    let tenths = millis(duration).div_ceil(100);
+    let tenths = u64::try_from(duration.as_millis())
+        .unwrap_or(u64::MAX)
+        .div_ceil(100);
     humantime::format_duration(Duration::from_millis(tenths.saturating_mul(100)))
 }

@@ -1,6 +1,5 @@
 use super::*;
 use crate::protocol::set::record::Sighting;
-use crate::sys::clock::Clock;
 
 const SECOND: Duration = Duration::from_secs(1);
 const PERIOD: Duration = Duration::from_secs(5);
@@ -9,7 +8,7 @@ const ADDRESSES: [&str; 3] = ["a", "b", "c"];
 /// A client of the nodes a, b and c, which have the incarnations 0, 1 and 2.
 struct Client {
     membership: Membership,
-    now: Moment,
+    now: Uptime,
     /// What the nodes store.
     set_records: [Option<SetRecord>; 3],
 }
@@ -28,7 +27,7 @@ impl Client {
         Client {
             membership,
             set_records: Default::default(),
-            now: Clock::new(Arc::new(|| Duration::ZERO)).now(),
+            now: Uptime::default(),
         }
     }
 
@@ -39,7 +38,7 @@ impl Client {
         assert!(
             admissions
                 .iter()
-                .all(|(_, it)| objection(it, client.now).is_none())
+                .all(|(_, it)| rejection(it, client.now).is_none())
         );
         client
     }
@@ -53,18 +52,21 @@ impl Client {
             answer.registered.node.set_record = self.set_records[answer.number].clone();
             connected[answer.number].1 = answer.incarnation;
         }
-        let beginning = self.membership.begin(self.now, connected.iter().copied());
-        self.membership.judge(self.now, &beginning.view, &answers);
+        let start = self.membership.begin(self.now, connected.iter().copied());
+        self.membership.check_conflicts(self.now, &start.view, &answers);
         let decisions = self
             .membership
-            .decide(self.now, self.now, &beginning.view, &connected, &answers);
+            .decide(self.now, self.now, &start.view, &connected, &answers);
         for (answer, (record, _)) in answers
             .iter()
-            .zip(self.membership.guards(&beginning.view, &answers))
+            .zip(self.membership.records_and_guards(&start.view, &answers))
         {
             self.set_records[answer.number] = Some(record);
         }
-        let admission = |(number, decision): (usize, Decision)| Some((number, decision?.1));
+        let admission = |(number, decision)| match decision {
+            Decision::Admit(_, admission) => Some((number, admission)),
+            Decision::OutOfMemory => None,
+        };
         decisions.into_iter().filter_map(admission).collect()
     }
 
@@ -73,14 +75,14 @@ impl Client {
         self.beat([answer]).pop().map(|(_, admission)| admission)
     }
 
-    /// Asserts that the objection lasts until the list's end, ten seconds later, while only this node answers.
-    fn objects_until_the_end_of_the_list(&mut self, number: usize, why: &str) {
+    /// Asserts that the rejection lasts until the list's end, ten seconds later, while only this node answers.
+    fn assert_rejected_until_list_expires(&mut self, number: usize, why: &str) {
         for _ in 0..3 {
             let silent = self.beat_after(3 * SECOND, answer(number)).unwrap();
-            assert_eq!(objection(&silent, self.now), Some(why));
+            assert_eq!(rejection(&silent, self.now), Some(why));
         }
         let over = self.beat_after(SECOND, answer(number)).unwrap();
-        assert_eq!(objection(&over, self.now), None);
+        assert_eq!(rejection(&over, self.now), None);
     }
 }
 
@@ -116,7 +118,7 @@ fn answer(number: usize) -> HeartbeatAnswer {
 fn beside(mut answer: HeartbeatAnswer, list: &[(usize, &str)]) -> HeartbeatAnswer {
     let node = |(id, address): &(usize, &str)| (Some(incarnation(*id)), Arc::from(*address));
     let view = View::new(list.iter().map(node));
-    answer.registered.others = vec![Other {
+    answer.registered.others = vec![OtherView {
         text: view.to_string(),
         view,
         remaining: 10 * SECOND,
@@ -126,8 +128,8 @@ fn beside(mut answer: HeartbeatAnswer, list: &[(usize, &str)]) -> HeartbeatAnswe
     answer
 }
 
-fn objection(admission: &Admission, now: Moment) -> Option<&'static str> {
-    admission.objection_to_locks(true, now).map(|fault| match fault {
+fn rejection(admission: &Admission, now: Uptime) -> Option<&'static str> {
+    admission.rejects_grants(true, now).map(|fault| match fault {
         crate::node::Fault::OtherNodes(_) => "other nodes",
         crate::node::Fault::Replaced { .. } => "replaced",
         crate::node::Fault::Unsettled { .. } => "unsettled",
@@ -137,27 +139,27 @@ fn objection(admission: &Admission, now: Moment) -> Option<&'static str> {
 }
 
 #[test]
-fn another_list_is_a_conflict_until_its_end_also_where_its_node_is_silent() {
+fn conflict_lasts_while_its_node_is_silent() {
     let mut client = Client::admitted();
     let other = [(0, "a"), (1, "b"), (2, "c"), (3, "d"), (4, "e")];
     let met = client.beat_after(SECOND, beside(answer(0), &other)).unwrap();
-    assert_eq!(objection(&met, client.now), Some("other nodes"));
-    client.objects_until_the_end_of_the_list(1, "other nodes");
+    assert_eq!(rejection(&met, client.now), Some("other nodes"));
+    client.assert_rejected_until_list_expires(1, "other nodes");
 }
 
 #[test]
-fn an_incarnation_is_disputed_until_the_end_of_the_list_that_has_another_in_its_place() {
+fn dispute_lasts_until_the_other_view_expires() {
     let mut client = Client::admitted();
     let other = [(7, "a"), (1, "b"), (2, "c")];
     client.now = client.now + SECOND;
     let met = client.beat([answer(0), beside(answer(1), &other)]);
-    let of = |admissions: &[(usize, Admission)], number: usize| objection(&admissions[number].1, client.now);
+    let of = |admissions: &[(usize, Admission)], number: usize| rejection(&admissions[number].1, client.now);
     assert_eq!((of(&met, 0), of(&met, 1)), (Some("replaced"), None));
-    client.objects_until_the_end_of_the_list(0, "replaced");
+    client.assert_rejected_until_list_expires(0, "replaced");
 }
 
 #[test]
-fn a_dispute_ends_with_the_incarnation_that_it_is_about() {
+fn dispute_ends_with_its_incarnation() {
     let mut client = Client::admitted();
     let other = [(7, "a"), (1, "b"), (2, "c")];
     client.now = client.now + SECOND;
@@ -173,38 +175,38 @@ fn a_dispute_ends_with_the_incarnation_that_it_is_about() {
     };
     client.now = client.now + SECOND;
     let after = client.beat([0, 1, 2].map(replaced));
-    assert_eq!(objection(&after[0].1, client.now), None);
+    assert_eq!(rejection(&after[0].1, client.now), None);
 }
 
 #[test]
-fn only_the_first_client_of_a_list_waits_for_nodes_that_do_not_answer() {
+fn only_the_first_client_waits_for_silent_nodes() {
     let mut first = Client::new();
     let early = first.beat_after(SECOND, answer(0)).unwrap();
-    assert_eq!(objection(&early, first.now), Some("unsettled"));
+    assert_eq!(rejection(&early, first.now), Some("unsettled"));
     let settled = first.beat_after(3 * SECOND, answer(0)).unwrap();
-    assert_eq!(objection(&settled, first.now), None);
+    assert_eq!(rejection(&settled, first.now), None);
     let mut second = Client {
         set_records: first.set_records,
         ..Client::new()
     };
     let at_once = second.beat_after(SECOND, answer(0)).unwrap();
-    assert_eq!(objection(&at_once, second.now), None);
+    assert_eq!(rejection(&at_once, second.now), None);
 }
 
 #[test]
-fn an_incarnation_that_cannot_be_reached_is_registered_only_while_its_votes_count() {
+fn unreachable_incarnation_leaves_the_view() {
     let mut client = Client::admitted();
     for (pause, known) in [(PERIOD, 3), (SECOND, 1)] {
         client.now = client.now + pause;
-        let beginning = client
+        let start = client
             .membership
             .begin(client.now, [(0, incarnation(0))].into_iter());
-        assert_eq!(beginning.view.known(), known);
+        assert_eq!(start.view.known(), known);
     }
 }
 
 #[test]
-fn a_new_incarnation_waits_until_all_have_heard_of_it_whose_votes_count() {
+fn new_incarnation_waits_for_all_voting_nodes() {
     let mut client = Client::admitted();
     let new = || HeartbeatAnswer {
         incarnation: incarnation(7),
@@ -212,15 +214,15 @@ fn a_new_incarnation_waits_until_all_have_heard_of_it_whose_votes_count() {
     };
     client.now = client.now + SECOND;
     let one_silent = client.beat([new(), answer(1)]);
-    assert_eq!(objection(&one_silent[0].1, client.now), Some("unregistered"));
+    assert_eq!(rejection(&one_silent[0].1, client.now), Some("unregistered"));
     // After more than a period, the silent node has no votes that count.
     client.now = client.now + PERIOD;
     let still_silent = client.beat([new(), answer(1)]);
-    assert_eq!(objection(&still_silent[0].1, client.now), None);
+    assert_eq!(rejection(&still_silent[0].1, client.now), None);
 }
 
 #[test]
-fn a_node_that_is_full_keeps_what_it_was_told_and_admits_nothing_new() {
+fn full_node_keeps_only_its_old_admission() {
     let full = || HeartbeatAnswer {
         registered: Registered {
             added: false,
@@ -232,22 +234,22 @@ fn a_node_that_is_full_keeps_what_it_was_told_and_admits_nothing_new() {
     assert!(Client::new().beat_after(SECOND, full()).is_none());
     let mut client = Client::admitted();
     let admission = client.beat_after(SECOND, full()).unwrap();
-    assert_eq!(objection(&admission, client.now), None);
+    assert_eq!(rejection(&admission, client.now), None);
 }
 
 #[test]
-fn a_node_has_forgotten_if_it_knows_less_than_it_was_told() {
+fn lost_registration_reveals_a_rollback() {
     let mut client = Client::new();
     let mut remembers = |number: usize, registered_at_millis, now_millis: i64| {
         let mut registered = answer(0).registered;
         (registered.registered_at_millis, registered.node.now) = (registered_at_millis, now_millis * 1_000);
         client
             .membership
-            .remembers(0, incarnation(number), &registered, 10 * SECOND)
+            .has_kept_registration(0, incarnation(number), &registered, 10 * SECOND)
     };
     assert!(remembers(0, 0, 1_000));
     assert!(remembers(0, 1_000, 2_000));
-    // Put back to before the last registration.
+    // The data was rolled back to before the last registration.
     assert!(!remembers(0, 1_000, 3_000));
     // The registration of 3 s has expired by then.
     assert!(remembers(0, 0, 13_000));

@@ -1,0 +1,108 @@
+//! The `Admin` trait: the calls that operators' commands make on a node. Acquiring, renewing and releasing a lock use none of them.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, FutureExt};
+
+use super::agreement::{Agreement, Export, StoredMark, Swap};
+use super::client::ClientId;
+use super::inspection::{KeyPage, MarkPage};
+use crate::protocol::node::fault::Fault;
+use crate::protocol::set::incarnation::IncarnationId;
+use crate::protocol::set::restart_guard::Window;
+
+/// Maintenance of one node. Every method fails by default, so that a simulated node implements only those that it needs.
+///
+/// Paged calls take a cursor `from`, which is zero for the first page.
+pub trait Admin: Send + Sync {
+    /// Lists one page of the node's keys that match the glob `pattern`.
+    fn scan(&self, pattern: &str, from: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
+        let _ = (pattern, from);
+        unsupported()
+    }
+
+    /// Lists one page of a lock's completion marks, which record the scheduled work that is done.
+    fn marks(&self, key: Arc<str>, from: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {
+        let _ = (key, from);
+        unsupported()
+    }
+
+    /// Deletes a lock's completion mark `name`. Returns whether that mark existed.
+    fn delete_mark(&self, key: Arc<str>, name: Arc<str>) -> BoxFuture<'static, Result<bool, Fault>> {
+        let _ = (key, name);
+        unsupported()
+    }
+
+    /// Deletes a lock's fencing counter if its value is at least `least`. Returns whether the counter was deleted.
+    fn delete_counter(&self, key: Arc<str>, least: u64) -> BoxFuture<'static, Result<bool, Fault>> {
+        let _ = (key, least);
+        unsupported()
+    }
+
+    /// Tests whether the node accepts writes, with a temporary key. Returns the latency of the write.
+    fn check_write(&self) -> BoxFuture<'static, Result<Duration, Fault>> {
+        unsupported()
+    }
+
+    /// Stores the guard window: the longest TTL that any client of these nodes may use (M8).
+    fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {
+        let _ = window;
+        unsupported()
+    }
+
+    /// Makes all clients' registrations expire within `longest`.
+    fn shorten_registrations(&self, longest: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+        let _ = longest;
+        unsupported()
+    }
+
+    /// Returns whether a client that is registered on this node has ever held a lock.
+    fn has_held_lock(&self, client: ClientId) -> BoxFuture<'static, Result<bool, Fault>> {
+        let _ = client;
+        unsupported()
+    }
+
+    /// Returns whether clients used the node before its current restart guard began (M8).
+    fn was_used_before_guard(&self) -> BoxFuture<'static, Result<bool, Fault>> {
+        unsupported()
+    }
+
+    /// Ends the node's restart guard, by backdating its records (M2).
+    fn declare_new(&self) -> BoxFuture<'static, Result<(), Fault>> {
+        unsupported()
+    }
+
+    /// Reads the node's state for changes of the node set. With `swap`, first replaces that state by compare-and-set.
+    fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
+        let _ = swap;
+        unsupported()
+    }
+
+    /// Reads one page of fencing counters and completion marks, to copy them to new nodes. Fails if the incarnation has changed.
+    fn export(&self, incarnation: IncarnationId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
+        let _ = (incarnation, from);
+        unsupported()
+    }
+
+    /// Stores each completion mark, unless the node has one that ends at least as late. Fails if the incarnation has changed.
+    fn import(
+        &self,
+        incarnation: IncarnationId,
+        marks: Vec<StoredMark>,
+    ) -> BoxFuture<'static, Result<(), Fault>> {
+        let _ = (incarnation, marks);
+        unsupported()
+    }
+}
+
+/// The operators' interface of a node that has none.
+pub(super) struct Unsupported;
+
+impl Admin for Unsupported {}
+
+pub(super) fn unsupported<T: Send + 'static>() -> BoxFuture<'static, Result<T, Fault>> {
+    let message = "this node cannot be inspected".into();
+    ready(Err(Fault::Server { message })).boxed()
+}

@@ -1,0 +1,120 @@
+//! The `Node` trait: everything that the lock algorithm needs from one voter.
+
+use std::fmt;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, FutureExt};
+
+use super::admin::{Admin, Unsupported, unsupported};
+use super::announcement::{Listener, Listening};
+use super::client::{ClientId, ClientInfo};
+use super::inspection::KeyState;
+use super::request::{Reply, Request};
+use crate::protocol::node::fault::Fault;
+use crate::protocol::node::machine::NodeState;
+use crate::protocol::set::incarnation::IncarnationId;
+
+/// One independent voter of the quorum, such as a Redis or Valkey master. Never a replica.
+pub trait Node: fmt::Debug + Send + Sync + 'static {
+    /// Returns the node's name for messages: its address, without credentials.
+    fn name(&self) -> &Arc<str>;
+
+    /// Sends `request`, and returns a future of the reply.
+    ///
+    /// * **Timeout.** The caller waits for `budget`, and then drops the future.
+    /// * **Order.** The request is queued *during this call*, not when the future is first polled. As long as the connection lasts,
+    ///   requests are executed in the order of the calls.
+    /// * **Cancellation.** Dropping the future does not undo a request that was sent. A request that is still queued is discarded.
+    /// * **Lateness.** The node rejects an acquire that it would execute later than `budget` from now.
+    /// * A node that is known to be unreachable fails at once, with [`Fault::Disconnected`] or a more specific fault.
+    ///
+    /// Called within a tokio runtime.
+    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>>;
+
+    /// Holds requests back until the returned value is dropped, and then sends them together. `None` if the node cannot batch.
+    fn batch(&self) -> Option<Box<dyn Send + '_>> {
+        None
+    }
+
+    /// Subscribes `listener` to the releases of `key` on this node, and to the announcements of other waiting processes, until the
+    /// returned value is dropped. `None` if the node does not support subscriptions: waiters then poll.
+    ///
+    /// Called within a tokio runtime.
+    fn listen(&self, key: &Arc<str>, listener: Listener) -> Option<Listening> {
+        let _ = (key, listener);
+        None
+    }
+
+    /// Reads the state of the locks with these keys, without changing anything.
+    fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
+        let _ = keys;
+        unsupported()
+    }
+
+    /// Reads the description that a client has registered on this node. `Ok(None)` if that client is unknown or anonymous.
+    fn client_info(&self, client: ClientId) -> BoxFuture<'static, Result<Option<ClientInfo>, Fault>> {
+        let _ = client;
+        ready(Ok(None)).boxed()
+    }
+
+    /// Returns the operators' interface to this node. By default, all of its calls fail.
+    fn admin(&self) -> &dyn Admin {
+        &Unsupported
+    }
+
+    /// Returns whether the node is up, as far as that is known without sending a request.
+    fn status(&self) -> NodeState {
+        NodeState::Up { warnings: Vec::new() }
+    }
+
+    /// Returns why the node would reject an acquire now although it is connected, or `None` if it would not. `guard` is the client's
+    /// restart guard: for example, a node that has restarted within that time returns [`Fault::Restarted`].
+    fn left_out(&self, guard: Option<Duration>) -> Option<Fault> {
+        let _ = guard;
+        None
+    }
+
+    /// Returns whether the node only lacks a new connection or a fresh heartbeat, so that a failed request is worth retrying soon.
+    fn is_recovering(&self) -> bool {
+        false
+    }
+
+    /// Returns a number that rises whenever the connection changes. While it stays the same, requests are executed in order or not at
+    /// all. So if a deletion finds no key, no acquire that was sent earlier can still arrive. `None` if the order is not guaranteed:
+    /// deletions are then repeated until every earlier request has timed out.
+    fn connection(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns a number that rises whenever the node's earlier votes become void, because its server was replaced or has lost data.
+    fn epoch(&self) -> u64 {
+        0
+    }
+
+    /// Returns the node's incarnation: an ID that changes whenever its keys may have been lost. `None` if it was never connected.
+    fn memory(&self) -> Option<IncarnationId> {
+        None
+    }
+
+    /// Returns the node's clock, in microseconds since 1970, or `None` if it is unknown. An estimate is enough, because fencing tokens
+    /// follow the median of all nodes' clocks.
+    fn clock(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns how long after its timeout a request may still be executed, because the node's clock is only known approximately.
+    /// Deletions are repeated until then. `None` if that time is unknown.
+    fn late_by(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Returns how far the node's clock has jumped forward in total since its first reply. The result never falls. Keys expire by the
+    /// node's clock, so a jump shortens the leases on that node.
+    ///
+    /// Called after each reply.
+    fn clock_advanced(&self) -> Duration {
+        Duration::ZERO
+    }
+}

@@ -1,0 +1,311 @@
+//! A heartbeat's decision about one node: which of its votes count, and until when (M3, M4).
+//!
+//! Each client registers its node list on every node, and reads the other clients' lists. Votes count only while that registration is
+//! recent, and while no other client uses different servers for the same locks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::fault::{Fault, ListConflict};
+use super::uptime::Uptime;
+use crate::protocol::set::restart_guard::Guard;
+
+/// What a request needs from a node's admission. Releases and reads need nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Vote {
+    /// The grant of a new lock. `is_guarded` is false if the client has turned the restart guard off.
+    Grant { ttl: Duration, is_guarded: bool },
+    /// The confirmation of a renewal.
+    Renewal { ttl: Duration, is_guarded: bool },
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Admission {
+    /// Whether the client has registered a node list that names this node's incarnation.
+    pub(crate) is_registered: bool,
+    /// Whether the registration only lacks the replies of other connected nodes, so that a caller may wait for it.
+    pub(crate) awaits_other_nodes: bool,
+    /// When this decision expires. Other clients rely on no vote being counted later.
+    pub(crate) fresh_until: Option<Uptime>,
+    /// Set while another client has registered an incompatible node list.
+    pub(crate) conflict: Option<Arc<ListConflict>>,
+    /// Set if the last heartbeat found data in an unknown format, which might describe such a list.
+    pub(crate) unreadable: Option<Fault>,
+    /// The inputs of the restart guard. Each request carries them to the server, which enforces the guard by its own clock.
+    pub(crate) guard: Arc<Guard>,
+    /// Until when a node list that was never used waits for its silent nodes, which might know of a conflict (M8).
+    pub(crate) settles_at: Option<Uptime>,
+    /// Until when another client may hold a lease on the server that this node had before.
+    pub(crate) replaced_until: Option<Uptime>,
+    /// Until when another client may take new locks on the server that this node had before.
+    pub(crate) in_use_until: Option<Uptime>,
+}
+
+impl Admission {
+    /// Returns the admission of an incarnation that no heartbeat has seen yet. No vote counts under it.
+    pub(crate) fn pending() -> Admission {
+        Admission {
+            is_registered: false,
+            awaits_other_nodes: false,
+            fresh_until: None,
+            conflict: None,
+            unreadable: None,
+            guard: Arc::default(),
+            settles_at: None,
+            replaced_until: None,
+            in_use_until: None,
+        }
+    }
+
+    /// Returns why this vote would not count, or `None` if it would.
+    pub(crate) fn rejects(&self, vote: Vote, now: Uptime) -> Option<Fault> {
+        let (Vote::Grant { ttl, is_guarded } | Vote::Renewal { ttl, is_guarded }) = vote;
+        // The caller chose its TTL before the client learned of this guard window.
+        if let Some(window) = self.guard.window
+            && ttl > window.shortest
+        {
+            return Some(Fault::BeyondWindow {
+                window: window.shortest,
+            });
+        }
+        match vote {
+            Vote::Grant { .. } => self.rejects_grants(is_guarded, now),
+            Vote::Renewal { .. } if is_guarded => self.rejects_renewals(now),
+            Vote::Renewal { .. } => None,
+        }
+    }
+
+    /// Returns why the node may grant no lock, apart from the restart guard, or `None` if it may.
+    pub(crate) fn rejects_grants(&self, is_guarded: bool, now: Uptime) -> Option<Fault> {
+        if let Some(conflict) = &self.conflict {
+            return Some(Fault::OtherNodes(conflict.clone()));
+        }
+        if self.unreadable.is_some() || !self.is_registered || self.has_expired(now) {
+            return Some(self.why_unregistered());
+        }
+        if !is_guarded {
+            return None;
+        }
+        if let Some(remaining) = time_until(self.replaced_until, now) {
+            return Some(Fault::Replaced { remaining });
+        }
+        time_until(self.settles_at, now).map(|remaining| Fault::Unsettled { remaining })
+    }
+
+    fn rejects_renewals(&self, now: Uptime) -> Option<Fault> {
+        if !self.is_registered || self.has_expired(now) {
+            return Some(self.why_unregistered());
+        }
+        time_until(self.in_use_until, now).map(|remaining| Fault::Replaced { remaining })
+    }
+
+    fn why_unregistered(&self) -> Fault {
+        self.unreadable.clone().unwrap_or(Fault::Unregistered)
+    }
+
+    /// Returns whether the admission has expired, and a successful heartbeat would restore it.
+    pub(crate) fn needs_heartbeat(&self, now: Uptime) -> bool {
+        self.is_registered && self.unreadable.is_none() && self.has_expired(now)
+    }
+
+    fn has_expired(&self, now: Uptime) -> bool {
+        self.fresh_until.is_none_or(|until| until <= now)
+    }
+
+    /// Shortens a request's timeout, so that the server does not vote after this admission has expired.
+    pub(crate) fn limit_timeout(&self, vote: Vote, timeout: Duration, now: Uptime) -> Duration {
+        let is_exempt = matches!(
+            vote,
+            Vote::Renewal {
+                is_guarded: false,
+                ..
+            }
+        );
+        match self.fresh_until {
+            Some(until) if !is_exempt => timeout.min(until.since(now)),
+            _ => timeout,
+        }
+    }
+
+    /// Returns whether votes that were cast under `before` must be discarded, because this admission has a new reason against them.
+    pub(crate) fn voids_votes_of(&self, before: &Admission, now: Uptime) -> bool {
+        let stops_grants =
+            self.rejects_grants(true, now).is_some() && before.rejects_grants(true, now).is_none();
+        let stops_renewals = self.rejects_renewals(now).is_some() && before.rejects_renewals(now).is_none();
+        let has_evicted_keys = self.guard.evicted > before.guard.evicted;
+        stops_grants || stops_renewals || has_evicted_keys
+    }
+}
+
+/// Returns the time until `deadline`, or `None` if there is none or it has passed.
+fn time_until(deadline: Option<Uptime>, now: Uptime) -> Option<Duration> {
+    match deadline {
+        Some(deadline) if now < deadline => Some(deadline.since(now)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::set::restart_guard::Window;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const NOW: Uptime = Uptime(Duration::from_secs(100));
+
+    fn registered() -> Admission {
+        Admission {
+            is_registered: true,
+            fresh_until: Some(NOW + 10 * SECOND),
+            ..Admission::pending()
+        }
+    }
+
+    fn changed(change: impl FnOnce(&mut Admission)) -> Admission {
+        let mut admission = registered();
+        change(&mut admission);
+        admission
+    }
+
+    fn grant(is_guarded: bool) -> Vote {
+        Vote::Grant {
+            ttl: SECOND,
+            is_guarded,
+        }
+    }
+
+    fn renewal(is_guarded: bool) -> Vote {
+        Vote::Renewal {
+            ttl: SECOND,
+            is_guarded,
+        }
+    }
+
+    fn conflict() -> Arc<ListConflict> {
+        Arc::new(ListConflict {
+            ours: vec!["a".into()],
+            theirs: vec!["b".into()],
+            user: "somebody".into(),
+            remaining: SECOND,
+            agreed: None,
+        })
+    }
+
+    fn with_window(shortest: Duration) -> Admission {
+        let window = Some(Window {
+            shortest,
+            longest: SECOND,
+        });
+        changed(|admission| Arc::make_mut(&mut admission.guard).window = window)
+    }
+
+    #[test]
+    fn each_reason_rejects_its_votes() {
+        let soon = Some(NOW + SECOND);
+        let window = SECOND / 2;
+        let unknown = Fault::UnknownFormat { key: "key".into() };
+        let replaced = Fault::Replaced { remaining: SECOND };
+        // Each case: the admission, its fault, and whether that hits a guarded and an unguarded grant, and the same two renewals.
+        let cases = [
+            (registered(), Fault::Unregistered, [false; 4]),
+            (
+                Admission::pending(),
+                Fault::Unregistered,
+                [true, true, true, false],
+            ),
+            (
+                changed(|it| it.is_registered = false),
+                Fault::Unregistered,
+                [true, true, true, false],
+            ),
+            (
+                changed(|it| it.fresh_until = Some(NOW)),
+                Fault::Unregistered,
+                [true, true, true, false],
+            ),
+            (
+                changed(|it| it.replaced_until = soon),
+                replaced.clone(),
+                [true, false, false, false],
+            ),
+            (
+                changed(|it| it.in_use_until = soon),
+                replaced.clone(),
+                [false, false, true, false],
+            ),
+            (
+                changed(|it| it.replaced_until = Some(NOW)),
+                replaced.clone(),
+                [false; 4],
+            ),
+            (changed(|it| it.in_use_until = Some(NOW)), replaced, [false; 4]),
+            (
+                changed(|it| it.settles_at = soon),
+                Fault::Unsettled { remaining: SECOND },
+                [true, false, false, false],
+            ),
+            (
+                changed(|it| it.unreadable = Some(unknown.clone())),
+                unknown,
+                [true, true, false, false],
+            ),
+            (with_window(window), Fault::BeyondWindow { window }, [true; 4]),
+            (with_window(SECOND), Fault::BeyondWindow { window }, [false; 4]),
+            (
+                changed(|it| it.conflict = Some(conflict())),
+                Fault::OtherNodes(conflict()),
+                [true, true, false, false],
+            ),
+        ];
+        for (admission, fault, is_hit) in cases {
+            let votes = [grant(true), grant(false), renewal(true), renewal(false)];
+            let rejections = votes.map(|vote| admission.rejects(vote, NOW));
+            assert_eq!(
+                rejections,
+                is_hit.map(|is_hit| is_hit.then(|| fault.clone())),
+                "{admission:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_new_reason_voids_votes() {
+        let good = registered();
+        let in_conflict = changed(|it| it.conflict = Some(conflict()));
+        let disputed = changed(|it| it.in_use_until = Some(NOW + SECOND));
+        let evicted = changed(|it| Arc::make_mut(&mut it.guard).evicted = 7);
+        assert!(!good.voids_votes_of(&good, NOW));
+        for bad in [in_conflict, disputed, evicted] {
+            assert!(bad.voids_votes_of(&good, NOW), "{bad:?}");
+            assert!(!good.voids_votes_of(&bad, NOW), "{bad:?}");
+            assert!(!bad.voids_votes_of(&bad, NOW), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn votes_expire_with_the_admission() {
+        let timeout = 3 * SECOND;
+        let cases = [
+            (grant(true), SECOND, SECOND),
+            (grant(false), SECOND, SECOND),
+            (renewal(true), SECOND, SECOND),
+            (renewal(true), 10 * SECOND, timeout),
+            (renewal(false), SECOND, timeout),
+            (renewal(true), Duration::ZERO, Duration::ZERO),
+        ];
+        for (vote, fresh_for, expected) in cases {
+            let admission = changed(|it| it.fresh_until = Some(NOW + fresh_for));
+            assert_eq!(admission.limit_timeout(vote, timeout, NOW), expected, "{vote:?}");
+        }
+    }
+
+    #[test]
+    fn only_an_expired_registration_needs_a_heartbeat() {
+        let later = NOW + 10 * SECOND;
+        assert!(registered().needs_heartbeat(later));
+        assert!(!registered().needs_heartbeat(NOW));
+        assert!(!Admission::pending().needs_heartbeat(later));
+        let unreadable = changed(|it| it.unreadable = Some(Fault::UnknownFormat { key: "key".into() }));
+        assert!(!unreadable.needs_heartbeat(later));
+    }
+}

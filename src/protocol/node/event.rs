@@ -1,0 +1,94 @@
+//! The inputs and outputs of the node state machine.
+
+use super::admission::Admission;
+use super::fault::Fault;
+use crate::protocol::set::incarnation::IncarnationId;
+
+/// Identifies one connection to a node, so that a late event about a closed connection does not affect its successor.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ConnectionId(pub(crate) u64);
+
+/// A connection whose server has passed the probe, the check of its version, role and permissions.
+#[derive(Clone, Debug)]
+pub(crate) struct Probed {
+    pub(crate) id: ConnectionId,
+    pub(crate) incarnation: IncarnationId,
+    /// Risky server settings that do not prevent voting, such as an eviction policy.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Something that happened to a node.
+#[derive(Clone, Debug)]
+pub(crate) enum Event {
+    /// The attempt that [`Action::Connect`] started has succeeded.
+    Connected(Probed),
+    /// The attempt that [`Action::Connect`] started has failed.
+    ConnectFailed(Fault),
+    /// The node's host name resolves to a new address, and a connection to that address has passed the probe.
+    AddressChanged(Probed),
+    /// Reading from or writing to the current connection has failed.
+    ConnectionBroken(Fault),
+    /// A request on the current connection has waited too long for its reply.
+    ReplyOverdue,
+    /// A reply has arrived on the current connection.
+    Replied {
+        /// Whether it is a successful reply to lock requests, rather than an error or the reply to a heartbeat.
+        served_locks: bool,
+    },
+    /// A majority of the sentinels, or of a cluster's masters, names another master than the one behind this connection.
+    MasterChanged(ConnectionId),
+    /// A cluster has redirected a request: the node's hash slot is migrating to another master.
+    SlotMoved(ConnectionId),
+    /// A reply shows that the server's role, permissions or data have changed since the probe.
+    ServerChanged(ConnectionId),
+    /// This incarnation's data or clock has gone back in time, so it may have lost locks without getting a new ID.
+    RolledBack(IncarnationId),
+    /// A heartbeat has decided which votes of this incarnation count.
+    HeartbeatSucceeded(IncarnationId, Admission),
+    /// A heartbeat over this connection has failed or timed out.
+    HeartbeatFailed(ConnectionId, Fault),
+    /// The server has replied to a heartbeat, but could not store the client's registration.
+    RegistrationFailed(Fault),
+    /// The time that `next_timeout` returned has come.
+    Timeout,
+    /// The node was removed from the set, or the client is shutting down. The fault says which.
+    Stopped(Fault),
+}
+
+/// Something that the driver must do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Find the node's server, connect to it, and probe it. The current connection, if any, stays in use meanwhile.
+    Connect {
+        /// Whether the last connection's probe results may be reused if the server process is the same.
+        may_skip_probe: bool,
+    },
+    /// Abort the connection attempt in progress.
+    CancelConnect,
+    /// Send all further requests over the connection that has just been probed. Requests in flight on the old one fail.
+    UseConnection {
+        /// Whether queued requests may still be sent. They may not if they were checked against another incarnation.
+        keeps_queue: bool,
+    },
+    /// Close the current connection, if any, and fail all requests with this fault.
+    Disconnect(Fault),
+    /// Start a heartbeat on all nodes without waiting for the next regular one.
+    StartHeartbeat,
+    /// Write a log line.
+    Log(Notice),
+}
+
+/// A change that operators should see in the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Notice {
+    /// An outage has begun. Failed retries are not logged.
+    Unreachable(Fault),
+    /// The outage is over.
+    ReachableAgain,
+    /// The server cannot vote at present, for example because it was demoted to a replica.
+    Unfit(Fault),
+    /// A new connection has replaced one that stopped replying.
+    Replaced,
+    /// A connection has stopped replying, and no replacement could be opened.
+    ReplacementFailed(Fault),
+}

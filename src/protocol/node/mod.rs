@@ -1,0 +1,20 @@
+//! One node of the lock's quorum, as its client sees it. Start with `machine.rs`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `machine.rs` | the state machine: connecting, suspicion, heartbeats and fail-over |
+//! | `event.rs` | the machine's inputs and outputs |
+//! | `admission.rs` | which votes of a connected node count |
+//! | `retry.rs` | the delay between connection attempts |
+//! | `fault/` | every reason why a node may fail to vote |
+//! | `uptime.rs` | the machine's time type |
+
+pub(crate) mod admission;
+pub(crate) mod event;
+pub(crate) mod fault;
+pub(crate) mod machine;
+mod retry;
+pub(crate) mod uptime;
+
+#[cfg(test)]
+mod tests;

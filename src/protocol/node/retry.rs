@@ -1,0 +1,115 @@
+//! The delay before the next connection attempt. It depends on how the previous connections ended (R3).
+
+use std::time::Duration;
+
+use crate::protocol::backoff::Backoff;
+use crate::protocol::timeouts::{
+    MAX_RECONNECT_DELAY, MAX_RECONNECT_DELAY_AFTER_DROP, MAX_RECONNECT_DELAY_AFTER_HANG, MIN_RECONNECT_DELAY,
+    MIN_RECONNECT_DELAY_AFTER_HANG,
+};
+
+/// After this many failed attempts in a row, a node is not expected back soon. More than one, because a server that drops
+/// connections may also drop one during the probe.
+const MAX_QUICK_RETRIES: u32 = 3;
+
+/// How a connection, or a connection attempt, ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// The connection served requests, or stayed open for a while.
+    Served,
+    /// The connection passed the probe, and was closed before it served a request.
+    Dropped,
+    /// The connection could not be opened, or failed the probe.
+    Failed,
+    /// The connection passed the probe, and never replied again.
+    Hung,
+}
+
+/// Counts the bad outcomes since the last useful connection.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RetryHistory {
+    consecutive_failures: u32,
+    drops: u32,
+    hangs: u32,
+    has_connected: bool,
+}
+
+impl RetryHistory {
+    /// Returns whether the next attempt is likely to succeed within milliseconds.
+    pub(super) fn expects_quick_reconnect(&self) -> bool {
+        self.has_connected && self.hangs == 0 && self.consecutive_failures < MAX_QUICK_RETRIES
+    }
+
+    /// Records an outcome, and returns the delay until the next attempt. `jitter` is a uniformly random number.
+    pub(super) fn record(&mut self, outcome: Outcome, jitter: u32) -> Duration {
+        match outcome {
+            Outcome::Served => *self = RetryHistory::default(),
+            Outcome::Dropped => {
+                self.consecutive_failures = 0;
+                self.drops = self.drops.saturating_add(1);
+            }
+            Outcome::Failed => self.consecutive_failures = self.consecutive_failures.saturating_add(1),
+            Outcome::Hung => self.hangs = self.hangs.saturating_add(1),
+        }
+        let delay = if outcome == Outcome::Failed {
+            Backoff::new(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY).delay(self.consecutive_failures, jitter)
+        } else {
+            self.has_connected = true;
+            Backoff::new(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY_AFTER_DROP)
+                .delay(self.drops.saturating_add(1), jitter)
+        };
+        if self.hangs == 0 {
+            return delay;
+        }
+        let after_hang = Backoff::new(MIN_RECONNECT_DELAY_AFTER_HANG, MAX_RECONNECT_DELAY_AFTER_HANG);
+        delay.max(after_hang.delay(self.hangs, jitter))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn delays(history: &mut RetryHistory, outcome: Outcome) -> Vec<Duration> {
+        (0..20).map(|_| history.record(outcome, u32::MAX)).collect()
+    }
+
+    #[test]
+    fn failures_back_off_up_to_a_limit() {
+        let mut history = RetryHistory::default();
+        let delays = delays(&mut history, Outcome::Failed);
+        assert!(delays.is_sorted() && delays[0] < delays[5], "{delays:?}");
+        assert_eq!(delays[19], MAX_RECONNECT_DELAY);
+    }
+
+    #[test]
+    fn hangs_back_off_for_longer() {
+        let mut history = RetryHistory::default();
+        let delays = delays(&mut history, Outcome::Hung);
+        assert!(delays.is_sorted(), "{delays:?}");
+        assert!(delays[0] <= MIN_RECONNECT_DELAY_AFTER_HANG * 2);
+        assert_eq!(delays[19], MAX_RECONNECT_DELAY_AFTER_HANG);
+        let after_failure = history.record(Outcome::Failed, u32::MAX);
+        assert_eq!(after_failure, MAX_RECONNECT_DELAY_AFTER_HANG);
+    }
+
+    #[test]
+    fn dropped_connections_reconnect_quickly() {
+        let mut history = RetryHistory::default();
+        let delays = delays(&mut history, Outcome::Dropped);
+        assert_eq!(delays[19], MAX_RECONNECT_DELAY_AFTER_DROP);
+        // The server may also drop a connection during the probe.
+        for attempt in 1..=MAX_QUICK_RETRIES {
+            assert!(history.record(Outcome::Failed, u32::MAX) < MAX_RECONNECT_DELAY / 4);
+            assert_eq!(history.expects_quick_reconnect(), attempt < MAX_QUICK_RETRIES);
+        }
+    }
+
+    #[test]
+    fn useful_connection_resets_the_history() {
+        let mut history = RetryHistory::default();
+        delays(&mut history, Outcome::Hung);
+        assert!(history.record(Outcome::Served, u32::MAX) <= MIN_RECONNECT_DELAY * 2);
+        assert!(history.expects_quick_reconnect());
+    }
+}

@@ -1,0 +1,94 @@
+//! The timeouts and retry delays of a node's connections, each with the reason for its value.
+//!
+//! Durations that users configure are in `src/options/`. The heartbeat period follows from the guard window, in
+//! `set/restart_guard.rs`.
+
+use std::time::Duration;
+
+// Reconnecting (R3).
+
+/// First delay before reconnecting. Short, because proxies and `CLIENT KILL` close healthy connections.
+pub(crate) const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(5);
+/// Longest delay while connection attempts fail, so that a restarted server is found within half a second.
+pub(crate) const MAX_RECONNECT_DELAY: Duration = Duration::from_millis(500);
+/// Longest delay for a server that accepts connections and closes them early. Short, because such a server can still grant locks.
+pub(crate) const MAX_RECONNECT_DELAY_AFTER_DROP: Duration = Duration::from_millis(20);
+/// First delay for a server that passes the probe and then hangs. Long, because each such connection makes requests time out.
+pub(crate) const MIN_RECONNECT_DELAY_AFTER_HANG: Duration = Duration::from_millis(250);
+/// Longest delay for a server that keeps hanging after the probe.
+pub(crate) const MAX_RECONNECT_DELAY_AFTER_HANG: Duration = Duration::from_secs(2);
+/// A connection that has lasted this long counts as stable. Only then is the recovery logged, so a flapping node logs one outage.
+pub(crate) const STABLE_CONNECTION_AGE: Duration = Duration::from_millis(500);
+
+// Connections that stop replying (T4).
+
+/// A connection is suspect after half a request's timeout without a reply, but never sooner than this: a busy server pauses, too.
+pub(crate) const MIN_SILENCE: Duration = Duration::from_millis(50);
+/// A connection is suspect after this long without a reply at the latest: a second connection is cheap, and a lease cannot wait.
+pub(crate) const MAX_SILENCE: Duration = Duration::from_millis(500);
+/// How long a suspect connection stays in use while a replacement is opened. Afterwards the node is down, and requests fail fast.
+pub(crate) const REPLACEMENT_TIMEOUT: Duration = Duration::from_millis(500);
+
+// Heartbeats (M3, M8).
+
+/// How long the first heartbeat waits for the other nodes once one has connected, so that one heartbeat usually covers all nodes.
+pub(crate) const FIRST_HEARTBEAT_DELAY: Duration = Duration::from_millis(100);
+/// Lower bound of a heartbeat's timeout, so that distant nodes can reply even under a short heartbeat period.
+pub(crate) const MIN_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long the first client of a node list waits for silent nodes, which may know of a conflicting list. It exceeds the longest
+/// reconnect delay, so every reachable node is connected by then.
+pub(crate) const FIRST_USE_DELAY: Duration = Duration::from_millis(2_500);
+
+// Waiting until the nodes grant locks.
+
+/// How long `Redlock::ready` tolerates nodes that are down, or that stay excluded for longer than announced. Covers a restart.
+pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long `Redlock::ready` waits for a reconnecting node before it estimates the wait without that node. Covers a quick reconnect.
+pub(crate) const RECONNECT_GRACE: Duration = Duration::from_millis(50);
+/// How long a node that has just connected may take to register the client: the longest heartbeat period.
+pub(crate) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the state of user-implemented nodes is read during a wait. Unlike Redis nodes, they cannot signal a change.
+pub(crate) const CUSTOM_NODE_REFRESH: Duration = Duration::from_millis(50);
+
+// The connection for release announcements (T5).
+
+/// How long the connection stays open without listeners, so that consecutive waits do not reconnect.
+pub(crate) const PUBSUB_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// First delay before reconnecting. Longer than for locks, because waiters retry on their own meanwhile.
+pub(crate) const MIN_PUBSUB_RECONNECT_DELAY: Duration = Duration::from_millis(50);
+/// Longest delay before reconnecting. The usual lasting cause is a missing permission, which a quick retry does not fix.
+pub(crate) const MAX_PUBSUB_RECONNECT_DELAY: Duration = Duration::from_secs(10);
+/// Interval and timeout of `PING`. A subscriber sends nothing else, so only a ping reveals a dead connection.
+pub(crate) const PUBSUB_PING_INTERVAL: Duration = Duration::from_secs(1);
+
+// Waiting for replicas (R6).
+
+/// Allowance for the network on top of the timeout that `WAIT` is given. After it, the connection is considered dead.
+pub(crate) const REPLICA_WAIT_MARGIN: Duration = Duration::from_millis(500);
+
+// Opening a connection.
+
+/// How long a connection attempt may take before the next address is tried in parallel (RFC 8305).
+pub(crate) const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// Lower bound of the adaptive connect timeout. It exceeds `REPLACEMENT_TIMEOUT`, so that the two timers do not expire together.
+pub(crate) const MIN_ADAPTIVE_CONNECT_TIMEOUT: Duration = Duration::from_millis(600);
+/// How long a TLS handshake may take before the client checks whether the port speaks plain text. Such a port never replies.
+#[cfg(feature = "tls")]
+pub(crate) const PLAIN_TEXT_CHECK_DELAY: Duration = Duration::from_millis(500);
+/// The idle time before the first TCP keepalive probe, and the interval between probes. Keeps firewalls from dropping the connection.
+pub(crate) const TCP_KEEPALIVE: Duration = Duration::from_secs(10);
+
+// Asking sentinels or cluster masters for the master (G1, G8).
+
+/// Timeout for one query to a peer, including connecting. Two queries in a row fit into the default connect timeout.
+pub(crate) const DISCOVERY_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a query over an existing connection. It leaves half of the query timeout for a retry on a new connection.
+pub(crate) const DISCOVERY_REUSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Grace period for the remaining seeds once the first poll has a majority. If the URL mixes sentinels of two groups,
+/// their late answers reveal that mistake.
+pub(crate) const SEED_GRACE_PERIOD: Duration = Duration::from_millis(250);
+/// Grace period for the remaining metadata slots once enough have answered. A late reply may still change the verdict.
+pub(crate) const METADATA_GRACE_PERIOD: Duration = Duration::from_millis(100);
+/// Timeout for reading the metadata slots for a status report. It is shorter than the two seconds for which such a
+/// report waits for a node.
+pub(crate) const METADATA_REPORT_TIMEOUT: Duration = Duration::from_millis(1_500);

@@ -1,0 +1,193 @@
+//! The pipeline's access to the node's state machine: every task reports events and reads the node's health through these methods.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Pipeline;
+use super::call::{InFlight, PendingRequest, connection_lost};
+use crate::node::{Fault, NodeState};
+use crate::protocol::node::event::{Action, Event};
+use crate::protocol::set::incarnation::IncarnationId;
+use crate::redis::connection::link::Link;
+use crate::redis::wire::socket::Writer;
+
+/// The requests that a change of connection has failed. Their callers are woken only after the mutex is released.
+#[derive(Default)]
+struct Failed {
+    in_flight: Vec<(InFlight, Fault)>,
+    queued: Vec<(PendingRequest, Fault)>,
+}
+
+impl Pipeline {
+    /// Passes an event to the state machine. The driver carries out the resulting actions.
+    pub(crate) fn report(&self, event: Event) {
+        self.transition(event, None);
+    }
+
+    /// Passes the event of a new connection to the state machine, and hands that connection's writer to the pipeline.
+    pub(crate) fn report_connection(&self, event: Event, link: Arc<Link>, writer: Writer) {
+        self.transition(event, Some((link, writer)));
+    }
+
+    /// Changes the machine and the socket under one lock, so that no request meets a new connection under an old admission.
+    fn transition(&self, event: Event, mut new_socket: Option<(Arc<Link>, Writer)>) {
+        let mut failed = Failed::default();
+        let mut closed = None;
+        let mut state = self.state();
+        let actions = state.node.handle(event, self.time.uptime(Instant::now()));
+        self.epoch.store(state.node.epoch(), SeqCst);
+        for action in &actions {
+            let (in_flight_fault, queue_fault) = match action {
+                Action::UseConnection { keeps_queue } => {
+                    state.socket = new_socket.take();
+                    state.last_reply = Instant::now();
+                    state.write_error = None;
+                    let replaced = connection_lost("no answer, and another connection has taken its place");
+                    (replaced, (!keeps_queue).then_some(Fault::Unregistered))
+                }
+                Action::Disconnect(fault) => {
+                    closed = state.socket.take().map(|(_, writer)| (writer, fault.clone()));
+                    (fault_of_lost_request(fault), Some(fault.clone()))
+                }
+                _ => continue,
+            };
+            self.generation.fetch_add(1, SeqCst);
+            for in_flight in std::mem::take(&mut state.in_flight) {
+                failed.in_flight.push((in_flight, in_flight_fault.clone()));
+            }
+            if let Some(fault) = queue_fault {
+                for request in std::mem::take(&mut state.queue) {
+                    failed.queued.push((request, fault.clone()));
+                }
+            }
+        }
+        debug_assert_eq!(state.socket.is_none(), state.node.offline_fault().is_some());
+        state.call_driver(actions);
+        let status = state.node.status().clone();
+        drop(state);
+
+        // After a malformed reply, other slots that share this socket could receive mismatched replies, too.
+        if let Some((writer, fault @ Fault::Protocol { .. })) = closed {
+            writer.close_for_all(&fault);
+        }
+        match status {
+            NodeState::Connecting => {}
+            NodeState::Up { .. } => self.meter.up(true),
+            NodeState::Down(Fault::NoMember) => self.meter.left(),
+            NodeState::Down(_) => self.meter.up(false),
+        }
+        self.health_changes.add();
+        for (in_flight, fault) in failed.in_flight {
+            in_flight.fail(&fault);
+        }
+        for (request, fault) in failed.queued {
+            request.answer(Err(fault));
+        }
+    }
+
+    /// Returns the actions that the driver has not carried out yet.
+    pub(crate) fn take_actions(&self) -> Vec<Action> {
+        let mut state = self.state();
+        state.needs_driver = false;
+        std::mem::take(&mut state.actions)
+    }
+
+    /// Returns how long the driver may wait before it must send [`Event::Timeout`].
+    pub(crate) fn time_until_timeout(&self) -> Option<Duration> {
+        let timeout = self.state().node.next_timeout()?;
+        Some(timeout.since(self.time.uptime(Instant::now())))
+    }
+
+    pub(crate) fn status(&self) -> NodeState {
+        self.state().node.status().clone()
+    }
+
+    /// Returns a counter that rises whenever the node's earlier votes become void.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch.load(SeqCst)
+    }
+
+    /// Returns the incarnation behind the latest connection, even if that connection is closed.
+    pub(crate) fn incarnation(&self) -> Option<IncarnationId> {
+        self.state().node.incarnation()
+    }
+
+    /// Returns the incarnation that the next probe must replace, because it was rolled back.
+    pub(crate) fn rejected_incarnation(&self) -> Option<IncarnationId> {
+        self.state().node.rejected_incarnation()
+    }
+
+    /// Returns whether the node only lacks a new connection or a fresh heartbeat.
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.state().node.is_recovering(self.time.uptime(Instant::now()))
+    }
+
+    /// Fails if the last heartbeat found data in an unknown format. Such data might say that locks are held on other nodes.
+    pub(crate) fn check_readable(&self) -> Result<(), Fault> {
+        match &self.state().node.admission().unreadable {
+            Some(fault) => Err(fault.clone()),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the current connection, if there is one.
+    pub(crate) fn link(&self) -> Option<Arc<Link>> {
+        self.state().link().cloned()
+    }
+
+    pub(crate) fn is_current(&self, link: &Arc<Link>) -> bool {
+        self.state().is_current(link)
+    }
+
+    /// Returns the current connection, or the reason why there is none.
+    pub(crate) fn connected(&self) -> Result<Arc<Link>, Fault> {
+        let state = self.state();
+        state.link().cloned().ok_or_else(|| state.offline_fault())
+    }
+
+    /// Waits until the node's state is known: its first connection has been admitted, or has failed.
+    pub(crate) async fn wait_for_first_status(&self) {
+        let mut seen = self.health_changes.count();
+        while self.status() == NodeState::Connecting {
+            seen = self.health_changes.after(seen).await;
+        }
+    }
+
+    /// Returns an estimate of the server's clock, or `None` without a connection.
+    pub(crate) fn clock(&self) -> Option<u64> {
+        self.state().link()?;
+        self.time.estimate()
+    }
+
+    /// Returns why a connected node would reject an acquire, as far as that is known without sending one. `own_window` is the
+    /// client's guard window, or `None` if its restart guard is off.
+    pub(crate) fn left_out(&self, own_window: Option<Duration>) -> Option<Fault> {
+        let state = self.state();
+        state.link()?;
+        let now = self.time.uptime(Instant::now());
+        match state.node.admission().rejects_grants(own_window.is_some(), now) {
+            Some(fault) => Some(state.prefer_guard_fault(fault, own_window)),
+            None => state.guard_fault(own_window),
+        }
+    }
+
+    /// Updates the node's gauges. Called after each heartbeat.
+    pub(crate) fn record_metrics(&self, own_window: Option<Duration>) {
+        let left_out = self.left_out(own_window);
+        let grants_locks = left_out.is_none() && matches!(self.status(), NodeState::Up { .. });
+        let remaining = left_out.and_then(|fault| fault.gives_locks_in());
+        self.meter
+            .record_heartbeat(grants_locks, remaining.unwrap_or_default(), self.clock());
+    }
+}
+
+/// Returns the error for a request that was in flight when its connection was closed. The server may have executed that request.
+fn fault_of_lost_request(cause: &Fault) -> Fault {
+    match cause {
+        Fault::Protocol { .. } | Fault::NoMember => cause.clone(),
+        _ => connection_lost("closed before the answer"),
+    }
+}

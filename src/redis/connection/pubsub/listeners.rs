@@ -1,0 +1,210 @@
+//! The local listeners of each pub/sub channel on one node. Several waiters for the same lock share one subscription.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fred::types::Message;
+
+use crate::node::Listener;
+use crate::redis::scripts::announcement;
+
+/// A request to the task that owns the listeners.
+#[derive(Debug)]
+pub(super) enum Order {
+    Listen {
+        channel: Arc<str>,
+        id: u64,
+        listener: Listener,
+    },
+    Leave {
+        channel: Arc<str>,
+        id: u64,
+    },
+}
+
+#[derive(Default)]
+pub(super) struct Listeners {
+    channels: BTreeMap<Arc<str>, Channel>,
+    generations: u64,
+}
+
+struct Channel {
+    /// Keeps a late confirmation of an earlier subscription to the same channel from being taken for this one.
+    generation: u64,
+    /// Whether the server has confirmed the subscription.
+    subscribed: bool,
+    listeners: Vec<(u64, Listener)>,
+}
+
+/// The command that the server needs after an order.
+pub(super) enum Change {
+    Subscribe(Subscription),
+    Unsubscribe(Arc<str>),
+}
+
+/// A channel's name and generation.
+pub(super) type Subscription = (Arc<str>, u64);
+
+impl Listeners {
+    pub(super) fn is_empty(&self) -> bool {
+        self.channels.is_empty()
+    }
+
+    pub(super) fn has_subscription(&self) -> bool {
+        self.channels.values().any(|channel| channel.subscribed)
+    }
+
+    /// Adds or removes a listener. The server is involved only for the first and the last listener of a channel.
+    pub(super) fn apply(&mut self, order: Order) -> Option<Change> {
+        match order {
+            Order::Listen {
+                channel: name,
+                id,
+                listener,
+            } => {
+                let generation = &mut self.generations;
+                let channel = self.channels.entry(name.clone()).or_insert_with(|| {
+                    *generation += 1;
+                    Channel {
+                        generation: *generation,
+                        subscribed: false,
+                        listeners: Vec::new(),
+                    }
+                });
+                if channel.subscribed {
+                    listener.subscribed();
+                }
+                channel.listeners.push((id, listener));
+                let is_new = channel.listeners.len() == 1;
+                is_new.then_some(Change::Subscribe((name, channel.generation)))
+            }
+            Order::Leave { channel: name, id } => {
+                let channel = self.channels.get_mut(&name)?;
+                channel.listeners.retain(|(listener, _)| *listener != id);
+                if !channel.listeners.is_empty() {
+                    return None;
+                }
+                self.channels.remove(&name);
+                Some(Change::Unsubscribe(name))
+            }
+        }
+    }
+
+    /// Marks the channel as subscribed, and tells its listeners.
+    pub(super) fn mark_subscribed(&mut self, (name, generation): &Subscription) {
+        let channel = self.channels.get_mut(name);
+        if let Some(channel) = channel.filter(|channel| channel.generation == *generation) {
+            channel.subscribed = true;
+            for (_, listener) in &channel.listeners {
+                listener.subscribed();
+            }
+        }
+    }
+
+    pub(super) fn subscriptions(&self) -> Vec<Subscription> {
+        self.channels
+            .iter()
+            .map(|(name, channel)| (name.clone(), channel.generation))
+            .collect()
+    }
+
+    /// Tells all listeners that they may miss announcements from now on, because the connection has ended.
+    pub(super) fn mark_all_unsubscribed(&mut self) {
+        for channel in self.channels.values_mut() {
+            channel.subscribed = false;
+            for (_, listener) in &channel.listeners {
+                listener.unsubscribed();
+            }
+        }
+    }
+
+    /// Tells the listeners of subscribed channels that announcements were missed.
+    pub(super) fn report_missed(&self) {
+        for channel in self.channels.values().filter(|channel| channel.subscribed) {
+            for (_, listener) in &channel.listeners {
+                listener.unsubscribed();
+                listener.subscribed();
+            }
+        }
+    }
+
+    pub(super) fn deliver(&self, message: &Message) {
+        let Some(channel) = self.channels.get(&*message.channel) else {
+            return;
+        };
+        // Any Redis client may publish on the channel, so messages in another format are ignored.
+        let announced = message.value.as_str();
+        let Some(announced) = announced.and_then(|text| announcement::announced(&text)) else {
+            return;
+        };
+        for (_, listener) in &channel.listeners {
+            listener.announced(announced);
+        }
+    }
+}
+
+impl Drop for Listeners {
+    /// The node was dropped, or its runtime has ended, so the listeners will get no more announcements.
+    fn drop(&mut self) {
+        self.mark_all_unsubscribed();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use super::*;
+    use crate::node::{OwnerToken, ReleaseNotice, ReleaseSink, WaitNotice};
+
+    #[derive(Default)]
+    struct Notes(Mutex<Vec<bool>>);
+
+    impl ReleaseSink for Notes {
+        fn set_subscribed(&self, _: usize, subscribed: bool) {
+            self.0.lock().unwrap().push(subscribed);
+        }
+
+        fn released(&self, _: usize, _: OwnerToken, _: ReleaseNotice) {}
+
+        fn waits(&self, _: WaitNotice) {}
+    }
+
+    impl Notes {
+        fn taken(&self) -> Vec<bool> {
+            std::mem::take(&mut *self.0.lock().unwrap())
+        }
+    }
+
+    fn listens(listeners: &mut Listeners, channel: &str, id: u64) -> (Option<Change>, Arc<Notes>) {
+        let notes = Arc::new(Notes::default());
+        let order = Order::Listen {
+            channel: channel.into(),
+            id,
+            listener: Listener::new(0, notes.clone()),
+        };
+        (listeners.apply(order), notes)
+    }
+
+    #[test]
+    fn only_subscribed_listeners_hear_of_gaps() {
+        let mut listeners = Listeners::default();
+        let (change, one) = listens(&mut listeners, "one", 1);
+        let Some(Change::Subscribe(name)) = change else {
+            panic!("not subscribed")
+        };
+        listeners.mark_subscribed(&name);
+        let (_, other) = listens(&mut listeners, "other", 2);
+        assert_eq!((one.taken(), other.taken()), (vec![true], vec![]));
+        listeners.report_missed();
+        assert_eq!((one.taken(), other.taken()), (vec![false, true], vec![]));
+    }
+
+    #[test]
+    fn dropping_unsubscribes_listeners() {
+        let mut listeners = Listeners::default();
+        let (_, notes) = listens(&mut listeners, "one", 1);
+        drop(listeners);
+        assert_eq!(notes.taken(), [false]);
+    }
+}
