@@ -23,7 +23,6 @@ const PRINT_DIGESTS: &str = "QUORLOCK_SIM_PRINT_DIGESTS";
 const SEEDS: u64 = THEMES.len() as u64;
 
 #[test]
-#[ignore = "the connections and leases still wake their tasks in random order"]
 fn a_run_repeats_on_another_thread() {
     let run_both = |seed| run_twice(seed, scenes::run).and_then(|_| run_twice(seed, BUSY.scenario));
     let failures = seeds::many(SEEDS, run_both, drop);
@@ -31,7 +30,6 @@ fn a_run_repeats_on_another_thread() {
 }
 
 #[test]
-#[ignore = "the connections and leases still wake their tasks in random order"]
 fn a_run_repeats_in_another_process() {
     let digest_line = |seed| {
         format!(
@@ -64,7 +62,6 @@ fn a_run_repeats_in_another_process() {
 
 /// Servers that go back to a snapshot can grant a lock twice, so demanding exclusion of these runs provokes real violations.
 #[test]
-#[ignore = "the connections and leases still wake their tasks in random order"]
 fn a_failing_run_repeats_with_the_same_failure() {
     fn demand_exclusion(seed: u64, ledger: SharedLedger) {
         scenes::run(seed, ledger.clone());
