@@ -172,12 +172,12 @@ pub(crate) type Answer = Result<Reply, Fault>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reply {
-    /// Acquire, heal: the key holds the owner token.
+    /// Acquire, `Heal`: the key holds the owner token.
     Granted {
         /// The counter after this grant; `None` if the request asked for none.
         counter: Option<FencingToken>,
     },
-    /// Acquire, heal: the key holds another token.
+    /// Acquire, `Heal`: the key holds another token.
     Held {
         /// Until it expires; `None` if it never does.
         remaining: Option<Duration>,

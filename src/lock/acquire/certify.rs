@@ -20,7 +20,8 @@ use crate::sys::metrics;
 /// Normally all counters agree, and nothing is sent. Otherwise the counters that are behind are raised to the token. That may take one
 /// request timeout, which restarts whenever the token grows, but never longer than the lease would be valid.
 ///
-/// Cancel safe: a raise that was sent may still be executed, but it only increases a counter, and only while the node has this attempt's key.
+/// Cancel safe: a raise that was sent may still be executed, but it only increases a counter, and only while the node has this attempt's
+/// key.
 pub(super) async fn certify(
     claim: &mut PendingClaim,
     settings: &LockSettings,

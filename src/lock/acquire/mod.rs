@@ -145,7 +145,8 @@ impl Acquire {
         }
     }
 
-    /// Makes attempts as the head of the queue, until one succeeds or the time is up. `waiter_gauge` is set if this task has already waited.
+    /// Makes attempts as the head of the queue, until one succeeds or the time is up. `waiter_gauge` is set if this task has already
+    /// waited.
     async fn retry_as_head(
         &mut self,
         ticket: &Ticket<Arc<SharedFailure>>,

@@ -90,8 +90,8 @@ impl Lease {
         self.handle.clone()
     }
 
-    /// Releases the lock: stops the watchdog, then deletes the key on all nodes where it still holds this lease's owner token. Returns when a
-    /// quorum has answered. Of the nested leases of a [`Scope`](crate::Scope), only the last one releases.
+    /// Releases the lock: stops the watchdog, then deletes the key on all nodes where it still holds this lease's owner token. Returns when
+    /// a quorum has answered. Of the nested leases of a [`Scope`](crate::Scope), only the last one releases.
     ///
     /// Whatever the outcome, this lease has ended. The outcome is a value and not an error, because no caller can do anything about
     /// it. After [`AlreadyGone`](ReleaseOutcome::AlreadyGone), a handle's [`taken_over`](LeaseHandle::taken_over) tells whether
@@ -135,12 +135,12 @@ impl Lease {
     /// For locks that outlive a process, such as the steps of a script. If no process attaches it, the lock blocks the
     /// resource for the rest of the TTL. The minimum and the maximum hold [stay in force](DetachedLease#limits).
     ///
-    /// If the guard window has [shortened the TTL](crate::LockRequest::ttl), the lock would end earlier than the caller expects. The result is
-    /// then `None`, with an error in the log, and the lock is left to expire. [`try_detach`](Self::try_detach) returns that error.
+    /// If the guard window has [shortened the TTL](crate::LockRequest::ttl), the lock would end earlier than the caller expects. The result
+    /// is then `None`, with an error in the log, and the lock is left to expire. [`try_detach`](Self::try_detach) returns that error.
     pub fn detach(self) -> Option<DetachedLease> {
         let resource = self.shared().resource.clone();
         self.try_detach().unwrap_or_else(|error| {
-            tracing::error!(target: LOG_TARGET, resource = &*resource, "the lease was not detached, and its lock is left to expire: {error}");
+            tracing::error!(target: LOG_TARGET, resource = &*resource, "lease not detached; its lock is left to expire: {error}");
             None
         })
     }

@@ -9,7 +9,7 @@
 --            expiry), and the time in seconds.
 --   import   Takes marks in that form, each followed by the key of its backup. A stored mark that ends no earlier stays.
 --
--- Returns -4 if the server may have lost its keys (another incarnation). Fails with "FORMAT" and the key if a counter or a mark cannot be parsed.
+-- Returns -4 if the server may have lost its keys. Fails with "FORMAT" and the key if a counter or a mark cannot be parsed.
 
 local record, operation = redis.call('GET', KEYS[1]), ARGV[2]
 if not record or record:sub(1, 34) ~= ARGV[1] then return -4 end

@@ -25,7 +25,8 @@ const PREFIX: &str = "quorlock:";
 /// The script's text.
 pub const TEXT: &str = super::LOCK;
 
-/// The incarnation that a client expects of a server. An incarnation is a random ID that changes whenever the server may have lost its keys.
+/// The incarnation that a client expects of a server. An incarnation is a random ID that changes whenever the server may have lost its
+/// keys.
 #[derive(Clone, Debug)]
 pub struct Incarnation(Target, Guard);
 

@@ -73,7 +73,7 @@ local function has_rival(group, kind)
   return those(group, 'r') or those(group, '^' .. digits(kind - 3) .. '/')
 end
 
--- Returns the refusal for a reader or a reservation, if any. `overtakes` is set for a lease that is already held, which reservations do not block.
+-- Returns the refusal for a reader or a reservation, if any. `overtakes` (a lease that is already held) ignores reservations.
 local function against_reader(group, share, overtakes)
   local full, number = those(group, share, TOO_MANY)
   return those(group, '/', SEMAPHORE)
@@ -81,7 +81,7 @@ local function against_reader(group, share, overtakes)
     or share == 'r' and not overtakes and (those(group, 'w', RESERVATION))
 end
 
--- Returns the refusal for a permit: {ms until the first permit expires, the holder, why, the next free number or -1}. If the permit is free,
+-- Returns the refusal for a permit: {ms until the first permit expires, the holder, why, the next free number or -1}. If it is free,
 -- returns false, and another client's limit if that differs.
 local function against_permit(group, share)
   local wanted, limit = share:match('(%d+)/(%d+)')

@@ -1,4 +1,4 @@
--- Returns the node lists that clients have registered, each followed by the ms until its registration expires. KEYS: as the first of views.lua.
+-- Returns the node lists that clients have registered, each followed by the ms until it expires. KEYS: the lists (see views.lua).
 
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)

@@ -23,7 +23,7 @@
 --   w  wait      announce that a process waits                                  announcement
 --
 -- "window" is two times, in microseconds of the node's clock: latest, earliest. After "latest", the request has timed out. Before
--- "earliest" (the restart guard), no key is set, and an extension is executed but not confirmed. "counting" is the proposed time, the end of the
+-- "earliest" (the restart guard), no key is set, and an extension is not confirmed. "counting" is the proposed time, the end of the
 -- incarnation's first second, and the counter's retention (ms; zero: for ever). Behind the numbers of "a", the proposed time and the
 -- retention follow as zero-terminated texts, for short.lua.
 --
@@ -43,7 +43,7 @@
 -- a mark with an infix, or DONE without one; NOTIFIED if a listener received the announcement; another of the numbers below; {remaining ms, token} if another token
 -- holds the key, or a longer refusal of group.lua; {counter, limit} for a permit beside another limit; or an error's text.
 -- If the node's time was read, it follows in microseconds. Errors are caught one by one, so
--- that one request cannot fail the others. A counter, mark or term that cannot be parsed is left unchanged: the error is "FORMAT" and its key.
+-- that one request cannot fail the others. A counter, mark or term that cannot be parsed is kept: the error is "FORMAT" and its key.
 --
 -- Numbers stay below 2^53, so they are exact in Lua. Convert them with `digits`, because Lua's default format rounds them.
 --
@@ -68,7 +68,7 @@ local function refusal_of_call()
   return not is_earlier and 'VIEW ' .. view
 end
 
--- Returns a "held" reply if the key is another library's lock that is not a string, such as a hash; else false. `reply` is the result of GET.
+-- Returns a "held" reply if the key is another library's non-string lock, such as a hash; else false. `reply` is the result of GET.
 -- A key with an expiry is taken for a lock, and one without for data (A7). TYPE is not used, because the user may lack that permission.
 local function held_as_other_type(key, reply)
   local left = failed(reply) and reply.err:find('^WRONGTYPE') and try('PTTL', key)
@@ -92,7 +92,7 @@ end
 
 -- Raises a fencing counter to the proposed time and to `least`, and renews its expiry (F1, E4, F5). Returns the value, or an error's text.
 local function count(counter, is_grant, least, proposed, first_second, retention)
-  -- A lost counter may have been a second ahead, so skip what is left of the incarnation's first second. Ignore this node's clock if it is far off.
+  -- A lost counter may have been a second ahead, so skip the rest of the incarnation's first second. Ignore a node clock that is far off.
   local lead = math.min(first_second - now, 1000001)
   local time = math.max(proposed, (math.abs(proposed - now) > 1000000 and proposed or now) + lead)
   local left = try('PTTL', counter)

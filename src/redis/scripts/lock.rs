@@ -172,6 +172,7 @@ pub(crate) fn encode<'a>(
     to: &mut BytesMut,
 ) {
     let keys = items.len() + 1;
+    // Only a cluster needs the other keys that the script touches to be declared.
     let declaring = items.clone().filter(|_| target.dialect != Dialect::Standalone);
     let declared = declaring.clone().count() + declaring.clone().filter(Item::is_for_mark).count();
     // A call names one version of the node set. Use the oldest, so that an outdated request cannot pass as a current one (N2).

@@ -1,4 +1,4 @@
--- The lock script's fast path: releases by the owner, and acquires of free keys. Everything else falls through to lock.lua, which follows and
+-- The lock script's fast path: releases by the owner, and acquires of free keys. The rest falls through to lock.lua, which follows and
 -- describes the arguments. A request that is answered here has the same effect as in lock.lua. Any other request is left without effect.
 --
 -- A Redis command costs as much as a hundred lines of Lua, so this path minimises commands. It defines no functions, because each

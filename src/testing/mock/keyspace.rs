@@ -257,7 +257,11 @@ impl Keyspace {
                 is_get = true;
             } else if option.eq_ignore_ascii_case(b"PX") {
                 let ttl = integer(options.next().ok_or(SYNTAX)?).ok_or(NOT_AN_INTEGER)?;
-                let at = self.millis().checked_add(ttl).filter(|_| ttl > 0);
+                let at = if ttl > 0 {
+                    self.millis().checked_add(ttl)
+                } else {
+                    None
+                };
                 expires = Some(at.ok_or("ERR invalid expire time in 'set' command")?);
             } else if option.eq_ignore_ascii_case(b"PXAT") {
                 expires = Some(integer(options.next().ok_or(SYNTAX)?).ok_or(NOT_AN_INTEGER)?);

@@ -87,7 +87,8 @@ impl Mock {
         }
     }
 
-    /// Sets the [key prefix](RedlockBuilder::key_prefix) of the clients that this value creates, and of the resources that its methods take.
+    /// Sets the [key prefix](RedlockBuilder::key_prefix) of the clients that this value creates, and of the resources that its methods
+    /// take.
     #[must_use]
     pub fn key_prefix(mut self, prefix: &str) -> Mock {
         self.prefix = prefix.into();

@@ -126,8 +126,8 @@ impl Server {
             .execute(&["SET", &lock_script::record_key(), &record]);
     }
 
-    /// Connects a client, and creates or updates the incarnation record if necessary (M1). Returns what the client finds, and how the record was
-    /// changed.
+    /// Connects a client, and creates or updates the incarnation record if necessary (M1). Returns what the client finds, and how the
+    /// record was changed.
     pub(crate) fn identify(
         &mut self,
         now: u64,

@@ -95,6 +95,6 @@ impl LeaseHandle {
         };
         let mut round = marks::send(&self.shared, Some(&note.key), Some(set));
         let verdict = round.verdict().await;
-        tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?verdict, "stored a note about this host's clock or time zone for other hosts");
+        tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?verdict, "left a clock or time zone note for other hosts");
     }
 }

@@ -60,7 +60,7 @@ impl LeaseHandle {
             let left_ms = copies.flatten().map(|mark| mark.length_ms).max().unwrap_or(0);
             let life = Duration::from_millis(left_ms);
             let repaired = self.record(occurrence, furthest, life).await;
-            tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "copying the completion mark to nodes that lacked it");
+            tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "copied the completion mark to more nodes");
         }
         Ok(settled)
     }

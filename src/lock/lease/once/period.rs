@@ -39,7 +39,7 @@ impl LeaseHandle {
         // Copy the mark to nodes that were down when it was set, or that have lost it.
         if marks.iter().any(|mark| mark.as_ref() != Some(latest)) {
             let repaired = mark_all(&self.shared, period, *latest).await;
-            tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "copying the completion mark to nodes that lacked it");
+            tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "copied the completion mark to more nodes");
         }
         Ok(true)
     }

@@ -78,8 +78,8 @@ enum End {
     NoQuorum,
 }
 
-/// Returns the expected outcome, its time, and the nodes that have replied by then. Replies come in `order`, one each millisecond, until the
-/// rest cannot change the outcome. A failed attempt is reported as "held" only if a quorum replied.
+/// Returns the expected outcome, its time, and the nodes that have replied by then. Replies come in `order`, one each millisecond, until
+/// the rest cannot change the outcome. A failed attempt is reported as "held" only if a quorum replied.
 fn expected(world: &[Behaviour], order: &[usize]) -> (End, Duration, Vec<usize>) {
     let quorum = world.len() / 2 + 1;
     let (mut yes, mut no, mut faults) = (0, 0, 0);
@@ -239,7 +239,8 @@ async fn hung_minority_adds_no_delay() {
             let count = |does| world.iter().filter(|other| **other == does).count();
             let (granted, silent) = (count(Behaviour::Grant), count(Behaviour::Never));
             assert_eq!(outcome.is_ok(), granted >= quorum, "{world:?}");
-            // A hung node delays the attempt only if its reply could change the outcome, including the choice between "held" and "no quorum".
+            // A hung node delays the attempt only if its reply could change the outcome, including the choice between "held" and "no
+            // quorum".
             let answered = granted + count(Behaviour::Hold);
             let failed = world.len() - answered - silent;
             let lost_for_sure = granted + silent < quorum;
