@@ -164,7 +164,7 @@ impl Acceptors {
             .iter()
             .flatten()
             .filter_map(|snapshot| snapshot.agreement.window);
-        let stored = stored.reduce(Window::and);
+        let stored = stored.reduce(Window::strictest);
         // Clients register their windows on the nodes, but the nodes may have lost a holder's registration. The stored
         // window bounds all leases even then.
         let stored_bound = stored.map(|stored| stored.longest + heartbeat_period(stored.longest));

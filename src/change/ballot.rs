@@ -1,7 +1,7 @@
 //! One ballot of single-decree Paxos, which decides the next view (versioned node list) of the node set (N4).
 //!
-//! The members of the current view are the acceptors. If a quorum does not go along with a phase, the ballot fails with
-//! `Outbid`, and the proposer retries.
+//! The members of the current view are the acceptors. If too few acceptors reply, the ballot fails with `NoQuorum`. If
+//! they prefer a higher ballot, it fails with `Outbid`, and the proposer retries.
 
 use std::sync::Arc;
 

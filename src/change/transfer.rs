@@ -145,7 +145,7 @@ async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
     let state = &snapshot.agreement;
     let node = acceptors.node(&snapshot.address)?;
     let connection = node.connection();
-    let mut floor = state.oldest_counter;
+    let mut floor = state.min_fencing_counter;
     let mut marks = Vec::new();
     let mut next = Some(0);
     while let Some(cursor) = next {

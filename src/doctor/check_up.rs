@@ -87,7 +87,7 @@ impl RedlockBuilder {
         };
         let limit = self.connect_timeout;
         let prefix: Arc<str> = (*self.prefix).into();
-        let ttl = self.defaults.clone().of_manager().settings()?.ttl;
+        let ttl = self.defaults.clone().into_manager_defaults().settings()?.ttl;
         let has_restart_guard = self.has_restart_guard();
         // Examine the servers before connecting as a client. A client replaces an incarnation record that was copied
         // from another node, which would hide that problem.

@@ -22,11 +22,11 @@ use crate::redis::connection::link::identify;
 use crate::redis::connection::probe::has_sharded_channels;
 use crate::redis::connection::probe::info::Info;
 use crate::redis::discovery::cluster::Cluster;
-use crate::redis::discovery::poll::Witnesses;
+use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::address::{Addresses, shown};
 use crate::redis::wire::resp::{self, Value};
-use crate::redis::wire::socket::{Setup, authentication};
+use crate::redis::wire::socket::{Connection, authentication};
 
 /// The number of round trips to measure. The fastest one counts.
 const ROUND_TRIP_SAMPLES: usize = 3;
@@ -81,26 +81,29 @@ async fn examine_one(
     let prefix = &node.key_prefix(prefix);
     let addresses = Addresses::new(node.config());
     let found = addresses.find().await?;
-    let (route, discovery) =
-        match Witnesses::of(node, CLIENT_NAME, cluster.map(|cluster| &cluster.witness_links)) {
-            Some(peers) => {
-                let poll = peers.poll(true).await;
-                let route = Route::to_master(node, poll.master()?).await?;
-                let failures = poll
-                    .failures
-                    .iter()
-                    .map(|(address, fault)| format!("{}: {fault}", shown(address)));
-                let failures = failures.collect();
-                (
-                    route,
-                    poll.count().map(|count| DiscoveryFacts { count, failures }),
-                )
-            }
-            None => (
-                Route::to(node, addresses.choose(found.clone()).await?, None).await?,
-                None,
-            ),
-        };
+    let (route, discovery) = match DiscoveryPeers::of(
+        node,
+        CLIENT_NAME,
+        cluster.map(|cluster| &cluster.peer_connections),
+    ) {
+        Some(peers) => {
+            let poll = peers.poll(true).await;
+            let route = Route::to_master(node, poll.master()?).await?;
+            let failures = poll
+                .failures
+                .iter()
+                .map(|(address, fault)| format!("{}: {fault}", shown(address)));
+            let failures = failures.collect();
+            (
+                route,
+                poll.count().map(|count| DiscoveryFacts { count, failures }),
+            )
+        }
+        None => (
+            Route::to(node, addresses.choose(found.clone()).await?, None).await?,
+            None,
+        ),
+    };
     let peer = route.peer;
     let config = &route.config;
     let mut connection = match route.dial(CLIENT_NAME).await {
@@ -167,7 +170,7 @@ async fn examine_one(
 
 /// Returns whether the server answers `PING`, but closes the connection on `INFO`. Proxies such as twemproxy do that.
 async fn answers_only_pings(route: &Route) -> bool {
-    let Ok(mut connection) = Setup::connect(&route.config, route.peer).await else {
+    let Ok(mut connection) = Connection::connect(&route.config, route.peer).await else {
         return false;
     };
     let commands = authentication(&route.config)
@@ -179,14 +182,14 @@ async fn answers_only_pings(route: &Route) -> bool {
 
 /// Returns whether `cluster-require-full-coverage` is on, so that the whole cluster stops while one shard is down.
 /// `false` if the setting cannot be read.
-async fn needs_full_coverage(connection: &mut Setup) -> bool {
+async fn needs_full_coverage(connection: &mut Connection) -> bool {
     const SETTING: &str = "cluster-require-full-coverage";
     let answer = connection.ask(resp::command(&["CONFIG", "GET", SETTING])).await;
     answer.is_ok_and(|answer| answer.field(SETTING) == Some("yes"))
 }
 
 /// Returns the names of the masters that a sentinel monitors.
-async fn services(connection: &mut Setup) -> Vec<String> {
+async fn services(connection: &mut Connection) -> Vec<String> {
     let Ok(Value::List(masters)) = connection.ask(resp::command(&["SENTINEL", "MASTERS"])).await else {
         return Vec::new();
     };
@@ -209,7 +212,7 @@ fn lacking_select() -> ServerFacts {
 
 /// Sends `TIME` several times. Returns the fastest round trip, and the offset of the server's clock measured in it; no
 /// offset if the server rejects `TIME`.
-async fn clock(connection: &mut Setup) -> Result<(Duration, Option<ClockOffset>), Fault> {
+async fn clock(connection: &mut Connection) -> Result<(Duration, Option<ClockOffset>), Fault> {
     let mut best = (Duration::MAX, None);
     for _ in 0..ROUND_TRIP_SAMPLES {
         let sent = SystemTime::now();
@@ -262,7 +265,7 @@ fn subscribers(answer: &Value) -> Option<i64> {
 
 /// Returns the run ID of the server at `address`. `None` if the server is unreachable or rejects `INFO`.
 async fn run_id(config: &Config, address: std::net::SocketAddr) -> Option<String> {
-    let mut connection = Setup::open(config, Some(address), CLIENT_NAME).await.ok()?;
+    let mut connection = Connection::open(config, Some(address), CLIENT_NAME).await.ok()?;
     let info = connection.ask(resp::command(&["INFO", "server"])).await.ok()?;
     Info::read(info.as_str()?).text("run_id").map(str::to_owned)
 }

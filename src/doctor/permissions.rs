@@ -11,12 +11,12 @@ use crate::options::literal;
 use crate::redis::admin::write_probe::ProbeKey;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
-use crate::redis::wire::socket::Setup;
+use crate::redis::wire::socket::Connection;
 
 /// Tries every command that the library needs, and returns the permissions that are missing. `is_sharded` selects the
 /// commands of sharded Pub/Sub. May leave the connection in subscriber mode.
 pub(super) async fn missing_rights(
-    connection: &mut Setup,
+    connection: &mut Connection,
     prefix: &str,
     is_sharded: bool,
 ) -> Result<Vec<MissingRight>, Fault> {

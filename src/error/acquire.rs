@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::lease::Lost;
 use crate::node::votes::{Votes, short};
-use crate::node::{Fault, Holder, ListConflict, way_out_of_guard};
+use crate::node::{Fault, Holder, ListConflict, restart_guard_remedy};
 use crate::options::{ConfigError, MAX_READERS};
 use crate::sys::running_calls::End;
 
@@ -214,7 +214,7 @@ fn restart_guard_advice(votes: &Votes) -> String {
     let was_used = votes.any_fault(|fault| matches!(fault, Fault::Replaced { .. }));
     format!(
         "; {} (Redlock::ready waits until locks are granted)",
-        way_out_of_guard(was_used)
+        restart_guard_remedy(was_used)
     )
 }
 

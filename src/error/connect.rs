@@ -35,7 +35,7 @@ pub enum ConnectError {
     /// Not called within a tokio runtime.
     #[error(
         "there is no tokio runtime to run connections on: call connect from within a tokio runtime, or use \
-         quorlock::blocking"
+         quorlock::blocking (feature `blocking`)"
     )]
     NoRuntime,
     /// The tokio runtime was built without a part that connections need.

@@ -51,9 +51,9 @@ pub enum AttachError {
     #[error(transparent)]
     Lost(#[from] Lost),
     /// The lease still holds the lock, but the fencing token in its handle is larger than any that the nodes have
-    /// issued, so the handle was altered. The lease can still be released.
+    /// issued, so the handle was probably altered. The lease can still be released.
     #[error(
-        "the nodes have not issued the handle's fencing token {token}, so the handle was mistyped or altered: pass \
+        "the nodes have not issued the handle's fencing token {token}, so the handle was probably mistyped or altered: pass \
          the handle exactly as it was printed, or release the lock"
     )]
     NotIssued {
@@ -136,7 +136,10 @@ impl fmt::Display for LossReason {
             } => {
                 write!(f, "it expired; the last renewal failed: {votes}")
             }
-            LossReason::Gone(votes) => write!(f, "a quorum no longer knows it: {votes}"),
+            LossReason::Gone(votes) => write!(
+                f,
+                "its key is gone from too many nodes (deleted, evicted, or lost in a restart): {votes}"
+            ),
             LossReason::Suspended { slept } => {
                 write!(
                     f,

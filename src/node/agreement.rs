@@ -23,7 +23,7 @@ pub struct Agreement {
     /// The node's clock, in microseconds since 1970.
     pub clock: u64,
     /// An upper bound for the fencing counters that the node had before it last lost its data.
-    pub oldest_counter: u64,
+    pub min_fencing_counter: u64,
     /// The time until all current client registrations on the node expire. No lease that the node has confirmed so far
     /// can last longer.
     pub registered_for: Duration,
@@ -32,7 +32,7 @@ pub struct Agreement {
     pub own_lists: Vec<Vec<Arc<str>>>,
     /// The guard window stored on the node: the longest TTL allowed, and how long a restarted node must wait (M8).
     pub window: Option<Window>,
-    /// Every node list with which clients have ever used this node (M8).
+    /// The node lists, up to 16, with which clients have used this node's current incarnation (M8).
     pub used_lists: Vec<Vec<Arc<str>>>,
 }
 

@@ -28,7 +28,7 @@ pub(crate) mod request;
 pub(crate) mod set;
 pub(crate) mod votes;
 
-pub(crate) use crate::protocol::node::fault::way_out_of_guard;
+pub(crate) use crate::protocol::node::fault::restart_guard_remedy;
 pub use crate::protocol::node::fault::{Fault, ListConflict, Unfit};
 pub use crate::protocol::node::machine::NodeState;
 pub(crate) use admin::Admin;

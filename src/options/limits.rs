@@ -19,7 +19,7 @@ pub const MAX_RETENTION: Duration = Duration::from_secs(3_650 * 24 * 3_600);
 /// Longest [`name`](crate::RedlockBuilder::name) of a client.
 pub const MAX_NAME_BYTES: usize = 200;
 /// Most nodes in a set.
-pub const MAX_NODES: usize = crate::protocol::quorum::MOST_NODES;
+pub const MAX_NODES: usize = crate::protocol::quorum::MAX_LIST_NODES;
 /// Shortest retention of a fencing counter, as a multiple of the TTL. The counter must outlive the leases that got
 /// their tokens from it by a wide margin (F5).
 pub(super) const RETENTION_IN_TTLS: u32 = 10;

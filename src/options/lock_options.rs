@@ -110,7 +110,7 @@ impl Default for LockOptions {
 impl LockOptions {
     /// Returns these options as a manager's defaults. A default TTL beyond the guard window widens the window for all requests, because
     /// the manager's other locks may live that long.
-    pub(crate) fn of_manager(self) -> LockOptions {
+    pub(crate) fn into_manager_defaults(self) -> LockOptions {
         LockOptions {
             longest_ttl: self.own_window().max(self.ttl()),
             ..self
@@ -255,7 +255,7 @@ mod tests {
     fn settings(change: impl FnOnce(&mut LockOptions)) -> Result<LockSettings, ConfigError> {
         let mut options = LockOptions::default();
         change(&mut options);
-        options.of_manager().settings()
+        options.into_manager_defaults().settings()
     }
 
     #[test]
@@ -304,7 +304,7 @@ mod tests {
             }
             .settings()
         };
-        let manager = LockOptions::default().of_manager();
+        let manager = LockOptions::default().into_manager_defaults();
         assert!(with(manager.clone(), DEFAULT_GUARD_WINDOW).is_ok());
         let refused = ConfigError::TtlBeyondGuard {
             ttl: minute,
@@ -315,7 +315,7 @@ mod tests {
             ttl: Some(minute),
             ..LockOptions::default()
         };
-        let manager = options.of_manager();
+        let manager = options.into_manager_defaults();
         for ttl in [minute, second] {
             assert_eq!(with(manager.clone(), ttl).unwrap().guard, Some(minute));
         }
@@ -323,7 +323,7 @@ mod tests {
             guard_window: Some(second),
             ..LockOptions::default()
         };
-        let settings = options.of_manager().settings().unwrap();
+        let settings = options.into_manager_defaults().settings().unwrap();
         assert_eq!((settings.ttl, settings.guard), (second, Some(second)));
         assert!(with(manager, minute + second).is_err());
     }

@@ -23,7 +23,7 @@ enum Seen {
 
 /// What an acquire attempt must do next to obtain its fencing token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Ruling {
+pub(crate) enum CertifyStep {
     /// Wait for more replies.
     Wait,
     /// Raise the counters of the [lagging nodes](Certification::behind) to this token. A node raises its counter only
@@ -70,15 +70,15 @@ impl Certification {
     }
 
     /// Updates the candidate token from the replies so far, and returns what the attempt must do next.
-    pub(crate) fn rule(&mut self) -> Ruling {
+    pub(crate) fn rule(&mut self) -> CertifyStep {
         if !self.has_quorum(|seen| seen != Seen::Excluded) {
-            return Ruling::Never;
+            return CertifyStep::Never;
         }
         if !self.has_quorum(|seen| matches!(seen, Seen::Counter(_))) {
-            return Ruling::Wait;
+            return CertifyStep::Wait;
         }
         let Some(highest) = self.counters().max() else {
-            return Ruling::Wait;
+            return CertifyStep::Wait;
         };
         // A node whose counter is above the candidate token cannot confirm it. Keep the candidate while a quorum is
         // possible without such nodes; otherwise restart with the highest counter (F2).
@@ -89,11 +89,11 @@ impl Certification {
         debug_assert!(self.token <= Some(token), "the candidate token never decreases");
         self.token = Some(token);
         if self.has_quorum(|seen| seen == Seen::Counter(token)) {
-            Ruling::Issue(token)
+            CertifyStep::Issue(token)
         } else if self.behind(token).next().is_some() {
-            Ruling::Raise(token)
+            CertifyStep::Raise(token)
         } else {
-            Ruling::Wait
+            CertifyStep::Wait
         }
     }
 
@@ -170,56 +170,60 @@ mod tests {
         for (nodes, need) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3)] {
             let mut certification = Certification::new(Lists::single(nodes));
             for node in 0..need {
-                assert_eq!(certification.rule(), Ruling::Wait, "{node} of {nodes}");
+                assert_eq!(certification.rule(), CertifyStep::Wait, "{node} of {nodes}");
                 certification.counted(node, token(7));
             }
-            assert_eq!(certification.rule(), Ruling::Issue(token(7)), "{nodes} nodes");
+            assert_eq!(
+                certification.rule(),
+                CertifyStep::Issue(token(7)),
+                "{nodes} nodes"
+            );
         }
     }
 
     #[test]
     fn token_waits_for_quorum() {
         let mut certification = granted(&[Some(5), Some(3), None]);
-        assert_eq!(certification.rule(), Ruling::Raise(token(5)));
+        assert_eq!(certification.rule(), CertifyStep::Raise(token(5)));
         assert_eq!(certification.behind(token(5)).collect::<Vec<_>>(), [1]);
         certification.counted(1, token(5));
-        assert_eq!(certification.rule(), Ruling::Issue(token(5)));
+        assert_eq!(certification.rule(), CertifyStep::Issue(token(5)));
     }
 
     #[test]
     fn late_higher_counter_is_ignored() {
         let mut certification = granted(&[Some(5), Some(3), None]);
-        assert_eq!(certification.rule(), Ruling::Raise(token(5)));
+        assert_eq!(certification.rule(), CertifyStep::Raise(token(5)));
         certification.counted(2, token(9));
         assert_eq!(
             certification.rule(),
-            Ruling::Raise(token(5)),
+            CertifyStep::Raise(token(5)),
             "not 9, and not issued"
         );
         certification.counted(1, token(5));
-        assert_eq!(certification.rule(), Ruling::Issue(token(5)));
+        assert_eq!(certification.rule(), CertifyStep::Issue(token(5)));
     }
 
     #[test]
     fn token_grows_if_late_grant_is_needed() {
         let mut certification = granted(&[Some(5), Some(3), None]);
-        assert_eq!(certification.rule(), Ruling::Raise(token(5)));
+        assert_eq!(certification.rule(), CertifyStep::Raise(token(5)));
         certification.counted(2, token(9));
         certification.exclude(1);
-        assert_eq!(certification.rule(), Ruling::Raise(token(9)));
+        assert_eq!(certification.rule(), CertifyStep::Raise(token(9)));
         // A late reply to the first request to raise the counter.
         certification.counted(0, token(5));
-        assert_eq!(certification.rule(), Ruling::Raise(token(9)));
+        assert_eq!(certification.rule(), CertifyStep::Raise(token(9)));
         certification.counted(0, token(9));
-        assert_eq!(certification.rule(), Ruling::Issue(token(9)));
+        assert_eq!(certification.rule(), CertifyStep::Issue(token(9)));
     }
 
     #[test]
     fn late_equal_counter_completes_quorum() {
         let mut certification = granted(&[Some(5), Some(3), None]);
-        assert_eq!(certification.rule(), Ruling::Raise(token(5)));
+        assert_eq!(certification.rule(), CertifyStep::Raise(token(5)));
         certification.counted(2, token(5));
-        assert_eq!(certification.rule(), Ruling::Issue(token(5)));
+        assert_eq!(certification.rule(), CertifyStep::Issue(token(5)));
     }
 
     #[test]
@@ -228,7 +232,7 @@ mod tests {
         certification.exclude(0);
         certification.exclude(1);
         certification.counted(0, token(5));
-        assert_eq!(certification.rule(), Ruling::Never);
+        assert_eq!(certification.rule(), CertifyStep::Never);
     }
 
     #[test]
@@ -245,7 +249,7 @@ mod tests {
             let mut heard = grants.iter().enumerate();
             let ending = loop {
                 match certification.rule() {
-                    Ruling::Wait => match heard.next() {
+                    CertifyStep::Wait => match heard.next() {
                         Some((node, Some(counter))) => {
                             counters[node] = *counter;
                             certification.counted(node, token(*counter));
@@ -253,7 +257,7 @@ mod tests {
                         Some((node, None)) => certification.exclude(node),
                         None => panic!("undecided in {grants:?} {obeys:?}"),
                     },
-                    Ruling::Raise(to) => {
+                    CertifyStep::Raise(to) => {
                         let behind: Vec<usize> = certification.behind(to).collect();
                         for node in behind {
                             if obeys[node] {
@@ -268,7 +272,7 @@ mod tests {
                 }
             };
             match ending {
-                Ruling::Issue(issued) => {
+                CertifyStep::Issue(issued) => {
                     let equal = counters
                         .iter()
                         .filter(|counter| **counter == issued.get())
@@ -276,7 +280,7 @@ mod tests {
                     assert!(equal >= 2, "{issued} with {counters:?} in {grants:?} {obeys:?}");
                 }
                 ending => {
-                    assert_eq!(ending, Ruling::Never);
+                    assert_eq!(ending, CertifyStep::Never);
                     let willing = grants
                         .iter()
                         .zip(&obeys)

@@ -120,7 +120,7 @@ impl Barrier {
 
 /// How one node responded to an acquire attempt that did not reach a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stance {
+pub(crate) enum AttemptResponse {
     /// The node granted the request, or has not replied yet.
     Open,
     /// The node rejected the request. `None` means that an exclusive holder owns the key.
@@ -131,7 +131,7 @@ pub(crate) enum Stance {
 
 /// Combines the nodes' responses to a failed attempt for `share` into one reason. `None` if the reason has nothing to
 /// do with readers or permits, as when an exclusive holder has the lock.
-pub(crate) fn barrier(share: Option<Share>, members: &[Stance]) -> Option<Barrier> {
+pub(crate) fn barrier(share: Option<Share>, members: &[AttemptResponse]) -> Option<Barrier> {
     // These reasons fail the acquire for good, so they count only if they rule out a quorum. On fewer nodes, they may
     // come from the leftover keys of another client's failed attempt.
     for barrier in [Barrier::Semaphore, Barrier::Lock, Barrier::TooManyReaders] {
@@ -140,7 +140,9 @@ pub(crate) fn barrier(share: Option<Share>, members: &[Stance]) -> Option<Barrie
         }
     }
     if let Some(Share::Permit { number, limit }) = share {
-        let is_refused = members.iter().any(|stance| matches!(stance, Stance::Refused(_)));
+        let is_refused = members
+            .iter()
+            .any(|stance| matches!(stance, AttemptResponse::Refused(_)));
         let next_free = next_permit(number, limit, members);
         return is_refused.then_some(Barrier::Permit { next_free });
     }
@@ -152,25 +154,30 @@ pub(crate) fn barrier(share: Option<Share>, members: &[Stance]) -> Option<Barrie
 }
 
 /// Returns how many nodes rejected the attempt for exactly this reason.
-fn count_refusals(members: &[Stance], reason: Option<Barrier>) -> usize {
+fn count_refusals(members: &[AttemptResponse], reason: Option<Barrier>) -> usize {
     members
         .iter()
-        .filter(|stance| **stance == Stance::Refused(reason))
+        .filter(|stance| **stance == AttemptResponse::Refused(reason))
         .count()
 }
 
 /// Returns the first permit after `asked` that may be free on a quorum of nodes, wrapping around (B9). A node that
 /// granted the request or has not replied is assumed to have every permit free.
-fn next_permit(asked: u16, limit: u16, members: &[Stance]) -> Option<u16> {
+fn next_permit(asked: u16, limit: u16, members: &[AttemptResponse]) -> Option<u16> {
     let mut free: Vec<u16> = members
         .iter()
         .filter_map(|stance| match stance {
-            Stance::Refused(Some(Barrier::Permit { next_free })) => next_free.filter(|free| *free < limit),
+            AttemptResponse::Refused(Some(Barrier::Permit { next_free })) => {
+                next_free.filter(|free| *free < limit)
+            }
             _ => None,
         })
         .collect();
     free.sort_unstable_by_key(|free| distance(asked, *free, limit));
-    let open = members.iter().filter(|stance| **stance == Stance::Open).count();
+    let open = members
+        .iter()
+        .filter(|stance| **stance == AttemptResponse::Open)
+        .count();
     free.get(quorum(members.len()).saturating_sub(open + 1)).copied()
 }
 
@@ -195,11 +202,11 @@ mod tests {
             while let Some(number) = asked.filter(|number| !wins(*number)) {
                 let stance = |node| {
                     if is_free(node, number) {
-                        return Stance::Open;
+                        return AttemptResponse::Open;
                     }
                     let mut following = (1..LIMIT).map(|step| (number + step) % LIMIT);
                     let next_free = following.find(|next| is_free(node, *next));
-                    Stance::Refused(Some(Barrier::Permit { next_free }))
+                    AttemptResponse::Refused(Some(Barrier::Permit { next_free }))
                 };
                 let found = barrier(Kind::Permit(LIMIT).share(number), &[0, 1, 2].map(stance));
                 let Some(Barrier::Permit { next_free }) = found else {
@@ -214,10 +221,13 @@ mod tests {
 
     #[test]
     fn other_kind_on_minority_is_not_final() {
-        let (other, held) = (Stance::Refused(Some(Barrier::Semaphore)), Stance::Refused(None));
-        assert_eq!(barrier(None, &[other, held, Stance::Open]), None);
+        let (other, held) = (
+            AttemptResponse::Refused(Some(Barrier::Semaphore)),
+            AttemptResponse::Refused(None),
+        );
+        assert_eq!(barrier(None, &[other, held, AttemptResponse::Open]), None);
         assert_eq!(
-            barrier(None, &[other, other, Stance::Open]),
+            barrier(None, &[other, other, AttemptResponse::Open]),
             Some(Barrier::Semaphore)
         );
     }

@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 /// The maximum number of nodes in one node list.
-pub(crate) const MOST_NODES: usize = 64;
+pub(crate) const MAX_LIST_NODES: usize = 64;
 
 /// How a node's reply counts in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,9 +46,6 @@ pub(crate) enum HoldVerdict {
     /// So many nodes have failed that the round can be neither confirmed nor refused.
     Unclear,
 }
-
-/// Shorthand for [`HoldVerdict`].
-pub(crate) type Standing = HoldVerdict;
 
 /// Returns the size of a majority, N/2 + 1 of N nodes. Any two majorities share at least one node.
 pub(crate) const fn quorum(nodes: usize) -> usize {
@@ -159,7 +156,7 @@ impl Tallies {
     pub(crate) fn standing(&self) -> HoldVerdict {
         match (self.members.standing(), self.target.verdict()) {
             (HoldVerdict::Confirmed, Verdict::Pending) => HoldVerdict::Pending,
-            (Standing::Confirmed, Verdict::Lost) => Standing::Unclear,
+            (HoldVerdict::Confirmed, Verdict::Lost) => HoldVerdict::Unclear,
             (standing, _) => standing,
         }
     }

@@ -14,11 +14,8 @@ pub(crate) enum VoteOwner<T> {
     /// The node holds the key of the contender with this owner token.
     Theirs(T),
     /// The node has not replied, has failed, or its key does not belong to a contender.
-    Nobodys,
+    Unclaimed,
 }
-
-/// Shorthand for [`VoteOwner`].
-pub(crate) type Ballot<T> = VoteOwner<T>;
 
 /// Returns the highest vote count and the owner token that has it. A tie goes to the smallest token. `None` if there
 /// are no votes.
@@ -47,7 +44,7 @@ pub(crate) fn wins_tie_break<T: Ord + Copy>(ours: T, ballots: &[VoteOwner<T>]) -
         .filter_map(|ballot| match ballot {
             VoteOwner::Ours => Some(ours),
             VoteOwner::Theirs(token) => Some(*token),
-            VoteOwner::Nobodys => None,
+            VoteOwner::Unclaimed => None,
         })
         .collect();
     // The contenders together hold fewer nodes than a quorum, so the winner could not get the lock anyway.
@@ -60,7 +57,7 @@ pub(crate) fn wins_tie_break<T: Ord + Copy>(ours: T, ballots: &[VoteOwner<T>]) -
 
 #[cfg(test)]
 mod tests {
-    use super::VoteOwner::{Nobodys, Ours, Theirs};
+    use super::VoteOwner::{Ours, Theirs, Unclaimed};
     use super::*;
 
     /// Returns all ways to spread the votes of `nodes` nodes over contenders, numbered from 1; 0 is none.
@@ -75,7 +72,7 @@ mod tests {
     /// Returns the votes from the point of view of one contender.
     fn seen_by(contender: u32, spread: &[u32]) -> Vec<VoteOwner<u32>> {
         let ballot = |holder: &u32| match *holder {
-            0 => Nobodys,
+            0 => Unclaimed,
             holder if holder == contender => Ours,
             holder => Theirs(holder),
         };

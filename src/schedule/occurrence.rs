@@ -231,7 +231,7 @@ impl Occurrence {
     /// Returns [`Doubt::Clock`] if the local time `started` falls into another period by the nodes' clocks, and the
     /// clocks differ by more than a small margin. `here` and `there` are simultaneous readings of this host's clock and
     /// the nodes' clocks.
-    pub(crate) fn by_other_clocks(
+    pub(crate) fn clock_skew_doubt(
         &self,
         started: SystemTime,
         here: SystemTime,
@@ -389,7 +389,7 @@ mod tests {
         ] {
             assert_eq!(first.near_the_end(at(started)).is_some(), is_near, "{started}");
         }
-        let doubt = |here, there| first.by_other_clocks(at(here), at(here), at(there));
+        let doubt = |here, there| first.clock_skew_doubt(at(here), at(here), at(there));
         assert_eq!(doubt("01T03:00:00", "01T23:00:00"), None);
         assert_eq!(doubt("01T23:59:59", "02T00:00:03"), None);
         let (by, is_ahead) = (DAY, false);

@@ -1,6 +1,6 @@
 //! Inputs from the operating system that differ from run to run: random IDs, the wall clock and the process ID.
 //!
-//! The library reads these inputs only here, so that a simulation can replace them and replay a run from its seed.
+//! Whatever reaches the nodes is read here, so that a simulation can replace them and replay a run from its seed.
 
 use std::time::SystemTime;
 

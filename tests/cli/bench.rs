@@ -72,7 +72,7 @@ async fn only_expiring_counters(testbed: &Testbed, told: &Json) {
 }
 
 #[tokio::test]
-async fn everything_is_measured_and_nothing_is_left() {
+async fn bench_measures_everything_and_cleans_up() {
     let testbed = testbed().await;
     let (code, told) = measured(&testbed.urls(), &lasting("1s", &[])).await;
     assert_eq!(code, Some(0));
@@ -131,7 +131,7 @@ async fn everything_is_measured_and_nothing_is_left() {
 }
 
 #[tokio::test]
-async fn bench_says_what_it_is_going_to_do_and_what_came_of_it() {
+async fn bench_prints_plan_and_results() {
     let testbed = testbed().await;
     let output = finish(with(&testbed.urls(), &short(&["--no-fencing", "--ttl", "1h"]))).await;
     let (said, shown) = (text(&output.stderr), text(&output.stdout));
@@ -151,7 +151,7 @@ async fn bench_says_what_it_is_going_to_do_and_what_came_of_it() {
         "4 tasks",
         "hand-over, 3",
         "\n  3 of 3 nodes",
-        "\n  One answer in a hundred takes ",
+        "\n  1 % of requests take ",
         "A TTL of 1h is long enough.",
     ] {
         assert!(shown.contains(words), "{words}: {shown}");
@@ -163,7 +163,7 @@ async fn bench_says_what_it_is_going_to_do_and_what_came_of_it() {
 }
 
 #[tokio::test]
-async fn a_terminal_shows_how_far_it_is() {
+async fn bench_shows_progress_on_terminal() {
     let testbed = testbed().await;
     let command = [&[env!("CARGO_BIN_EXE_quorlock")], &short(&[])[..]].concat();
     let mut terminal = Terminal::start(&command, |command| {
@@ -178,7 +178,7 @@ async fn a_terminal_shows_how_far_it_is() {
 }
 
 #[tokio::test]
-async fn a_testbed_of_its_own_has_as_many_nodes_as_it_is_told() {
+async fn bench_testbed_has_requested_node_count() {
     for (options, nodes) in [(&["--testbed"][..], 5), (&["--testbed", "1"], 1)] {
         let (_, told) = measured(&[], &short(options)).await;
         assert_eq!(told["nodes"].as_array().unwrap().len(), nodes);
@@ -201,7 +201,7 @@ async fn meanwhile(before: impl AsyncFn(&TestNode), during: impl AsyncFn(&TestNo
 }
 
 #[tokio::test]
-async fn a_node_that_hangs_meanwhile_takes_nothing_with_it() {
+async fn bench_survives_node_hanging_mid_run() {
     let (testbed, running) = meanwhile(async |_| {}, async |node| node.stop().unwrap()).await;
     let (code, told) = ended(running).await;
     assert_eq!(code, Some(0));
@@ -212,7 +212,7 @@ async fn a_node_that_hangs_meanwhile_takes_nothing_with_it() {
 }
 
 #[tokio::test]
-async fn a_node_that_comes_up_meanwhile_was_not_measured() {
+async fn node_joining_mid_run_is_reported_unmeasured() {
     let restart = async |node: &TestNode| node.restart(Data::Keep).await.unwrap();
     let (testbed, running) = meanwhile(async |node| node.kill().await.unwrap(), restart).await;
     let (_, told) = ended(running).await;
@@ -235,7 +235,7 @@ async fn with_far_nodes(far: usize) -> Testbed {
 }
 
 #[tokio::test]
-async fn a_far_node_is_waited_for_and_named() {
+async fn distant_node_is_awaited_and_reported() {
     let testbed = with_far_nodes(1).await;
     let options = ["--json", "--ttl", "9s", "--connect-timeout", "30s"];
     let mut running = Running::start(with(&testbed.urls(), &lasting("3s", &options)));
@@ -259,13 +259,13 @@ async fn a_far_node_is_waited_for_and_named() {
     );
     let longer = findings(&told, "node_budget");
     assert!(
-        longer.contains("a node has 900ms") && longer.contains("Use a TTL of"),
+        longer.contains("the request timeout is 900ms") && longer.contains("Use a TTL of"),
         "{longer}"
     );
 }
 
 #[tokio::test]
-async fn beside_a_node_that_hangs_locks_wait_for_far_ones() {
+async fn hung_node_makes_locks_wait_for_distant_nodes() {
     let testbed = with_far_nodes(2).await;
     let hung = &testbed.nodes()[2];
     hung.stop().unwrap();
@@ -281,7 +281,7 @@ async fn beside_a_node_that_hangs_locks_wait_for_far_ones() {
 }
 
 #[tokio::test]
-async fn three_far_nodes_leave_no_quorum_for_a_short_ttl() {
+async fn distant_nodes_leave_no_quorum_for_short_ttl() {
     let testbed = with_far_nodes(3).await;
     let options = ["--ttl", "1500ms", "--connect-timeout", "30s"];
     // The far nodes use up three seconds. The near ones need the rest for more than one sample.
@@ -294,7 +294,7 @@ async fn three_far_nodes_leave_no_quorum_for_a_short_ttl() {
 }
 
 #[tokio::test]
-async fn interrupted_it_shows_what_it_has_and_leaves_nothing() {
+async fn interrupted_bench_reports_and_cleans_up() {
     let testbed = testbed().await;
     // The parts before the interrupted one take their full duration.
     for (during, duration, signal, code) in [
@@ -315,7 +315,7 @@ async fn interrupted_it_shows_what_it_has_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn where_no_lock_is_to_be_had_it_says_why() {
+async fn bench_explains_why_no_lock_is_granted() {
     let testbed = testbed().await;
     let mut urls = Vec::new();
     for node in testbed.nodes() {
@@ -358,7 +358,7 @@ async fn where_no_lock_is_to_be_had_it_says_why() {
 }
 
 #[tokio::test]
-async fn bench_says_what_makes_no_sense() {
+async fn bench_rejects_invalid_options() {
     for (options, says) in [
         (&[][..], "QUORLOCK_NODES"),
         (&["--testbed", "--tasks", "0"], "1 to 10000"),

@@ -31,7 +31,7 @@ async fn commands() -> Vec<String> {
 }
 
 #[tokio::test]
-async fn the_short_help_is_one_screen_and_the_long_one_has_groups() {
+async fn short_help_fits_screen_and_long_help_is_grouped() {
     for command in commands().await {
         let mut short = with(&[], &[&command, "-h"]);
         short.env("COLUMNS", "80");
@@ -109,7 +109,7 @@ async fn every_shell_has_completions() {
 }
 
 #[tokio::test]
-async fn every_command_has_a_manual_page_with_all_its_options() {
+async fn man_pages_list_all_options() {
     let folder = tempfile::tempdir().unwrap();
     let pages = folder.path().join("man1");
     let mut write = with(

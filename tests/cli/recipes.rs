@@ -84,7 +84,7 @@ async fn of_three_hosts_one_runs_the_scheduled_job() {
 }
 
 #[tokio::test]
-async fn a_job_that_must_not_overlap_is_skipped_silently_but_not_in_an_outage() {
+async fn overlapping_job_skips_silently_but_outage_fails() {
     let (testbed, folder) = (Testbed::start(1).await.unwrap(), tempfile::tempdir().unwrap());
     let urls = testbed.urls();
     executable(&folder, "sync.sh", "echo ran");
@@ -134,7 +134,7 @@ async fn the_second_host_leads_when_the_first_is_stopped() {
 }
 
 #[tokio::test]
-async fn a_service_ends_by_term_and_gives_the_lock_up() {
+async fn service_releases_lock_on_sigterm() {
     let (testbed, folder) = (testbed().await, tempfile::tempdir().unwrap());
     executable(
         &folder,

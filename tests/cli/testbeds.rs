@@ -48,7 +48,7 @@ async fn a_testbed_runs_a_command() {
 }
 
 #[tokio::test]
-async fn a_testbed_lasts_until_it_is_told_to_end() {
+async fn testbed_runs_until_stopped() {
     for (name, signal) in [("term", Signal::TERM), ("kill", Signal::KILL)] {
         let mark = format!("QUORLOCK_TEST_MARK=testbed-{name}-{}", std::process::id());
         let (variable, value) = mark.split_once('=').unwrap();
@@ -81,7 +81,7 @@ async fn a_testbed_lasts_until_it_is_told_to_end() {
 
 /// Servers cannot write to their log that their disk is full.
 #[tokio::test]
-async fn a_full_folder_for_temporary_files_is_named() {
+async fn full_temp_dir_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     let script = "mount -t tmpfs -o size=64k none \"$TMPDIR\" || exit 99
         head -c 64k /dev/zero >\"$TMPDIR/full\"; \"$0\" testbed -n 1 -- true";
@@ -101,7 +101,7 @@ async fn a_full_folder_for_temporary_files_is_named() {
 }
 
 #[tokio::test]
-async fn a_testbed_without_a_server_says_how_to_get_one() {
+async fn missing_server_prints_install_hint() {
     let output = finish(with(&[], &["testbed", "--server", "/no/such/server"])).await;
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(69), "{said}");

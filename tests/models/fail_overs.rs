@@ -11,7 +11,7 @@
 use stateright::{Checker, Model, Property};
 
 use crate::node::Decided;
-use crate::protocol::set::poll::{Count, Master, Report};
+use crate::protocol::set::poll::{Count, Master, PeerReport};
 
 const MOST_SENTINELS: usize = 5;
 /// The heartbeat period and the guard window, in ticks.
@@ -176,7 +176,7 @@ impl Rules {
             let others = (0..self.sentinels()).filter(|other| *other != sentinel && sentinel >= reset);
             let others =
                 others.filter(|other| self != Rules::MajorityOfTheAnswers || answers[*other].is_some());
-            Some(Report {
+            Some(PeerReport {
                 id: id(sentinel),
                 master: Master {
                     host: "server".into(),
@@ -441,7 +441,7 @@ fn a_group_has_one_holder_through_a_fail_over() {
 }
 
 #[test]
-fn five_sentinels_have_one_holder_although_they_are_reset() {
+fn five_sentinels_keep_one_holder_despite_reset() {
     exhaust(Rules::FiveSentinels);
 }
 
@@ -467,7 +467,7 @@ fn each_weaker_rule_has_two_holders() {
 
 #[test]
 #[ignore = "minutes"]
-fn largest_worlds_have_one_holder_when_the_first_server_returns() {
+fn largest_worlds_keep_one_holder_on_fail_back() {
     exhaust(Rules::Complete);
     exhaust(Rules::Cluster);
     refute(&[Rules::NoEpochInTheRecord, Rules::ClusterOutrunsItsGossip]);

@@ -5,7 +5,7 @@
 
 use stateright::{Checker, Model, Property};
 
-use crate::protocol::set::partitions::{Verdict, judge};
+use crate::protocol::set::partitions::{PartitionCheck, judge};
 
 const SLOTS: usize = 3;
 const AGREEMENT: &str = "one number is confirmed";
@@ -78,9 +78,9 @@ impl Model for Rules {
                     SLOTS
                 };
                 let verdict = judge(client, &answers, slots);
-                own.was_confirmed |= verdict == Verdict::Confirmed;
-                own.was_refused = matches!(verdict, Verdict::Other(_));
-                own.is_storing = own.was_confirmed || verdict == Verdict::Open;
+                own.was_confirmed |= verdict == PartitionCheck::Confirmed;
+                own.was_refused = matches!(verdict, PartitionCheck::Other(_));
+                own.is_storing = own.was_confirmed || verdict == PartitionCheck::Open;
             }
         }
         Some(next)
@@ -99,7 +99,7 @@ impl Model for Rules {
 }
 
 #[test]
-fn one_number_is_confirmed() {
+fn only_one_partition_count_is_confirmed() {
     let checker = Rules::Complete.checker().spawn_bfs().join();
     println!("{} states", checker.unique_state_count());
     checker.assert_properties();
@@ -107,7 +107,7 @@ fn one_number_is_confirmed() {
 }
 
 #[test]
-fn each_weaker_rule_confirms_two_numbers() {
+fn weaker_rules_confirm_two_partition_counts() {
     for rules in [
         Rules::OneSlotIsBelieved,
         Rules::Overwrites,

@@ -29,7 +29,7 @@ fn until(what: &str, is: impl Fn() -> bool) {
 }
 
 #[test]
-fn a_lease_is_renewed_while_its_thread_works_and_is_released() {
+fn blocking_lease_renews_and_releases() {
     let runtime = runtime();
     let testbed = runtime.block_on(Testbed::start(3)).unwrap();
     let connect = || unguarded(testbed.urls()).connect_blocking().unwrap();
@@ -85,7 +85,7 @@ fn threads_take_turns_and_share_permits() {
 }
 
 #[test]
-fn work_that_panics_releases_and_work_that_outlives_its_lease_is_an_error() {
+fn panic_releases_and_expired_lease_is_error() {
     let mock = Mock::new();
     let redlock = mock.builder().connect_blocking().unwrap();
     let panicked = catch_unwind(AssertUnwindSafe(|| {
@@ -100,7 +100,7 @@ fn work_that_panics_releases_and_work_that_outlives_its_lease_is_an_error() {
 }
 
 #[test]
-fn a_call_from_async_code_is_an_error_but_not_one_from_a_blocking_task() {
+fn blocking_call_fails_only_in_async_context() {
     let mock = Mock::new();
     let redlock = mock.builder().connect_blocking().unwrap();
     let lease = redlock.lock("job").acquire().unwrap();
@@ -143,7 +143,7 @@ fn a_failure_to_connect_is_returned() {
 }
 
 #[test]
-fn a_lease_may_end_with_its_threads_local_values() {
+fn lease_can_drop_in_thread_local_destructor() {
     thread_local!(static KEPT: std::cell::RefCell<Option<quorlock::blocking::Lease>> = const { std::cell::RefCell::new(None) });
     let mock = Mock::new();
     let redlock = mock.builder().connect_blocking().unwrap();
@@ -202,7 +202,7 @@ fn work_is_done_once_and_may_take_further_locks() {
 }
 
 #[test]
-fn a_leader_campaigns_again_after_a_loss_and_a_shutdown_ends_a_campaign() {
+fn leader_campaigns_after_loss_until_shutdown() {
     let mock = Mock::new();
     let redlock = mock.builder().connect_blocking().unwrap();
     let (election, mut terms) = (redlock.election("cron"), Vec::new());

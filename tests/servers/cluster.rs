@@ -21,7 +21,7 @@ fn guarded(url: &str) -> RedlockBuilder {
 }
 
 #[test]
-fn a_url_stands_for_three_slots() {
+fn cluster_url_expands_to_three_slots() {
     let cluster = NodeConfig::from_url("rediss-cluster://u:p@b?node=a:1&node=[::1]").unwrap();
     let names = Vec::from_iter(cluster.nodes().iter().map(|node| node.name().to_string()));
     assert_eq!(names, ["slot:2730", "slot:8192", "slot:13653"]);
@@ -34,7 +34,7 @@ fn a_url_stands_for_three_slots() {
 }
 
 #[tokio::test]
-async fn one_seed_is_enough_also_a_replica_and_each_slot_has_the_key() {
+async fn any_single_seed_reaches_all_slots() {
     let cluster = Cluster::start(3, 1).await;
     let redlock = unguarded([cluster.url_of(3)]).connect().await.unwrap();
     let lease = acquire_on_all(&redlock, "{job}").await;
@@ -88,7 +88,7 @@ async fn the_loss_of_a_shard_stops_nothing() {
 }
 
 #[tokio::test]
-async fn a_lease_and_its_tokens_go_with_their_slots() {
+async fn lease_and_tokens_survive_slot_migration() {
     let cluster = Cluster::start(3, 0).await;
     let (redlock, other) = (
         unguarded([cluster.url()]).connect().await.unwrap(),
@@ -112,7 +112,7 @@ async fn a_lease_and_its_tokens_go_with_their_slots() {
 }
 
 #[tokio::test]
-async fn a_client_follows_its_cluster_from_two_shards_to_one() {
+async fn client_follows_shrink_to_one_shard() {
     let cluster = Cluster::start(2, 0).await;
     let [stays, leaves] = cluster.0.nodes() else {
         unreachable!()
@@ -167,7 +167,7 @@ async fn a_slot_that_has_moved_waits_out_the_guard() {
 
 /// The master has a quorum of the slots, and accepts writes for as long as its cluster's timeout lasts.
 #[tokio::test]
-async fn a_master_that_is_cut_off_is_not_believed() {
+async fn partitioned_master_is_not_trusted() {
     let cluster = Cluster::start(3, 0).await;
     cluster.move_slot(SLOTS[1].0, 1, 0, Duration::ZERO).await;
     let redlock = guarded(&cluster.url_of(0)).connect().await.unwrap();
@@ -194,7 +194,7 @@ async fn a_master_that_is_cut_off_is_not_believed() {
 }
 
 #[tokio::test]
-async fn mistakes_are_named_at_once() {
+async fn config_errors_are_reported_at_once() {
     let refusal = async |builder: RedlockBuilder| {
         let connecting = builder.connect_timeout(10 * PATIENCE).connect();
         timeout(PATIENCE, connecting).await.unwrap().unwrap_err()

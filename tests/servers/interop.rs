@@ -63,7 +63,7 @@ impl Both {
 }
 
 #[tokio::test]
-async fn ours_excludes_theirs_until_it_is_released() {
+async fn our_lock_excludes_other_library() {
     let both = Both::start().await;
     for _ in 0..3 {
         let lease = both.lock_ours().await.unwrap();
@@ -84,7 +84,7 @@ async fn ours_excludes_theirs_until_it_is_released() {
 }
 
 #[tokio::test]
-async fn theirs_excludes_ours_until_it_is_released() {
+async fn other_library_lock_excludes_ours() {
     let both = Both::start().await;
     for fencing in [true, false] {
         let lock = both.lock_theirs().await.unwrap();

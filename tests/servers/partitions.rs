@@ -48,7 +48,7 @@ async fn connections(server: &TestNode) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_lock_is_on_the_three_slots_of_its_partition_only() {
+async fn lock_uses_only_its_partition_slots() {
     let cluster = Cluster::start(6, 0).await;
     let redlock = client(&cluster, 2).connect().await.unwrap();
     let names = Vec::from_iter(redlock.nodes().iter().map(|node| node.name.to_string()));
@@ -76,7 +76,7 @@ async fn a_lock_is_on_the_three_slots_of_its_partition_only() {
 }
 
 #[tokio::test]
-async fn a_client_with_another_number_is_refused_also_when_nobody_runs_and_a_shard_is_down() {
+async fn different_partition_count_is_always_rejected() {
     let cluster = Cluster::start(3, 0).await;
     // An observer decides nothing.
     client(&cluster, 2)
@@ -122,7 +122,7 @@ async fn a_client_with_another_number_is_refused_also_when_nobody_runs_and_a_sha
 }
 
 #[tokio::test]
-async fn of_clients_that_start_together_those_of_one_number_connect() {
+async fn concurrent_clients_agree_on_one_partition_count() {
     let cluster = Cluster::start(3, 0).await;
     for round in 0..10 {
         let numbers = [1, 2, 3, 2, 1, 3];
@@ -138,7 +138,7 @@ async fn of_clients_that_start_together_those_of_one_number_connect() {
 
 /// Another client may have begun to store its number on that slot.
 #[tokio::test]
-async fn the_first_client_waits_for_a_slow_home_slot_and_goes_on_without_a_hung_one() {
+async fn first_client_awaits_slow_slot_but_skips_hung_one() {
     let cluster = Cluster::start(3, 0).await;
     let slow = &cluster.0.nodes()[2];
     tell(slow, &["SET", &count_key(2), "1 3"]).await;
@@ -158,7 +158,7 @@ async fn the_first_client_waits_for_a_slow_home_slot_and_goes_on_without_a_hung_
 }
 
 #[tokio::test]
-async fn a_lost_number_is_stored_again_and_a_replaced_one_ends_the_leases() {
+async fn lost_count_is_restored_and_changed_one_ends_leases() {
     let cluster = Cluster::start(3, 0).await;
     let redlock = with_quick_heartbeats(client(&cluster, 2)).restart_guard(true);
     let redlock = redlock.connect().await.unwrap();
@@ -179,7 +179,7 @@ async fn a_lost_number_is_stored_again_and_a_replaced_one_ends_the_leases() {
 }
 
 #[tokio::test]
-async fn a_number_of_an_unknown_format_stays_and_gives_no_locks() {
+async fn unknown_count_format_is_kept_and_blocks_locks() {
     let cluster = Cluster::start(3, 0).await;
     for (home, server) in cluster.0.nodes().iter().enumerate() {
         tell(server, &["SET", &count_key(home), "2 4 more"]).await;
@@ -196,7 +196,7 @@ async fn a_number_of_an_unknown_format_stays_and_gives_no_locks() {
 }
 
 #[tokio::test]
-async fn partitions_share_their_connections_and_waiters_are_woken() {
+async fn partitions_share_connections_and_wake_waiters() {
     let cluster = Cluster::start(3, 0).await;
     let names = Vec::from_iter((0..8).map(|partition| name_in(partition, 8)));
     let hour = Duration::from_secs(3_600);
@@ -241,7 +241,7 @@ async fn partitions_share_their_connections_and_waiters_are_woken() {
 }
 
 #[tokio::test]
-async fn a_shared_connection_that_is_killed_or_hangs_is_replaced_for_all() {
+async fn failed_shared_connection_is_replaced_for_all() {
     let cluster = Cluster::start(3, 0).await;
     let redlock = client(&cluster, 4).connect().await.unwrap();
     let all_nodes_grant = async || {
@@ -320,7 +320,7 @@ async fn partitions_share_their_polls() {
 }
 
 #[tokio::test]
-async fn a_client_for_one_name_connects_to_other_partitions_when_it_uses_them() {
+async fn other_partitions_connect_on_first_use() {
     let cluster = Cluster::start(3, 0).await;
     let names = Vec::from_iter((0..8).map(|partition| name_in(partition, 8)));
     let name = |partition: usize| &names[partition];
@@ -372,7 +372,7 @@ async fn a_client_for_one_name_connects_to_other_partitions_when_it_uses_them() 
 }
 
 #[tokio::test]
-async fn a_set_across_partitions_is_acquired_whole_or_not_at_all_and_is_listed() {
+async fn multi_lock_across_partitions_is_all_or_nothing() {
     let cluster = Cluster::start(3, 0).await;
     let names = BTreeSet::from_iter((0..4).map(|partition| name_in(partition, 4)));
     let (redlock, other) = (
@@ -401,7 +401,7 @@ async fn a_set_across_partitions_is_acquired_whole_or_not_at_all_and_is_listed()
 }
 
 #[tokio::test]
-async fn leases_and_the_number_of_partitions_go_with_their_slots() {
+async fn leases_and_partition_count_survive_migration() {
     let cluster = Cluster::start(3, 0).await;
     let redlock = client(&cluster, 2).connect().await.unwrap();
     let names = [0, 1].map(|partition| name_in(partition, 2));
@@ -421,7 +421,7 @@ async fn leases_and_the_number_of_partitions_go_with_their_slots() {
 }
 
 #[tokio::test]
-async fn some_of_a_clusters_slots_are_no_set() {
+async fn subset_of_cluster_slots_is_rejected() {
     let slots = NodeConfig::from_url("redis-cluster://127.0.0.1:1?partitions=2")
         .unwrap()
         .nodes();
@@ -442,7 +442,7 @@ async fn some_of_a_clusters_slots_are_no_set() {
 
 /// Each partition of 2 has the slots of a partition of 6.
 #[tokio::test]
-async fn another_number_waits_out_the_guard_after_the_stored_one_was_lost() {
+async fn new_partition_count_waits_out_guard() {
     let cluster = Cluster::start(3, 0).await;
     let operator = client(&cluster, 2)
         .restart_guard(true)
@@ -469,7 +469,7 @@ async fn another_number_waits_out_the_guard_after_the_stored_one_was_lost() {
 }
 
 #[tokio::test]
-async fn a_lock_is_limited_by_the_window_of_its_own_partition() {
+async fn ttl_is_limited_by_own_partition_window() {
     let cluster = Cluster::start(3, 0).await;
     let url = [format!("{}&partitions=2", cluster.url())];
     let builder = || {
@@ -520,7 +520,7 @@ async fn a_lock_is_limited_by_the_window_of_its_own_partition() {
 }
 
 #[tokio::test]
-async fn an_observer_sees_the_healthy_slots_while_two_home_slots_hang() {
+async fn observer_works_while_two_metadata_slots_hang() {
     let cluster = Cluster::start(6, 0).await;
     client(&cluster, 2).connect().await.unwrap().shutdown().await;
     // The first partition is on the other shards.
@@ -542,7 +542,7 @@ async fn an_observer_sees_the_healthy_slots_while_two_home_slots_hang() {
 
 /// The request's second copy goes over the new connection (T4, A8). A slot that is down in between never gets the key.
 #[tokio::test]
-async fn a_shared_connection_that_has_died_silently_is_replaced_during_a_request() {
+async fn dead_shared_connection_is_replaced_mid_request() {
     let builder = Testbed::builder().nodes(3).cluster(3).proxies(true);
     let cluster = Cluster(
         builder

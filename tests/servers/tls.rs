@@ -144,7 +144,7 @@ fn assert_refused(outcome: Result<Redlock, ConnectError>, words: &str) {
 }
 
 #[tokio::test]
-async fn an_own_authority_is_trusted() {
+async fn custom_ca_is_trusted() {
     let encrypted = Encrypted::start(false).await;
     let tls = TlsOptions::new().ca_pem(encrypted.authority.pem());
     works(&encrypted.connect(&tls).await.unwrap()).await;
@@ -152,7 +152,7 @@ async fn an_own_authority_is_trusted() {
 }
 
 #[tokio::test]
-async fn another_authority_is_not_trusted_and_neither_are_the_systems() {
+async fn other_and_system_cas_are_not_trusted() {
     let encrypted = Encrypted::start(false).await;
     let tls = TlsOptions::new().ca_pem(Authority::new().pem());
     assert_refused(encrypted.connect(&tls).await, "--tls-ca");
@@ -162,7 +162,7 @@ async fn another_authority_is_not_trusted_and_neither_are_the_systems() {
 
 /// A certificate must be for the name in the URL, not for its address.
 #[tokio::test]
-async fn a_certificate_is_for_the_name_in_the_url() {
+async fn certificate_must_match_url_host() {
     for (name, is_accepted) in [("localhost", true), ("127.0.0.1", false)] {
         let encrypted = Encrypted::start_as(&server(name), false).await;
         let tls = TlsOptions::new().ca_pem(encrypted.authority.pem());
@@ -176,7 +176,7 @@ async fn a_certificate_is_for_the_name_in_the_url() {
 }
 
 #[tokio::test]
-async fn an_expired_certificate_and_that_of_an_authority_are_named() {
+async fn expired_and_ca_certificates_are_reported() {
     let (mut expired, mut authority) = (server("127.0.0.1"), server("127.0.0.1"));
     expired.not_after = date_time_ymd(2020, 1, 1);
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -217,7 +217,7 @@ async fn a_slow_handshake_succeeds() {
 
 /// All certificates are replaced under a lease.
 #[tokio::test]
-async fn certificates_in_files_are_exchanged_while_connections_live() {
+async fn certificates_in_files_are_exchanged_live() {
     let encrypted = Encrypted::start(true).await;
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str| folder.path().join(name);
@@ -272,7 +272,7 @@ async fn certificates_in_files_are_exchanged_while_connections_live() {
 }
 
 #[tokio::test]
-async fn a_client_certificate_is_shown_where_one_is_needed() {
+async fn client_certificate_is_sent_when_required() {
     let encrypted = Encrypted::start(true).await;
     let tls = TlsOptions::new().ca_pem(encrypted.authority.pem());
     let (certificate, key) = encrypted.authority.issue("client");
@@ -329,7 +329,7 @@ async fn a_plain_connection_to_a_tls_port_fails_in_time() {
 }
 
 #[test]
-fn the_same_address_with_and_without_tls_is_listed_twice() {
+fn same_address_with_and_without_tls_is_duplicate() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let connecting = Redlock::connect(["redis://127.0.0.1:1", "rediss://127.0.0.1:1"]);
     let error = runtime.block_on(connecting).unwrap_err();
@@ -359,7 +359,7 @@ async fn a_client_follows_a_change_with_its_certificates() {
 }
 
 #[tokio::test]
-async fn a_certificate_for_another_name_is_trusted_by_that_name_or_by_itself() {
+async fn name_override_or_pin_accepts_certificate() {
     let servers = Encrypted::start_as(&server("internal"), false).await;
     let by_authority = || TlsOptions::new().ca_pem(servers.authority.pem());
     works(

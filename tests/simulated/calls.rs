@@ -11,7 +11,7 @@ const WINDOW: Duration = Duration::from_secs(30);
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::test(start_paused = true)]
-async fn a_ttl_beyond_the_window_is_shortened_and_the_log_says_so_once() {
+async fn ttl_above_window_is_capped_and_logged_once() {
     let (log, _guard) = Log::start();
     let redlock = Mock::new().connect().await.unwrap();
     let lease = redlock.lock("a").ttl(MINUTE).await.unwrap();
@@ -27,7 +27,7 @@ async fn a_ttl_beyond_the_window_is_shortened_and_the_log_says_so_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_may_rely_on_the_longer_ttl() {
+async fn options_needing_uncapped_ttl_are_rejected() {
     let mock = Mock::new();
     let redlock = mock.connect().await.unwrap();
     let request = redlock.lock("a").ttl(MINUTE);
@@ -74,7 +74,7 @@ async fn awaiting_a_request_acquires_its_lock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn run_unless_held_skips_a_held_lock_at_once_and_reports_an_outage() {
+async fn run_unless_held_skips_held_but_reports_outage() {
     let (mock, began) = (Mock::new(), Instant::now());
     let redlock = mock.connect().await.unwrap();
     let (one, several) = (redlock.lock("a"), redlock.lock_all(["a", "b"]));
@@ -104,7 +104,7 @@ async fn run_unless_held_skips_a_held_lock_at_once_and_reports_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_error_takes_all_others_and_can_be_read() {
+async fn all_errors_convert_to_common_error() {
     async fn work(mock: &Mock) -> quorlock::Result<()> {
         let redlock = mock.connect().await?;
         redlock.ready().await?;

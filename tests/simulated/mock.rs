@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 const HOUR: Duration = Duration::from_secs(3_600);
 
 #[tokio::test(start_paused = true)]
-async fn locks_come_at_once_and_leases_go_by_the_paused_clock() {
+async fn mock_grants_at_once_and_follows_paused_clock() {
     let (mock, began) = (Mock::new(), Instant::now());
     let redlock = mock.connect().await.unwrap();
     redlock.ready().await.unwrap();
@@ -22,7 +22,7 @@ async fn locks_come_at_once_and_leases_go_by_the_paused_clock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rival_holds_until_it_is_dropped_and_then_wakes_the_waiter() {
+async fn dropping_rival_wakes_waiter() {
     let mock = Mock::new().key_prefix("app:");
     let redlock = mock.connect().await.unwrap();
     let rival = mock.hold("job");
@@ -40,7 +40,7 @@ async fn a_rival_holds_until_it_is_dropped_and_then_wakes_the_waiter() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_under_each_kind_of_lock_is_cancelled_when_the_test_takes_it_away() {
+async fn revoking_any_lock_kind_cancels_work() {
     let mock = Mock::new();
     let redlock = mock.connect().await.unwrap();
     for request in [
@@ -65,7 +65,7 @@ async fn work_under_each_kind_of_lock_is_cancelled_when_the_test_takes_it_away()
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_stopped_node_changes_nothing_and_two_are_an_outage() {
+async fn one_stopped_node_is_tolerated_but_not_two() {
     let mock = Mock::new();
     let (redlock, [one, other, _]) = (mock.connect().await.unwrap(), mock.nodes());
     one.stop();
@@ -84,7 +84,7 @@ async fn one_stopped_node_changes_nothing_and_two_are_an_outage() {
 const GUARD: Duration = Duration::from_secs(35);
 
 #[tokio::test(start_paused = true)]
-async fn after_a_restart_leases_go_on_and_new_locks_wait_for_the_guard() {
+async fn restart_keeps_leases_and_guards_new_locks() {
     let mock = Mock::new();
     let redlock = mock.connect().await.unwrap();
     let lease = redlock.lock("old").await.unwrap();
@@ -101,7 +101,7 @@ async fn after_a_restart_leases_go_on_and_new_locks_wait_for_the_guard() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flush_ends_leases_and_only_a_client_without_the_guard_goes_on_at_once() {
+async fn flush_ends_leases_and_starts_guard() {
     let mock = Mock::new();
     let redlock = mock.connect().await.unwrap();
     let lease = redlock.lock("job").await.unwrap();
@@ -119,7 +119,7 @@ async fn a_flush_ends_leases_and_only_a_client_without_the_guard_goes_on_at_once
 }
 
 #[tokio::test(start_paused = true)]
-async fn daily_work_runs_once_on_each_day_of_the_paused_clock() {
+async fn daily_work_runs_once_per_simulated_day() {
     let (log, _guard) = common::log::Log::start();
     let mock = Mock::new();
     let redlock = mock.connect().await.unwrap();

@@ -270,7 +270,7 @@ fn circle(graph: &Graph) -> Option<Vec<Module>> {
 }
 
 #[test]
-fn the_protocol_and_the_judgement_of_nodes_are_pure() {
+fn protocol_and_node_decisions_are_pure() {
     let all = modules("src");
     for (folder, files) in [
         ("protocol", 18),
@@ -302,7 +302,7 @@ fn imports_point_down_and_never_in_a_circle() {
 }
 
 #[test]
-fn the_tool_imports_downwards_and_no_command_imports_another() {
+fn cli_imports_downwards_and_commands_are_independent() {
     let tool = graph("src/bin/quorlock");
     assert_points_down(&tool, TOOL, 200);
     let commands = inside(&tool, "commands");
@@ -325,7 +325,7 @@ fn the_tool_imports_downwards_and_no_command_imports_another() {
 
 /// The lock algorithm runs on any nodes, and the testbed starts servers without the client's code.
 #[test]
-fn lock_does_not_import_redis_and_testbed_imports_nothing() {
+fn lock_and_testbed_avoid_forbidden_imports() {
     for (module, imports) in graph("src") {
         if module[0] == "lock" {
             assert!(imports.iter().all(|to| to[0] != "redis"), "{module:?}");
@@ -341,7 +341,7 @@ fn lock_does_not_import_redis_and_testbed_imports_nothing() {
 
 /// The design's layout lists what is there.
 #[test]
-fn the_layout_in_the_design_is_the_list_of_files() {
+fn documented_layout_matches_files() {
     let root = crate::root();
     let design = fs::read_to_string(root.join("docs/design/README.md")).unwrap();
     let tree = design

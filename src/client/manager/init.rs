@@ -9,7 +9,7 @@ use super::Redlock;
 use crate::node::{Agreement, ClientId, Fault, Node};
 use crate::options::{CLIENT_SUFFIX, PROBE_SUFFIX, RECORD_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::incarnation::IncarnationId;
-use crate::protocol::set::restart_guard::LONGEST_PERIOD;
+use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
 use crate::sys::timer::sleep_until;
 
 /// Why the nodes were not declared new.
@@ -68,10 +68,10 @@ impl Redlock {
         let first = self.unused_nodes().await?;
         // Emptied nodes look new until the running clients have registered again, which takes a heartbeat period at most.
         let youngest = first.iter().map(|node| node.age).min().unwrap_or_default();
-        if youngest >= LONGEST_PERIOD {
+        if youngest >= MAX_HEARTBEAT_PERIOD {
             return Ok(());
         }
-        let end = Instant::now() + (LONGEST_PERIOD - youngest);
+        let end = Instant::now() + (MAX_HEARTBEAT_PERIOD - youngest);
         sleep_until(&self.inner.context.runtime, end).await;
         for node in self.unused_nodes().await? {
             if !first.iter().any(|before| before.incarnation == node.incarnation) {

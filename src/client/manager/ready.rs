@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{NodeStatus, Redlock};
 use crate::node::health::{self, Health};
 use crate::node::votes::short;
-use crate::node::{Fault, NodeState, way_out_of_guard};
+use crate::node::{Fault, NodeState, restart_guard_remedy};
 use crate::options::ConfigError;
 use crate::protocol::quorum::quorum;
 use crate::protocol::timeouts::{FIRST_USE_DELAY, READY_TIMEOUT, RECONNECT_GRACE, REGISTRATION_TIMEOUT};
@@ -154,7 +154,7 @@ impl Redlock {
                 let was_used = faults
                     .iter()
                     .any(|(_, fault)| matches!(fault, Fault::Replaced { .. }));
-                let advice = way_out_of_guard(was_used);
+                let advice = restart_guard_remedy(was_used);
                 return Err(NotReady::Guard { remaining, advice });
             }
             let timeout = limit.min(extended_timeout.unwrap_or(READY_TIMEOUT));

@@ -6,7 +6,7 @@
 use crate::node::{Fault, Unfit};
 use crate::redis::connection::probe::finding::Finding;
 
-pub(crate) const MEMORY_ADVICE: &str = "give it memory, and look for keys without an expiry";
+pub(crate) const MEMORY_ADVICE: &str = "give the server more memory, and look for keys without an expiry";
 const UPGRADE_ADVICE: &str = "upgrade this client, or give all clients another key prefix; delete the key only if no later version has written it";
 /// The condition matters: promoting a replica while clients still use its master would let both servers grant the same
 /// lock.
@@ -14,8 +14,8 @@ const REPLICA_ADVICE: &str = "give all clients the URL of its master, or of its 
                                use its master for these locks";
 pub(crate) const DISK_ADVICE: &str = "repair the server's disk, or free space on it; its log has the reason";
 
-/// Returns the finding for a node with this `fault`. It is a warning if the fault ends by itself, and otherwise an
-/// error.
+/// Returns the finding for a node with this `fault`. It is a warning if the node only waits or loads after a restart,
+/// fail-over or move, and otherwise an error.
 pub(crate) fn finding(fault: &Fault) -> Finding {
     let seen = fault.to_string();
     match fault {

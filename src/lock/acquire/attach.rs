@@ -23,7 +23,7 @@ use crate::node::votes::{NodeVote, Votes};
 use crate::node::{Fault, KeyState, NodeState, Nodes, Reply};
 use crate::options::{LockSettings, MAX_TTL};
 use crate::protocol::fencing::credible;
-use crate::protocol::quorum::Standing;
+use crate::protocol::quorum::HoldVerdict;
 use crate::protocol::token::FencingToken;
 use crate::sys::clock::Moment;
 use crate::sys::spans;
@@ -66,13 +66,13 @@ impl Attach<'_> {
             .and_then(|until| clock.now().checked_add(self.time_to(until)));
         self.check_max_hold(max_until)?;
         let Extended { mut keys, mut round } = self.extend().await;
-        if round.tally().standing() == Standing::Unclear
+        if round.tally().standing() == HoldVerdict::Unclear
             && !round.tally().needs_copies()
             && may_retry(&round.votes(), request_timeout, context).await
         {
             Extended { keys, round } = self.extend().await;
         }
-        if round.tally().members.standing() == Standing::Confirmed {
+        if round.tally().members.standing() == HoldVerdict::Confirmed {
             self.check_token(round.nodes().clone(), round.votes()).await?;
             let needs_copies = round.tally().lacks_only_target();
             let valid_until = round.t0 + settings.first_validity();
@@ -98,9 +98,9 @@ impl Attach<'_> {
         }
         let votes = round.votes();
         match round.tally().standing() {
-            Standing::Confirmed => {}
-            Standing::Refused => return Err(self.lost(LossReason::Gone(votes)).into()),
-            Standing::Unclear | Standing::Pending => return Err(AttachError::NoQuorum { votes }),
+            HoldVerdict::Confirmed => {}
+            HoldVerdict::Refused => return Err(self.lost(LossReason::Gone(votes)).into()),
+            HoldVerdict::Unclear | HoldVerdict::Pending => return Err(AttachError::NoQuorum { votes }),
         }
         self.check_max_hold(max_until)?;
         if let Some(until) = max_until {
@@ -149,7 +149,9 @@ impl Attach<'_> {
         let mut keys = self.keys();
         keys.set_fencing_token(self.detached.token);
         let mut round = keys.extend_detached(&self.settings);
-        round.settle(|tally| tally.standing() != Standing::Pending).await;
+        round
+            .settle(|tally| tally.standing() != HoldVerdict::Pending)
+            .await;
         round.void_stale_votes();
         Extended { keys, round }
     }

@@ -11,7 +11,7 @@ use crate::lock::round::ask;
 use crate::node::votes::Votes;
 use crate::node::{Action, Answer, Fault, Reply};
 use crate::options::LockSettings;
-use crate::protocol::fencing::{Certification, Ruling};
+use crate::protocol::fencing::{Certification, CertifyStep};
 use crate::protocol::token::FencingToken;
 use crate::sys::metrics;
 
@@ -44,9 +44,9 @@ pub(super) async fn certify(
     let mut target = None;
     let token = loop {
         match certification.rule() {
-            Ruling::Issue(token) => break Some(token),
-            Ruling::Never => break None,
-            Ruling::Raise(token) => {
+            CertifyStep::Issue(token) => break Some(token),
+            CertifyStep::Never => break None,
+            CertifyStep::Raise(token) => {
                 if target != Some(token) {
                     if target.is_none() {
                         metrics::token_raised(settings.label);
@@ -69,7 +69,7 @@ pub(super) async fn certify(
                     ));
                 }
             }
-            Ruling::Wait => {}
+            CertifyStep::Wait => {}
         }
         tokio::select! {
             biased;

@@ -9,7 +9,7 @@ use crate::lock::keys::claim::PendingClaim;
 use crate::lock::round::Round;
 use crate::node::{Answer, OwnerToken, Reply};
 use crate::protocol::quorum::Verdict;
-use crate::protocol::tie_break::{Ballot, wins_tie_break};
+use crate::protocol::tie_break::{VoteOwner, wins_tie_break};
 
 /// If only nodes that have not replied could decide a split vote, an attempt waits for them for its request timeout divided by this.
 const STALEMATE_DIVISOR: u32 = 10;
@@ -84,14 +84,14 @@ fn is_tie_break_winner(claim: &PendingClaim) -> bool {
 }
 
 /// Returns which contender has the key on this node.
-fn ballot(claim: &PendingClaim, node: usize) -> Ballot<OwnerToken> {
+fn ballot(claim: &PendingClaim, node: usize) -> VoteOwner<OwnerToken> {
     match claim.round.reply(node) {
-        Some(Reply::Granted { .. }) => Ballot::Ours,
+        Some(Reply::Granted { .. }) => VoteOwner::Ours,
         // A leftover key that this client is deleting does not belong to a contender.
         Some(Reply::Held {
             holder: Some(holder), ..
-        }) if !claim.is_deleting(node, holder) => Ballot::Theirs(holder),
-        _ => Ballot::Nobodys,
+        }) if !claim.is_deleting(node, holder) => VoteOwner::Theirs(holder),
+        _ => VoteOwner::Unclaimed,
     }
 }
 

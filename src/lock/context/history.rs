@@ -58,7 +58,7 @@ impl History {
 
     /// Records the warning that a lock with this label was held for most of its TTL without renewal. Returns `true` the
     /// first time, when the caller should log it.
-    pub(crate) fn mark_warned(&mut self, label: Label) -> bool {
+    pub(crate) fn mark_tight_ttl_warned(&mut self, label: Label) -> bool {
         self.tight_ttl_warnings.insert(label)
     }
 }

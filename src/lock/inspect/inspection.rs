@@ -271,7 +271,7 @@ pub enum Leak {
 impl fmt::Display for Leak {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Leak::Endless => "a key has no expiry: the lock stays held until the key is deleted",
+            Leak::Endless => "a key has no expiry: that node cannot grant the lock until the key is deleted",
             Leak::WrongType => {
                 "a key holds other data than a lock, so the lock cannot be acquired on that node"
             }

@@ -194,7 +194,7 @@ fn record_hold_time(lease: &SharedLease, settings: &LockSettings) {
     }
     // The owner may have called `extend`, so check how much of the latest TTL was used.
     let used = ttl.saturating_sub(lease.deadline().since(now));
-    if is_tight(used, ttl) && lease.context.history().mark_warned(label) {
+    if is_tight(used, ttl) && lease.context.history().mark_tight_ttl_warned(label) {
         let (resource, held_ms, ttl_ms) = (&*lease.resource, millis(held), millis(ttl));
         let advised = humantime::format_duration(whole_seconds(ttl_for_hold(held)));
         tracing::warn!(

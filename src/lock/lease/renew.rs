@@ -16,7 +16,7 @@ use crate::lock::round::{Outstanding, Round, may_retry};
 use crate::node::votes::Votes;
 use crate::node::{Answer, Fault, Nodes, Reply};
 use crate::options::LockSettings;
-use crate::protocol::quorum::Standing;
+use crate::protocol::quorum::HoldVerdict;
 use crate::sys::clock::Moment;
 use crate::sys::timer::timeout;
 use crate::sys::{metrics, millis, spans};
@@ -62,9 +62,9 @@ async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, Extend
         round = extend(lease, &settings).await?;
     }
     match round.tally().standing() {
-        Standing::Confirmed => confirmed(lease, round, settings),
-        Standing::Refused => Err(refused(lease, round.votes())),
-        Standing::Unclear | Standing::Pending => {
+        HoldVerdict::Confirmed => confirmed(lease, round, settings),
+        HoldVerdict::Refused => Err(refused(lease, round.votes())),
+        HoldVerdict::Unclear | HoldVerdict::Pending => {
             let votes = round.votes();
             lease.lock().record_failure(votes.clone());
             Err(ExtendError::NoQuorum { votes })
@@ -75,7 +75,9 @@ async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, Extend
 /// Sends one extension, and waits until the replies decide it or the request times out.
 async fn extend(lease: &SharedLease, settings: &LockSettings) -> Result<Round, ExtendError> {
     let mut round = send_extension(lease, settings).ok_or_else(|| lease.ended_error())?;
-    round.settle(|tally| tally.standing() != Standing::Pending).await;
+    round
+        .settle(|tally| tally.standing() != HoldVerdict::Pending)
+        .await;
     round.void_stale_votes();
     Ok(round)
 }
@@ -90,11 +92,11 @@ fn send_extension(lease: &SharedLease, settings: &LockSettings) -> Option<Round>
 
 /// Returns whether the extension failed for lack of replies, and may succeed at once if it is sent again.
 fn is_worth_retrying(round: &Round, retries: usize) -> bool {
-    if round.tally().standing() != Standing::Unclear || round.tally().needs_copies() {
+    if round.tally().standing() != HoldVerdict::Unclear || round.tally().needs_copies() {
         return false;
     }
     // After the first retry, continue only if that retry used a connection that had been closed unnoticed.
-    retries == 0 || round.votes().any_fault(Fault::is_of_closed_connection)
+    retries == 0 || round.votes().any_fault(Fault::is_connection_closed)
 }
 
 /// Moves the deadline for an extension that a quorum has confirmed, and starts to repair the other nodes.

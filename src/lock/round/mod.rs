@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::lock::context::Context;
 use crate::node::votes::{NodeVote, Votes, vote};
 use crate::node::{Answer, Fault, Node, Nodes, Reply, Request};
-use crate::protocol::group::{self, Barrier, Share, Stance};
+use crate::protocol::group::{self, AttemptResponse, Barrier, Share};
 use crate::protocol::quorum::{Tallies, Verdict, Vote};
 use crate::sys::clock::Moment;
 use crate::sys::metrics;
@@ -340,7 +340,7 @@ impl Round {
 
     /// Returns why a request for `share` was refused, if readers, a reservation or a semaphore are the cause.
     pub(crate) fn barrier(&self, share: Option<Share>) -> Option<Barrier> {
-        let stances: Vec<Stance> = self
+        let stances: Vec<AttemptResponse> = self
             .nodes
             .lists()
             .members()
@@ -349,14 +349,14 @@ impl Round {
         group::barrier(share, &stances)
     }
 
-    fn stance(&self, number: usize) -> Stance {
+    fn stance(&self, number: usize) -> AttemptResponse {
         match self.answer(number) {
-            None | Some(Ok(Reply::Granted { .. })) => Stance::Open,
+            None | Some(Ok(Reply::Granted { .. })) => AttemptResponse::Open,
             Some(Ok(_)) => {
                 let entry = self.barriers.iter().find(|(node, _)| *node == number);
-                Stance::Refused(entry.map(|(_, barrier)| *barrier))
+                AttemptResponse::Refused(entry.map(|(_, barrier)| *barrier))
             }
-            Some(Err(_)) => Stance::Failed,
+            Some(Err(_)) => AttemptResponse::Failed,
         }
     }
 

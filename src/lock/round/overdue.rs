@@ -17,7 +17,7 @@ pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context)
         || votes
             .any_fault(|fault| matches!(fault, Fault::Unregistered | Fault::OtherView(_) | Fault::NoMember));
     if !was_outdated {
-        let was_closed = votes.any_fault(Fault::is_of_closed_connection);
+        let was_closed = votes.any_fault(Fault::is_connection_closed);
         if !was_closed || !Health::of(&context.set, &nodes, None).can_recover() {
             return false;
         }
@@ -26,8 +26,7 @@ pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context)
         nodes.lists().have_quorum(|number| {
             let node = &health.nodes[number];
             // A new connection does not help a node that has failed for another reason.
-            let failed_otherwise =
-                fault_of(node, votes).is_some_and(|fault| !fault.is_of_closed_connection());
+            let failed_otherwise = fault_of(node, votes).is_some_and(|fault| !fault.is_connection_closed());
             node.grants_locks() && (was_outdated || !failed_otherwise)
         })
     };

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn for_ever_sits_out_a_holder_but_not_an_outage() {
+    async fn forever_waits_for_holder_but_not_outage() {
         let mut retry = retry(Wait::Forever);
         for _ in 0..1_000 {
             assert!(retry.next_attempt(true, 0).is_some());

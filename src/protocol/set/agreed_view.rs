@@ -9,7 +9,7 @@ use std::sync::Arc;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::incarnation::IncarnationId;
-use crate::protocol::quorum::{Lists, MOST_NODES, quorum};
+use crate::protocol::quorum::{Lists, MAX_LIST_NODES, quorum};
 use crate::protocol::token::FencingToken;
 
 /// The characters that are percent-encoded when an address is serialised.
@@ -291,7 +291,7 @@ impl List {
             nodes: Vec::new(),
             is_pinned: kind == "pinned",
         };
-        for member in members.split(',').take(MOST_NODES) {
+        for member in members.split(',').take(MAX_LIST_NODES) {
             let (address, incarnation) = member.split_once('=')?;
             let address: Arc<str> = percent_decode_str(address).decode_utf8().ok()?.into();
             // A node that is listed twice would vote twice.

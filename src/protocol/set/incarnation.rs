@@ -182,7 +182,7 @@ impl Record {
 
     /// Returns the serialised record before and after its `since` timestamp. The script that stores the record inserts
     /// the node's current time between the two parts.
-    pub(crate) fn around_since(&self) -> (String, String) {
+    pub(crate) fn split_at_timestamp(&self) -> (String, String) {
         let former = self.process.former_master.as_deref().unwrap_or(NONE);
         let durable = if self.durable { DURABLE } else { NONE };
         let resumed = self.resumed.unwrap_or(NOT_RESUMED);
@@ -201,7 +201,7 @@ impl Record {
 
     /// Returns the record backdated to 1970, so that the restart guard for this incarnation has already expired. A node
     /// list that the node joins later still gets its own guard.
-    pub(crate) fn dated_back(&self) -> Record {
+    pub(crate) fn backdated_record(&self) -> Record {
         Record {
             since: BACKDATED,
             resumed: None,
@@ -240,20 +240,20 @@ impl Record {
 
     /// Returns whether the record's timestamp is later than `now`, in microseconds of the node's clock. If so, the
     /// clock has jumped backward, and a restart guard that counts from the record could last indefinitely.
-    pub(crate) fn is_from_after(&self, now: i64) -> bool {
+    pub(crate) fn is_dated_after(&self, now: i64) -> bool {
         self.began_or_resumed() > now.saturating_add(CLOCK_TOLERANCE)
     }
 
     /// Returns the lowest value for this incarnation's fencing counters: one second after the record's timestamp.
     /// Counters that the server has lost may have been that far ahead of its clock (F5).
-    pub(crate) fn oldest_counter(&self) -> i64 {
+    pub(crate) fn min_fencing_counter(&self) -> i64 {
         self.since.saturating_add(COUNTER_LEAD)
     }
 }
 
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (head, tail) = self.around_since();
+        let (head, tail) = self.split_at_timestamp();
         write!(f, "{head}{:0TIME_DIGITS$}{tail}", self.since)
     }
 }
@@ -375,7 +375,7 @@ mod tests {
             let text = record.to_string();
             assert_eq!(text.parse(), Ok(record.clone()));
             assert_eq!(text[..34], Record::stamp(record.id));
-            let (head, tail) = record.around_since();
+            let (head, tail) = record.split_at_timestamp();
             assert_eq!(text, format!("{head}1700000000000000{tail}"));
         }
         let good = record(Full, None).to_string();
@@ -398,7 +398,7 @@ mod tests {
         let Continuity::Resumed(resumed) = first.judge(&process("run2", None), Full) else {
             panic!("not resumed");
         };
-        let (later, (head, tail)) = (first.since + 9, resumed.around_since());
+        let (later, (head, tail)) = (first.since + 9, resumed.split_at_timestamp());
         let of_0_2 = Record {
             resumed: Some(later),
             ..first.clone()
@@ -411,9 +411,9 @@ mod tests {
     #[test]
     fn future_timestamp_is_detected() {
         let record = record(Full, None);
-        assert!(record.oldest_counter() > record.since + 1_000_000);
+        assert!(record.min_fencing_counter() > record.since + 1_000_000);
         assert!(
-            record.is_from_after(record.since - 2_000_000) && !record.is_from_after(record.since - 500_000)
+            record.is_dated_after(record.since - 2_000_000) && !record.is_dated_after(record.since - 500_000)
         );
     }
 

@@ -18,9 +18,6 @@ pub(crate) enum PartitionCheck {
     Unknown,
 }
 
-/// Shorthand for [`PartitionCheck`].
-pub(crate) type Verdict = PartitionCheck;
-
 /// Compares the client's partition count `own` with the replies received so far from the `slots` metadata slots. A
 /// reply is `None` if its slot stores no count.
 pub(crate) fn judge(own: usize, answers: &[Option<usize>], slots: usize) -> PartitionCheck {

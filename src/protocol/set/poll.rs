@@ -39,9 +39,6 @@ pub(crate) struct PeerReport {
     pub(crate) others: Vec<Arc<str>>,
 }
 
-/// Shorthand for [`PeerReport`].
-pub(crate) type Report = PeerReport;
-
 /// The result of asking all sentinels, or all cluster masters, which server is the master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Count {

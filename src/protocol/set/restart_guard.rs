@@ -22,13 +22,13 @@ const UNRESTRICTED: i64 = 0;
 const UNLESS_EVICTED: i64 = 1;
 
 /// The upper bound on every client's heartbeat period, whatever its guard window is.
-pub(crate) const LONGEST_PERIOD: Duration = Duration::from_secs(5);
+pub(crate) const MAX_HEARTBEAT_PERIOD: Duration = Duration::from_secs(5);
 const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(500);
 
 /// Returns the heartbeat period for a guard window: the longest allowed time between two heartbeats to a node. It is a
 /// sixth of the window, but between 0.5 s and 5 s.
 pub(crate) fn heartbeat_period(window: Duration) -> Duration {
-    (window / 6).clamp(MIN_HEARTBEAT_PERIOD, LONGEST_PERIOD)
+    (window / 6).clamp(MIN_HEARTBEAT_PERIOD, MAX_HEARTBEAT_PERIOD)
 }
 
 /// The guard window that is stored on the nodes. It limits TTLs, and sets how long a restarted node must not vote. The
@@ -49,11 +49,6 @@ impl Window {
             shortest: self.shortest.min(other.shortest),
             longest: self.longest.max(other.longest),
         }
-    }
-
-    /// Same as [`strictest`](Self::strictest).
-    pub(crate) fn and(self, other: Window) -> Window {
-        self.strictest(other)
     }
 }
 
@@ -93,11 +88,6 @@ impl Guard {
         record.began_or_resumed().max(self.joined).max(self.evicted)
     }
 
-    /// Same as [`started_at`](Self::started_at).
-    pub(crate) fn since(&self, record: &Record) -> i64 {
-        self.started_at(record)
-    }
-
     /// Returns how long the restart guard lasts: the longer of the client's guard window `own` and the stored window,
     /// plus one heartbeat period.
     pub(crate) fn length(&self, own: Duration) -> Duration {
@@ -125,7 +115,7 @@ impl Guard {
     ///
     /// A node keeps its incarnation ID through a durable restart or an eviction, but may have lost a key that a running
     /// acquire still counts as a vote. So repairs wait for one heartbeat period after such an event.
-    pub(crate) fn heals_from(&self, record: &Record) -> i64 {
+    pub(crate) fn repairs_from(&self, record: &Record) -> i64 {
         let has_restarted = record.began_or_resumed() > record.began();
         let restarted_at = if has_restarted {
             record.began_or_resumed()
@@ -212,7 +202,7 @@ mod tests {
             } else {
                 0
             };
-            assert_eq!(guard.heals_from(&record) / SECOND, heals, "{case}");
+            assert_eq!(guard.repairs_from(&record) / SECOND, heals, "{case}");
             assert_eq!(guard.locks_from(&record, None), 0);
             assert_eq!(guard.locks_from(&record, Some(Duration::MAX)), i64::MAX);
         }

@@ -13,7 +13,7 @@ use crate::node::{Agreement, Export, Fault, StoredMark, Swap};
 use crate::options::{DONE_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::incarnation::{IncarnationId, Record};
-use crate::protocol::set::record::SetRecord;
+use crate::protocol::set::record::MembershipRecord;
 use crate::protocol::set::view::View;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::scripts::answer::OTHER_INCARNATION;
@@ -71,13 +71,13 @@ impl ChangeScript {
                     .unwrap_or(0),
             ),
             clock: clock.unsigned_abs(),
-            oldest_counter: record.oldest_counter().try_into().unwrap_or(0),
+            min_fencing_counter: record.min_fencing_counter().try_into().unwrap_or(0),
             registered_for: Duration::from_millis(registered_for.unsigned_abs()),
             own_lists,
             window: membership_record.as_ref().and_then(|record| record.window),
             used_lists: membership_record
                 .iter()
-                .flat_map(SetRecord::used_lists)
+                .flat_map(MembershipRecord::used_lists)
                 .map(View::addresses)
                 .collect(),
         })
@@ -85,7 +85,7 @@ impl ChangeScript {
 
     /// Reads the node's membership record, which has the node lists that clients have used, and the stored guard
     /// window.
-    async fn membership_record(&self) -> Result<Option<SetRecord>, Fault> {
+    async fn membership_record(&self) -> Result<Option<MembershipRecord>, Fault> {
         let key = self.key(SET_SUFFIX);
         let stored = self.pipeline.ask_one(resp::command(&["GET", &key])).await?;
         let record = stored.as_str().map(str::parse).transpose();

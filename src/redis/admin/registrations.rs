@@ -20,8 +20,8 @@ use crate::protocol::set::view::{Difference, View};
 use crate::redis::config::address_book::AddressBook;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::connection::pubsub::fred_client::{self, command};
-use crate::redis::discovery::peer_connections::WitnessLinks;
-use crate::redis::discovery::poll::Witnesses;
+use crate::redis::discovery::peer_connections::PeerConnections;
+use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::LISTS;
 use crate::redis::scripts::client_info::{readable, window};
@@ -98,7 +98,7 @@ pub(crate) async fn registrations(
     let mut nodes = books.iter().flat_map(|book| &book.own);
     let cluster = nodes
         .find(|node| node.is_on_cluster())
-        .map(|node| WitnessLinks::new(node, CLIENT_NAME));
+        .map(|node| PeerConnections::new(node, CLIENT_NAME));
     let asked = books.iter().map(|book| {
         join_all(book.own.iter().map(|config| {
             query_node(config, cluster.as_ref(), prefix, request_timeout)
@@ -180,13 +180,13 @@ fn have_different_nodes(one: &[View], other: &[View]) -> bool {
 /// Connects to one node, and reads its registrations.
 async fn query_node(
     config: &NodeConfig,
-    cluster: Option<&Arc<WitnessLinks>>,
+    cluster: Option<&Arc<PeerConnections>>,
     prefix: &str,
     request_timeout: Duration,
 ) -> Result<NodeRegistrations, Fault> {
     let prefix = &config.key_prefix(prefix);
     let open = async {
-        let peers = Witnesses::of(config, CLIENT_NAME, cluster);
+        let peers = DiscoveryPeers::of(config, CLIENT_NAME, cluster);
         let route = Route::find(config, &Addresses::new(config.config()), peers.as_ref()).await?;
         let client = fred_client::client(route.for_fred(), request_timeout);
         Ok((fred_client::start(&client).await?, client))

@@ -55,7 +55,7 @@ impl Slot {
     ///
     /// Divides the slot range into equal parts, and takes the middle slot of each. That slot is the least likely to
     /// move, because a rebalance takes slots from the start of a shard's range. The three slots of a partition are a
-    /// third of the range apart, so they are on different shards.
+    /// third of the range apart, so three or more evenly split shards have at most one of them each.
     fn search(partitions: usize) -> Vec<Slot> {
         let count = SLOTS_IN_A_PARTITION * partitions;
         let mut slots = Vec::with_capacity(count);

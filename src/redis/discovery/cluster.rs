@@ -9,21 +9,21 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 use super::partition_count::PartitionCount;
-use super::peer_connections::WitnessLinks;
+use super::peer_connections::PeerConnections;
 use super::route::Route;
 use crate::node::Fault;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::fault;
 use crate::redis::wire::pool::{Pool, Server};
-use crate::redis::wire::shared_connection::Trunk;
-use crate::redis::wire::socket::Setup;
+use crate::redis::wire::shared_connection::SharedConnection;
+use crate::redis::wire::socket::Connection;
 
 /// One client's connections to a cluster, and its check of the partition count.
 pub(crate) struct Cluster {
-    pub(crate) witness_links: Arc<WitnessLinks>,
+    pub(crate) peer_connections: Arc<PeerConnections>,
     pub(crate) partition_count: PartitionCount,
     /// The shared connection for lock requests to each server.
-    connections: Pool<Trunk>,
+    connections: Pool<SharedConnection>,
     runtime: Handle,
 }
 
@@ -39,10 +39,10 @@ impl Cluster {
         takes_locks: bool,
         timeout: Duration,
     ) -> Cluster {
-        let witness_links = WitnessLinks::new(node, client_name);
+        let peer_connections = PeerConnections::new(node, client_name);
         Cluster {
-            partition_count: PartitionCount::new(node, prefix, &witness_links, takes_locks, timeout),
-            witness_links,
+            partition_count: PartitionCount::new(node, prefix, &peer_connections, takes_locks, timeout),
+            peer_connections,
             connections: Pool::default(),
             runtime: Handle::current(),
         }
@@ -58,7 +58,7 @@ impl Cluster {
 
     /// Fails if clients cannot take locks because of the metadata slots: too few of them are reachable, or they store
     /// another partition count.
-    pub(crate) async fn check_home_slots(self: Arc<Self>) -> Result<(), Fault> {
+    pub(crate) async fn check_metadata_slots(self: Arc<Self>) -> Result<(), Fault> {
         run_on(&self.runtime.clone(), async move {
             self.partition_count.report().await
         })
@@ -69,12 +69,12 @@ impl Cluster {
     ///
     /// Opens a new connection first if there is none, or if a reply is overdue on the existing one, which may be dead
     /// (T4).
-    pub(crate) async fn open_lane(
+    pub(crate) async fn open_channel(
         &self,
         server: Server,
         route: &Route,
         client_name: &str,
-    ) -> Result<Setup, Fault> {
+    ) -> Result<Connection, Fault> {
         let mut entry = self.connections.entry(server).await;
         let shared = match entry.upgrade().filter(|shared| shared.is_open()) {
             Some(shared) if !shared.is_reply_overdue() => shared,
@@ -90,7 +90,7 @@ impl Cluster {
                     Some(old) => old,
                     // Later channels use the new connection. The old one stays open until its last channel is dropped.
                     None => {
-                        let shared = Trunk::new(connection);
+                        let shared = SharedConnection::new(connection);
                         *entry = Arc::downgrade(&shared);
                         return shared.channel().map_err(fault::as_disconnected);
                     }

@@ -12,11 +12,11 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::peer_connections::{LogicalTime, WitnessLinks};
-use super::poll::Witnesses;
+use super::peer_connections::{LogicalTime, PeerConnections};
+use super::poll::DiscoveryPeers;
 use crate::node::{Fault, Unfit};
 use crate::options::PARTITIONS_SUFFIX;
-use crate::protocol::set::partitions::{Verdict, judge};
+use crate::protocol::set::partitions::{PartitionCheck, judge};
 use crate::protocol::timeouts::METADATA_GRACE_PERIOD;
 use crate::protocol::timeouts::METADATA_REPORT_TIMEOUT;
 use crate::redis::config::node_config::NodeConfig;
@@ -35,9 +35,9 @@ pub(crate) struct PartitionCount {
     /// How long to wait for the last metadata slot before storing the count without it. Clients that start together
     /// must write to the same slot first, so that only one of them wins.
     store_grace_period: Duration,
-    connections: Arc<WitnessLinks>,
+    connections: Arc<PeerConnections>,
     /// For each metadata slot: its discovery peers, and the key that stores the count.
-    slots: [(Witnesses, String); Slot::METADATA.len()],
+    slots: [(DiscoveryPeers, String); Slot::METADATA.len()],
     /// Whether this client stores the count if it is missing, and fails until a majority stores it. False for an
     /// observer, which takes no locks.
     must_store: AtomicBool,
@@ -63,8 +63,8 @@ enum Purpose {
 
 impl Purpose {
     /// Returns whether a check with this verdict can end without waiting for further slots.
-    fn is_settled_by(self, verdict: Verdict) -> bool {
-        verdict == Verdict::Confirmed || (verdict == Verdict::Open && self != Purpose::Voting)
+    fn is_settled_by(self, verdict: PartitionCheck) -> bool {
+        verdict == PartitionCheck::Confirmed || (verdict == PartitionCheck::Open && self != Purpose::Voting)
     }
 }
 
@@ -89,7 +89,7 @@ impl PartitionCount {
     pub(crate) fn new(
         node: &NodeConfig,
         prefix: &str,
-        connections: &Arc<WitnessLinks>,
+        connections: &Arc<PeerConnections>,
         must_store: bool,
         timeout: Duration,
     ) -> Self {
@@ -99,7 +99,7 @@ impl PartitionCount {
             connections: connections.clone(),
             slots: Slot::METADATA.map(|slot| {
                 let key = format!("{prefix}{}{PARTITIONS_SUFFIX}", slot.tag());
-                (Witnesses::of_slot(node, slot, connections), key)
+                (DiscoveryPeers::of_slot(node, slot, connections), key)
             }),
             must_store: must_store.into(),
             was_confirmed: false.into(),
@@ -114,7 +114,7 @@ impl PartitionCount {
     }
 
     /// Returns each metadata slot with its discovery peers.
-    pub(crate) fn metadata_slots(&self) -> impl Iterator<Item = (Slot, &Witnesses)> {
+    pub(crate) fn metadata_slots(&self) -> impl Iterator<Item = (Slot, &DiscoveryPeers)> {
         Slot::METADATA
             .into_iter()
             .zip(self.slots.iter().map(|(peers, _)| peers))
@@ -158,32 +158,36 @@ impl PartitionCount {
         // Once the count has been confirmed, write it back to any slot that has lost its data.
         let restores_missing = must_store && self.was_confirmed.load(Relaxed);
         let mut replies = self.read_all(check, restores_missing).await;
-        if must_store && self.judge(&replies) == Verdict::Open {
+        if must_store && self.judge(&replies) == PartitionCheck::Open {
             // Write the slots one at a time, in order. If two clients with different counts start together, the client
             // that loses the first slot stops there, and stores nothing.
             for (slot, _) in std::mem::take(&mut replies.stored) {
                 replies.add(slot, self.read(slot, check, true).await);
-                if matches!(self.judge(&replies), Verdict::Other(_)) {
+                if matches!(self.judge(&replies), PartitionCheck::Other(_)) {
                     break;
                 }
             }
         }
         match self.judge(&replies) {
-            Verdict::Confirmed => self.was_confirmed.store(true, Relaxed),
-            Verdict::Other(stored) => {
+            PartitionCheck::Confirmed => self.was_confirmed.store(true, Relaxed),
+            PartitionCheck::Other(stored) => {
                 return Err(Fault::Unfit(Unfit::OtherPartitions {
                     own: self.own,
                     stored,
                 }));
             }
-            Verdict::Unknown if check.purpose == Purpose::Reporting => return Err(replies.into_fault()),
-            Verdict::Open | Verdict::Unknown if must_store => return Err(replies.into_fault()),
-            Verdict::Open | Verdict::Unknown => return replies.format_fault().map_or(Ok(()), Err),
+            PartitionCheck::Unknown if check.purpose == Purpose::Reporting => {
+                return Err(replies.into_fault());
+            }
+            PartitionCheck::Open | PartitionCheck::Unknown if must_store => return Err(replies.into_fault()),
+            PartitionCheck::Open | PartitionCheck::Unknown => {
+                return replies.format_fault().map_or(Ok(()), Err);
+            }
         }
         Ok(())
     }
 
-    fn judge(&self, replies: &SlotReplies) -> Verdict {
+    fn judge(&self, replies: &SlotReplies) -> PartitionCheck {
         let stored: Vec<_> = replies.stored.iter().map(|(_, stored)| *stored).collect();
         judge(self.own, &stored, self.slots.len())
     }
@@ -201,7 +205,7 @@ impl PartitionCount {
         while !check.purpose.is_settled_by(self.judge(&replies)) {
             if replies.stored.len() >= replies_before_grace_period {
                 let grace_period = match self.judge(&replies) {
-                    Verdict::Open => self.store_grace_period,
+                    PartitionCheck::Open => self.store_grace_period,
                     _ => METADATA_GRACE_PERIOD,
                 };
                 deadline.get_or_insert(Instant::now() + grace_period);

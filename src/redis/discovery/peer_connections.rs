@@ -18,7 +18,7 @@ use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{Addresses, HostAndPort};
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::reusable::{Replies, ReplyTimeouts, ReusableConnection};
-use crate::redis::wire::socket::Setup;
+use crate::redis::wire::socket::Connection;
 use crate::sys::mutex::lock;
 
 /// A counter value that orders a client's polls and queries. A poll may use an answer only if the query was sent after
@@ -30,7 +30,7 @@ pub(crate) struct LogicalTime(u64);
 type Outcome = Result<(LogicalTime, Arc<Answer>), Fault>;
 
 /// The connections to the sentinels of one group, or to the masters of one cluster.
-pub(crate) struct WitnessLinks {
+pub(crate) struct PeerConnections {
     node: NodeConfig,
     client_name: Arc<str>,
     /// The peers of earlier polls. Later polls query them, too, so discovery keeps working after the servers in the URL
@@ -46,9 +46,9 @@ struct Peer {
     last: Option<(LogicalTime, Outcome)>,
 }
 
-impl WitnessLinks {
-    pub(crate) fn new(node: &NodeConfig, client_name: &str) -> Arc<WitnessLinks> {
-        Arc::new(WitnessLinks {
+impl PeerConnections {
+    pub(crate) fn new(node: &NodeConfig, client_name: &str) -> Arc<PeerConnections> {
+        Arc::new(PeerConnections {
             node: node.clone(),
             client_name: client_name.into(),
             peers: Mutex::default(),
@@ -133,7 +133,7 @@ impl WitnessLinks {
         let open = async {
             let config = self.node.for_discovery_peer(to).await?;
             let address = Addresses::new(&config).resolve().await?;
-            Setup::open(&config, address, &self.client_name).await
+            Connection::open(&config, address, &self.client_name).await
         };
         peer.connection.ask(commands, timeouts, open, parse).await
     }

@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::peer_connections::{LogicalTime, WitnessLinks};
+use super::peer_connections::{LogicalTime, PeerConnections};
 use super::question::{Answer, Question};
 use crate::node::{Fault, Unfit};
 use crate::protocol::quorum::quorum;
-use crate::protocol::set::poll::{Count, Master, Report};
+use crate::protocol::set::poll::{Count, Master, PeerReport};
 use crate::protocol::timeouts::SEED_GRACE_PERIOD;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::slots::Slot;
@@ -24,11 +24,11 @@ use crate::sys::mutex::lock;
 const MAX_PEERS: usize = 1_024;
 
 /// The discovery peers of one node: the sentinels of a group, or the masters of a cluster.
-pub(crate) struct Witnesses {
+pub(crate) struct DiscoveryPeers {
     question: Question,
     /// The addresses in the node's URL.
     seeds: BTreeSet<HostAndPort>,
-    connections: Arc<WitnessLinks>,
+    connections: Arc<PeerConnections>,
     /// The result of the last poll that confirmed a master, and the IDs of the peers that it found.
     last: Mutex<Option<(Count, BTreeSet<Arc<str>>)>>,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Poll {
     question: Question,
     /// A lower bound for the number of peers, so that peers which have forgotten the others cannot form a majority.
     min_peers: usize,
-    reports: Vec<Report>,
+    reports: Vec<PeerReport>,
     /// Whether a cluster server has answered that no master serves the slot.
     is_uncovered: bool,
     /// When the oldest of the answers was requested. `None` if no peer answered.
@@ -48,32 +48,36 @@ pub(crate) struct Poll {
     pub(crate) failures: Vec<(HostAndPort, Fault)>,
 }
 
-impl Witnesses {
+impl DiscoveryPeers {
     /// Returns the peers of `node`, or `None` for a standalone server. A hash slot uses the connections that its
     /// `cluster` shares.
     pub(crate) fn of(
         node: &NodeConfig,
         client_name: &str,
-        cluster: Option<&Arc<WitnessLinks>>,
-    ) -> Option<Witnesses> {
+        cluster: Option<&Arc<PeerConnections>>,
+    ) -> Option<DiscoveryPeers> {
         if let Some((slot, connections)) = node.slot().zip(cluster) {
-            return Some(Witnesses::of_slot(node, slot, connections));
+            return Some(DiscoveryPeers::of_slot(node, slot, connections));
         }
         let question = Question::Service(node.service()?.into());
-        Some(Witnesses::new(
+        Some(DiscoveryPeers::new(
             node,
             question,
-            WitnessLinks::new(node, client_name),
+            PeerConnections::new(node, client_name),
         ))
     }
 
     /// Returns the peers that can name the master of a hash slot: all masters of the cluster.
-    pub(crate) fn of_slot(cluster: &NodeConfig, slot: Slot, connections: &Arc<WitnessLinks>) -> Witnesses {
-        Witnesses::new(cluster, Question::Slot(slot.number), connections.clone())
+    pub(crate) fn of_slot(
+        cluster: &NodeConfig,
+        slot: Slot,
+        connections: &Arc<PeerConnections>,
+    ) -> DiscoveryPeers {
+        DiscoveryPeers::new(cluster, Question::Slot(slot.number), connections.clone())
     }
 
-    fn new(node: &NodeConfig, question: Question, connections: Arc<WitnessLinks>) -> Witnesses {
-        Witnesses {
+    fn new(node: &NodeConfig, question: Question, connections: Arc<PeerConnections>) -> DiscoveryPeers {
+        DiscoveryPeers {
             question,
             seeds: node.seeds().collect(),
             connections,
@@ -269,7 +273,7 @@ impl Poll {
     }
 }
 
-fn have_common_peer(one: &Report, other: &Report) -> bool {
+fn have_common_peer(one: &PeerReport, other: &PeerReport) -> bool {
     other.others.iter().any(|id| one.others.contains(id))
 }
 

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::node::{Fault, Unfit};
-use crate::protocol::set::poll::{Master, Report};
+use crate::protocol::set::poll::{Master, PeerReport};
 use crate::redis::wire::address::HostAndPort;
 use crate::redis::wire::resp::Value;
 
@@ -56,11 +56,11 @@ impl Answer {
 
     /// Returns this answer as a vote in the poll. `None` if it names no master, or comes from a server that does not
     /// count, such as a cluster's replica.
-    pub(crate) fn report(&self, question: &Question) -> Option<Report> {
+    pub(crate) fn report(&self, question: &Question) -> Option<PeerReport> {
         if !self.is_peer() {
             return None;
         }
-        Some(Report {
+        Some(PeerReport {
             id: self.id.clone(),
             master: self.master(question)?.clone(),
             quorum: self.quorum,

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use fred::types::config::Config;
 
-use super::poll::Witnesses;
+use super::poll::DiscoveryPeers;
 use crate::node::Fault;
 use crate::protocol::set::poll::Master;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{Addresses, pinned};
 use crate::redis::wire::pool::Server;
-use crate::redis::wire::socket::Setup;
+use crate::redis::wire::socket::Connection;
 
 /// Everything needed to connect to a node: one address, and the current credentials and certificates.
 pub(crate) struct Route {
@@ -36,7 +36,7 @@ impl Route {
     pub(crate) async fn find(
         node: &NodeConfig,
         addresses: &Addresses,
-        peers: Option<&Witnesses>,
+        peers: Option<&DiscoveryPeers>,
     ) -> Result<Route, Fault> {
         match peers {
             Some(peers) => Route::to_master(node, peers.master().await?).await,
@@ -86,8 +86,8 @@ impl Route {
     }
 
     /// Opens an unshared connection, and authenticates.
-    pub(crate) async fn dial(&self, client_name: &str) -> Result<Setup, Fault> {
-        Setup::open(&self.config, self.peer, client_name).await
+    pub(crate) async fn dial(&self, client_name: &str) -> Result<Connection, Fault> {
+        Connection::open(&self.config, self.peer, client_name).await
     }
 
     /// Returns the configuration for a connection that the client library, fred, opens. fred then uses the chosen

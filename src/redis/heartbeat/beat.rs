@@ -18,7 +18,7 @@ use crate::protocol::node::admission::Admission;
 use crate::protocol::node::event::Event;
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
-use crate::protocol::set::record::SetRecord;
+use crate::protocol::set::record::MembershipRecord;
 use crate::protocol::set::restart_guard::Window;
 use crate::protocol::set::view::View;
 use crate::redis::config::rules::Participation;
@@ -170,7 +170,7 @@ impl Heartbeat {
             }
         };
         let incarnation = link.incarnation().id;
-        if link.incarnation().is_from_after(registered.node.now) {
+        if link.incarnation().is_dated_after(registered.node.now) {
             tracing::info!(
                 target: LOG_TARGET,
                 node = name,
@@ -279,7 +279,7 @@ impl Heartbeat {
         &self,
         recipients: &Recipients,
         answer: &mut HeartbeatAnswer,
-        record: SetRecord,
+        record: MembershipRecord,
         read: &Registration,
     ) -> Result<Update, Fault> {
         let (node, link) = recipients

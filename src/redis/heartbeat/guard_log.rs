@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::node::{Fault, way_out_of_guard};
+use crate::node::{Fault, restart_guard_remedy};
 
 /// A node that grants no locks until its restart guard ends.
 pub(super) struct Guarded {
@@ -32,7 +32,7 @@ fn lines(guarded: &[Guarded]) -> Vec<(String, String)> {
         if last.fault.is_restart_guard() {
             text = format!(
                 "{text}; {}",
-                way_out_of_guard(nodes.iter().any(|node| node.was_used))
+                restart_guard_remedy(nodes.iter().any(|node| node.was_used))
             );
         }
         let names: Vec<_> = nodes.iter().map(|node| &*node.node).collect();

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::register::{Mode, date_back};
 use super::{Heartbeat, MAX_ATTEMPTS, NodeHandle};
 use crate::node::Fault;
-use crate::protocol::set::record::SetRecord;
+use crate::protocol::set::record::MembershipRecord;
 use crate::protocol::set::restart_guard::Window;
 use crate::protocol::set::view::View;
 
@@ -46,7 +46,11 @@ impl Heartbeat {
         View::new(nodes.map(|node| (node.pipeline.incarnation(), node.address().clone())))
     }
 
-    async fn edit_record(&self, node: &NodeHandle, edit: impl Fn(&mut SetRecord)) -> Result<(), Fault> {
+    async fn edit_record(
+        &self,
+        node: &NodeHandle,
+        edit: impl Fn(&mut MembershipRecord),
+    ) -> Result<(), Fault> {
         let link = node.pipeline.connected()?;
         let read = self.registration(Mode::Read, &View::new([]));
         for _ in 0..MAX_ATTEMPTS {

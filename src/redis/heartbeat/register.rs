@@ -10,7 +10,7 @@ use crate::options::{CLIENT_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX};
 use crate::protocol::node::event::Event;
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::incarnation::Record;
-use crate::protocol::set::record::{SetRecord, Sighting};
+use crate::protocol::set::record::{MembershipRecord, NodeReading};
 use crate::protocol::set::view::View;
 use crate::redis::connection::link::Link;
 use crate::redis::connection::pipeline::Pipeline;
@@ -62,7 +62,7 @@ pub(super) struct Registered {
     pub(super) is_full: bool,
     /// When this client had registered before, in milliseconds of the server's clock. Zero if the node has no such registration.
     pub(super) registered_at_millis: i64,
-    pub(super) node: Sighting,
+    pub(super) node: NodeReading,
     pub(super) others: Vec<OtherView>,
     /// The node's serialised Paxos state for changes of the node set (N4).
     pub(super) acceptor: String,
@@ -189,11 +189,14 @@ impl Registrar {
         &self,
         pipeline: &Pipeline,
         link: &Arc<Link>,
-        old: Option<&SetRecord>,
-        new: &SetRecord,
+        old: Option<&MembershipRecord>,
+        new: &MembershipRecord,
     ) -> Result<bool, Fault> {
         let keys = [format!("{}{SET_SUFFIX}", link.target().prefix)];
-        let arguments = [old.map(SetRecord::to_string).unwrap_or_default(), new.to_string()];
+        let arguments = [
+            old.map(MembershipRecord::to_string).unwrap_or_default(),
+            new.to_string(),
+        ];
         let replies = pipeline.ask(link, &[resp::eval(SWAP, &keys, &arguments)]).await?;
         Ok(replies == [Value::Integer(1)])
     }
@@ -227,7 +230,7 @@ fn parse_reply(reply: Value, target: &Target, info: &Info) -> Result<Registered,
         is_full: false,
         acceptor: text(acceptor)?.to_owned(),
         registered_at_millis: number(registered_at)?,
-        node: Sighting {
+        node: NodeReading {
             record: target.record.clone(),
             set_record,
             now: number(now)?,
@@ -292,7 +295,7 @@ pub(crate) async fn shorten(
 /// Backdates the node's incarnation record, which ends its restart guard.
 pub(super) async fn date_back(node: &NodeHandle) -> Result<(), Fault> {
     let link = node.pipeline.connected()?;
-    let backdated = link.incarnation().dated_back().to_string();
+    let backdated = link.incarnation().backdated_record().to_string();
     let keys = [format!("{}{RECORD_SUFFIX}", node.endpoint.prefix)];
     let arguments = [link.incarnation().to_string(), backdated.clone()];
     let reply = node.pipeline.ask_one(RECORD.by_text(&keys, &arguments)).await?;

@@ -43,7 +43,7 @@ impl Admin for RedisNode {
             if let Some(cluster) = endpoint.cluster.clone()
                 && endpoint.node.partitions() > 1
             {
-                cluster.check_home_slots().await?;
+                cluster.check_metadata_slots().await?;
             }
             Ok(latency)
         }

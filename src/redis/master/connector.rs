@@ -21,11 +21,11 @@ use crate::redis::connection::link::time::{ServerTime, UptimeClock};
 use crate::redis::connection::probe::RunIds;
 use crate::redis::connection::pubsub::subscriber::Subscribers;
 use crate::redis::discovery::cluster::Cluster;
-use crate::redis::discovery::poll::Witnesses;
+use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::heartbeat::{Heartbeat, Roster};
 use crate::redis::scripts::client_info;
 use crate::redis::wire::address::Addresses;
-use crate::redis::wire::connect_timeout::Patience;
+use crate::redis::wire::connect_timeout::AdaptiveTimeout;
 use crate::sys::changes::ChangeCount;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
@@ -136,10 +136,10 @@ impl RedisConnector {
             time: Arc::new(ServerTime::new(name.clone(), self.uptime.clone())),
             name,
             addresses: Addresses::new(config.config()),
-            discovery: Witnesses::of(
+            discovery: DiscoveryPeers::of(
                 &config,
                 &client_name,
-                cluster.map(|cluster| &cluster.witness_links),
+                cluster.map(|cluster| &cluster.peer_connections),
             ),
             cluster: cluster.cloned(),
             // Two hash slots may be on the same server, so slots are exempt from the check for duplicate servers (G4).
@@ -152,8 +152,8 @@ impl RedisConnector {
             common_prefix: settings.prefix.clone(),
             node: config,
             timeout: settings.timeout,
-            lock_connect_timeout: Patience::new(settings.timeout),
-            pubsub_connect_timeout: Patience::new(settings.timeout),
+            lock_connect_timeout: AdaptiveTimeout::new(settings.timeout),
+            pubsub_connect_timeout: AdaptiveTimeout::new(settings.timeout),
             rules: settings.rules,
             window: self.heartbeat.window.clone(),
             last_used: Mutex::default(),

@@ -20,7 +20,7 @@ use crate::redis::discovery::route::Route;
 use crate::redis::scripts::lock;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::reusable::{Replies, ReplyTimeouts, ReusableConnection};
-use crate::redis::wire::socket::Setup;
+use crate::redis::wire::socket::Connection;
 
 /// The handle of one node's worker.
 #[derive(Clone)]
@@ -176,7 +176,7 @@ fn parse_count(replies: Replies) -> Result<i64, Fault> {
     })
 }
 
-async fn connect_to_same_process(endpoint: &Endpoint, link: &Link) -> Result<Setup, Fault> {
+async fn connect_to_same_process(endpoint: &Endpoint, link: &Link) -> Result<Connection, Fault> {
     let route = Route::to(&endpoint.node, link.peer(), link.master().cloned()).await?;
     let mut connection = route.dial(&endpoint.client_name).await?;
     let info = connection.ask(resp::command(&["INFO", "server"])).await?;

@@ -68,7 +68,7 @@ impl Incarnation {
         let Continuity::Resumed(resumed) = self.0.record.judge(&process, Durability::Full) else {
             return None;
         };
-        let (head, tail) = resumed.around_since();
+        let (head, tail) = resumed.split_at_timestamp();
         Some(format!("{head}{now:016}{tail}"))
     }
 }

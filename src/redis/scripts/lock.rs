@@ -86,7 +86,7 @@ impl Target {
         if guard.is_for_eviction(&self.record) {
             return Some(Fault::Evicted { remaining });
         }
-        let ago = micros_between(guard.since(&self.record), now);
+        let ago = micros_between(guard.started_at(&self.record), now);
         Some(Fault::Restarted { ago, remaining })
     }
 }
@@ -149,7 +149,7 @@ impl Item<'_> {
                 let for_handle = self.handles_from(target).unwrap_or(0);
                 self.guard.renewals_from(&target.record).max(for_handle)
             }
-            Action::Heal { .. } => self.guard.heals_from(&target.record),
+            Action::Heal { .. } => self.guard.repairs_from(&target.record),
             _ => 0,
         }
     }
@@ -369,7 +369,7 @@ fn numbers(numbers: impl IntoIterator<Item = u64>, to: &mut BytesMut) {
 /// Appends the counter's parameters: the proposed time, the end of the incarnation's first second, and the retention (F5). Returns
 /// the proposed time and the retention.
 fn counting(fencing: Fencing, target: &Target, to: &mut BytesMut) -> [u64; 2] {
-    let first_second = target.record.oldest_counter().clamp(0, MAX_EXACT) as u64;
+    let first_second = target.record.min_fencing_counter().clamp(0, MAX_EXACT) as u64;
     let retention = fencing.retention.map_or(0, millis).min(MAX_EXACT) as u64;
     numbers([fencing.seed.get(), first_second, retention], to);
     [fencing.seed.get(), retention]

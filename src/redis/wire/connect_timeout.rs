@@ -17,17 +17,17 @@ use crate::sys::mutex::lock;
 const GROWTH_FACTOR: u32 = 4;
 
 /// A timeout for opening a connection, which follows the duration of earlier attempts.
-pub(crate) struct Patience {
+pub(crate) struct AdaptiveTimeout {
     /// The timeout for the next attempt.
     limit: Mutex<Duration>,
     /// The configured connect timeout, which is the upper bound of `limit`.
     connect_timeout: Duration,
 }
 
-impl Patience {
+impl AdaptiveTimeout {
     /// The timeout starts at `connect_timeout`, and adapts once a connection has opened.
-    pub(crate) fn new(connect_timeout: Duration) -> Patience {
-        Patience {
+    pub(crate) fn new(connect_timeout: Duration) -> AdaptiveTimeout {
+        AdaptiveTimeout {
             limit: Mutex::new(connect_timeout),
             connect_timeout,
         }
@@ -77,7 +77,7 @@ mod tests {
 
     const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-    async fn opens_after(adaptive: &Patience, time: Duration) -> bool {
+    async fn opens_after(adaptive: &AdaptiveTimeout, time: Duration) -> bool {
         let opening = async {
             sleep(time).await;
             Ok(())
@@ -86,7 +86,7 @@ mod tests {
     }
 
     /// Returns how long the timeout waits for a connection that never opens.
-    async fn time_to_give_up(adaptive: &Patience) -> Duration {
+    async fn time_to_give_up(adaptive: &AdaptiveTimeout) -> Duration {
         let started = Instant::now();
         adaptive
             .wait_for(pending::<Result<(), Fault>>())
@@ -97,7 +97,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn timeout_grows_after_each_expiry() {
-        let adaptive = Patience::new(CONNECT_TIMEOUT);
+        let adaptive = AdaptiveTimeout::new(CONNECT_TIMEOUT);
         assert_eq!(time_to_give_up(&adaptive).await, CONNECT_TIMEOUT);
         assert!(opens_after(&adaptive, Duration::from_millis(1)).await);
         let mut waited = Vec::new();
@@ -109,7 +109,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_server_gets_long_timeout() {
-        let adaptive = Patience::new(CONNECT_TIMEOUT);
+        let adaptive = AdaptiveTimeout::new(CONNECT_TIMEOUT);
         assert!(opens_after(&adaptive, Duration::from_secs(1)).await);
         assert!(opens_after(&adaptive, Duration::from_secs(3)).await);
         assert_eq!(time_to_give_up(&adaptive).await, CONNECT_TIMEOUT);
@@ -117,7 +117,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn early_failure_keeps_timeout() {
-        let adaptive = Patience::new(CONNECT_TIMEOUT);
+        let adaptive = AdaptiveTimeout::new(CONNECT_TIMEOUT);
         assert!(opens_after(&adaptive, Duration::ZERO).await);
         let refused = async { Err::<(), _>(Fault::Loading) };
         assert_eq!(adaptive.wait_for(refused).await, Err(Fault::Loading));
@@ -128,7 +128,7 @@ mod tests {
     /// the suppression of repeated log messages.
     #[tokio::test(start_paused = true)]
     async fn message_omits_adaptive_timeout() {
-        let adaptive = Patience::new(CONNECT_TIMEOUT);
+        let adaptive = AdaptiveTimeout::new(CONNECT_TIMEOUT);
         assert!(opens_after(&adaptive, Duration::from_millis(223)).await);
         let mut faults = Vec::new();
         for _ in 0..3 {
@@ -148,7 +148,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn capped_by_connect_timeout() {
-        let adaptive = Patience::new(Duration::from_millis(100));
+        let adaptive = AdaptiveTimeout::new(Duration::from_millis(100));
         assert!(opens_after(&adaptive, Duration::ZERO).await);
         assert_eq!(time_to_give_up(&adaptive).await, Duration::from_millis(100));
     }

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tokio_util::bytes::BytesMut;
 
 use super::resp::Value;
-use super::socket::Setup;
+use super::socket::Connection;
 use crate::node::Fault;
 
 pub(crate) type Replies = Vec<Result<Value, Fault>>;
@@ -17,7 +17,7 @@ pub(crate) type Replies = Vec<Result<Value, Fault>>;
 #[derive(Default)]
 pub(crate) struct ReusableConnection {
     /// Taken out during a request. A cancelled request thus closes the connection, and its unread reply cannot answer a later request.
-    idle: Option<Setup>,
+    idle: Option<Connection>,
 }
 
 /// How long the server may take to reply.
@@ -34,7 +34,7 @@ impl ReusableConnection {
         &mut self,
         commands: Vec<BytesMut>,
         timeouts: ReplyTimeouts,
-        open: impl Future<Output = Result<Setup, Fault>>,
+        open: impl Future<Output = Result<Connection, Fault>>,
         parse: impl Fn(Replies) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
         if let Some(mut connection) = self.idle.take()

@@ -14,13 +14,13 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::resp::Value;
-use super::socket::{Channel, Reader, Setup, Writer};
+use super::socket::{Channel, Connection, Reader, Writer};
 use crate::node::Fault;
 use crate::protocol::timeouts::MIN_SILENCE;
 use crate::sys::mutex::lock;
 
 /// A connection that several channels share. It closes when its last channel is dropped.
-pub(crate) struct Trunk(Mutex<State>);
+pub(crate) struct SharedConnection(Mutex<State>);
 
 struct State {
     /// While open: the writer, and a guard that stops the reader task when dropped. Once closed: the reason.
@@ -37,12 +37,12 @@ struct State {
     reader_task: Waker,
 }
 
-impl Trunk {
+impl SharedConnection {
     /// Takes over `connection`, and spawns its reader task. Call this within a runtime.
-    pub(crate) fn new(connection: Setup) -> Arc<Trunk> {
+    pub(crate) fn new(connection: Connection) -> Arc<SharedConnection> {
         let (reader, writer) = connection.into_parts();
         let stop = CancellationToken::new();
-        let shared = Arc::new(Trunk(Mutex::new(State {
+        let shared = Arc::new(SharedConnection(Mutex::new(State {
             open: Ok((writer, stop.clone().drop_guard())),
             channels: BTreeMap::new(),
             next_channel_id: 0,
@@ -56,14 +56,14 @@ impl Trunk {
     }
 
     /// Opens a new channel. Fails if the connection is closed.
-    pub(crate) fn channel(self: &Arc<Self>) -> Result<Setup, Fault> {
+    pub(crate) fn channel(self: &Arc<Self>) -> Result<Connection, Fault> {
         let mut state = self.state();
         let (sender, replies) = mpsc::unbounded_channel();
         state.open.as_ref().map_err(Fault::clone)?;
         let id = state.next_channel_id;
         state.next_channel_id += 1;
         state.channels.insert(id, sender);
-        Ok(Setup::from_channel(
+        Ok(Connection::from_channel(
             Box::new(ChannelHandle {
                 shared: self.clone(),
                 id,
@@ -98,7 +98,7 @@ impl Trunk {
 }
 
 /// The reader task: forwards each reply to its channel, until the connection closes.
-async fn forward_replies(shared: Weak<Trunk>, mut reader: Reader) {
+async fn forward_replies(shared: Weak<SharedConnection>, mut reader: Reader) {
     poll_fn(|cx| {
         let Some(shared) = shared.upgrade() else {
             return Poll::Ready(());
@@ -157,7 +157,7 @@ impl State {
 
 /// The sending side of one channel. It keeps the shared connection open.
 struct ChannelHandle {
-    shared: Arc<Trunk>,
+    shared: Arc<SharedConnection>,
     id: u64,
 }
 

@@ -167,19 +167,19 @@ fn closed() -> Fault {
 }
 
 /// A connection without pipelining: it sends a batch of commands, and then waits for all their replies.
-pub(crate) struct Setup {
+pub(crate) struct Connection {
     reader: Reader,
     writer: Writer,
 }
 
-impl Setup {
+impl Connection {
     /// Connects to `peer` (`None`: to the configured address) and authenticates. Dropping the future closes the connection.
     pub(crate) async fn open(
         config: &Config,
         peer: Option<SocketAddr>,
         client_name: &str,
-    ) -> Result<Setup, Fault> {
-        let mut connection = Setup::connect(config, peer).await?;
+    ) -> Result<Connection, Fault> {
+        let mut connection = Connection::connect(config, peer).await?;
         let is_tcp = matches!(config.server, ServerConfig::Centralized { .. });
         match connection.introduce(config, client_name).await {
             // A TLS port closes a plain-text connection, but so does a proxy without a backend. The message names both
@@ -194,10 +194,10 @@ impl Setup {
     }
 
     /// Connects, including the TLS handshake, but sends no command.
-    pub(crate) async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<Setup, Fault> {
+    pub(crate) async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<Connection, Fault> {
         let socket = connect(config, peer).await.map_err(fault::as_disconnected)?;
         let (read, write) = tokio::io::split(socket);
-        Ok(Setup::new(
+        Ok(Connection::new(
             Source::Socket(FramedRead::new(read, ReplyDecoder)),
             Sink::Socket(write),
         ))
@@ -207,12 +207,12 @@ impl Setup {
     pub(crate) fn from_channel(
         channel: Box<dyn Channel>,
         replies: UnboundedReceiver<Result<Value, Fault>>,
-    ) -> Setup {
-        Setup::new(Source::Channel(replies), Sink::Channel(channel))
+    ) -> Connection {
+        Connection::new(Source::Channel(replies), Sink::Channel(channel))
     }
 
-    fn new(source: Source, sink: Sink) -> Setup {
-        Setup {
+    fn new(source: Source, sink: Sink) -> Connection {
+        Connection {
             reader: Reader(source),
             writer: Writer {
                 sink,

@@ -142,6 +142,9 @@ impl Testbed {
     }
 
     /// Shuts the testbed down as dropping it does, but without blocking the runtime.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, even before its first poll, the shutdown continues in the background.
     pub fn shutdown(self) -> impl Future<Output = ()> + Send {
         let (done, ended) = oneshot::channel::<()>();
         let end = move || {

@@ -100,7 +100,7 @@ async fn fail(urls: &[String], arguments: &[&str], code: i32, message: &str) {
 }
 
 #[tokio::test]
-async fn tokens_and_marks_move_and_each_client_is_told() {
+async fn change_moves_tokens_and_marks_and_notifies_clients() {
     let testbed = crate::secured(6, "secret").await;
     let urls = testbed.urls();
     let (old, new) = urls.split_at(3);
@@ -165,7 +165,7 @@ async fn tokens_and_marks_move_and_each_client_is_told() {
 }
 
 #[tokio::test]
-async fn readers_and_permits_move_to_nodes_that_are_all_new() {
+async fn readers_and_permits_survive_full_replacement() {
     let testbed = Testbed::start(6).await.unwrap();
     let urls = testbed.urls();
     let (old, new) = urls.split_at(3);
@@ -203,7 +203,7 @@ async fn readers_and_permits_move_to_nodes_that_are_all_new() {
 }
 
 #[tokio::test]
-async fn clients_give_an_emptied_node_the_view_and_an_incomplete_list_gets_no_locks() {
+async fn clients_restore_view_and_partial_list_is_refused() {
     let testbed = Testbed::start(5).await.unwrap();
     let urls = testbed.urls();
     let outdated = builder(&urls[..3]).connect().await.unwrap();
@@ -219,7 +219,7 @@ async fn clients_give_an_emptied_node_the_view_and_an_incomplete_list_gets_no_lo
 }
 
 #[tokio::test]
-async fn a_change_that_cannot_be_made_says_why_and_changes_nothing() {
+async fn impossible_change_fails_without_side_effects() {
     let testbed = Testbed::start(6).await.unwrap();
     let urls = testbed.urls();
     let old = &urls[..3];
@@ -227,10 +227,10 @@ async fn a_change_that_cannot_be_made_says_why_and_changes_nothing() {
     testbed.nodes()[5].kill().await.unwrap();
     let twice = format!("{}/1", urls[0]);
     for (arguments, code, message) in [
-        (&["change"][..], 2, "name the change"),
+        (&["change"][..], 2, "specify the change"),
         (&["finish", "--add", &urls[3]], 2, "only `members change`"),
         (&["change", "--add", &urls[3]], 2, "give --yes"),
-        (&["change", "--remove", &urls[3]], 2, "is no member"),
+        (&["change", "--remove", &urls[3]], 2, "is not in the node set"),
         (&["change", "--remove", &old.join(",")], 2, "no nodes"),
         (&["change", "--replace", &urls[3]], 2, "two URLs"),
         (&["change", "--add", &urls[4]], 78, "another list of addresses"),
@@ -291,7 +291,7 @@ async fn a_command_that_is_killed_is_finished_or_undone() {
 }
 
 #[tokio::test]
-async fn a_lease_is_copied_without_timers_and_a_second_change_waits_for_the_copy() {
+async fn second_change_waits_for_lease_copy() {
     let testbed = Testbed::start(2).await.unwrap();
     let urls = testbed.urls();
     let redlock = builder(&urls[..1])
@@ -313,7 +313,7 @@ async fn a_lease_is_copied_without_timers_and_a_second_change_waits_for_the_copy
 }
 
 #[tokio::test]
-async fn a_client_with_any_earlier_list_finds_the_set() {
+async fn client_with_outdated_list_finds_node_set() {
     let testbed = Testbed::start(5).await.unwrap();
     let urls = testbed.urls();
     let (first, second, last) = (&urls[..1], &urls[1..4], &urls[4..]);
@@ -328,7 +328,7 @@ async fn a_client_with_any_earlier_list_finds_the_set() {
 }
 
 #[tokio::test]
-async fn a_finish_needs_only_scan_beside_the_rights_of_a_lock() {
+async fn finish_needs_only_scan_beyond_lock_rights() {
     let testbed = Testbed::builder()
         .nodes(2)
         .unix_sockets(true)

@@ -16,7 +16,7 @@ async fn said(urls: &[String], arguments: &[&str]) -> (String, String) {
 }
 
 #[tokio::test]
-async fn other_prefixes_are_named_before_and_after_a_change() {
+async fn change_reports_other_key_prefixes() {
     let testbed = Testbed::start(2).await.unwrap();
     let urls = testbed.urls();
     let (old, plan) = (&urls[..1], ["change", "--to", &urls[1], "--dry-run"]);
@@ -40,7 +40,7 @@ async fn other_prefixes_are_named_before_and_after_a_change() {
 }
 
 #[tokio::test]
-async fn a_plan_says_if_rights_hide_other_prefixes() {
+async fn plan_reports_prefixes_hidden_by_acl() {
     let testbed = Testbed::start(2).await.unwrap();
     let urls = testbed.urls();
     let (old, plan) = (&urls[..1], ["change", "--to", &urls[1], "--dry-run"]);
@@ -71,7 +71,7 @@ async fn a_plan_says_if_rights_hide_other_prefixes() {
 }
 
 #[tokio::test]
-async fn a_plan_says_how_many_failures_the_set_survives() {
+async fn plan_reports_fault_tolerance() {
     let testbed = Testbed::start(4).await.unwrap();
     let urls = testbed.urls();
     let shrink = ["change", "--remove", &urls[2], "--dry-run"];

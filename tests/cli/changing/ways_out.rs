@@ -53,7 +53,7 @@ async fn stuck(options: &[&str]) -> Testbed {
 }
 
 #[tokio::test]
-async fn a_change_whose_new_nodes_are_gone_is_undone_by_force() {
+async fn force_undoes_change_with_lost_new_nodes() {
     let testbed = stuck(&[]).await;
     let old = &testbed.urls()[..3];
     mark(&testbed.nodes()[5]).await;
@@ -77,7 +77,7 @@ async fn a_change_whose_new_nodes_are_gone_is_undone_by_force() {
 }
 
 #[tokio::test]
-async fn a_change_without_a_quorum_of_either_list_is_replaced_by_force() {
+async fn force_replaces_change_without_any_quorum() {
     let testbed = stuck(&["--pin"]).await;
     let urls = testbed.urls();
     mark(&testbed.nodes()[5]).await;
@@ -96,7 +96,7 @@ async fn a_change_without_a_quorum_of_either_list_is_replaced_by_force() {
 }
 
 #[tokio::test]
-async fn a_mark_without_an_expiry_moves_and_gets_one() {
+async fn moved_mark_gains_missing_expiry() {
     let testbed = Testbed::start(3).await.unwrap();
     let (urls, nodes) = (testbed.urls(), testbed.nodes());
     mark(&nodes[0]).await;

@@ -9,7 +9,7 @@ use super::{ON_ONE_HOST, examine, finds};
 use crate::support::{eventually, finish, json, text, with};
 
 #[tokio::test]
-async fn a_group_is_fit_and_its_parts_lead_to_its_url() {
+async fn sentinel_group_passes_and_parts_suggest_its_url() {
     let group = Group::start(2).await;
     let urls = [group.url()];
     let told = finds("a group", &urls, &[], 0, &[]).await;
@@ -75,7 +75,7 @@ async fn a_group_is_fit_and_its_parts_lead_to_its_url() {
 }
 
 #[tokio::test]
-async fn masters_are_told_apart_by_their_number() {
+async fn single_and_multiple_masters_are_distinguished() {
     let testbed = Testbed::start(3).await.unwrap();
     let told = finds("three", &testbed.urls(), &[], 0, &[ON_ONE_HOST]).await;
     assert_eq!(told["deployment"]["kind"], "independent_masters");
@@ -85,7 +85,7 @@ async fn masters_are_told_apart_by_their_number() {
 
 /// Some managed services block the command. Waiters subscribe all the same.
 #[tokio::test]
-async fn a_server_without_client_only_lacks_the_names_of_connections() {
+async fn missing_client_command_only_affects_names() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
     common::tell(node, &["ACL", "SETUSER", "default", "-client"]).await;
@@ -107,7 +107,7 @@ async fn a_server_without_client_only_lacks_the_names_of_connections() {
 
 /// Like twemproxy, the mock closes the connection at a command that it does not know.
 #[tokio::test]
-async fn a_proxy_that_lacks_commands_is_not_taken_for_a_port_with_tls() {
+async fn limited_proxy_is_not_mistaken_for_tls_port() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let urls = [format!("redis://{}", listener.local_addr().unwrap())];
     tokio::spawn(async move {
@@ -134,7 +134,7 @@ async fn a_proxy_that_lacks_commands_is_not_taken_for_a_port_with_tls() {
 }
 
 #[tokio::test]
-async fn a_cluster_is_fit_while_its_slots_are_on_three_shards() {
+async fn cluster_passes_with_slots_on_three_shards() {
     let cluster = common::cluster::Cluster::start(3, 0).await;
     let urls = [cluster.url()];
     let told = finds("a cluster", &urls, &[], 0, &[ON_ONE_HOST]).await;
@@ -155,7 +155,7 @@ async fn a_cluster_is_fit_while_its_slots_are_on_three_shards() {
 }
 
 #[tokio::test]
-async fn a_clusters_user_needs_the_channels_that_its_servers_have() {
+async fn cluster_user_needs_channel_rights() {
     let cluster = common::cluster::Cluster::start(3, 0).await;
     let [first, second, _] = cluster.0.nodes() else {
         unreachable!()
@@ -174,7 +174,7 @@ async fn a_clusters_user_needs_the_channels_that_its_servers_have() {
 
 /// Two of five sentinels are left, and were reset. They cannot tell whether the other three have promoted a replica.
 #[tokio::test]
-async fn sentinels_that_are_fewer_than_their_quorum_confirm_no_master() {
+async fn sentinels_below_quorum_confirm_no_master() {
     let testbed = Testbed::builder().nodes(1).sentinels(5).start().await.unwrap();
     let (near, far) = testbed.sentinels().split_at(2);
     for sentinel in far {
@@ -204,7 +204,7 @@ async fn sentinels_that_are_fewer_than_their_quorum_confirm_no_master() {
 }
 
 #[tokio::test]
-async fn a_quorum_of_all_sentinels_survives_the_loss_of_none() {
+async fn unanimous_sentinel_quorum_tolerates_no_loss() {
     let group = Group::start(2).await;
     for sentinel in group.0.sentinels() {
         common::tell(sentinel, &["SENTINEL", "SET", SERVICE_NAME, "quorum", "3"]).await;
@@ -213,7 +213,7 @@ async fn a_quorum_of_all_sentinels_survives_the_loss_of_none() {
 }
 
 #[tokio::test]
-async fn a_seed_that_has_left_its_cluster_is_named_and_gets_no_slots() {
+async fn seed_outside_cluster_is_reported_and_unused() {
     let cluster = common::cluster::Cluster::start(1, 1).await;
     let [member, seed] = cluster.0.nodes() else {
         unreachable!()
@@ -228,7 +228,7 @@ async fn a_seed_that_has_left_its_cluster_is_named_and_gets_no_slots() {
     assert!(found.contains("0 seed_without_cluster"), "{told:#}");
     for said in [text(&output.stderr), told.to_string()] {
         assert!(
-            said.contains(&format!("the seed {} knows no cluster", seed.addr())),
+            said.contains(&format!("the seed {} belongs to no cluster", seed.addr())),
             "{said}"
         );
         assert!(

@@ -79,7 +79,7 @@ async fn recommended() -> Testbed {
 }
 
 #[tokio::test]
-async fn the_words_are_grouped_by_node_and_end_in_a_verdict() {
+async fn report_is_grouped_by_node_and_ends_in_verdict() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
     set(node, &[("maxmemory", "1")]).await;
@@ -93,7 +93,7 @@ async fn the_words_are_grouped_by_node_and_end_in_a_verdict() {
     assert_eq!(lines[1], "  error: server out of memory (OOM) [out_of_memory]");
     assert_eq!(
         lines[2],
-        "    give it memory, and look for keys without an expiry"
+        "    give the server more memory, and look for keys without an expiry"
     );
     assert_eq!(
         (lines[3], lines[lines.len() - 1]),

@@ -68,7 +68,7 @@ async fn missing_rights_are_named() {
 
 /// The rights of `docs/operating/README.md` are enough for locks. What they are not enough for is said not to have been checked.
 #[tokio::test]
-async fn with_the_recommended_rights_nothing_is_wrong() {
+async fn recommended_rights_pass() {
     let testbed = recommended().await;
     let rights = common::recommended_rights();
     let urls = user(&testbed, &rights, &[]).await;
@@ -97,7 +97,7 @@ async fn with_the_recommended_rights_nothing_is_wrong() {
 
 /// The doctor cannot look into the database, so all that it can tell is this right. It does not know the nodes' hosts.
 #[tokio::test]
-async fn the_right_to_select_a_database_is_named() {
+async fn missing_select_right_is_reported() {
     let testbed = Testbed::start(3).await.unwrap();
     let mut urls = Vec::new();
     for node in testbed.nodes() {

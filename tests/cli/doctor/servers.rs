@@ -9,7 +9,7 @@ use crate::support::eventually;
 use common::open;
 
 #[tokio::test]
-async fn servers_that_are_no_masters_of_their_own_are_found() {
+async fn replicas_and_cluster_members_are_reported() {
     let testbed = recommended().await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     let other = Testbed::builder()
@@ -73,7 +73,7 @@ async fn servers_that_are_no_masters_of_their_own_are_found() {
 }
 
 #[tokio::test]
-async fn a_node_far_away_is_found() {
+async fn distant_node_is_reported() {
     let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
     // This also loads the heartbeat's script, which would take a second round trip.
     finds("near nodes", &testbed.urls(), &[], 0, &[ON_ONE_HOST]).await;

@@ -7,7 +7,7 @@ use crate::support::{finish, holder, text, with};
 use common::open;
 
 #[tokio::test]
-async fn sets_that_are_wrong_are_found() {
+async fn misconfigured_node_sets_are_reported() {
     let testbed = recommended().await;
     let urls = testbed.urls();
     finds("one node", &urls[..1], &[], 0, &["all too_few_nodes"]).await;
@@ -84,13 +84,13 @@ async fn sets_that_are_wrong_are_found() {
     let output = finish(with(&right, &[&["doctor"], &short[..]].concat())).await;
     let shown = text(&output.stdout);
     assert!(
-        shown.ends_with("3 errors, 2 warnings on 5 nodes; NO QUORUM IS IN REACH\n"),
+        shown.ends_with("3 errors, 2 warnings on 5 nodes; NO QUORUM IS REACHABLE\n"),
         "{shown}"
     );
 }
 
 #[tokio::test]
-async fn other_lists_and_other_names_are_found() {
+async fn other_node_lists_and_names_are_reported() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = testbed.urls();
     let mut first = holder(&urls, "first").await;

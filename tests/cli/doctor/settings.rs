@@ -10,7 +10,7 @@ use common::open;
 use common::server::shift;
 
 #[tokio::test]
-async fn settings_that_are_wrong_are_found() {
+async fn bad_server_settings_are_reported() {
     let testbed = recommended().await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     for (wrong, right, code, finding) in [
@@ -64,7 +64,7 @@ async fn settings_that_are_wrong_are_found() {
 }
 
 #[tokio::test]
-async fn states_that_are_wrong_are_found() {
+async fn bad_server_states_are_reported() {
     let testbed = recommended().await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
 

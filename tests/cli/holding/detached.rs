@@ -13,7 +13,7 @@ use crate::support::{PATIENCE, eventually, finish, free, json, program, text, wi
 use crate::testbed;
 
 #[tokio::test]
-async fn a_lock_is_acquired_extended_and_released_by_three_processes() {
+async fn three_processes_acquire_extend_and_release() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let acquired = finish(with(&urls, &["acquire", "--json", "--ttl", "20s", "deploy:prod"])).await;
@@ -78,7 +78,7 @@ async fn a_shell_uses_what_acquire_exports() {
 }
 
 #[tokio::test]
-async fn other_texts_are_refused_as_handles() {
+async fn invalid_handles_are_rejected() {
     let testbed = testbed().await;
     let output = finish(with(&testbed.urls(), &["release", "me:1:1:r"])).await;
     let said = text(&output.stderr);
@@ -88,7 +88,7 @@ async fn other_texts_are_refused_as_handles() {
 
 /// Nobody could release such a lock.
 #[tokio::test]
-async fn a_lock_whose_handle_cannot_be_printed_is_released() {
+async fn lock_is_released_if_handle_cannot_be_printed() {
     let testbed = testbed().await;
     let (reader, closed) = std::io::pipe().unwrap();
     drop(reader);
@@ -119,7 +119,7 @@ async fn ends(urls: &[String], words: &str, code: i32) -> String {
 }
 
 #[tokio::test]
-async fn a_lock_that_is_extended_outlives_a_rolling_restart() {
+async fn extended_lock_survives_rolling_restart() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let redlock = common::connect(&testbed).await;
@@ -151,7 +151,7 @@ async fn the_limits_of_a_lease_are_in_its_handle() {
 }
 
 #[tokio::test]
-async fn a_mistyped_handle_lengthens_neither_the_lock_nor_the_window() {
+async fn mistyped_handle_extends_neither_lock_nor_window() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let handle = ends(&urls, "acquire --ttl 5m job", 0).await;
@@ -189,7 +189,7 @@ async fn a_mistyped_handle_lengthens_neither_the_lock_nor_the_window() {
 }
 
 #[tokio::test]
-async fn only_counters_that_are_not_believed_are_broken() {
+async fn break_deletes_only_implausible_counters() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let token = json(&urls, &["acquire", "other"]).await["fencing_token"]
@@ -211,7 +211,7 @@ async fn only_counters_that_are_not_believed_are_broken() {
 }
 
 #[tokio::test]
-async fn during_a_change_a_lock_is_released_only_if_both_lists_answer() {
+async fn release_during_change_needs_both_lists() {
     let testbed = Testbed::start(2).await.unwrap();
     let urls = testbed.urls();
     let (old, new, times) = (&urls[..1], &urls[1], "--ttl 20s --guard-window 20s");

@@ -33,7 +33,7 @@ async fn run(testbed: &Testbed, options: &[&[&str]]) -> (i32, String) {
 }
 
 #[tokio::test]
-async fn the_guard_is_waited_out_with_one_line_unless_the_user_gave_a_limit() {
+async fn run_waits_out_restart_guard_unless_limited() {
     let testbed = new_nodes().await;
     // Longer than the default wait.
     let (code, output) = run(&testbed, &[&["--ttl", "12s", "--guard-window", "12s"]]).await;
@@ -73,7 +73,7 @@ async fn the_guard_is_waited_out_with_one_line_unless_the_user_gave_a_limit() {
 
 /// The nodes come back with the registration of a client that has used their earlier selves.
 #[tokio::test]
-async fn a_restart_from_snapshots_right_after_a_job_is_the_same_guard() {
+async fn restart_from_snapshot_triggers_restart_guard() {
     let testbed = Testbed::builder().nodes(3).arg("appendonly", "no");
     let testbed = testbed.start().await.unwrap();
     assert_eq!(said(&testbed, &[&["init", "--yes"]]).await.0, 0);
@@ -112,7 +112,7 @@ async fn a_wait_covers_nodes_that_are_down_at_the_start() {
 }
 
 #[tokio::test]
-async fn init_needs_all_nodes_and_a_yes_and_refuses_nodes_that_were_used() {
+async fn init_needs_all_nodes_unused_and_confirmation() {
     let testbed = new_nodes().await;
     // Neither a refused run nor a check of one node is a use.
     assert_eq!(run(&testbed, &[&["--no-wait"]]).await.0, 69);
@@ -120,12 +120,12 @@ async fn init_needs_all_nodes_and_a_yes_and_refuses_nodes_that_were_used() {
     assert_eq!(said(&testbed, &[&["init"]]).await.0, 2);
     assert_eq!(
         said(&testbed, &[&["init", "--yes"]]).await,
-        (0, "the nodes give locks now\n".into())
+        (0, "the nodes now grant locks\n".into())
     );
     assert_eq!(run(&testbed, &[&["--no-wait"]]).await, (0, String::new()));
     assert_eq!(
         said(&testbed, &[&["init"]]).await,
-        (0, "the nodes give locks already\n".into())
+        (0, "the nodes already grant locks\n".into())
     );
 
     let [first, second, last] = testbed.nodes() else {
@@ -189,7 +189,7 @@ async fn the_library_waits_until_the_nodes_are_ready() {
 }
 
 #[tokio::test]
-async fn a_waiter_says_whether_it_waits_for_a_holder_or_for_the_guard() {
+async fn waiter_reports_holder_or_restart_guard() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
     tell(
@@ -211,7 +211,7 @@ async fn a_waiter_says_whether_it_waits_for_a_holder_or_for_the_guard() {
 }
 
 #[tokio::test]
-async fn the_guard_is_turned_off_in_four_ways_and_that_is_said_once() {
+async fn disabling_restart_guard_warns_once() {
     const OFF: &str = "the restart guard is off";
     let testbed = Testbed::start(1).await.unwrap();
     let url = &testbed.urls()[0];
@@ -247,7 +247,7 @@ async fn the_guard_is_turned_off_in_four_ways_and_that_is_said_once() {
 }
 
 #[tokio::test]
-async fn a_url_without_its_password_says_that_the_guard_is_off_too() {
+async fn redacted_url_shows_disabled_restart_guard() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
     tell(
@@ -269,7 +269,7 @@ async fn a_url_without_its_password_says_that_the_guard_is_off_too() {
 }
 
 #[tokio::test]
-async fn a_file_turns_the_guard_off_only_for_its_own_nodes() {
+async fn config_file_disables_guard_only_for_its_nodes() {
     let testbed = Testbed::start(1).await.unwrap();
     let settings = "nodes = ['redis://127.0.0.1:1']\nno-restart-guard = true";
     let file = config(testbed.folder(), settings);

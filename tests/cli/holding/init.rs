@@ -24,7 +24,7 @@ async fn init(testbed: &Testbed) -> (Option<i32>, String) {
 
 /// One node, because a client that finds several emptied one after the other also leaves their earlier ids behind.
 #[tokio::test]
-async fn a_holder_is_waited_for_after_a_flush_also_if_it_is_anonymous() {
+async fn init_detects_anonymous_holder_after_flush() {
     for is_anonymous in [false, true] {
         let testbed = Testbed::start(1).await.unwrap();
         let mut builder = client(&testbed);
@@ -40,7 +40,7 @@ async fn a_holder_is_waited_for_after_a_flush_also_if_it_is_anonymous() {
 }
 
 #[tokio::test]
-async fn a_running_client_tells_of_a_lease_that_it_has_detached() {
+async fn init_detects_client_with_detached_lease() {
     let testbed = Testbed::start(1).await.unwrap();
     let redlock = client(&testbed).connect().await.unwrap();
     let _handle = acquire_on_all(&redlock, "job").await.detach().unwrap();
@@ -53,7 +53,7 @@ async fn a_running_client_tells_of_a_lease_that_it_has_detached() {
 }
 
 #[tokio::test]
-async fn a_use_before_the_guard_counts_although_no_key_is_left() {
+async fn init_detects_past_use_without_keys() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
     let job = finish(with(
@@ -76,7 +76,7 @@ async fn a_use_before_the_guard_counts_although_no_key_is_left() {
 }
 
 #[tokio::test]
-async fn a_running_client_that_has_only_waited_is_no_sign_of_use() {
+async fn init_ignores_client_that_only_waited() {
     let testbed = Testbed::start(3).await.unwrap();
     flush(&testbed).await;
     let waiting = client(&testbed).connect().await.unwrap();

@@ -68,7 +68,7 @@ async fn a_candidate_stands_by_until_the_leader_has_ended() {
 }
 
 #[tokio::test]
-async fn the_command_is_ended_with_its_term_and_started_again_in_the_next() {
+async fn command_stops_with_term_and_restarts_in_next() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut leader = candidate(&urls, "only");
@@ -87,7 +87,7 @@ async fn the_command_is_ended_with_its_term_and_started_again_in_the_next() {
 }
 
 #[tokio::test]
-async fn a_candidate_that_starts_in_an_outage_waits_for_its_end_or_for_a_signal() {
+async fn candidate_waits_out_outage_until_signal() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     for node in &testbed.nodes()[1..] {
@@ -112,7 +112,7 @@ async fn a_candidate_that_starts_in_an_outage_waits_for_its_end_or_for_a_signal(
 }
 
 #[tokio::test]
-async fn leader_and_standby_are_healthy_while_they_reach_a_quorum() {
+async fn leader_and_standby_are_healthy_with_quorum() {
     let testbed = testbed().await;
     let mut candidates = Vec::new();
     for state in ["leading cron", "standing by: cron is led"] {

@@ -58,7 +58,7 @@ async fn backup(node: &TestNode) -> String {
 }
 
 #[tokio::test]
-async fn no_kind_of_mark_is_lost_to_a_volatile_policy() {
+async fn marks_survive_volatile_eviction() {
     let testbed = evicting(3).await;
     let mut urls = testbed.urls();
     for (node, url) in testbed.nodes().iter().zip(&mut urls) {
@@ -80,7 +80,7 @@ async fn no_kind_of_mark_is_lost_to_a_volatile_policy() {
 }
 
 #[tokio::test]
-async fn a_copy_ends_with_its_mark_and_is_removed_by_the_next_write() {
+async fn expired_backup_copy_is_removed_on_next_write() {
     let testbed = evicting(1).await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     assert!(runs_for_monday(&urls).await);
@@ -94,7 +94,7 @@ async fn a_copy_ends_with_its_mark_and_is_removed_by_the_next_write() {
 }
 
 #[tokio::test]
-async fn a_backup_of_a_later_version_is_neither_not_done_nor_replaced() {
+async fn newer_backup_format_fails_run_and_is_kept() {
     let testbed = evicting(1).await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     assert!(runs_for_monday(&urls).await);
@@ -107,7 +107,7 @@ async fn a_backup_of_a_later_version_is_neither_not_done_nor_replaced() {
 }
 
 #[tokio::test]
-async fn a_change_of_the_set_keeps_the_end_of_a_mark_that_was_evicted_or_not() {
+async fn change_preserves_mark_expiry_despite_eviction() {
     for is_evicted in [false, true] {
         let testbed = evicting(2).await;
         let (urls, nodes) = (testbed.urls(), testbed.nodes());
@@ -127,7 +127,7 @@ async fn a_change_of_the_set_keeps_the_end_of_a_mark_that_was_evicted_or_not() {
 }
 
 #[tokio::test]
-async fn a_repair_keeps_the_end_of_a_mark() {
+async fn repair_preserves_mark_expiry() {
     let testbed = testbed().await;
     tell(&testbed.nodes()[0], &["SET", MONDAY, "999:3600000", "EX", "600"]).await;
     assert!(!runs_for_monday(&testbed.urls()).await);
@@ -138,7 +138,7 @@ async fn a_repair_keeps_the_end_of_a_mark() {
 }
 
 #[tokio::test]
-async fn a_key_that_0_2_1_made_permanent_gets_an_end_when_it_is_read() {
+async fn permanent_0_2_1_mark_gains_expiry_on_read() {
     let testbed = evicting(1).await;
     let node = &testbed.nodes()[0];
     tell(node, &["SET", MONDAY, "999:3600000"]).await;
@@ -202,13 +202,13 @@ async fn standing_by_a_distant_node() -> Option<Standing> {
 }
 
 #[tokio::test]
-async fn a_connected_node_has_a_second_to_tell_the_only_mark() {
+async fn only_mark_on_slow_node_is_awaited() {
     let standing = set_up("the node answers within a second", standing_by_a_distant_node).await;
     assert_eq!(standing, Standing::Done);
 }
 
 #[tokio::test]
-async fn show_says_which_current_periods_are_done_without_a_scan() {
+async fn show_lists_done_periods_without_scan() {
     let testbed = evicting(1).await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     // A zone that is far from midnight, so that all commands see the same periods.

@@ -68,7 +68,7 @@ async fn each_key_has_one_run_in_any_order() {
 }
 
 #[tokio::test]
-async fn a_period_of_the_calendar_and_one_of_a_length_leave_each_other_alone() {
+async fn calendar_and_fixed_periods_are_independent() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let (year, length) = (
@@ -82,7 +82,7 @@ async fn a_period_of_the_calendar_and_one_of_a_length_leave_each_other_alone() {
 }
 
 #[tokio::test]
-async fn attempts_are_bounded_and_each_host_is_told() {
+async fn attempt_limit_is_enforced_and_reported() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     for once in ["--once-for=7", "--once-per=year", "--once-per=365days"] {
@@ -114,7 +114,7 @@ async fn attempts_are_bounded_and_each_host_is_told() {
 }
 
 #[tokio::test]
-async fn a_run_counts_for_the_period_in_which_it_was_started() {
+async fn run_counts_for_its_starting_period() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut holder = holder(&urls, "job").await;
@@ -139,7 +139,7 @@ async fn a_run_counts_for_the_period_in_which_it_was_started() {
 }
 
 #[tokio::test]
-async fn what_can_lose_a_run_is_said_also_under_quiet() {
+async fn risky_schedule_options_warn_despite_quiet() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     for (options, code, told) in [
@@ -162,7 +162,7 @@ async fn what_can_lose_a_run_is_said_also_under_quiet() {
 }
 
 #[tokio::test]
-async fn hosts_that_disagree_on_the_zone_are_told_also_under_quiet() {
+async fn zone_mismatch_warns_despite_quiet() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     for (zone, is_told) in [
@@ -179,7 +179,7 @@ async fn hosts_that_disagree_on_the_zone_are_told_also_under_quiet() {
 }
 
 #[tokio::test]
-async fn a_run_that_a_clock_ahead_has_used_up_is_not_skipped_silently() {
+async fn run_skipped_due_to_fast_clock_warns() {
     const YEAR_MICROS: i64 = 366 * 24 * 3_600 * 1_000_000;
     for once in ["--once-per=365days", "--once-per=year"] {
         let testbed = Testbed::builder().nodes(1).server(tampered());

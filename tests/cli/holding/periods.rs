@@ -107,7 +107,7 @@ async fn without_a_quorum_the_period_stays_open() {
 
 /// A command that ends well because it was told to end may have left work undone.
 #[tokio::test]
-async fn a_command_that_was_told_to_end_leaves_the_period_open() {
+async fn terminated_command_leaves_period_open() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let script = "trap 'exit 0' TERM; echo up; while :; do sleep 0.1; done";
@@ -150,7 +150,7 @@ async fn signalled_while_it_asks(signal: Signal) -> Option<(Testbed, Running)> {
 }
 
 #[tokio::test]
-async fn no_command_is_started_after_an_interrupt_or_on_a_lease_that_is_lost() {
+async fn command_is_not_started_after_interrupt_or_loss() {
     for (signal, code) in [(Signal::INT, 130), (Signal::STOP, 79)] {
         let (testbed, running) = set_up("the signal comes in time", async || {
             signalled_while_it_asks(signal).await
@@ -205,7 +205,7 @@ async fn a_minimum_hold_outlasts_a_short_command() {
 
 /// Five hosts want each of twenty periods, nodes hang and die meanwhile.
 #[tokio::test]
-async fn one_of_five_processes_runs_in_each_of_twenty_periods() {
+async fn exactly_one_process_runs_per_period() {
     const PERIODS: usize = 20;
     let testbed = Testbed::start(5).await.unwrap();
     let urls = testbed.urls();

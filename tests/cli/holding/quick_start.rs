@@ -34,7 +34,7 @@ async fn used_testbed(nodes: usize) -> Testbed {
 }
 
 #[tokio::test]
-async fn a_node_that_connects_late_gets_the_lock_before_the_first_renewal() {
+async fn late_node_gets_key_before_first_renewal() {
     let testbed = used_testbed(3).await;
     let late = &testbed.nodes()[2];
     late.stop().unwrap();
@@ -83,7 +83,7 @@ async fn received(node: &TestNode) -> Received {
 
 /// There is one node, because each further node that connects late starts another heartbeat.
 #[tokio::test]
-async fn no_script_is_sent_to_a_server_that_knows_it() {
+async fn cached_script_is_not_resent() {
     let testbed = used_testbed(1).await;
     let node = &testbed.nodes()[0];
     let (before, after) = common::set_up("the run ends before its second heartbeat is due", async || {
@@ -110,7 +110,7 @@ async fn no_script_is_sent_to_a_server_that_knows_it() {
 
 /// A busy machine only makes the wait longer.
 #[tokio::test]
-async fn a_slow_node_is_waited_for_where_it_may_decide() {
+async fn slow_node_is_awaited_if_it_may_decide() {
     let testbed = used_testbed(3).await;
     testbed.nodes()[2].stop().unwrap();
     for (resource, option) in [("once", "--once-for=today"), ("hasty", "--no-wait")] {
@@ -124,7 +124,7 @@ async fn a_slow_node_is_waited_for_where_it_may_decide() {
 }
 
 #[tokio::test]
-async fn a_slow_node_that_was_waited_for_decides() {
+async fn awaited_slow_node_decides_outcome() {
     let testbed = used_testbed(3).await;
     let [stale, emptied, slow] = testbed.nodes() else {
         unreachable!()
@@ -156,7 +156,7 @@ async fn a_slow_node_that_was_waited_for_decides() {
 }
 
 #[tokio::test]
-async fn a_slow_node_stands_in_for_one_in_the_restart_guard() {
+async fn slow_node_replaces_guarded_node_in_quorum() {
     let testbed = Testbed::builder().nodes(3).start().await.unwrap();
     let init = finish(with(&testbed.urls(), &["init", "--yes"])).await;
     assert!(init.status.success(), "{}", text(&init.stderr));

@@ -27,7 +27,7 @@ async fn ends(urls: &[String], arguments: &[&str], code: i32) -> String {
 }
 
 #[tokio::test]
-async fn a_demoted_master_stops_no_run_while_a_quorum_is_healthy() {
+async fn demoted_master_does_not_stop_runs() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let [first, second, third] = testbed.nodes() else {
@@ -40,7 +40,7 @@ async fn a_demoted_master_stops_no_run_while_a_quorum_is_healthy() {
     // The operator still gets an alarm.
     let said = ends(&urls, &["status"], 78).await;
     assert!(
-        said.contains("it is a replica") && !said.contains("new ones get no locks"),
+        said.contains("it is a replica") && !said.contains("new clients get no locks"),
         "{said}"
     );
     follow(second, first).await;
@@ -73,7 +73,7 @@ async fn a_grant_counts_only_once_the_replicas_have_it() {
 }
 
 #[tokio::test]
-async fn the_commands_work_on_the_group_of_a_testbed() {
+async fn commands_work_on_sentinel_testbed() {
     let tool = env!("CARGO_BIN_EXE_quorlock");
     let script = r#"set -e; echo "$QUORLOCK_NODES"; "$0" status; "$0" run job -- "$0" locks; "$0" members; "$0" window 30s"#;
     let said = ends(&[], &["testbed", "--sentinel", "--", "sh", "-c", script, tool], 0).await;
@@ -88,7 +88,7 @@ async fn the_commands_work_on_the_group_of_a_testbed() {
 }
 
 #[tokio::test]
-async fn the_commands_work_on_the_cluster_of_a_testbed() {
+async fn commands_work_on_cluster_testbed() {
     let tool = env!("CARGO_BIN_EXE_quorlock");
     let script =
         r#"set -e; "$0" status; "$0" run --once-per day job -- "$0" locks; "$0" members; "$0" window 30s"#;
@@ -105,7 +105,7 @@ async fn the_commands_work_on_the_cluster_of_a_testbed() {
 }
 
 #[tokio::test]
-async fn no_slip_shows_a_password() {
+async fn typos_never_reveal_password() {
     let url = "redis-sentinel://127.0.0.1:1?sentinelServiceName=m&sentinelPassword=s3cret";
     let slips = [
         url.replace('?', "&"),

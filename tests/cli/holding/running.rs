@@ -10,7 +10,7 @@ use crate::testbed;
 
 /// A tool within a trial must not reach the nodes of variables and files.
 #[tokio::test]
-async fn the_command_of_a_trial_uses_the_testbed() {
+async fn testbed_command_ignores_configured_nodes() {
     let testbed = testbed().await;
     let inner = format!(
         "{} status; printenv QUORLOCK_NODES",
@@ -62,7 +62,7 @@ fn executable(file: &Path, text: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn a_script_that_does_not_name_an_interpreter_is_run_by_sh() {
+async fn script_without_shebang_runs_in_sh() {
     let testbed = testbed().await;
     let script = executable(&testbed.folder().join("script"), b"echo \"$0|$1|$2\"; exit 4\n");
     let arguments = ["a b", "*"];
@@ -191,7 +191,7 @@ async fn each_run_gives_its_command_a_larger_fencing_token() {
 }
 
 #[tokio::test]
-async fn a_nested_run_passes_on_nothing_of_the_outer_one() {
+async fn nested_run_does_not_inherit_outer_variables() {
     let testbed = testbed().await;
     let own = env!("CARGO_BIN_EXE_quorlock");
     let outer = ["run", "outer", "--", own, "run"];
@@ -324,7 +324,7 @@ async fn concurrent_runs_never_overlap() {
 }
 
 #[tokio::test]
-async fn a_name_does_nothing_to_a_terminal() {
+async fn lock_name_is_escaped_for_terminal() {
     let testbed = testbed().await;
     let name = "a\x1b]0;owned\x07\nquorlock: released b\u{9b}31m";
     let output = finish(with(&testbed.urls(), &["-v", "run", name, "--", "true"])).await;
@@ -336,7 +336,7 @@ async fn a_name_does_nothing_to_a_terminal() {
 }
 
 #[tokio::test]
-async fn a_held_lock_is_said_to_be_held() {
+async fn held_lock_is_reported_as_held() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut holder = holder(&urls, "r").await;

@@ -28,7 +28,7 @@ async fn sharers(urls: &[String], name: &str) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn readers_run_together_and_an_operator_sees_and_breaks_each() {
+async fn readers_share_lock_and_can_be_listed_and_broken() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = &testbed.urls();
     assert_eq!(ends(urls, "init --yes").await.0, Some(0));
@@ -183,8 +183,8 @@ async fn wrong_options_are_refused_before_connecting() {
         ("--permits -1", "1 to 256"),
         ("--permits many", "1 to 256"),
         ("--permits 2 --shared", "cannot be used with"),
-        ("--shared --once-per day", "need the lock alone"),
-        ("--permits 2 --once-for today", "need the lock alone"),
+        ("--shared --once-per day", "need an exclusive lock"),
+        ("--permits 2 --once-for today", "need an exclusive lock"),
     ] {
         let (code, said) = ends(&[], &format!("run {options} x -- true")).await;
         assert!(code == Some(2) && said.contains(part), "{options}: {said}");
@@ -192,7 +192,7 @@ async fn wrong_options_are_refused_before_connecting() {
 }
 
 #[tokio::test]
-async fn a_waiter_is_told_what_it_waits_for_and_a_waiting_writer_cannot_be_broken() {
+async fn waiter_reports_blocker_and_cannot_be_broken() {
     let testbed = Testbed::start(1).await.unwrap();
     let urls = &testbed.urls();
     assert_eq!(ends(urls, "init --yes").await.0, Some(0));
@@ -246,7 +246,7 @@ async fn a_waiter_is_told_what_it_waits_for_and_a_waiting_writer_cannot_be_broke
 }
 
 #[tokio::test]
-async fn a_shares_handle_is_extended_with_a_long_ttl_and_exports_its_variables() {
+async fn shared_handle_extends_and_exports_variables() {
     let testbed = Testbed::start(1).await.unwrap();
     let urls = &testbed.urls();
     let long = "--no-restart-guard --ttl 10m --export";

@@ -99,7 +99,7 @@ async fn run_over_dying_connections(ttl: Duration, moment: Moment) {
 }
 
 #[tokio::test]
-async fn connections_that_die_silently_do_not_end_a_command() {
+async fn command_survives_silently_dropped_connections() {
     let moments = [
         Moment::AfterRenewal,
         Moment::BeforeRenewal,

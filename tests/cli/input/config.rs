@@ -9,7 +9,7 @@ use crate::secured;
 use crate::support::{finish, text, with};
 
 #[tokio::test]
-async fn the_file_names_the_nodes_and_how_locks_are_taken_on_them() {
+async fn config_file_sets_nodes_and_lock_options() {
     let testbed = secured(3, "sEcReT").await;
     let urls = testbed.urls();
     let without_password: Vec<String> = urls.iter().map(|url| url.replace(":sEcReT@", "")).collect();
@@ -75,7 +75,7 @@ async fn the_file_names_the_nodes_and_how_locks_are_taken_on_them() {
 }
 
 #[tokio::test]
-async fn a_wrong_file_is_named_with_the_line_and_what_is_expected() {
+async fn config_error_shows_line_and_expectation() {
     let folder = tempfile::tempdir().unwrap();
     let missing = folder.path().join("missing");
     for (lines, words) in [
@@ -162,7 +162,7 @@ async fn the_first_file_in_the_usual_places_is_read() {
 }
 
 #[tokio::test]
-async fn passwords_that_all_users_may_read_are_warned_about() {
+async fn world_readable_password_warns() {
     let testbed = secured(1, "sEcReT").await;
     let open = one_node().await;
     for (urls, mode, warned) in [
@@ -180,7 +180,7 @@ async fn passwords_that_all_users_may_read_are_warned_about() {
 
 #[cfg(feature = "tls")]
 #[tokio::test]
-async fn half_of_a_client_certificate_is_refused() {
+async fn incomplete_client_certificate_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let file = config(folder.path(), "tls-key = 'key'");
     for half in [["--tls-cert", "cert"], ["--config", &file]] {

@@ -24,7 +24,7 @@ async fn the_options_of_flock_limit_the_wait() {
 }
 
 #[tokio::test]
-async fn a_missing_separator_gets_the_right_line_as_its_tip() {
+async fn missing_separator_suggests_corrected_command() {
     for (arguments, line) in [
         (&["run", "-n", "job", "job", "-x"][..], " run -n job -- job -x\n"),
         (
@@ -65,7 +65,7 @@ async fn a_missing_separator_gets_the_right_line_as_its_tip() {
 
 /// The message tells how long the tool has waited, which is not the connect timeout of 5 s.
 #[tokio::test]
-async fn a_single_attempt_does_not_wait_for_a_port_that_refuses() {
+async fn single_attempt_fails_fast_on_refused_port() {
     let nowhere = ["redis://127.0.0.1:1".to_owned()];
     let said = ends(&nowhere, &["run", "-n", "job", "--", "true"], 69).await;
     assert!(

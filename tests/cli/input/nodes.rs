@@ -7,7 +7,7 @@ use crate::{secured, testbed};
 
 /// Servers that were just started may have forgotten locks.
 #[tokio::test]
-async fn nodes_that_have_just_started_are_said_to_be_waited_for() {
+async fn wait_for_fresh_nodes_is_reported() {
     let testbed = Testbed::builder().nodes(1).arg("appendonly", "no");
     let testbed = testbed.start().await.unwrap();
     let urls = testbed.urls();
@@ -46,7 +46,7 @@ async fn nodes_that_have_just_started_are_said_to_be_waited_for() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_every_node_is_named_and_no_password() {
+async fn no_quorum_error_lists_nodes_without_password() {
     let testbed = secured(5, "sEcReT").await;
     let urls = testbed.urls();
     assert_eq!(
@@ -84,7 +84,7 @@ async fn without_a_quorum_every_node_is_named_and_no_password() {
 }
 
 #[tokio::test]
-async fn another_list_of_nodes_is_told_once() {
+async fn conflicting_node_list_is_reported_once() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut holder = holder(&urls, "other").await;
@@ -135,7 +135,7 @@ async fn a_wrong_password_is_named_but_not_shown() {
 }
 
 #[tokio::test]
-async fn a_blank_in_a_password_is_named() {
+async fn space_in_password_is_reported() {
     for url in ["redis://:sEc ReT@127.0.0.1:1", "redis://u:sEc 1 ReT@127.0.0.1:1"] {
         for command in [
             with(&[url.into()], &["status"]),
@@ -152,7 +152,7 @@ async fn a_blank_in_a_password_is_named() {
 
 #[cfg(feature = "tls")]
 #[tokio::test]
-async fn certificates_without_an_encrypted_node_are_warned_of() {
+async fn certificates_without_tls_node_warn() {
     let urls = ["redis://127.0.0.1:1".to_owned()];
     let status = ["status", "--connect-timeout", "100ms", "--tls-ca", "ca.pem"];
     let said = text(&finish(with(&urls, &status)).await.stderr);
@@ -178,7 +178,7 @@ async fn warnings_reach_the_user() {
 }
 
 #[tokio::test]
-async fn status_tells_the_nodes_that_are_down() {
+async fn status_reports_down_nodes() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     testbed.nodes()[1].kill().await.unwrap();
@@ -211,7 +211,7 @@ async fn status_tells_the_nodes_that_are_down() {
 
 /// The password is rotated twice.
 #[tokio::test]
-async fn passwords_from_a_file_and_from_a_command_are_asked_for_anew() {
+async fn password_file_and_command_are_reread() {
     let testbed = testbed().await;
     let folder = testbed.folder().to_owned();
     let file = folder.join("password");

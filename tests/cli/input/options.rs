@@ -56,7 +56,7 @@ async fn a_password_may_have_a_comma_and_is_not_shown() {
 }
 
 #[tokio::test]
-async fn the_command_does_not_get_the_nodes_if_they_are_to_be_hidden() {
+async fn hidden_nodes_are_not_passed_to_command() {
     let testbed = testbed().await;
     for (option, seen) in [(&[][..], true), (&["--hide-nodes"], false)] {
         let run = [&["run"], option, &["r", "--", "env"]].concat();
@@ -69,7 +69,7 @@ async fn the_command_does_not_get_the_nodes_if_they_are_to_be_hidden() {
 }
 
 #[tokio::test]
-async fn a_list_of_nodes_that_is_no_text_is_said_to_be_none() {
+async fn non_utf8_node_list_is_rejected() {
     let mut command = with(&[], &["status"]);
     command.env("QUORLOCK_NODES", OsStr::from_bytes(b"redis://:p\xfcss@h"));
     let output = finish(command).await;
@@ -83,7 +83,7 @@ async fn a_list_of_nodes_that_is_no_text_is_said_to_be_none() {
 
 /// No node is contacted: there is none.
 #[tokio::test]
-async fn a_name_that_no_lock_can_have_is_told_at_once() {
+async fn invalid_lock_name_is_rejected_at_once() {
     let long = "x".repeat(quorlock::MAX_RESOURCE_BYTES + 1);
     for (name, words) in [("", "empty"), ("job#fence", "#fence"), (&*long, "bytes")] {
         let mut run = with(&["redis://127.0.0.1:1".to_owned()], &["run", name, "--", "true"]);
@@ -95,7 +95,7 @@ async fn a_name_that_no_lock_can_have_is_told_at_once() {
 }
 
 #[tokio::test]
-async fn warnings_are_told_once() {
+async fn warnings_are_printed_once() {
     let testbed = Testbed::builder().nodes(1).arg("maxmemory-policy", "allkeys-lru");
     let testbed = testbed.start().await.unwrap();
     let short = ["bench", "--duration", "100ms", "--tasks", "1"];
@@ -118,7 +118,7 @@ async fn warnings_are_told_once() {
 }
 
 #[tokio::test]
-async fn a_warning_that_several_nodes_share_stands_once() {
+async fn warning_shared_by_nodes_is_printed_once() {
     let testbed = Testbed::builder().nodes(3).arg("maxmemory-policy", "allkeys-lru");
     let testbed = testbed.start().await.unwrap();
     let run = [
@@ -134,7 +134,7 @@ async fn a_warning_that_several_nodes_share_stands_once() {
 }
 
 #[tokio::test]
-async fn status_tells_the_nodes_that_are_left_out() {
+async fn status_reports_guarded_nodes() {
     let testbed = Testbed::builder().nodes(3).arg("appendonly", "no");
     let testbed = testbed.start().await.unwrap();
     let urls = testbed.urls();
@@ -149,7 +149,7 @@ async fn status_tells_the_nodes_that_are_left_out() {
         "{shown}"
     );
     assert!(
-        shown.contains("3 of 3 nodes up, 2 needed: NO QUORUM YET: 0 of them give locks now"),
+        shown.contains("3 of 3 nodes up, 2 needed: NO QUORUM YET: 0 of them grant locks now"),
         "{shown}"
     );
     let warnings = Vec::from_iter(shown.lines().filter(|line| line.contains("appendonly is off")));
@@ -193,7 +193,7 @@ async fn status_tells_the_nodes_that_are_left_out() {
 }
 
 #[tokio::test]
-async fn each_command_warns_of_a_guard_window_that_does_not_fit_the_ttl() {
+async fn commands_warn_if_ttl_exceeds_guard_window() {
     let testbed = testbed().await;
     for (options, warned) in [
         (&["--guard-window", "29s"][..], Some("--guard-window")),
@@ -221,7 +221,7 @@ async fn each_command_warns_of_a_guard_window_that_does_not_fit_the_ttl() {
 }
 
 #[tokio::test]
-async fn counters_are_kept_for_as_long_as_told() {
+async fn counter_retention_option_is_applied() {
     let testbed = Testbed::start(1).await.unwrap();
     let left = |resource: &'static str| {
         let node = &testbed.nodes()[0];
@@ -270,7 +270,7 @@ async fn counters_are_kept_for_as_long_as_told() {
 
 /// The help of a command lists only its own exit codes.
 #[tokio::test]
-async fn each_command_tells_its_own_exit_codes() {
+async fn each_command_documents_its_exit_codes() {
     for (command, codes) in [
         ("run", &[0, 2, 69, 71, 75, 78, 79, 126, 127][..]),
         ("acquire", &[0, 2, 69, 71, 75, 78]),
@@ -310,7 +310,7 @@ async fn each_command_tells_its_own_exit_codes() {
 
 /// Help and version stay text: they are no errors.
 #[tokio::test]
-async fn a_wrong_command_line_is_an_event_for_programs() {
+async fn usage_error_is_a_json_event() {
     for (arguments, words) in [
         (&["--json"][..], "requires a subcommand"),
         (&["run", "--json"], "<RESOURCE> <COMMAND>..."),

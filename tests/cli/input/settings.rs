@@ -46,7 +46,7 @@ pub(crate) async fn ttl(command: Command) -> String {
 }
 
 #[tokio::test]
-async fn an_option_beats_its_variable_and_the_variable_the_file() {
+async fn option_overrides_variable_overrides_file() {
     let testbed = one_node().await;
     let urls = testbed.urls();
     let file = config(testbed.folder(), "ttl = \"20s\"");
@@ -123,7 +123,7 @@ async fn a_variable_without_effect_is_named() {
 
 /// A password in a file is for the nodes of that file.
 #[tokio::test]
-async fn a_password_is_not_sent_to_nodes_of_a_stronger_layer() {
+async fn password_is_not_sent_to_overriding_nodes() {
     let testbed = one_node().await;
     let urls = testbed.urls();
     let node = &testbed.nodes()[0];
@@ -148,7 +148,7 @@ async fn a_password_is_not_sent_to_nodes_of_a_stronger_layer() {
 
 /// clap takes a variable for a given option, which conflicts with others.
 #[tokio::test]
-async fn an_option_rules_out_variables_and_keys_that_conflict_with_it() {
+async fn option_disables_conflicting_variables_and_keys() {
     let testbed = one_node().await;
     let urls = testbed.urls();
     let folder = testbed.folder();
@@ -208,7 +208,7 @@ async fn an_option_rules_out_variables_and_keys_that_conflict_with_it() {
 }
 
 #[tokio::test]
-async fn a_variable_rules_out_a_key_that_conflicts_with_it() {
+async fn variable_disables_conflicting_key() {
     let testbed = secured(1, "right").await;
     let url = [testbed.urls()[0].replace(":right@", "")];
     let file = config(testbed.folder(), "password-file = '/no/such/file'");
@@ -249,7 +249,7 @@ async fn a_wrong_variable_is_named() {
 }
 
 #[tokio::test]
-async fn secrets_of_variables_are_neither_shown_nor_passed_on() {
+async fn secret_variables_are_not_shown_or_inherited() {
     let testbed = secured(1, "sEcReT").await;
     let secret = [("QUORLOCK_CREDENTIALS_COMMAND", "echo sEcReT")];
     let url = [testbed.urls()[0].replace(":sEcReT@", "")];

@@ -16,7 +16,7 @@ async fn printed(command: tokio::process::Command) -> String {
 }
 
 #[tokio::test]
-async fn an_odd_prefix_or_name_is_used_as_it_stands_with_a_warning() {
+async fn unusual_prefix_or_name_is_used_with_warning() {
     let testbed = one_node().await;
     let urls = testbed.urls();
     for (prefix, name, cause) in [
@@ -53,7 +53,7 @@ async fn a_capital_m_is_months_with_a_warning() {
 }
 
 #[tokio::test]
-async fn variables_are_read_as_env_files_leave_them() {
+async fn env_file_quirks_in_variables_are_handled() {
     let testbed = one_node().await;
     let nodes = format!("\u{feff}[\"{}\"]\r", testbed.urls()[0]);
     for (number, (flag, is_on)) in [
@@ -86,7 +86,7 @@ async fn variables_are_read_as_env_files_leave_them() {
 }
 
 #[tokio::test]
-async fn keys_may_be_spelled_like_variables_and_paths_begin_at_home() {
+async fn config_accepts_variable_names_and_home_paths() {
     let testbed = secured(1, "pw").await;
     let folder = testbed.folder();
     fs::write(folder.join("password"), "pw\r\n").unwrap();
@@ -104,7 +104,7 @@ async fn keys_may_be_spelled_like_variables_and_paths_begin_at_home() {
 }
 
 #[tokio::test]
-async fn an_odd_password_is_sent_as_it_stands_and_the_oddity_is_named() {
+async fn unusual_password_is_sent_verbatim_and_reported() {
     let testbed = secured(1, "sEcReT ").await;
     let url = [format!("redis://{}", testbed.nodes()[0].addr())];
     let file = testbed.folder().join("password");
@@ -132,7 +132,7 @@ async fn an_odd_password_is_sent_as_it_stands_and_the_oddity_is_named() {
 
 #[cfg(feature = "tls")]
 #[tokio::test]
-async fn the_systems_authorities_are_needed_only_without_others() {
+async fn system_cas_are_needed_only_without_custom_ca() {
     let missing = [
         ("SSL_CERT_FILE", "/no/such/file"),
         ("SSL_CERT_DIR", "/no/such/folder"),
@@ -149,7 +149,7 @@ async fn the_systems_authorities_are_needed_only_without_others() {
 }
 
 #[tokio::test]
-async fn a_closed_home_is_passed_over_but_not_a_closed_folder_of_the_tool() {
+async fn unreadable_home_is_skipped_but_not_config_dir() {
     // For the programs that this thread starts: root may enter any folder. Other users cannot do this, and need not.
     for capability in [CapabilitySet::DAC_OVERRIDE, CapabilitySet::DAC_READ_SEARCH] {
         let _ = remove_capability_from_bounding_set(capability);
@@ -171,7 +171,7 @@ async fn a_closed_home_is_passed_over_but_not_a_closed_folder_of_the_tool() {
 }
 
 #[tokio::test]
-async fn a_password_in_the_url_of_a_socket_counts_as_one() {
+async fn password_in_socket_url_is_detected() {
     let folder = tempfile::tempdir().unwrap();
     for parameter in ["password", "pass"] {
         let socket = folder.path().join("socket");
@@ -190,7 +190,7 @@ async fn a_password_in_the_url_of_a_socket_counts_as_one() {
 }
 
 #[tokio::test]
-async fn no_command_lets_a_name_act_on_the_terminal() {
+async fn all_commands_escape_names_for_terminal() {
     let testbed = one_node().await;
     let urls = testbed.urls();
     let name = "a\u{1b}[2J\u{9b}\u{202e}\nforged";

@@ -148,7 +148,7 @@ fn assert_locks_are_unknown(metrics: &str) {
 
 /// A quorum of nodes answers, and says that there is no lock. Two of these have lost it.
 #[tokio::test]
-async fn nodes_that_may_have_forgotten_locks_do_not_say_that_there_are_none() {
+async fn guarded_nodes_do_not_export_zero_locks() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = testbed.urls();
     let mut held = holder(&urls, "nightly").await;
@@ -180,7 +180,7 @@ async fn nodes_that_may_have_forgotten_locks_do_not_say_that_there_are_none() {
 
 /// Each answer takes so long that five seconds do not suffice.
 #[tokio::test]
-async fn a_list_that_was_not_read_to_the_end_does_not_say_that_there_are_no_locks() {
+async fn incomplete_scan_does_not_export_zero_locks() {
     let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
     let urls = testbed.urls();
     let mut held = holder(&urls, "nightly").await;
@@ -208,7 +208,7 @@ async fn a_list_that_was_not_read_to_the_end_does_not_say_that_there_are_no_lock
 
 /// As many clients as are served at a time send half a request, and wait.
 #[tokio::test]
-async fn clients_that_are_silent_do_not_keep_others_out() {
+async fn idle_http_clients_do_not_block_others() {
     let testbed = Testbed::start(1).await.unwrap();
     let (_exporter, url) = exporter(&testbed.urls(), "127.0.0.1:0").await;
     let mut silent = Vec::new();
@@ -230,7 +230,7 @@ async fn clients_that_are_silent_do_not_keep_others_out() {
 
 /// More clients than the process may have open files.
 #[tokio::test]
-async fn a_lack_of_open_files_is_told_once_and_its_end_too() {
+async fn fd_exhaustion_and_recovery_are_logged_once() {
     let testbed = Testbed::start(1).await.unwrap();
     let script = "ulimit -n 40; exec \"$0\" exporter --listen 127.0.0.1:0";
     let mut command = program("sh", &testbed.urls());
@@ -251,14 +251,14 @@ async fn a_lack_of_open_files_is_told_once_and_its_end_too() {
 }
 
 fn is_accepting(line: &str) -> Option<bool> {
-    let again = line.contains("connections are accepted again");
-    let is_about_that = again || line.contains("connections are not accepted");
+    let again = line.contains("the HTTP server accepts connections again");
+    let is_about_that = again || line.contains("the HTTP server cannot accept connections");
     is_about_that.then_some(again)
 }
 
 /// As if a page's name had been made to point to this host.
 #[tokio::test]
-async fn pages_of_other_sites_are_refused() {
+async fn cross_site_requests_are_rejected() {
     let testbed = Testbed::start(1).await.unwrap();
     let (_exporter, url) = exporter(&testbed.urls(), "localhost:0").await;
     let (_, port) = address(&url).rsplit_once(':').unwrap();
@@ -283,7 +283,7 @@ async fn pages_of_other_sites_are_refused() {
 }
 
 #[tokio::test]
-async fn addresses_that_are_none_are_refused_with_an_example() {
+async fn invalid_listen_address_is_rejected_with_example() {
     for wrong in [":9654", "9654", "exporter.example:9654"] {
         let output = finish(with(&[], &["exporter", "--listen", wrong])).await;
         let said = text(&output.stderr);

@@ -26,7 +26,7 @@ async fn holds(urls: &[String], name: &str, resource: &str) -> Running {
 }
 
 #[tokio::test]
-async fn members_names_the_list_its_clients_and_the_nodes_that_do_not_list_them() {
+async fn members_shows_list_clients_and_missing_nodes() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut billing = holds(&urls, "billing", "r").await;
@@ -57,7 +57,7 @@ async fn members_names_the_list_its_clients_and_the_nodes_that_do_not_list_them(
 }
 
 #[tokio::test]
-async fn a_process_that_hangs_is_found_and_its_lock_given_to_the_next() {
+async fn hung_holder_is_found_and_its_lock_broken() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut hangs = holds(&urls, "billing", "nightly").await;
@@ -143,7 +143,7 @@ async fn a_running_holder_loses_a_broken_lock() {
 }
 
 #[tokio::test]
-async fn nothing_is_broken_blindly() {
+async fn break_refuses_unverified_targets() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut holder = holds(&urls, "holder", "job").await;
@@ -167,7 +167,7 @@ async fn nothing_is_broken_blindly() {
 }
 
 #[tokio::test]
-async fn locks_are_summed_up_by_holder_and_leftovers_named() {
+async fn locks_are_summarised_by_holder_with_leftovers() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let output = finish(with(&urls, &["locks"])).await;
@@ -179,7 +179,7 @@ async fn locks_are_summed_up_by_holder_and_leftovers_named() {
         (&"holder".into(), &1.into())
     );
     let output = finish(with(&urls, &["locks", "--leaked"])).await;
-    assert_eq!(text(&output.stdout), "nothing is left behind\n");
+    assert_eq!(text(&output.stdout), "no leaked keys\n");
     for node in testbed.nodes() {
         node.command(&["SET", "quorlock:endless", "x"]).await.unwrap();
     }
@@ -216,7 +216,7 @@ async fn a_refusal_has_its_own_code_and_names_the_holder() {
 
 /// What is left of the nodes is shown, although it does not tell who holds the lock.
 #[tokio::test]
-async fn without_a_quorum_the_rest_is_shown() {
+async fn partial_results_are_shown_without_quorum() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut holder = holds(&urls, "billing", "nightly").await;

@@ -71,7 +71,7 @@ async fn operators_see_all_partitions() {
 }
 
 #[tokio::test]
-async fn the_doctor_finds_slots_that_are_badly_spread() {
+async fn doctor_reports_unevenly_spread_slots() {
     let cluster = Cluster::start(6, 0).await;
     let urls = [format!("{}&partitions=2", cluster.url())];
     let findings = async |code: &str| {
@@ -99,7 +99,7 @@ async fn the_doctor_finds_slots_that_are_badly_spread() {
 }
 
 #[tokio::test]
-async fn without_two_home_slots_operators_see_that_there_are_no_locks() {
+async fn status_and_doctor_report_lost_metadata_slots() {
     for is_hung in [false, true] {
         let cluster = Cluster::start(6, 0).await;
         let urls = [format!("{}&partitions=2", cluster.url())];
@@ -119,7 +119,7 @@ async fn without_two_home_slots_operators_see_that_there_are_no_locks() {
         for command in ["status", "doctor"] {
             let (code, said) = run(&urls, &[command]).await;
             assert!(
-                code != Some(0) && said.contains("two of the three home slots"),
+                code != Some(0) && said.contains("two of the three metadata slots"),
                 "{said}"
             );
         }
@@ -127,7 +127,7 @@ async fn without_two_home_slots_operators_see_that_there_are_no_locks() {
 }
 
 #[tokio::test]
-async fn an_empty_prefix_on_a_cluster_is_warned_about_also_when_quiet() {
+async fn empty_prefix_on_cluster_warns_despite_quiet() {
     let (cluster, masters) = (Cluster::start(1, 0).await, crate::testbed().await);
     for (urls, prefix, warnings) in [
         (vec![cluster.url()], "", 1),

@@ -25,7 +25,7 @@ async fn set(testbed: &Testbed, nodes: usize, setting: &str, value: &str) {
 }
 
 #[tokio::test]
-async fn nodes_that_refuse_writes_are_no_quorum() {
+async fn read_only_nodes_do_not_form_quorum() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     assert_eq!(status(&urls, &[]).await.0, Some(0));
@@ -49,7 +49,7 @@ async fn nodes_that_refuse_writes_are_no_quorum() {
         let shown = text(&finish(with(&urls, &["status"])).await.stdout);
         assert_eq!(shown.matches(words).count(), 2, "{shown}");
         assert!(
-            shown.contains("3 of 3 nodes up, 2 needed: NO QUORUM: 1 of them gives locks"),
+            shown.contains("3 of 3 nodes up, 2 needed: NO QUORUM: 1 of them grants locks"),
             "{shown}"
         );
         set(&testbed, 2, setting, usual).await;
@@ -84,7 +84,7 @@ async fn nodes_that_cannot_persist_are_no_quorum() {
 
 /// The write of `status` leaves nothing, and a user without the right to write is told.
 #[tokio::test]
-async fn the_write_leaves_nothing_and_needs_its_rights() {
+async fn write_probe_cleans_up_and_needs_rights() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
     let user = [
@@ -106,7 +106,7 @@ async fn the_write_leaves_nothing_and_needs_its_rights() {
 
 /// What is wrong with the other nodes does not depend on whether there is a quorum.
 #[tokio::test]
-async fn warnings_and_the_guard_are_shown_without_a_quorum_and_beside_a_node_that_may_not_vote() {
+async fn status_shows_warnings_and_guard_when_degraded() {
     let testbed = Testbed::builder().nodes(3).arg("appendonly", "no");
     let testbed = testbed.start().await.unwrap();
     let urls = testbed.urls();

@@ -83,7 +83,7 @@ async fn a_lock_is_found_and_broken() {
 }
 
 #[tokio::test]
-async fn the_terminal_is_as_before_afterwards() {
+async fn top_restores_terminal_on_exit() {
     let testbed = Testbed::start(1).await.unwrap();
     let nodes = testbed.urls().join(",");
     let script = "stty rows 24 cols 80; before=$(stty -g); \"$QUORLOCK\" top; [ \"$before\" = \"$(stty -g)\" ] && echo as before";
@@ -99,7 +99,7 @@ async fn the_terminal_is_as_before_afterwards() {
 
 /// A name of 100 letters, on 80 columns.
 #[tokio::test]
-async fn a_long_name_hides_neither_the_holder_nor_the_question() {
+async fn long_name_keeps_holder_and_prompt_visible() {
     let testbed = Testbed::start(1).await.unwrap();
     let urls = testbed.urls();
     let name = format!("begin:{}:end", "0123456789".repeat(9));
@@ -137,7 +137,7 @@ async fn a_long_name_hides_neither_the_holder_nor_the_question() {
 }
 
 #[tokio::test]
-async fn a_key_ends_it_while_it_connects() {
+async fn key_press_quits_top_while_connecting() {
     let testbed = Testbed::start(1).await.unwrap();
     let urls = testbed.urls();
     testbed.nodes()[0].kill().await.unwrap();
@@ -149,7 +149,7 @@ async fn a_key_ends_it_while_it_connects() {
 }
 
 #[tokio::test]
-async fn without_a_terminal_it_prints_once() {
+async fn top_prints_once_without_terminal() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = testbed.urls();
     let mut held = holder(&urls, "nightly").await;
@@ -168,7 +168,7 @@ async fn without_a_terminal_it_prints_once() {
 }
 
 #[tokio::test]
-async fn a_long_list_says_that_there_is_more() {
+async fn long_list_indicates_truncation() {
     let testbed = Testbed::start(1).await.unwrap();
     let urls = testbed.urls();
     // Prepares the node.
@@ -191,7 +191,7 @@ async fn a_long_list_says_that_there_is_more() {
 
 /// As if the connection to the host had broken. `script` has the terminal, and is killed; the tool ignores that it is hung up on.
 #[tokio::test]
-async fn it_ends_with_an_error_when_the_terminal_is_gone() {
+async fn top_fails_when_terminal_closes() {
     let testbed = Testbed::start(1).await.unwrap();
     let file = testbed.folder().join("status");
     let words = r#"trap "" HUP; stty rows 24 cols 80; "$QUORLOCK" top; echo $? >"$FILE""#;

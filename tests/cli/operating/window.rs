@@ -22,7 +22,7 @@ async fn said(urls: &[String], arguments: &[&str]) -> (i32, String) {
 }
 
 #[tokio::test]
-async fn clients_adopt_the_stored_window_and_it_outlives_all_nodes_but_one() {
+async fn stored_window_is_adopted_and_survives_on_one_node() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     assert_eq!(json(&urls, &["window", "--json"]).await["window_ms"], json!(null));
@@ -72,7 +72,7 @@ async fn clients_adopt_the_stored_window_and_it_outlives_all_nodes_but_one() {
 }
 
 #[tokio::test]
-async fn a_window_needs_all_nodes_and_is_not_shortened_under_a_client() {
+async fn window_needs_all_nodes_and_respects_live_clients() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let client = Redlock::builder()
@@ -111,7 +111,7 @@ async fn a_window_needs_all_nodes_and_is_not_shortened_under_a_client() {
 }
 
 #[tokio::test]
-async fn no_lock_is_shown_as_free_within_the_window_that_the_clients_use() {
+async fn no_lock_is_shown_free_within_clients_window() {
     let testbed = testbed().await;
     // The nodes were emptied a minute ago.
     let since = "local time = redis.call('TIME'); local record = redis.call('GET', KEYS[1])
@@ -156,7 +156,7 @@ async fn a_change_takes_the_window_to_the_new_nodes() {
 }
 
 #[tokio::test]
-async fn a_window_that_one_node_refuses_allows_no_longer_ttl() {
+async fn partly_stored_window_allows_no_longer_ttl() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     assert_eq!(said(&urls, &["window", "1m"]).await.0, 0);
@@ -167,7 +167,7 @@ async fn a_window_that_one_node_refuses_allows_no_longer_ttl() {
 }
 
 #[tokio::test]
-async fn a_forced_window_is_no_loss_of_data_to_a_client_whose_registration_it_ends() {
+async fn forced_window_does_not_look_like_data_loss() {
     let testbed = testbed().await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     let record = tell(node, &["GET", "quorlock:#node"]).await;
@@ -183,7 +183,7 @@ async fn a_forced_window_is_no_loss_of_data_to_a_client_whose_registration_it_en
 }
 
 #[tokio::test]
-async fn a_short_window_is_the_ttl_of_commands_that_are_given_none() {
+async fn short_window_caps_default_ttl() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     assert_eq!(said(&urls, &["window", "8s"]).await.0, 0);

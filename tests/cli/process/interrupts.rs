@@ -102,7 +102,7 @@ async fn on_a_terminal_shells_end_as_with_flock() {
 
 /// Make dies of the signal or exits with 2, as with `flock`.
 #[tokio::test]
-async fn make_goes_on_with_no_other_target() {
+async fn make_stops_after_interrupt() {
     let testbed = testbed().await;
     let recipe = LOCKED.replace('$', "$$");
     let text = format!("all: one two\none two:\n\t@{recipe}\n.PHONY: all one two\n");
@@ -147,7 +147,7 @@ async fn without_a_terminal_shells_end_as_with_flock() {
 }
 
 #[tokio::test]
-async fn interrupted_while_it_waits_it_dies_of_the_signal() {
+async fn interrupt_while_waiting_kills_by_signal() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut holder = holder(&urls, "r").await;
@@ -173,7 +173,7 @@ async fn interrupted_while_it_waits_it_dies_of_the_signal() {
 
 /// A shell judges the interrupt by the command's exit, and so does the tool.
 #[tokio::test]
-async fn a_command_that_deals_with_the_interrupt_has_its_exit_code_passed_on() {
+async fn exit_code_of_handled_interrupt_is_passed_on() {
     let testbed = testbed().await;
     let script = format!("$LOCK bash -c 'trap \"exit 5\" INT; echo ready; {WAIT_FOR_A_LINE}'; echo $?");
     let script = ["bash", "-c", &script].map(str::to_owned);
@@ -184,7 +184,7 @@ async fn a_command_that_deals_with_the_interrupt_has_its_exit_code_passed_on() {
 
 /// dash ends on Ctrl-C whatever the command does. A command's exit code alone is no Ctrl-C.
 #[tokio::test]
-async fn a_dash_script_ends_on_an_interrupt_that_the_command_catches() {
+async fn dash_script_stops_on_caught_interrupt() {
     let testbed = testbed().await;
     let [_, quorlock] = locks(&testbed);
     for (code, key, goes_on) in [(130, INTERRUPT, false), (0, INTERRUPT, false), (130, "\n", true)] {
@@ -209,7 +209,7 @@ async fn a_dash_script_ends_on_an_interrupt_that_the_command_catches() {
 
 /// The process that notices Ctrl-C joins the command's group while the command runs. A signal must not end it, or stop its start.
 #[tokio::test]
-async fn an_interrupt_is_noticed_after_the_command_has_signalled_its_group_at_its_start() {
+async fn interrupt_is_seen_after_early_group_signal() {
     let testbed = testbed().await;
     let [_, quorlock] = locks(&testbed);
     let signals = "i=0; while [ $((i += 1)) -lt 20000 ]; do kill -USR1 0; kill -TTIN 0; done";
@@ -225,7 +225,7 @@ async fn an_interrupt_is_noticed_after_the_command_has_signalled_its_group_at_it
 }
 
 #[tokio::test]
-async fn bench_dies_of_the_interrupt_and_shows_what_it_has() {
+async fn interrupted_bench_reports_and_dies_by_signal() {
     let testbed = testbed().await;
     let bench = ["bench", "--duration", "1h", "--tasks", "1"];
     let mut running = Running::start(with(&testbed.urls(), &[&["--json"], &bench[..]].concat()));

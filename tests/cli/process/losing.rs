@@ -34,7 +34,7 @@ fn seen_alive(pids: &[u32]) -> String {
 }
 
 #[tokio::test]
-async fn a_command_that_lost_its_lease_ends_before_the_next_holder() {
+async fn command_with_lost_lease_ends_before_next_holder() {
     let testbed = Testbed::builder().nodes(5).proxies(true).start().await.unwrap();
     let folder = testbed.folder().to_owned();
     let script = stubborn(&folder);
@@ -82,7 +82,7 @@ async fn a_command_that_lost_its_lease_ends_before_the_next_holder() {
 }
 
 #[tokio::test]
-async fn a_lock_deleted_by_hand_ends_the_command_in_an_orderly_way() {
+async fn deleted_lock_stops_command_gracefully() {
     let testbed = testbed().await;
     let script = "exec 2>&-; trap 'echo tidying; exit 0' TERM; echo ready; while :; do sleep 0.02; done";
     let mut running = Running::start(with(
@@ -127,7 +127,7 @@ async fn max_hold_ends_the_command() {
 
 /// The reverse of `sudo`: a user without the right to signal others runs a command as another user.
 #[tokio::test]
-async fn a_command_of_another_user_is_said_to_go_on() {
+async fn unkillable_command_of_other_user_is_reported() {
     if !rustix::process::geteuid().is_root() {
         return common::not_run("only root can become another user");
     }
@@ -157,7 +157,7 @@ async fn a_command_of_another_user_is_said_to_go_on() {
 }
 
 #[tokio::test]
-async fn killed_it_does_not_leave_the_command_without_a_lock() {
+async fn command_does_not_outlive_lock_if_cli_is_killed() {
     let testbed = testbed().await;
     let folder = testbed.folder().to_owned();
     let arguments = [
@@ -182,7 +182,7 @@ async fn killed_it_does_not_leave_the_command_without_a_lock() {
 }
 
 #[tokio::test]
-async fn stopped_it_does_not_leave_the_command_without_a_lock() {
+async fn command_does_not_outlive_lock_if_cli_is_stopped() {
     let testbed = testbed().await;
     let folder = testbed.folder().to_owned();
     let arguments = [
@@ -213,7 +213,7 @@ async fn stopped_it_does_not_leave_the_command_without_a_lock() {
 }
 
 #[tokio::test]
-async fn a_stderr_that_nobody_reads_holds_up_nothing() {
+async fn unread_stderr_does_not_block() {
     let testbed = testbed().await;
     let (reader, mut writer) = std::io::pipe().unwrap();
     rustix::io::ioctl_fionbio(&writer, true).unwrap();
@@ -274,7 +274,7 @@ async fn the_remaining_keys_stay_while_the_command_stops() {
 }
 
 #[tokio::test]
-async fn hold_keeps_the_remaining_keys_until_its_input_is_closed() {
+async fn hold_keeps_remaining_keys_until_input_closes() {
     let testbed = Testbed::start(3).await.unwrap();
     let mut running = Running::start(with(&testbed.urls(), &["hold", "--ttl", "24s", "r"]));
     assert!(running.line().await.contains("acquired"));

@@ -33,7 +33,7 @@ fn kill(pid: u64) {
 }
 
 #[tokio::test]
-async fn after_a_signal_the_lock_is_kept_until_the_workers_have_ended() {
+async fn lock_is_held_after_signal_until_workers_exit() {
     let testbed = testbed().await;
     for (tool, before, signal, code) in [
         (&["run"][..], "", Some(Signal::TERM), 143),
@@ -60,7 +60,7 @@ async fn after_a_signal_the_lock_is_kept_until_the_workers_have_ended() {
 }
 
 #[tokio::test]
-async fn a_worker_that_is_orphaned_after_the_signal_gets_it_too() {
+async fn orphaned_worker_receives_signal() {
     let testbed = testbed().await;
     let inner = r#"sh -c 'trap "sleep 0.5; exit" TERM; setsid sh -c "echo \$\$; exec sleep 600" & wait'"#;
     let (running, worker) = start(&testbed, &["run"], inner).await;
@@ -70,7 +70,7 @@ async fn a_worker_that_is_orphaned_after_the_signal_gets_it_too() {
 }
 
 #[tokio::test]
-async fn a_process_in_the_background_may_queue_for_the_lock_that_it_runs_under() {
+async fn background_process_may_queue_for_parent_lock() {
     let testbed = testbed().await;
     let script = format!("{TOOL} run --wait 1m r -- echo next & read -r _; true");
     let mut running = Running::start(with(&testbed.urls(), &["run", "r", "--", "sh", "-c", &script]));
@@ -128,7 +128,7 @@ async fn the_reaper_ends_descendants_in_other_groups() {
 }
 
 #[tokio::test]
-async fn a_break_lets_a_holder_that_answers_stop_first() {
+async fn break_lets_responsive_holder_stop_first() {
     for tool in [&["run"][..], &["run", "--min-hold", "30s"], &["lead"]] {
         let testbed = testbed().await;
         let options = [tool, &["--kill-after", "14s"]].concat();
@@ -140,7 +140,10 @@ async fn a_break_lets_a_holder_that_answers_stop_first() {
         assert_eq!(running.event("lost").await["reason"], "gone");
         assert_eq!(owner(&testbed).await, first);
         running.close_input();
-        assert_eq!(breaking.line().await, "r: broken: the holder has given it up");
+        assert_eq!(
+            breaking.line().await,
+            "r: broken: the holder released the lock on request"
+        );
         assert!(!alive(worker));
         assert_eq!(breaking.end().await.0, Some(0));
         assert_ne!(json(&testbed.urls(), &["show", "r"]).await["owner"], *first);
@@ -148,7 +151,7 @@ async fn a_break_lets_a_holder_that_answers_stop_first() {
 }
 
 #[tokio::test]
-async fn a_command_that_asks_for_its_own_lock_is_told_so() {
+async fn command_requesting_its_own_lock_is_reported() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     for inner in [
@@ -215,7 +218,7 @@ async fn hold_keeps_the_lock_while_its_input_is_open() {
 }
 
 #[tokio::test]
-async fn hold_reports_a_break_and_keeps_the_lock_until_the_program_has_stopped() {
+async fn hold_reports_break_and_waits_for_program() {
     let testbed = testbed().await;
     let mut hold = hold(&testbed).await;
     told(&mut hold).await;

@@ -9,7 +9,7 @@ use crate::support::{
 use crate::testbed;
 
 #[tokio::test]
-async fn signals_go_to_the_whole_group_and_the_lock_is_released() {
+async fn signal_reaches_process_group_and_releases_lock() {
     let testbed = testbed().await;
     let file = testbed.folder().join("signals");
     let script = format!(
@@ -53,7 +53,7 @@ async fn workers_finish_if_only_the_command_gets_the_signal() {
 
 /// A service manager sends TERM to all processes of a service at once.
 #[tokio::test]
-async fn a_signal_for_everybody_is_a_signal_for_the_command() {
+async fn signal_to_all_processes_reaches_command() {
     let testbed = testbed().await;
     let script = format!("trap 'echo ending; exit 3' TERM; echo ready; {WAIT_FOR_A_LINE}");
     let run = [
@@ -141,7 +141,7 @@ async fn signals_that_the_parent_blocked_are_unblocked() {
 
 /// The tool itself blocks TSTP, and ignores PIPE.
 #[tokio::test]
-async fn a_command_inherits_no_signal_setting_of_the_tool() {
+async fn command_inherits_no_signal_settings() {
     let testbed = testbed().await;
     let run = ["run", "r", "--", "cat", "/proc/self/status"];
     let status = text(&finish(with(&testbed.urls(), &run)).await.stdout);
@@ -155,7 +155,7 @@ async fn a_command_inherits_no_signal_setting_of_the_tool() {
 
 /// The terminal signals only its foreground group, which a command with piped input has left.
 #[tokio::test]
-async fn a_new_size_of_the_terminal_reaches_a_command_in_a_pipe() {
+async fn terminal_resize_reaches_piped_command() {
     let testbed = testbed().await;
     let own = env!("CARGO_BIN_EXE_quorlock");
     let script = format!(
@@ -180,7 +180,7 @@ async fn a_new_size_of_the_terminal_reaches_a_command_in_a_pipe() {
 
 /// The tool is the first process of a container.
 #[tokio::test]
-async fn as_the_first_process_it_waits_for_orphans_and_ends_by_signals() {
+async fn as_pid_1_reaps_orphans_and_exits_on_signals() {
     let container = ["--pid", "--fork", "--mount-proc", "--kill-child"];
     let possible = tokio::process::Command::new("unshare")
         .args(container)
@@ -235,7 +235,7 @@ async fn signals_that_the_parent_ignored_stay_ignored() {
 }
 
 #[tokio::test]
-async fn interrupted_while_waiting_it_leaves_nothing() {
+async fn interrupt_while_waiting_leaves_no_keys() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut holder = holder(&urls, "r").await;

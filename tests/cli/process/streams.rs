@@ -46,7 +46,7 @@ async fn assert_held(testbed: &Testbed, acquired: &Value) {
 }
 
 #[tokio::test]
-async fn hold_keeps_the_lock_while_a_non_blocking_input_is_open() {
+async fn hold_keeps_lock_on_non_blocking_input() {
     let testbed = testbed().await;
     let (mut program, input) = UnixStream::pair().unwrap();
     input.set_nonblocking(true).unwrap();
@@ -60,7 +60,7 @@ async fn hold_keeps_the_lock_while_a_non_blocking_input_is_open() {
 }
 
 #[tokio::test]
-async fn hold_takes_a_reset_connection_for_the_end_of_its_input() {
+async fn hold_treats_connection_reset_as_eof() {
     let testbed = testbed().await;
     let (program, mut input) = UnixStream::pair().unwrap();
     // A socket that is closed with unread data resets the connection.
@@ -169,7 +169,7 @@ async fn events_wait_for_a_full_non_blocking_output() {
 }
 
 #[tokio::test]
-async fn a_question_waits_for_its_answer_on_a_non_blocking_terminal() {
+async fn prompt_waits_on_non_blocking_terminal() {
     let testbed = testbed().await;
     let mut terminal = Terminal::start_non_blocking(&[env!("CARGO_BIN_EXE_quorlock"), "init"], |command| {
         command.env("QUORLOCK_NODES", testbed.urls().join(","));
@@ -180,7 +180,7 @@ async fn a_question_waits_for_its_answer_on_a_non_blocking_terminal() {
     terminal.press("y\n");
     let (status, shown) = terminal.end().await;
     assert!(
-        status.success() && shown.contains("the nodes give locks now"),
+        status.success() && shown.contains("the nodes now grant locks"),
         "{shown}"
     );
 }

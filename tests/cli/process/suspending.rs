@@ -131,7 +131,7 @@ async fn a_run_that_waits_is_suspended_and_resumed() {
 }
 
 #[tokio::test]
-async fn one_that_is_suspended_for_too_long_is_said_to_have_been() {
+async fn overlong_suspension_is_reported() {
     let testbed = testbed().await;
     let folder = testbed.folder();
     let mut terminal = shell(&testbed, "--ttl 3s -v").await;
@@ -152,7 +152,7 @@ async fn one_that_is_suspended_for_too_long_is_said_to_have_been() {
 }
 
 #[tokio::test]
-async fn a_stop_by_another_process_is_said() {
+async fn stop_by_another_process_is_reported() {
     let testbed = testbed().await;
     let script = "echo $$; read -r _; exit 7";
     for signal in [Signal::STOP, Signal::TSTP] {
@@ -170,7 +170,7 @@ async fn a_stop_by_another_process_is_said() {
 
 /// The lease outlives the suspension. Then no node answers any more.
 #[tokio::test]
-async fn a_loss_is_not_put_down_to_an_earlier_suspension() {
+async fn loss_is_not_blamed_on_earlier_suspension() {
     let testbed = testbed().await;
     let folder = testbed.folder();
     // A loop that runs 1.5 s late counts as paused.

@@ -70,7 +70,7 @@ fn options(help: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn commands_options_variables_keys_and_exit_codes_stay() {
+async fn cli_interface_is_unchanged() {
     let mut facts = BTreeSet::new();
     let help = ends(&[], "--help", 0).await;
     let commands = section(&help, "Commands:").filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
@@ -140,7 +140,7 @@ fn read(file: &str) -> Value {
 
 /// The schemas are exact: `schema.rs` compares them with all JSON that the tests make the tool print.
 #[test]
-fn json_members_stay() {
+fn json_fields_are_unchanged() {
     let mut facts = BTreeSet::new();
     for file in fs::read_dir(common::root().join("docs/schema")).unwrap() {
         let file = file.unwrap().file_name().into_string().unwrap();

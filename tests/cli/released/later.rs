@@ -33,7 +33,7 @@ async fn refused(testbed: &Testbed, words: &str, key: &str) {
 }
 
 #[tokio::test]
-async fn a_mark_on_any_node_keeps_the_work_from_running() {
+async fn newer_mark_on_any_node_blocks_work() {
     let key = "quorlock:job#done";
     for (nodes, mark) in [
         (3, LATER),
@@ -54,7 +54,7 @@ async fn a_mark_on_any_node_keeps_the_work_from_running() {
 }
 
 #[tokio::test]
-async fn a_quorum_without_marks_does_not_outvote_an_unknown_one() {
+async fn newer_mark_is_not_outvoted_by_quorum() {
     let testbed = testbed().await;
     let (key, nodes) = ("quorlock:job#done", &testbed.nodes()[..1]);
     set(nodes, key, LATER).await;
@@ -70,7 +70,7 @@ async fn a_quorum_without_marks_does_not_outvote_an_unknown_one() {
 }
 
 #[tokio::test]
-async fn a_term_is_no_vacancy() {
+async fn newer_term_is_not_treated_as_vacant() {
     let testbed = testbed().await;
     let key = "quorlock:job#term";
     set(testbed.nodes(), key, LATER).await;
@@ -87,7 +87,7 @@ async fn a_term_is_no_vacancy() {
 }
 
 #[tokio::test]
-async fn a_counter_gives_no_token_and_is_not_healed() {
+async fn newer_counter_gives_no_token_and_is_kept() {
     let testbed = testbed().await;
     let (key, first) = ("quorlock:job#fence", &testbed.nodes()[..1]);
     let redlock = Redlock::connect(testbed.urls()).await.unwrap();
@@ -116,7 +116,7 @@ async fn a_counter_gives_no_token_and_is_not_healed() {
 }
 
 #[tokio::test]
-async fn a_lock_is_held() {
+async fn newer_lock_counts_as_held() {
     let testbed = testbed().await;
     set(testbed.nodes(), "quorlock:job", LATER).await;
     ends(&testbed.urls(), "run --wait 3s job -- true", 75).await;
@@ -126,7 +126,7 @@ async fn a_lock_is_held() {
 }
 
 #[tokio::test]
-async fn data_that_is_no_string_is_named_too() {
+async fn non_string_data_is_reported() {
     for key in ["quorlock:#node", "quorlock:#views"] {
         let testbed = Testbed::start(1).await.unwrap();
         let node = &testbed.nodes()[0];
@@ -144,7 +144,7 @@ async fn data_that_is_no_string_is_named_too() {
 }
 
 #[tokio::test]
-async fn registrations_leave_a_node_without_a_vote() {
+async fn newer_registration_excludes_node() {
     let key = "quorlock:#views";
     // A whole line, and the list in a line.
     for lists in [LATER, "1 1 5000 99999999999999 - v2 a b c"] {
@@ -158,7 +158,7 @@ async fn registrations_leave_a_node_without_a_vote() {
 }
 
 #[tokio::test]
-async fn a_running_client_says_why_and_returns_by_itself() {
+async fn running_client_reports_newer_data_and_recovers() {
     let testbed = Testbed::start(1).await.unwrap();
     let redlock = Redlock::connect(testbed.urls()).await.unwrap();
     set(testbed.nodes(), "quorlock:#views", LATER).await;
@@ -177,7 +177,7 @@ async fn a_running_client_says_why_and_returns_by_itself() {
 }
 
 #[tokio::test]
-async fn a_record_leaves_a_node_without_a_vote() {
+async fn newer_record_excludes_node() {
     let key = "quorlock:#node";
     let testbed = Testbed::start(1).await.unwrap();
     let record = value(&testbed.nodes()[0], key).await;
@@ -206,7 +206,7 @@ async fn a_record_leaves_a_node_without_a_vote() {
 }
 
 #[tokio::test]
-async fn a_change_of_the_set_neither_drops_nor_replaces_it() {
+async fn set_change_preserves_newer_data() {
     // The other two members are a quorum.
     let [member, new] = [0, 3];
     let cases = [
@@ -235,7 +235,7 @@ async fn a_change_of_the_set_neither_drops_nor_replaces_it() {
 }
 
 #[tokio::test]
-async fn a_handle_names_its_format() {
+async fn newer_handle_error_names_its_format() {
     let testbed = Testbed::start(1).await.unwrap();
     for command in ["extend", "release"] {
         let words = format!("{command} v4:01a2b0ad-4eb6-7b36-8f77-383c002b56a5:1:30000:deploy");

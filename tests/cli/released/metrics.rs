@@ -34,7 +34,7 @@ fn facts(text: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn metrics_and_routes_stay() {
+async fn metrics_and_routes_are_unchanged() {
     let recorder = PrometheusBuilder::new()
         .set_buckets(&[1.0])
         .unwrap()

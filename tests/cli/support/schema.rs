@@ -175,7 +175,7 @@ fn faulty(document: &Value) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn a_member_that_is_missing_renamed_or_added_is_noticed() {
+async fn schema_check_detects_changed_fields() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = testbed.urls();
     testbed.nodes()[2].kill().await.unwrap();
@@ -210,7 +210,7 @@ async fn a_member_that_is_missing_renamed_or_added_is_noticed() {
 }
 
 #[test]
-fn the_schemas_are_schemas_and_the_document_names_all_of_them() {
+fn schemas_are_valid_and_documented() {
     let document = include_str!("../../../docs/tool/json.md");
     for name in SCHEMAS.keys() {
         let words = match name.strip_prefix(&event_part("")) {

@@ -1,7 +1,7 @@
 //! A client's decisions in one attempt.
 
 use crate::fencing::set::Set;
-use crate::protocol::fencing::{Certification, Ruling};
+use crate::protocol::fencing::{Certification, CertifyStep};
 use crate::protocol::quorum::Lists;
 use crate::protocol::token::FencingToken;
 
@@ -209,11 +209,11 @@ impl<const N: usize> Attempt<N> {
             return;
         };
         match trying.certification.rule() {
-            Ruling::Wait => {}
-            Ruling::Raise(to) if rules == Rules::LargestIsIssued => {
+            CertifyStep::Wait => {}
+            CertifyStep::Raise(to) if rules == Rules::LargestIsIssued => {
                 self.win(value(to), false);
             }
-            Ruling::Raise(to) => {
+            CertifyStep::Raise(to) => {
                 let grown = value(to) > trying.aim;
                 trying.aim = value(to);
                 for node in trying.certification.behind(to) {
@@ -223,8 +223,8 @@ impl<const N: usize> Attempt<N> {
                     }
                 }
             }
-            Ruling::Issue(issued) => self.win(value(issued), raised),
-            Ruling::Never => self.stage = Stage::Never,
+            CertifyStep::Issue(issued) => self.win(value(issued), raised),
+            CertifyStep::Never => self.stage = Stage::Never,
         }
     }
 

@@ -29,7 +29,7 @@ fn two_attempts_on_three_nodes() {
 }
 
 #[test]
-fn two_attempts_on_three_nodes_with_releases_that_raise_counters() {
+fn two_attempts_with_counter_raising_releases() {
     exhaust(complete::<3, 2>(2, true), 50_000);
 }
 
@@ -62,7 +62,7 @@ fn tokens_rise_over_unseen_losses() {
 
 /// The attempt with the earlier time counts on from the other's, so the clock does not keep them apart.
 #[test]
-fn a_loss_while_two_attempts_overlap_can_give_them_one_token() {
+fn loss_during_overlap_can_duplicate_token() {
     refute(&losing(Rules::Complete, 3, 6), DIFFER);
 }
 
@@ -72,7 +72,7 @@ fn counting_alone_does_not_survive_an_unseen_loss() {
 }
 
 #[test]
-fn an_unseen_loss_needs_clocks_that_agree_and_no_counter_ahead() {
+fn unseen_loss_is_safe_only_with_agreeing_clocks() {
     refute(&losing(Rules::Complete, 3, 3), ORDERED);
     refute(&losing(Rules::Complete, 1, 2), ORDERED);
 }
@@ -118,6 +118,6 @@ fn a_raise_must_check_the_owner_of_the_key() {
 }
 
 #[test]
-fn a_late_grant_ahead_must_not_count() {
+fn late_grant_with_higher_counter_must_not_count() {
     refute(&weaker(Rules::AheadCounts), DIFFER);
 }

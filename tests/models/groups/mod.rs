@@ -38,7 +38,7 @@ fn holds(what: &str, outcome: Result<usize, &str>, fewest_states: usize) {
 }
 
 #[test]
-fn a_writer_holds_alone_and_each_permit_has_one_holder() {
+fn writer_and_each_permit_have_one_holder() {
     for shares in [["r", "r", WRITER], [WRITER, "r", "w"], ["0/2", "1/2", "0/2"]] {
         holds(&format!("{shares:?}"), exclusion::check(shares, None), 10_000);
     }
@@ -88,7 +88,7 @@ fn weaker_rules_for_entries_give_two_holders() {
 }
 
 #[test]
-fn tokens_are_in_order_while_others_of_the_group_count_on() {
+fn tokens_stay_ordered_with_concurrent_sharers() {
     for shares in [["r", WRITER], ["r", "r"], ["0/2", "0/2"]] {
         holds(
             &format!("{shares:?}"),

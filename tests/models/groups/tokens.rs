@@ -3,7 +3,7 @@
 
 use super::server::{Ask, Edit, Servers};
 use super::{WRITER, exclude, search};
-use crate::protocol::fencing::{Certification, Ruling};
+use crate::protocol::fencing::{Certification, CertifyStep};
 use crate::protocol::quorum::Lists;
 use crate::protocol::token::FencingToken;
 
@@ -117,12 +117,14 @@ fn request(
         None => certification.exclude(node),
     }
     match certification.rule() {
-        Ruling::Raise(token) if rule != Rule::NoCertification => *target = Some(token),
-        Ruling::Issue(token) | Ruling::Raise(token) if token.get() <= *earlier => {
+        CertifyStep::Raise(token) if rule != Rule::NoCertification => *target = Some(token),
+        CertifyStep::Issue(token) | CertifyStep::Raise(token) if token.get() <= *earlier => {
             return Err("a token is not above that of an earlier lease");
         }
-        Ruling::Issue(token) | Ruling::Raise(token) => after.clients[client] = Client::Won(token.get()),
-        Ruling::Wait | Ruling::Never => {}
+        CertifyStep::Issue(token) | CertifyStep::Raise(token) => {
+            after.clients[client] = Client::Won(token.get())
+        }
+        CertifyStep::Wait | CertifyStep::Never => {}
     }
     Ok(Some(after))
 }

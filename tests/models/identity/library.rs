@@ -7,7 +7,7 @@ use crate::identity::search::Map;
 use crate::identity::state::{ADDRESSES, Ticks};
 use crate::identity::world::World;
 use crate::protocol::set::incarnation::{Continuity, Process, Record};
-use crate::protocol::set::record::{Sighting, Visitor};
+use crate::protocol::set::record::{HeartbeatSender, NodeReading};
 use crate::protocol::set::restart_guard::{Guard, after};
 use crate::protocol::set::view::{Difference, View};
 use std::sync::Arc;
@@ -143,7 +143,7 @@ impl Library<'_> {
             Continuity::Renamed(record) => record,
             Continuity::Resumed(record) if self.world.omits(Omitted::Restart) => record,
             Continuity::Resumed(record) => {
-                let (head, tail) = record.around_since();
+                let (head, tail) = record.split_at_timestamp();
                 format!("{head}{NOW:016}{tail}").parse().unwrap()
             }
             Continuity::New => Record::new(u128::from(data.next_id).into(), NOW, process, durability),
@@ -158,8 +158,8 @@ impl Library<'_> {
         met
     }
 
-    fn sighting(&self, data: &Data) -> Sighting {
-        Sighting {
+    fn sighting(&self, data: &Data) -> NodeReading {
+        NodeReading {
             record: data.record.as_ref().unwrap().parse().unwrap(),
             set_record: data.set_record.as_ref().map(|text| text.parse().unwrap()),
             now: NOW,
@@ -177,7 +177,7 @@ impl Library<'_> {
         let mut data = self.data(visit.data).clone();
         let (node, view) = (self.sighting(&data), &self.views[usize::from(visit.view)]);
         let window = self.tick() * self.world.window.into();
-        let (set_record, mut guard) = node.judge(Visitor {
+        let (set_record, mut guard) = node.judge(HeartbeatSender {
             view,
             address: &visit.address.to_string(),
             takes_locks: visit.takes_locks,
@@ -201,7 +201,7 @@ impl Library<'_> {
         let verdict = Verdict {
             locks_in: ticks(with_period_unless(Omitted::GuardForOldUsers).locks_from(&node.record, own)),
             renewals_in: ticks(with_period_unless(Omitted::FirstPart).renewals_from(&node.record)),
-            heals_in: ticks(with_period_unless(Omitted::HealsWait).heals_from(&node.record)),
+            heals_in: ticks(with_period_unless(Omitted::HealsWait).repairs_from(&node.record)),
             evictions: guard.evictions.map(|count| count.try_into().unwrap()),
             has_other_list: node.has_other_list(view),
             has_just_joined: NOW < after(guard.joined, window),

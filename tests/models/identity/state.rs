@@ -109,7 +109,7 @@ impl Client {
     }
 }
 
-/// The votes of one round, and the lease that a quorum of them gives.
+/// The votes of one round, and the lease that a quorum of them grants.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Votes {
     /// Only kept while the round is under way.

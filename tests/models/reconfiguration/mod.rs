@@ -111,7 +111,7 @@ fn a_single_node_moves_twice() {
 }
 
 #[test]
-fn two_proposers_agree_and_a_third_ends_their_change() {
+fn two_proposers_agree_and_third_finishes() {
     holds(competing());
 }
 

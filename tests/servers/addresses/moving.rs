@@ -14,9 +14,9 @@ use common::{MOMENT, eventually, unguarded};
 const HOUR: Duration = Duration::from_secs(3_600);
 
 with_own_hosts![
-    a_node_moves_with_its_name,
+    node_follows_dns_change,
     waiters_move_with_their_node,
-    a_name_that_leads_to_no_node_costs_nothing,
+    name_resolving_to_no_node_is_harmless,
 ];
 
 /// Returns the ids of a server's connections, without the one that asks.
@@ -56,7 +56,7 @@ fn lines(log: &Log, words: &[&str]) -> usize {
     matching.count()
 }
 
-async fn a_node_moves_with_its_name() {
+async fn node_follows_dns_change() {
     let (log, _guard) = Log::start();
     let testbed = Testbed::start(2).await.unwrap();
     let [a, b] = testbed.nodes() else { unreachable!() };
@@ -119,7 +119,7 @@ async fn waiters_move_with_their_node() {
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
 
-async fn a_name_that_leads_to_no_node_costs_nothing() {
+async fn name_resolving_to_no_node_is_harmless() {
     let (log, _guard) = Log::start();
     let testbed = Testbed::start(2).await.unwrap();
     let [a, b] = testbed.nodes() else { unreachable!() };

@@ -12,13 +12,13 @@ use crate::addresses::with_own_hosts;
 use common::eventually;
 
 with_own_hosts![
-    an_address_that_swallows_connections_does_not_keep_the_node_out,
-    a_server_that_hangs_does_not_keep_the_node_out,
-    a_name_of_two_servers_is_found,
-    the_reasons_of_all_addresses_are_named_if_none_accepts,
+    black_holed_address_does_not_exclude_node,
+    hung_address_does_not_exclude_node,
+    name_resolving_to_two_servers_is_detected,
+    connect_error_lists_all_addresses,
 ];
 
-async fn an_address_that_swallows_connections_does_not_keep_the_node_out() {
+async fn black_holed_address_does_not_exclude_node() {
     let testbed = Testbed::start(1).await.unwrap();
     let [near, far] = one_port(["127.0.0.2", "127.0.9.1"]).await;
     let (lost, _swallowing) = swallow(near).await;
@@ -43,7 +43,7 @@ async fn an_address_that_swallows_connections_does_not_keep_the_node_out() {
 }
 
 /// The kernel accepts connections for a stopped process.
-async fn a_server_that_hangs_does_not_keep_the_node_out() {
+async fn hung_address_does_not_exclude_node() {
     let testbed = Testbed::start(3).await.unwrap();
     let [near, far] = one_port(["127.0.0.2", "127.0.9.1"]).await;
     let hung = near.local_addr().unwrap();
@@ -61,7 +61,7 @@ async fn a_server_that_hangs_does_not_keep_the_node_out() {
 }
 
 /// `quorlock doctor` tells what the library finds.
-async fn a_name_of_two_servers_is_found() {
+async fn name_resolving_to_two_servers_is_detected() {
     let testbed = Testbed::start(3).await.unwrap();
     let several = async |server: &TestNode| {
         let [near, far] = one_port(["127.0.0.2", "127.0.9.1"]).await;
@@ -79,7 +79,7 @@ async fn a_name_of_two_servers_is_found() {
     assert_eq!(several(&other.nodes()[0]).await, 1);
 }
 
-async fn the_reasons_of_all_addresses_are_named_if_none_accepts() {
+async fn connect_error_lists_all_addresses() {
     // The sockets stay bound, so that no other test gets the port.
     let sockets = one_port(["127.0.0.2", "127.0.9.1"]).await;
     let addresses = sockets.each_ref().map(|socket| socket.local_addr().unwrap());

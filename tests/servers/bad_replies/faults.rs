@@ -61,7 +61,7 @@ fn is_of_a_cluster(fault: &Fault) -> bool {
 
 /// Such replies count as neither "held" nor a grant (R5).
 #[tokio::test]
-async fn senseless_replies_are_faults_with_the_right_name() {
+async fn malformed_replies_map_to_correct_faults() {
     type Row<'a> = (&'a [u8], Afterwards, fn(&Fault) -> bool);
     let ahead =
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros() as u64 + 11 * 366 * 86_400_000_000;
@@ -152,7 +152,7 @@ async fn senseless_replies_are_faults_with_the_right_name() {
 }
 
 #[tokio::test]
-async fn a_node_that_lies_in_its_greeting_is_down_for_that_reason() {
+async fn bad_handshake_marks_node_down_with_reason() {
     let testbed = Testbed::start(3).await.unwrap();
     let (lying_proxy, lying) = lying_proxy(&testbed, b"$5\r\nhello\r\n", Afterwards::GoOn).await;
     lying.store(true, SeqCst);
@@ -183,7 +183,7 @@ async fn a_node_that_lies_in_its_greeting_is_down_for_that_reason() {
 /// A node's clock is a century ahead, and another node is away, so the two known clocks disagree. The counter from the wrong
 /// clock must not be passed on (F5).
 #[tokio::test]
-async fn a_clock_a_century_ahead_does_not_take_a_resource_away_from_the_others() {
+async fn clock_a_century_ahead_does_not_block_resource() {
     const CENTURY: i64 = 100 * 366 * 24 * 3_600;
     let forge_reply = move |truth: &Value| {
         let mut forged = truth.clone();
@@ -230,7 +230,7 @@ async fn a_clock_a_century_ahead_does_not_take_a_resource_away_from_the_others()
 /// A node adds no list while it has one that the client's heartbeat has not seen. In a burst of clients, that can recur.
 /// Its regular heartbeats, seconds apart, would outlast the time to connect.
 #[tokio::test]
-async fn a_client_that_other_lists_keep_overtaking_looks_again_soon() {
+async fn lost_registration_race_is_retried_quickly() {
     let testbed = Testbed::start(1).await.unwrap();
     let refused = Arc::new(AtomicUsize::new(0));
     let count = refused.clone();

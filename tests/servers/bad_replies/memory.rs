@@ -24,7 +24,7 @@ fn in_a_child(test: &str, kind: &str) -> Output {
 }
 
 #[test]
-fn a_gigabyte_that_is_announced_is_not_set_aside() {
+fn announced_gigabyte_is_not_allocated() {
     for announced in [
         "$1000000000",
         "*1000000000",

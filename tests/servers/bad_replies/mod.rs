@@ -30,7 +30,7 @@ fn names_and_prefixes_are_used_literally_or_refused() {
 }
 
 #[test]
-fn urls_are_read_or_refused_without_showing_a_password() {
+fn urls_are_read_or_rejected_without_leaking_password() {
     for data in cases("urls", 2_000) {
         let _printer = mutations::PrintOnPanic(&data);
         urls::run(&data);
@@ -46,7 +46,7 @@ fn replies_are_decoded_alike_in_pieces_of_any_size() {
 }
 
 #[test]
-fn settings_are_refused_or_kept_to() {
+fn settings_are_rejected_or_honoured() {
     for data in cases("options", 4_000) {
         let _printer = mutations::PrintOnPanic(&data);
         options::run(&data);
@@ -79,7 +79,7 @@ async fn lies_neither_panic_nor_hang_nor_spoil_the_lock() {
 
 /// Without hostile input: a node goes away for good.
 #[tokio::test]
-async fn clean_ups_end_quietly_when_their_manager_is_gone_and_a_node_stays_away() {
+async fn cleanup_ends_when_client_and_node_are_gone() {
     let panic_collector = panic_collector::PanicCollector::set();
     let ttl = Duration::from_millis(300);
     let testbed = quorlock::testbed::Testbed::start(1).await.unwrap();

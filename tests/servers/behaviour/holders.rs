@@ -18,7 +18,7 @@ behaviours![
     a_refusal_names_the_holder,
     a_nested_acquire_is_held_by_this_process,
     an_anonymous_client_is_not_named,
-    an_inspection_tells_the_holder_and_takes_nothing,
+    inspection_shows_holder_without_locking,
     a_key_of_another_library_has_no_holder,
     a_broken_lock_is_lost_and_goes_to_the_next_waiter,
     a_break_with_another_owner_deletes_nothing,
@@ -26,9 +26,9 @@ behaviours![
 
 on_own_nodes![
     all_locks_are_listed_once,
-    a_list_goes_on_after_a_dropped_call,
-    values_of_others_do_no_harm,
-    a_client_that_has_died_is_known_until_its_locks_end,
+    listing_resumes_after_dropped_call,
+    foreign_values_are_harmless,
+    dead_client_is_known_until_its_locks_expire,
     connections_carry_the_name,
 ];
 
@@ -121,7 +121,7 @@ async fn an_anonymous_client_is_not_named(world: &World) {
     let _ = lease.release().await;
 }
 
-async fn an_inspection_tells_the_holder_and_takes_nothing(world: &World) {
+async fn inspection_shows_holder_without_locking(world: &World) {
     let resource = world.resource("job");
     let (looks, holds) = (world.redlock().await, named(world, "holds").await);
     let free = looks.inspect(&resource).await.unwrap();
@@ -179,7 +179,7 @@ async fn a_key_of_another_library_has_no_holder(world: &World) {
 }
 
 /// A time that cannot be formatted, another writing of an owner token, and a large value.
-async fn values_of_others_do_no_harm(world: &World) {
+async fn foreign_values_are_harmless(world: &World) {
     let redlock = world.redlock().await;
     let large = "x".repeat(2 << 20);
     for value in [
@@ -336,7 +336,7 @@ async fn all_locks_are_listed_once(world: &World) {
 }
 
 /// A dropped call loses no lock.
-async fn a_list_goes_on_after_a_dropped_call(world: &World) {
+async fn listing_resumes_after_dropped_call(world: &World) {
     let builder = || world.builder().key_prefix("dropped:");
     let holds = world.connect(builder().name("holds")).await;
     let names = (0..20).map(|number| number.to_string()).collect();
@@ -414,7 +414,7 @@ async fn leftovers_are_told_apart(world: &World, looks: &Redlock) {
     assert_eq!(wrong.nodes[0].key.as_ref().unwrap().value, KeyValue::WrongType);
 }
 
-async fn a_client_that_has_died_is_known_until_its_locks_end(world: &World) {
+async fn dead_client_is_known_until_its_locks_expire(world: &World) {
     let resource = world.resource("job");
     let dies = named(world, "dies").await;
     std::mem::forget(

@@ -71,7 +71,7 @@ async fn the_same_server_under_two_names_is_refused() {
 }
 
 #[tokio::test]
-async fn a_replica_is_down_and_refused_only_if_a_quorum_needs_it() {
+async fn replica_is_rejected_only_if_quorum_needs_it() {
     let testbed = Testbed::start(3).await.unwrap();
     let master = testbed.nodes()[0].addr();
     let replica = &testbed.nodes()[2];
@@ -130,7 +130,7 @@ async fn a_server_that_evicts_is_warned_about() {
 }
 
 #[tokio::test]
-async fn nonsense_lists_of_nodes_are_refused() {
+async fn invalid_node_lists_are_rejected() {
     let none: [&str; 0] = [];
     let error = Redlock::connect(none).await.unwrap_err();
     assert!(matches!(error, ConnectError::Config(ConfigError::NoNodes)));

@@ -12,14 +12,14 @@ use common::cluster::{SLOTS, name_in};
 use common::{PATIENCE, eventually, keys};
 
 on_own_nodes![
-    without_a_quorum_it_says_so_at_once_and_names_each_node,
+    no_quorum_fails_fast_and_names_each_node,
     without_a_quorum_waiting_ends_and_names_each_node,
     a_quorum_that_returns_is_used_again,
-    a_lease_whose_nodes_die_is_lost_at_its_deadline_with_the_reason,
-    a_lease_whose_nodes_fall_silent_is_lost_at_its_deadline,
-    a_minority_that_hangs_holds_up_no_short_lease,
+    lease_on_dead_nodes_is_lost_with_reason,
+    lease_on_silent_nodes_is_lost_at_deadline,
+    hung_minority_does_not_delay_short_lease,
     without_a_quorum_a_release_is_uncertain,
-    without_a_quorum_connecting_fails_in_time_and_names_each_node,
+    connect_without_quorum_times_out_and_names_nodes,
 ];
 
 /// Kills as many nodes as it takes to leave no quorum. Returns their names, as nodes of `resource`.
@@ -56,7 +56,7 @@ fn assert_named(votes: &Votes, killed: &[String], text: &str) {
     }
 }
 
-async fn without_a_quorum_it_says_so_at_once_and_names_each_node(world: &World) {
+async fn no_quorum_fails_fast_and_names_each_node(world: &World) {
     let redlock = world.redlock().await;
     for _ in 0..2 {
         let resource = world.resource("job");
@@ -121,7 +121,7 @@ async fn a_quorum_that_returns_is_used_again(world: &World) {
     assert_eq!(lease.unwrap().release().await, ReleaseOutcome::Released);
 }
 
-async fn a_lease_whose_nodes_die_is_lost_at_its_deadline_with_the_reason(world: &World) {
+async fn lease_on_dead_nodes_is_lost_with_reason(world: &World) {
     let redlock = world.redlock().await;
     let ttl = Duration::from_secs(8);
     let request = redlock.lock(world.resource("job")).ttl(ttl).node_budget(ttl / 2);
@@ -147,7 +147,7 @@ async fn a_lease_whose_nodes_die_is_lost_at_its_deadline_with_the_reason(world: 
 }
 
 /// As in a partition: no node answers, and `lost` needs no answer.
-async fn a_lease_whose_nodes_fall_silent_is_lost_at_its_deadline(world: &World) {
+async fn lease_on_silent_nodes_is_lost_at_deadline(world: &World) {
     let redlock = world.redlock().await;
     let resource = world.resource("job");
     let ttl = Duration::from_secs(4);
@@ -180,7 +180,7 @@ async fn a_lease_whose_nodes_fall_silent_is_lost_at_its_deadline(world: &World) 
 }
 
 /// The TTL is hardly longer than what it takes to find out that a node hangs.
-async fn a_minority_that_hangs_holds_up_no_short_lease(world: &World) {
+async fn hung_minority_does_not_delay_short_lease(world: &World) {
     let redlock = world.redlock().await;
     let hanging = &world.servers()[world.quorum()..world.live().len()];
     hanging.iter().for_each(|node| node.stop().unwrap());
@@ -223,7 +223,7 @@ async fn without_a_quorum_a_release_is_uncertain(world: &World) {
     }
 }
 
-async fn without_a_quorum_connecting_fails_in_time_and_names_each_node(world: &World) {
+async fn connect_without_quorum_times_out_and_names_nodes(world: &World) {
     // The error is that of the first partition.
     let killed = kill_the_quorum(world, &name_in(0, world.partitions())).await;
     let timeout = Duration::from_millis(300);

@@ -23,14 +23,14 @@ use crate::behaviour::world::{World, in_one_world, in_worlds};
 use common::PATIENCE;
 
 in_one_world![
-    dropping_a_lease_after_its_runtime_neither_panics_nor_blocks,
+    drop_after_runtime_ends_neither_panics_nor_blocks,
     a_lease_may_be_taken_from_another_runtime,
     waiters_learn_that_the_runtime_has_ended,
 ];
 
 // These are about the tasks that serve connections, which a mock does not have.
 in_worlds!(run_shared a_lock_needs_no_timers_where_it_is_used; n3; external);
-in_worlds!(run_shared once_its_runtime_has_ended_every_call_says_so; n3; external);
+in_worlds!(run_shared calls_fail_after_runtime_ends; n3; external);
 in_worlds!(run_shared connecting_needs_timers_and_io; n3; external);
 
 #[derive(Clone, Copy, Debug)]
@@ -98,7 +98,7 @@ fn ended(builder: RedlockBuilder, resources: &[String], ttl: Duration) -> (Redlo
     })
 }
 
-async fn dropping_a_lease_after_its_runtime_neither_panics_nor_blocks(world: &World) {
+async fn drop_after_runtime_ends_neither_panics_nor_blocks(world: &World) {
     let builder = world.builder();
     let resource = world.resource("job");
     let (done, waiting) = mpsc::channel();
@@ -210,7 +210,7 @@ async fn a_lock_needs_no_timers_where_it_is_used(world: &World) {
     assert_eq!(PANICS.load(Relaxed), 0);
 }
 
-async fn once_its_runtime_has_ended_every_call_says_so(world: &World) {
+async fn calls_fail_after_runtime_ends(world: &World) {
     for from in ELSEWHERE {
         let (builder, resource) = (world.builder(), world.resource("job"));
         let resources: Vec<String> = (0..3).map(|_| world.resource("held")).collect();

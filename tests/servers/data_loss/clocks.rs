@@ -50,7 +50,7 @@ impl ShiftedServer {
 
 /// One of three nodes has a wrong clock. This node is needed while another one is away, and is then flushed.
 #[tokio::test]
-async fn a_node_whose_clock_is_wrong() {
+async fn tokens_rise_despite_one_wrong_clock() {
     for seconds in [-3_600, 3_600, -30 * 365 * 24 * 3_600] {
         let (good, bad) = (masters(2).await, ShiftedServer::start().await);
         bad.set(seconds).await;
@@ -76,7 +76,7 @@ async fn a_node_whose_clock_is_wrong() {
 }
 
 #[tokio::test]
-async fn one_wrong_clock_neither_drags_tokens_nor_costs_a_second_round() {
+async fn one_wrong_clock_affects_neither_tokens_nor_rounds() {
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     for seconds in [-3_600, 3_600] {
         let (good, bad) = (masters(2).await, ShiftedServer::start().await);
@@ -136,7 +136,7 @@ async fn clocks_that_are_set_back_do_not_set_back_counters() {
 
 /// The node's record is then from the future, but the guard does not last an hour.
 #[tokio::test]
-async fn a_clock_that_is_set_back_leaves_its_node_out_for_no_longer_than_the_guard() {
+async fn backward_clock_jump_does_not_prolong_guard() {
     let bad = ShiftedServer::start().await;
     bad.set(3_600).await;
     let second = Duration::from_secs(1);
@@ -159,7 +159,7 @@ async fn a_clock_that_is_set_back_leaves_its_node_out_for_no_longer_than_the_gua
 
 /// The same for a client that stays connected.
 #[tokio::test]
-async fn a_clock_that_is_set_back_under_a_connection_leaves_its_node_out_for_no_longer_than_the_guard() {
+async fn backward_jump_while_connected_keeps_guard_length() {
     let bad = ShiftedServer::start().await;
     bad.set(3_600).await;
     let second = Duration::from_secs(1);
@@ -188,7 +188,7 @@ async fn look(request: &LockRequest, nodes: &[usize]) {
 
 /// Keys expire by the nodes' clocks: a lease ends early if two of three clocks are put forward.
 #[tokio::test]
-async fn clocks_that_are_put_forward_shorten_leases() {
+async fn forward_clock_jumps_shorten_leases() {
     let nodes = [
         ShiftedServer::start().await,
         ShiftedServer::start().await,
@@ -243,7 +243,7 @@ async fn clocks_that_are_put_forward_shorten_leases() {
 
 /// Otherwise the bounds of the clock would part for as long as a client takes no lock, as an exporter never does.
 #[tokio::test]
-async fn heartbeats_show_a_nodes_clock_too() {
+async fn heartbeats_sample_node_clock() {
     let node = ShiftedServer::start().await;
     let builder = common::unguarded(node.testbed.urls()).guard_window(LONG);
     let redlock = builder.connect().await.unwrap();

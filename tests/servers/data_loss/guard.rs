@@ -67,7 +67,7 @@ async fn while_a_node_forgets(guard: bool) -> (Testbed, Lease, Result<Lease, Acq
 }
 
 #[tokio::test]
-async fn a_node_that_forgot_helps_nobody_to_a_second_lease() {
+async fn restart_guard_prevents_second_holder() {
     let (_testbed, lease, outcome) = while_a_node_forgets(true).await;
     let error = outcome.unwrap_err();
     let said = error.votes().unwrap().iter().nth(1).unwrap().answer.clone();
@@ -80,7 +80,7 @@ async fn a_node_that_forgot_helps_nobody_to_a_second_lease() {
 }
 
 #[tokio::test]
-async fn without_the_guard_it_does() {
+async fn disabled_restart_guard_allows_second_holder() {
     let (_testbed, lease, outcome) = while_a_node_forgets(false).await;
     let second = outcome.unwrap();
     assert!(
@@ -101,7 +101,7 @@ async fn with_long_window(testbed: &Testbed) -> Redlock {
 
 /// The node confirms renewals at once. Its data may be an old image, so new locks wait for the guard (M2).
 #[tokio::test]
-async fn a_node_that_keeps_everything_confirms_leases_and_gives_no_locks() {
+async fn durable_restart_allows_renewals_but_no_grants() {
     let testbed = durable(1).await;
     let redlock = with_long_window(&testbed).await;
     // The guard lasts the window and one heartbeat period.
@@ -125,7 +125,7 @@ async fn a_node_that_keeps_everything_confirms_leases_and_gives_no_locks() {
 
 /// The settings promise durability, but the data is gone, as in a container without a volume.
 #[tokio::test]
-async fn settings_are_not_believed_where_the_data_is_gone() {
+async fn wiped_node_is_guarded_despite_durable_settings() {
     let testbed = durable(1).await;
     let redlock = on(&testbed).connect().await.unwrap();
     grant(&redlock.lock("job")).await;
@@ -144,7 +144,7 @@ async fn settings_are_not_believed_where_the_data_is_gone() {
 }
 
 #[tokio::test]
-async fn nodes_that_may_lose_the_last_second_are_left_out_when_they_have_restarted() {
+async fn everysec_nodes_are_guarded_after_restart() {
     for (setting, value, said) in [
         ("appendfsync", "everysec", "appendfsync is everysec"),
         ("appendfsync", "no", "appendfsync is no"),
@@ -184,7 +184,7 @@ async fn nodes_that_may_lose_the_last_second_are_left_out_when_they_have_restart
 
 /// The guard lasts for the longer of TTL and window, plus a heartbeat period, from the beginning of the incarnation (M2).
 #[tokio::test]
-async fn a_node_that_forgot_votes_again_when_nothing_can_be_held_any_more() {
+async fn emptied_node_votes_again_after_guard() {
     let testbed = durable(1).await;
     for (ttl, window, look_millis) in [(1, 3, 500), (3, 1, 500)] {
         let builder = Redlock::builder()
@@ -207,7 +207,7 @@ async fn a_node_that_forgot_votes_again_when_nothing_can_be_held_any_more() {
 /// A replica lacks what its master had not passed on. Later clients learn of it from the record. Without a master (no server uses
 /// port 1), a replica may refuse to say that it is one.
 #[tokio::test]
-async fn a_node_that_was_a_replica_is_left_out() {
+async fn former_replica_is_guarded() {
     for stale in ["yes", "no"] {
         let testbed = durable(2).await;
         let redlock = on(&testbed).connect().await.unwrap();
@@ -247,7 +247,7 @@ async fn a_node_that_was_a_replica_is_left_out() {
 
 /// Otherwise, the record would be trusted after a restart with better settings.
 #[tokio::test]
-async fn a_server_that_is_seen_to_forget_is_not_trusted_for_what_it_was_before() {
+async fn observed_weak_fsync_revokes_durability() {
     let testbed = durable(1).await;
     let redlock = on(&testbed).connect().await.unwrap();
     grant(&redlock.lock("job")).await;
@@ -261,7 +261,7 @@ async fn a_server_that_is_seen_to_forget_is_not_trusted_for_what_it_was_before()
 
 /// The restarted server reads a file that lacks the latest data.
 #[tokio::test]
-async fn a_server_that_was_told_to_write_nothing_for_a_while_is_left_out() {
+async fn temporarily_disabled_aof_revokes_durability() {
     let testbed = durable(1).await;
     let node = &testbed.nodes()[0];
     let redlock = on(&testbed).connect().await.unwrap();
@@ -315,7 +315,7 @@ async fn congested(server: SocketAddr, is_clear: CancellationToken) -> String {
 
 /// The client's best guess of the node's clock is 50 ms ahead. A job with one attempt would be lost if it went by that.
 #[tokio::test]
-async fn the_guard_is_called_over_only_when_it_is_over_on_the_node() {
+async fn guard_ends_only_by_node_clock() {
     let (testbed, is_clear) = (masters(1).await, CancellationToken::new());
     let url = congested(testbed.nodes()[0].addr(), is_clear.clone()).await;
     let builder = Redlock::builder().urls([url]).connect_timeout(PATIENCE);

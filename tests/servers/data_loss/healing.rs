@@ -20,7 +20,7 @@ async fn counters(testbed: &Testbed) -> Vec<u64> {
 
 /// An emptied node gives no new locks at first, but gets this lease's key. The next node restarts once the previous one votes.
 #[tokio::test]
-async fn a_lease_whose_nodes_restart_empty_one_after_the_other() {
+async fn lease_survives_rolling_restart_without_data() {
     // With so short a TTL, a busy disk would end the lease.
     let testbed = masters(5).await;
     let ttl = Duration::from_secs(2);
@@ -66,7 +66,7 @@ async fn a_lease_whose_nodes_restart_empty_one_after_the_other() {
 }
 
 #[tokio::test]
-async fn a_lease_that_a_quorum_has_forgotten_is_lost_and_not_brought_back() {
+async fn lease_lost_by_quorum_is_not_revived() {
     let testbed = Testbed::start(5).await.unwrap();
     let redlock = Redlock::connect(testbed.urls()).await.unwrap();
     all_up(&redlock, &testbed).await;

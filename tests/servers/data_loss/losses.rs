@@ -66,7 +66,7 @@ async fn any_minority_flushed_under_a_lease() {
 
 /// Two clients hold the lock after this loss. A store can tell which one is newer.
 #[tokio::test]
-async fn a_majority_flushed_under_a_lease_leaves_two_holders_in_order() {
+async fn majority_flush_keeps_tokens_ordered() {
     let testbed = masters(5).await;
     let redlock = unguarded(&testbed).await;
     let other = unguarded(&testbed).await;

@@ -44,7 +44,7 @@ pub(crate) async fn id(node: &TestNode) -> String {
 
 /// The first client makes the record, and the others keep it.
 #[tokio::test]
-async fn clients_that_come_at_the_same_time_make_one_record() {
+async fn concurrent_clients_create_one_record() {
     let testbed = durable(1).await;
     let node = &testbed.nodes()[0];
     for round in 0..10 {
@@ -65,7 +65,7 @@ async fn clients_that_come_at_the_same_time_make_one_record() {
 }
 
 #[tokio::test]
-async fn records_have_keys_that_no_lock_can_have() {
+async fn record_keys_cannot_collide_with_locks() {
     let testbed = durable(1).await;
     let node = &testbed.nodes()[0];
     let builder = on(&testbed).key_prefix("app:");
@@ -92,7 +92,7 @@ async fn records_have_keys_that_no_lock_can_have() {
 
 /// Other data must not be lost, and a node without a record cannot be recognised.
 #[tokio::test]
-async fn other_data_under_the_key_of_the_record_is_left_alone() {
+async fn foreign_data_at_record_key_is_untouched() {
     let testbed = durable(1).await;
     let node = &testbed.nodes()[0];
     let good = node.command(&["GET", KEY]).await.unwrap();
@@ -118,7 +118,7 @@ async fn other_data_under_the_key_of_the_record_is_left_alone() {
 
 /// Each of these ends the incarnation. A client learns that from its next request, which sets no key.
 #[tokio::test]
-async fn the_end_of_an_incarnation_shows_in_the_next_request() {
+async fn next_request_detects_new_incarnation() {
     for losses in 0..4 {
         let testbed = durable(1).await;
         let node = &testbed.nodes()[0];
@@ -152,7 +152,7 @@ async fn the_end_of_an_incarnation_shows_in_the_next_request() {
 }
 
 #[tokio::test]
-async fn idle_clients_find_out_by_themselves_that_an_incarnation_has_ended() {
+async fn idle_client_detects_new_incarnation() {
     let testbed = durable(3).await;
     let clients = [
         on(&testbed).connect().await.unwrap(),
@@ -173,7 +173,7 @@ async fn idle_clients_find_out_by_themselves_that_an_incarnation_has_ended() {
 
 /// A client that may not read the settings leaves what others have recorded.
 #[tokio::test]
-async fn a_client_that_may_not_ask_for_settings_leaves_what_others_know() {
+async fn client_without_config_right_keeps_record() {
     let testbed = durable(1).await;
     let node = &testbed.nodes()[0];
     let rule = [
@@ -203,7 +203,7 @@ async fn a_client_that_may_not_ask_for_settings_leaves_what_others_know() {
 
 /// Clients of version 0.2.0 count their guard from the record's first time.
 #[tokio::test]
-async fn a_durable_restart_keeps_the_id_and_moves_the_beginning_of_the_guard() {
+async fn durable_restart_keeps_id_and_restarts_guard() {
     let testbed = durable(1).await;
     let node = &testbed.nodes()[0];
     drop(on(&testbed).connect().await.unwrap());

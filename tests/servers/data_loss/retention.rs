@@ -14,7 +14,7 @@ const RESOURCES: usize = 20_000;
 const AT_A_TIME: usize = 64;
 
 #[tokio::test]
-async fn a_counter_that_has_expired_starts_ahead_of_where_it_was() {
+async fn expired_counter_restarts_higher() {
     let testbed = masters(3).await;
     let redlock = unguarded(&testbed).await;
     all_up(&redlock, &testbed).await;
@@ -47,7 +47,7 @@ async fn a_counter_that_has_expired_starts_ahead_of_where_it_was() {
 }
 
 #[tokio::test]
-async fn a_counter_that_is_raised_by_an_hour_lives_an_hour_longer() {
+async fn counter_raised_by_an_hour_lives_an_hour_longer() {
     const HOUR_MS: i64 = 3_600_000;
     let testbed = masters(2).await;
     let redlock = unguarded(&testbed).await;

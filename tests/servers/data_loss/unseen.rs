@@ -14,7 +14,7 @@ const APART: Duration = Duration::from_millis(500);
 
 /// A virtual machine that is reverted with its RAM: the server's process is the same.
 #[tokio::test]
-async fn running_servers_that_are_put_back_to_a_snapshot() {
+async fn tokens_rise_after_live_snapshot_rollback() {
     let builder = || Testbed::builder().nodes(3).arg("appendonly", "no");
     let testbed = match builder().arg("enable-debug-command", "local").start().await {
         Ok(testbed) => testbed,
@@ -45,7 +45,7 @@ async fn running_servers_that_are_put_back_to_a_snapshot() {
 /// A proxy keeps its clients' connections over a fail-over, and shows one `run_id`. Database 1 stands for the promoted replica,
 /// which lacks the last lock only.
 #[tokio::test]
-async fn a_fail_over_that_a_proxy_hides_leaves_two_holders_in_order() {
+async fn hidden_fail_over_keeps_tokens_ordered() {
     const REPLICATE: &str =
         "for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', 1) end";
     let testbed = masters(1).await;

@@ -22,7 +22,7 @@ fn left_out(redlock: &Redlock) -> Option<Fault> {
 }
 
 #[tokio::test]
-async fn a_holder_that_is_cut_off_with_the_old_master_loses_its_lease_before_the_next_begins() {
+async fn partitioned_holder_loses_lease_before_successor() {
     let group = Group::start(2).await;
     let near = builder(&group.near_url()).connect().await.unwrap();
     let first = acquire(&near).await;
@@ -75,7 +75,7 @@ async fn a_lease_outlives_its_master_and_a_waiter_follows() {
 
 /// The server's process and data show no change, as for an old master that is promoted before it has become a replica.
 #[tokio::test]
-async fn the_same_master_under_a_later_epoch_waits_out_the_guard() {
+async fn same_master_under_a_later_epoch_is_guarded() {
     let group = Group::start(1).await;
     let long_window = || builder(&group.url()).guard_window(10 * PATIENCE);
     let running = long_window().connect().await.unwrap();
@@ -105,7 +105,7 @@ async fn the_same_master_under_a_later_epoch_waits_out_the_guard() {
 }
 
 #[tokio::test]
-async fn a_client_that_names_the_master_directly_starts_no_guard() {
+async fn direct_master_client_starts_no_guard() {
     let group = Group::start(1).await;
     let master = &group.0.nodes()[0];
     let record = async || tell(master, &["GET", "quorlock:#node"]).await;
@@ -120,7 +120,7 @@ async fn a_client_that_names_the_master_directly_starts_no_guard() {
 }
 
 #[tokio::test]
-async fn locks_need_a_majority_of_the_sentinels_and_not_the_listed_one() {
+async fn locks_need_sentinel_majority_not_seed() {
     let group = Group::start(1).await;
     let [listed, second, _] = group.0.sentinels() else {
         unreachable!()
@@ -152,7 +152,7 @@ async fn a_group_is_one_node_among_others() {
 }
 
 #[tokio::test]
-async fn a_released_handle_does_not_come_back_on_a_replica_that_missed_the_release() {
+async fn released_handle_is_not_revived_by_stale_replica() {
     let group = Group::start(2).await;
     let ttl = 10 * PATIENCE;
     let connect = async || {
@@ -189,7 +189,7 @@ async fn a_released_handle_does_not_come_back_on_a_replica_that_missed_the_relea
 
 /// After `SENTINEL RESET`, a sentinel knows no other until it hears of them.
 #[tokio::test]
-async fn a_sentinel_that_has_forgotten_the_others_is_not_their_majority() {
+async fn reset_sentinel_is_not_a_majority() {
     let group = Group::start(1).await;
     let running = builder(&group.near_url()).connect().await.unwrap();
     let [first, others @ ..] = group.0.sentinels() else {

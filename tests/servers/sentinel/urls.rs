@@ -7,7 +7,7 @@ use quorlock::{ConnectError, NodeConfig, Redlock};
 use tokio::time::timeout;
 
 #[test]
-fn a_group_is_named_by_its_service_and_its_first_sentinel_in_any_order() {
+fn group_name_is_independent_of_sentinel_order() {
     for (url, name) in [
         ("redis-sentinel://a?sentinelServiceName=m", "m@a:26379"),
         (
@@ -32,7 +32,7 @@ fn a_group_is_named_by_its_service_and_its_first_sentinel_in_any_order() {
 }
 
 #[test]
-fn a_wrong_url_says_what_to_write_and_shows_no_password() {
+fn invalid_url_gives_hint_without_password() {
     for (url, words) in [
         ("redis-sentinel://:s3cret@a", "?sentinelServiceName=NAME"),
         ("sentinel://a", "write redis-sentinel://"),
@@ -95,7 +95,7 @@ async fn refusal(url: &str) -> Fault {
 }
 
 #[tokio::test]
-async fn mistakes_are_named_at_once() {
+async fn config_errors_are_reported_at_once() {
     let builder = Testbed::builder().nodes(1).sentinels(1).password("s3cret+");
     let testbed = builder.start().await.unwrap();
     let url = testbed.urls().remove(0).replace("%2B", "+");
@@ -129,7 +129,7 @@ async fn mistakes_are_named_at_once() {
 }
 
 #[tokio::test]
-async fn a_url_with_the_sentinels_of_two_groups_confirms_no_master() {
+async fn sentinels_of_two_groups_confirm_no_master() {
     let start = || Testbed::builder().nodes(1).sentinels(1).start();
     let (one, other) = (start().await.unwrap(), start().await.unwrap());
     let url = format!("{}&node={}", one.urls()[0], other.sentinels()[0].addr());

@@ -3,7 +3,7 @@
 use std::fs;
 
 #[test]
-fn the_page_shows_what_is_tested() {
+fn documented_snippets_match_tested_code() {
     let root = common::root();
     let page = fs::read_to_string(root.join("docs/stores.md")).unwrap();
     let mut shown = 0;

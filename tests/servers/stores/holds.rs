@@ -37,7 +37,7 @@ async fn pay_twice(client: &mut Client, token: FencingToken) -> bool {
 }
 
 #[tokio::test]
-async fn a_transaction_is_the_newest_holders_or_nobodys() {
+async fn only_newest_holder_can_commit() {
     let (_database, mut client) = store().await;
     assert!(
         pay_twice(&mut client, token(33)).await,
@@ -58,7 +58,7 @@ async fn a_transaction_is_the_newest_holders_or_nobodys() {
 }
 
 #[tokio::test]
-async fn a_refused_transaction_holds_nobody_up() {
+async fn rejected_transaction_blocks_nobody() {
     let (database, mut older) = store().await;
     let mut newer = database.connect().await;
     drop(begin(&mut newer, RESOURCE, token(30)).await.unwrap()); // rolled back
@@ -71,7 +71,7 @@ async fn a_refused_transaction_holds_nobody_up() {
 }
 
 #[tokio::test]
-async fn an_insert_is_the_newest_holders_or_nobodys() {
+async fn only_newest_holder_can_insert() {
     let (_database, client) = store().await;
     for (value, admitted) in [(33, true), (33, true), (32, false), (34, true), (33, false)] {
         let result = record_payment(&client, RESOURCE, token(value), 42, 5).await;
@@ -98,7 +98,7 @@ async fn without_a_token_nothing_is_admitted() {
 }
 
 #[tokio::test]
-async fn an_insert_that_looks_for_newer_rows_by_itself_checks_nothing() {
+async fn insert_checking_newer_rows_itself_is_unsafe() {
     let (database, client) = store().await;
     let mut older = database.connect().await;
     let naive = "INSERT INTO payments (invoice, cents, fencing_token) SELECT 42, 5, $1
@@ -117,7 +117,7 @@ async fn an_insert_that_looks_for_newer_rows_by_itself_checks_nothing() {
 }
 
 #[tokio::test]
-async fn two_holders_transactions_come_one_after_the_other() {
+async fn transactions_of_two_holders_are_serialised() {
     for commits in [true, false] {
         let (database, mut newer) = store().await;
         let (mut older, observer) = (database.connect().await, database.connect().await);
@@ -136,7 +136,7 @@ async fn two_holders_transactions_come_one_after_the_other() {
 }
 
 #[tokio::test]
-async fn a_newer_holder_reads_the_last_write_of_the_older_one() {
+async fn newer_holder_reads_last_write_of_older() {
     let (database, mut older) = store().await;
     let (mut newer, observer) = (database.connect().await, database.connect().await);
     let open = "INSERT INTO invoices (id, status) VALUES (42, 'open')";
@@ -156,7 +156,7 @@ async fn a_newer_holder_reads_the_last_write_of_the_older_one() {
 }
 
 #[tokio::test]
-async fn no_row_is_appended_after_a_newer_one_in_any_order_of_writers() {
+async fn stale_row_is_never_appended() {
     let (database, client) = store().await;
     let writers = dealt(8, 40).into_iter().enumerate().map(|(number, tokens)| {
         let database = &database;

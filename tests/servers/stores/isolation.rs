@@ -21,7 +21,7 @@ async fn begun(client: &mut Client, level: IsolationLevel) -> Transaction<'_> {
 }
 
 #[tokio::test]
-async fn a_guarded_update_behind_a_newer_one_is_to_be_retried_and_refused_then() {
+async fn conflicting_stale_update_is_rejected_on_retry() {
     for level in LEVELS {
         let (database, newer) = store().await;
         let open = "INSERT INTO invoices (id, status) VALUES (42, 'open')";
@@ -42,7 +42,7 @@ async fn a_guarded_update_behind_a_newer_one_is_to_be_retried_and_refused_then()
 }
 
 #[tokio::test]
-async fn a_guard_behind_another_is_to_be_retried_and_judged_then() {
+async fn conflicting_guard_is_checked_on_retry() {
     for level in LEVELS {
         for (value, admitted) in [(33i64, false), (34, true), (35, true)] {
             let (database, other) = store().await;

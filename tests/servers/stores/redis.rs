@@ -53,7 +53,7 @@ impl Store {
 }
 
 #[tokio::test]
-async fn an_older_holder_is_refused_and_the_same_one_is_not() {
+async fn older_token_is_rejected_and_equal_is_accepted() {
     let store = Store::start().await;
     assert!(store.set(33, "first").await.unwrap());
     assert!(store.set(33, "second").await.unwrap());
@@ -68,7 +68,7 @@ async fn an_older_holder_is_refused_and_the_same_one_is_not() {
 
 /// Once the newer holder has read, the older one is refused, even before the newer one writes.
 #[tokio::test]
-async fn a_read_for_a_later_write_already_refuses_the_older_holder() {
+async fn guarded_read_fences_out_older_holder() {
     let store = Store::start().await;
     assert_eq!(store.get(32).await.unwrap(), None);
     assert!(store.set(32, "100").await.unwrap());
@@ -141,7 +141,7 @@ async fn without_a_token_nothing_is_written() {
 }
 
 #[tokio::test]
-async fn a_key_that_is_not_a_guarded_value_is_not_overwritten() {
+async fn unguarded_key_is_not_overwritten() {
     let store = Store::start().await;
     store.ask::<()>(&["SET", KEY, "a text"]).await.unwrap();
     assert!(store.set(33, "new").await.is_err());
@@ -156,7 +156,7 @@ async fn a_key_that_is_not_a_guarded_value_is_not_overwritten() {
 }
 
 #[tokio::test]
-async fn the_guard_lasts_as_long_as_the_hash_and_no_longer() {
+async fn guard_expires_with_hash() {
     let store = Store::start().await;
     assert!(store.set(34, "new").await.unwrap());
     // A hash without its value still guards, until it expires.
@@ -168,7 +168,7 @@ async fn the_guard_lasts_as_long_as_the_hash_and_no_longer() {
 }
 
 #[tokio::test]
-async fn the_redis_guard_judges_as_a_fence_gate_in_every_order_of_writers() {
+async fn redis_guard_matches_fence_gate() {
     let store = Store::start().await;
     let writers = dealt(8, 40).into_iter().map(|tokens| async {
         let mut connection = open(&store.url).await.unwrap();

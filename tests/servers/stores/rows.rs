@@ -20,7 +20,7 @@ async fn open_invoice(client: &Client) {
 }
 
 #[tokio::test]
-async fn an_older_holder_is_refused_and_the_same_one_is_not() {
+async fn older_token_is_rejected_and_equal_is_accepted() {
     let (_database, client) = store().await;
     open_invoice(&client).await;
     set_status(&client, token(33), 42, "sent").await.unwrap();
@@ -49,7 +49,7 @@ async fn without_a_token_nothing_is_written() {
 
 /// Once the newer holder has read, the older one is refused, even before the newer one writes.
 #[tokio::test]
-async fn a_read_for_a_later_write_already_refuses_the_older_holder() {
+async fn guarded_read_fences_out_older_holder() {
     let (_database, client) = store().await;
     open_invoice(&client).await;
     set_status(&client, token(33), 42, "sent").await.unwrap();
@@ -72,7 +72,7 @@ async fn a_read_for_a_later_write_already_refuses_the_older_holder() {
 
 /// Runs the script as `quorlock run` would.
 #[tokio::test]
-async fn a_script_is_told_when_it_is_refused() {
+async fn script_sees_rejection() {
     let (database, client) = store().await;
     open_invoice(&client).await;
     let script = include_str!("../../../examples/stores/job.sh");
@@ -105,13 +105,13 @@ async fn a_script_is_told_when_it_is_refused() {
 }
 
 #[tokio::test]
-async fn a_row_that_is_not_there_looks_the_same() {
+async fn missing_row_is_reported_as_stale() {
     let (_database, client) = store().await;
     assert!(is_stale(set_status(&client, token(33), 42, "sent").await));
 }
 
 #[tokio::test]
-async fn looking_first_and_writing_then_loses_what_the_guarded_update_keeps() {
+async fn check_then_write_loses_update() {
     let (database, newer) = store().await;
     open_invoice(&newer).await;
     let mut older = database.connect().await;
@@ -139,7 +139,7 @@ async fn looking_first_and_writing_then_loses_what_the_guarded_update_keeps() {
 }
 
 #[tokio::test]
-async fn an_older_holder_that_waits_for_a_newer_one_is_judged_by_what_that_one_leaves() {
+async fn blocked_older_holder_sees_newer_token() {
     for commits in [true, false] {
         let (database, mut newer) = store().await;
         open_invoice(&newer).await;
@@ -200,7 +200,7 @@ async fn a_row_never_goes_back_in_any_order_of_writers() {
 }
 
 #[tokio::test]
-async fn readers_pass_in_any_order_and_stale_ones_of_both_kinds_are_refused() {
+async fn readers_pass_and_stale_tokens_are_rejected() {
     const READ: &str = include_str!("../../../examples/stores/shared_read.sql");
     const WRITE: &str = include_str!("../../../examples/stores/shared_write.sql");
     let (_database, client) = store().await;

@@ -12,7 +12,7 @@ const GUARDS: &str = "SELECT fencing_token FROM fences ORDER BY resource";
 const NO_TOKEN: &str = "SELECT 0::BIGINT";
 
 #[tokio::test]
-async fn one_stale_token_refuses_the_transaction_and_raises_no_guard() {
+async fn one_stale_token_rejects_whole_transaction() {
     let (_database, mut client) = store().await;
     let first = begin_all(&mut client, &[("a", token(5)), ("b", token(70))]).await;
     first.unwrap().commit().await.unwrap();
@@ -31,7 +31,7 @@ async fn one_stale_token_refuses_the_transaction_and_raises_no_guard() {
 }
 
 #[tokio::test]
-async fn holders_that_name_the_resources_in_different_orders_do_not_deadlock() {
+async fn different_resource_order_does_not_deadlock() {
     let (database, observer) = store().await;
     let (mut older, mut newer) = (database.connect().await, database.connect().await);
     let half_way = begin(&mut older, "a", token(1)).await.unwrap();

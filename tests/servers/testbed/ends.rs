@@ -76,7 +76,7 @@ async fn a_cancelled_start_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn neither_ctrl_c_nor_a_lost_reaper_matters() {
+async fn cleanup_survives_ctrl_c_and_lost_reaper() {
     let testbed = Testbed::start(1).await.unwrap();
     let (pids, folder) = (pids(&testbed), testbed.folder().to_owned());
     // Fields of /proc/pid/stat after the name: state, parent, process group.

@@ -60,7 +60,7 @@ async fn without_a_delay_none_is_added() {
 
 /// The value passes in 500 pieces. If each waited for the delay of the one before, the echo would take 200 s.
 #[tokio::test]
-async fn a_delayed_proxy_carries_large_values_unchanged_and_without_limiting_throughput() {
+async fn delayed_proxy_keeps_data_and_throughput() {
     let testbed = proxied().await;
     testbed.nodes()[0]
         .proxy()
@@ -125,7 +125,7 @@ async fn dropped_connections_can_be_made_again_at_once() {
 }
 
 #[tokio::test]
-async fn new_connections_lead_to_another_server_and_open_ones_stay() {
+async fn redirect_affects_only_new_connections() {
     let testbed = Testbed::builder().nodes(2).proxies(true).start().await.unwrap();
     let [node, other] = testbed.nodes() else { panic!() };
     let proxy = node.proxy().unwrap();

@@ -80,7 +80,7 @@ async fn restart_keeps_or_wipes_the_data() {
 }
 
 #[tokio::test]
-async fn a_restart_comes_to_its_end_without_its_caller() {
+async fn restart_completes_after_caller_is_dropped() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
     let first = common::set_up("the caller gives up before the restart ends", async || {

@@ -63,7 +63,7 @@ async fn ears(node: &TestNode) -> usize {
 
 /// A process whose releases are heard (here by an operator) subscribes for a while, to learn of waiters.
 #[tokio::test]
-async fn a_process_that_is_heard_listens_for_a_while() {
+async fn holder_subscribes_when_releases_have_listeners() {
     let testbed = testbed(3, false).await;
     let mut watching = Vec::new();
     for node in testbed.nodes() {
@@ -90,7 +90,7 @@ async fn a_process_that_is_heard_listens_for_a_while() {
 }
 
 #[tokio::test]
-async fn a_waiter_of_another_process_asks_only_when_notified() {
+async fn remote_waiter_retries_only_when_notified() {
     let testbed = testbed(3, false).await;
     let (holder, waiter) = (connect(&testbed).await, connect(&testbed).await);
     let lease = holder.lock("job").watchdog(false).acquire().await.unwrap();
@@ -113,7 +113,7 @@ async fn a_waiter_of_another_process_asks_only_when_notified() {
 }
 
 #[tokio::test]
-async fn a_hung_node_and_a_dead_one_do_not_stop_notifications() {
+async fn notifications_survive_hung_and_dead_nodes() {
     let testbed = testbed(5, false).await;
     let (holder, waiter) = (connect(&testbed).await, connect(&testbed).await);
     testbed.nodes()[0].stop().unwrap();
@@ -154,7 +154,7 @@ async fn contend(managers: Vec<Redlock>, times: usize) {
 
 /// Frozen processes have announced that they wait. `tests/simulated/scripted/waiting/turns.rs` measures what they cost.
 #[tokio::test]
-async fn stopped_processes_keep_no_other_from_the_lock() {
+async fn stopped_waiters_do_not_block_others() {
     let testbed = testbed(3, false).await;
     let holder = connect(&testbed).await;
     // A lease that is renewed subscribes, too.
@@ -173,7 +173,7 @@ async fn stopped_processes_keep_no_other_from_the_lock() {
 
 /// Cut connections are opened again, and waiters ask about missed releases.
 #[tokio::test]
-async fn connections_for_announcements_may_be_cut_at_any_time() {
+async fn pubsub_connections_may_be_cut_at_any_time() {
     let testbed = testbed(3, false).await;
     let mut managers = Vec::new();
     for _ in 0..4 {
@@ -204,7 +204,7 @@ async fn connections_for_announcements_may_be_cut_at_any_time() {
 
 /// A refused subscription must not be taken for another command's reply. Locks pass at the back-off rate.
 #[tokio::test]
-async fn users_without_the_right_to_listen_or_to_announce_have_locks_all_the_same() {
+async fn locks_work_without_pubsub_rights() {
     for missing in ["-subscribe", "-publish", "resetchannels", "-pubsub"] {
         let testbed = testbed(3, false).await;
         let mut urls = Vec::new();
@@ -286,7 +286,7 @@ async fn other_messages_in_the_channel_are_ignored() {
 
 /// More announcements than the buffer holds, and each one is valid.
 #[tokio::test]
-async fn a_flood_of_announcements_wakes_and_confuses_but_nothing_is_missed() {
+async fn announcement_flood_loses_no_wake_up() {
     let flood = "for i = 1, 20000 do redis.call('PUBLISH', KEYS[1], ('f6b0f3c5e-6a0e-4f0b-9d55-%012x'):format(i)) end";
     let testbed = testbed(3, false).await;
     // Reading the flood keeps the one thread of this test busy for seconds.

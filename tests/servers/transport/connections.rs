@@ -17,7 +17,7 @@ use common::unguarded;
 
 /// The hung connection is replaced, and requests that arrive over it later are refused (T4, A9).
 #[tokio::test]
-async fn a_hung_connection_is_replaced_and_its_leftovers_take_no_effect() {
+async fn hung_connection_is_replaced_without_late_effects() {
     let testbed = testbed(1, false).await;
     let node = &testbed.nodes()[0];
     let redlock = connect(&testbed).await;
@@ -56,7 +56,7 @@ async fn a_hung_connection_is_replaced_and_its_leftovers_take_no_effect() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_killed_is_a_fault_at_once_and_nothing_waits_for_its_return() {
+async fn killed_node_fails_fast() {
     let testbed = testbed(1, false).await;
     let node = &testbed.nodes()[0];
     let redlock = connect(&testbed).await;
@@ -82,7 +82,7 @@ async fn a_node_that_was_killed_is_a_fault_at_once_and_nothing_waits_for_its_ret
 
 /// Without a recent heartbeat, requests are refused unsent (M3), so the heartbeat itself must notice the dead connection.
 #[tokio::test]
-async fn an_idle_connection_that_leads_nowhere_is_given_up() {
+async fn dead_idle_connection_is_closed() {
     let testbed = testbed(1, true).await;
     let builder = unguarded(testbed.urls()).guard_window(Duration::from_secs(3));
     let redlock = builder.connect().await.unwrap();
@@ -98,7 +98,7 @@ async fn an_idle_connection_that_leads_nowhere_is_given_up() {
 
 /// The connect timeout does not delay noticing a hang.
 #[tokio::test]
-async fn a_long_time_to_connect_does_not_keep_a_hung_connection() {
+async fn long_connect_timeout_does_not_hide_hang() {
     let testbed = testbed(1, false).await;
     let node = &testbed.nodes()[0];
     let builder = unguarded(testbed.urls()).connect_timeout(Duration::from_secs(60));
@@ -111,7 +111,7 @@ async fn a_long_time_to_connect_does_not_keep_a_hung_connection() {
 }
 
 #[tokio::test]
-async fn a_node_is_warned_of_once_and_not_with_each_connection() {
+async fn node_warning_is_not_repeated_on_reconnect() {
     let (log, _guard) = Log::start();
     let testbed = Testbed::builder()
         .nodes(1)
@@ -138,7 +138,7 @@ async fn a_node_is_warned_of_once_and_not_with_each_connection() {
 
 /// One line for each change, however often the nodes are tried meanwhile.
 #[tokio::test]
-async fn an_outage_is_told_once() {
+async fn outage_is_logged_once() {
     const LEASES: usize = 20;
     let (log, _guard) = Log::start();
     let testbed = testbed(3, false).await;
@@ -172,7 +172,7 @@ async fn an_outage_is_told_once() {
 
 /// A connection that was of use is opened again at once. Two clients want the lock. `QUORLOCK_GRANTS` sets the number of grants.
 #[tokio::test]
-async fn locks_are_given_over_connections_that_are_killed_again_and_again() {
+async fn locks_work_on_connections_killed_again_and_again() {
     const SERVED: usize = 30;
     const EVERY: Duration = Duration::from_millis(50);
     let testbed = testbed(3, false).await;
@@ -293,7 +293,7 @@ async fn dropping_the_manager_closes_every_connection() {
 
 /// The flood fills the socket's buffer.
 #[tokio::test]
-async fn a_flood_into_a_stopped_node_ends_and_leaves_nothing() {
+async fn flood_into_stopped_node_is_cleaned_up() {
     let testbed = testbed(1, false).await;
     let node = &testbed.nodes()[0];
     let redlock = connect(&testbed).await;
@@ -325,7 +325,7 @@ async fn a_flood_into_a_stopped_node_ends_and_leaves_nothing() {
 
 /// One short budget is enough to notice a hang, whatever the other budgets are (T4).
 #[tokio::test]
-async fn callers_with_long_budgets_do_not_hide_a_hung_connection() {
+async fn one_short_timeout_detects_hung_connection() {
     let testbed = testbed(1, true).await;
     let redlock = connect(&testbed).await;
     testbed.nodes()[0].proxy().unwrap().blackhole();
@@ -346,7 +346,7 @@ async fn callers_with_long_budgets_do_not_hide_a_hung_connection() {
 
 /// A hang is noticed even if all budgets are long (T4).
 #[tokio::test]
-async fn long_budgets_of_all_callers_do_not_hide_a_hung_connection() {
+async fn hung_connection_is_detected_with_long_timeouts() {
     let testbed = testbed(3, false).await;
     let redlock = connect(&testbed).await;
     testbed.nodes()[2].stop().unwrap();
@@ -361,7 +361,7 @@ async fn long_budgets_of_all_callers_do_not_hide_a_hung_connection() {
 
 /// Whatever has been answered by then. Otherwise the node would be out for as long as connecting may take.
 #[tokio::test]
-async fn a_connection_that_ends_while_it_is_made_is_followed_by_another() {
+async fn connection_closed_in_handshake_is_retried() {
     let testbed = testbed(1, false).await;
     let server = testbed.nodes()[0].direct_addr();
     for round in 0..3 {
@@ -404,7 +404,7 @@ async fn carry_answers(mut client: TcpStream, server: SocketAddr, answers: usize
 
 /// One call waits for the new connections.
 #[tokio::test]
-async fn a_lease_is_renewed_right_after_all_connections_were_killed() {
+async fn lease_renews_right_after_connections_are_killed() {
     let testbed = testbed(5, false).await;
     let builder = Redlock::builder().urls(testbed.urls()).connect_timeout(PATIENCE);
     let redlock = builder.node_budget(PATIENCE / 2).connect().await.unwrap();

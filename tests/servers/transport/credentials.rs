@@ -87,7 +87,7 @@ async fn a_password_file_is_read_again_for_each_connection() {
 }
 
 #[tokio::test]
-async fn live_connections_authenticate_again_before_credentials_expire() {
+async fn connections_reauthenticate_before_expiry() {
     let testbed = testbed(3, false).await;
     set_password(&testbed, "0").await;
     let provider = CredentialsProvider::from_fn(|| {

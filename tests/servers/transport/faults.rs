@@ -122,7 +122,7 @@ async fn a_server_that_cannot_persist_is_named() {
 
 /// Port 1 has no server, so the master never answers.
 #[tokio::test]
-async fn a_server_that_became_a_replica_is_named_whether_or_not_it_still_answers() {
+async fn demoted_server_is_reported() {
     let world = World::start(1).await;
     tell(world.node(), &["REPLICAOF", "127.0.0.1", "1"]).await;
     world.refuses_everywhere("ReadOnly", &SET).await;

@@ -7,7 +7,7 @@ use quorlock::{AcquireError, ConnectError, Redlock};
 use tokio::time::timeout;
 
 #[tokio::test]
-async fn it_starts_while_redis_is_down_and_gets_locks_once_redis_is_up() {
+async fn lazy_client_starts_while_redis_is_down() {
     let (log, _guard) = Log::start();
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
@@ -29,7 +29,7 @@ async fn it_starts_while_redis_is_down_and_gets_locks_once_redis_is_up() {
 }
 
 #[tokio::test]
-async fn its_first_attempt_waits_for_the_connections() {
+async fn first_attempt_waits_for_connections() {
     let testbed = Testbed::start(3).await.unwrap();
     let redlock = unguarded(testbed.urls())
         .connect_timeout(PATIENCE)

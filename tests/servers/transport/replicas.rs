@@ -36,7 +36,7 @@ async fn connect(node: NodeConfig) -> Redlock {
 }
 
 #[tokio::test]
-async fn a_vote_waits_for_the_replica_and_other_requests_do_not() {
+async fn only_votes_wait_for_replica() {
     let testbed = pair().await;
     let [master, replica] = testbed.nodes() else {
         unreachable!()
@@ -58,7 +58,7 @@ async fn a_vote_waits_for_the_replica_and_other_requests_do_not() {
 }
 
 #[tokio::test]
-async fn a_master_whose_replica_was_promoted_grants_and_renews_nothing() {
+async fn superseded_master_grants_and_renews_nothing() {
     let testbed = pair().await;
     let [master, replica] = testbed.nodes() else {
         unreachable!()
@@ -84,7 +84,7 @@ async fn a_master_whose_replica_was_promoted_grants_and_renews_nothing() {
 }
 
 #[tokio::test]
-async fn a_lease_outlives_a_fail_over_and_no_other_client_gets_its_lock() {
+async fn replicated_lease_survives_fail_over() {
     let testbed = pair().await;
     let [master, replica] = testbed.nodes() else {
         unreachable!()
@@ -110,7 +110,7 @@ async fn a_lease_outlives_a_fail_over_and_no_other_client_gets_its_lock() {
 }
 
 #[tokio::test]
-async fn the_replicas_of_another_server_acknowledge_nothing() {
+async fn replicas_of_another_server_do_not_count() {
     let (lone, other) = (crate::transport::testbed(1, true).await, pair().await);
     let node = &lone.nodes()[0];
     let redlock = connect(config(node).acknowledged_by(1, PATIENCE)).await;
@@ -121,7 +121,7 @@ async fn the_replicas_of_another_server_acknowledge_nothing() {
 }
 
 #[tokio::test]
-async fn a_dead_connection_holds_up_no_later_vote() {
+async fn dead_connection_delays_no_later_vote() {
     let testbed = pair().await;
     let master = &testbed.nodes()[0];
     let redlock = connect(config(master).acknowledged_by(1, Duration::from_secs(3_600))).await;
@@ -133,7 +133,7 @@ async fn a_dead_connection_holds_up_no_later_vote() {
 
 /// `make matrix` has servers of both kinds.
 #[tokio::test]
-async fn disks_are_waited_for_or_the_missing_command_is_named() {
+async fn waitaof_is_used_or_reported_missing() {
     let testbed = pair().await;
     let [master, replica] = testbed.nodes() else {
         unreachable!()
@@ -181,7 +181,7 @@ async fn an_acknowledgement_out_of_bounds_is_refused() {
 }
 
 #[tokio::test]
-async fn a_permit_beside_another_limit_needs_the_replica_too() {
+async fn permit_with_different_limit_waits_for_replica() {
     let testbed = pair().await;
     let [master, replica] = testbed.nodes() else {
         unreachable!()

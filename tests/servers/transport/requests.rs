@@ -17,7 +17,7 @@ use common::set_up;
 
 /// The bytes wait in the stopped server's receive buffer (A9).
 #[tokio::test]
-async fn a_request_that_a_stopped_server_finds_later_refuses_itself() {
+async fn stale_request_is_rejected_by_resumed_server() {
     let testbed = testbed(1, false).await;
     let node = &testbed.nodes()[0];
     let redlock = connect(&testbed).await;
@@ -42,7 +42,7 @@ async fn a_request_that_a_stopped_server_finds_later_refuses_itself() {
 
 /// The other nodes decide the attempt. The stopped server then grants it within the budget (A6).
 #[tokio::test]
-async fn a_grant_of_a_stopped_server_after_the_verdict_is_deleted() {
+async fn late_grant_of_resumed_server_is_deleted() {
     for fencing in [true, false] {
         let testbed = testbed(3, false).await;
         let redlock = connect(&testbed).await;
@@ -63,7 +63,7 @@ async fn a_grant_of_a_stopped_server_after_the_verdict_is_deleted() {
 
 /// A late extension would keep a key alive after its clean-up has ended (A9).
 #[tokio::test]
-async fn an_extension_that_a_stopped_server_finds_later_refuses_itself() {
+async fn stale_extension_is_rejected_by_resumed_server() {
     for fencing in [true, false] {
         // A client that is still recovering from an earlier stop may send no extension.
         let testbed = testbed(1, false).await;
@@ -112,7 +112,7 @@ async fn logged(node: &TestNode, operations: &[u8]) -> usize {
 
 /// An attempt sends its acquire once, whatever happens to its connection (A8).
 #[tokio::test]
-async fn a_connection_cut_in_the_middle_of_an_attempt_sends_nothing_again() {
+async fn connection_cut_mid_attempt_resends_nothing() {
     for fencing in [true, false] {
         let testbed = testbed(1, true).await;
         let node = &testbed.nodes()[0];
@@ -141,7 +141,7 @@ async fn a_connection_cut_in_the_middle_of_an_attempt_sends_nothing_again() {
 
 /// The network heals before anybody has noticed.
 #[tokio::test]
-async fn a_request_held_up_on_its_way_for_longer_than_its_budget_is_refused() {
+async fn request_delayed_past_timeout_is_rejected() {
     let testbed = set_up("the connection is not given up", async || {
         let testbed = testbed(1, true).await;
         let proxy = testbed.nodes()[0].proxy().unwrap();
@@ -164,7 +164,7 @@ async fn a_request_held_up_on_its_way_for_longer_than_its_budget_is_refused() {
 
 /// A request goes out in its first poll, even without cooperative budget (T1).
 #[tokio::test]
-async fn an_attempt_is_sent_in_its_first_poll_even_when_the_tasks_turn_is_over() {
+async fn attempt_is_sent_on_first_poll_despite_coop_limit() {
     let testbed = testbed(1, false).await;
     let node = &testbed.nodes()[0];
     let redlock = connect(&testbed).await;
@@ -227,7 +227,7 @@ async fn requests_that_queue_up_go_out_in_one_call() {
 
 /// The acquire arrives after its deletion, over an earlier connection.
 #[tokio::test]
-async fn an_acquire_overtaken_by_its_deletion_is_deleted_once_more() {
+async fn acquire_arriving_after_delete_is_deleted_again() {
     let testbed = testbed(1, true).await;
     let node = &testbed.nodes()[0];
     let proxy = node.proxy().unwrap();
@@ -322,7 +322,7 @@ async fn a_second_round_survives_scripts_being_flushed() {
 
 /// The client has had no heartbeat since, so only a request can show that the nodes' incarnations are gone.
 #[tokio::test]
-async fn nodes_that_were_just_flushed_do_not_show_an_election_as_vacant() {
+async fn flushed_nodes_do_not_report_vacant_election() {
     let testbed = testbed(3, false).await;
     let builder = quorlock::Redlock::builder().urls(testbed.urls());
     let election = builder

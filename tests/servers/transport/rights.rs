@@ -9,7 +9,7 @@ use common::unguarded;
 
 /// A replica follows its master, and so has no vote (R1).
 #[tokio::test]
-async fn a_node_that_becomes_a_replica_confirms_nothing_and_is_found_out() {
+async fn demoted_node_confirms_nothing_and_is_detected() {
     let testbed = testbed(2, false).await;
     let redlock = connect(&testbed).await;
     let lease = redlock.lock("replica").watchdog(false).acquire().await.unwrap();

@@ -54,7 +54,7 @@ async fn release(testbed: &Testbed, leases: Vec<Lease>) {
 }
 
 #[tokio::test]
-async fn leases_outlive_connections_that_die_just_after_a_renewal_and_just_before() {
+async fn leases_survive_connection_loss_around_renewal() {
     let testbed = testbed(3, true).await;
     let managers = managers(&testbed).await;
     let leases = acquire(&managers).await;
@@ -75,7 +75,7 @@ async fn leases_outlive_connections_that_die_just_after_a_renewal_and_just_befor
 }
 
 #[tokio::test]
-async fn locks_are_given_over_connections_that_have_died_while_idle() {
+async fn acquire_survives_dead_idle_connections() {
     let testbed = testbed(3, true).await;
     let managers = managers(&testbed).await;
     strand(&testbed);
@@ -86,7 +86,7 @@ async fn locks_are_given_over_connections_that_have_died_while_idle() {
 
 /// The nodes set the key, but their answers are lost.
 #[tokio::test]
-async fn locks_are_given_although_connections_die_during_the_acquire() {
+async fn acquire_survives_connection_loss_in_flight() {
     let testbed = testbed(3, true).await;
     let managers = managers(&testbed).await;
     let proxies = || testbed.nodes().iter().filter_map(|node| node.proxy());
@@ -108,7 +108,7 @@ async fn locks_are_given_although_connections_die_during_the_acquire() {
 /// A connection is accepted, and dies before the server's first answers arrive. A node that has answered at once before is not
 /// waited for until the connect timeout is over.
 #[tokio::test]
-async fn a_connection_that_dies_while_it_is_opened_is_given_up_soon() {
+async fn stalled_handshake_times_out_quickly() {
     let testbed = testbed(1, true).await;
     let [node] = testbed.nodes() else { unreachable!() };
     let proxy = node.proxy().unwrap();
@@ -129,7 +129,7 @@ async fn a_connection_that_dies_while_it_is_opened_is_given_up_soon() {
 
 /// As above, for the connection over which releases are announced.
 #[tokio::test]
-async fn a_connection_for_announcements_that_dies_while_it_is_opened_is_given_up_soon() {
+async fn stalled_pubsub_handshake_times_out_quickly() {
     let testbed = testbed(1, true).await;
     let [node] = testbed.nodes() else { unreachable!() };
     let proxy = node.proxy().unwrap();
@@ -183,7 +183,7 @@ async fn both_kinds_of_connections_are_kept_alive() {
 
 /// The holder's connections live on.
 #[tokio::test]
-async fn waiters_listen_again_after_their_connections_have_died() {
+async fn waiters_resubscribe_after_connection_loss() {
     let testbed = testbed(3, true).await;
     let direct = testbed.nodes().iter().map(|node| node.direct_url());
     let holder = unguarded(direct).connect().await.unwrap();

@@ -24,7 +24,7 @@ fn stop() {
 }
 
 #[tokio::test]
-async fn a_process_that_was_stopped_gets_a_lock_with_its_first_attempt() {
+async fn resumed_process_acquires_on_first_attempt() {
     let testbed = testbed(5, false).await;
     let redlock = connect(testbed.urls(), false).await;
     let attempt = async || {
@@ -42,7 +42,7 @@ async fn a_process_that_was_stopped_gets_a_lock_with_its_first_attempt() {
 }
 
 #[tokio::test]
-async fn a_process_that_was_stopped_extends_its_lease_with_the_first_attempt() {
+async fn resumed_process_extends_on_first_attempt() {
     let testbed = testbed(5, false).await;
     // With the guard off, renewals count in any case.
     let redlock = connect(testbed.urls(), true).await;
@@ -56,7 +56,7 @@ async fn a_process_that_was_stopped_extends_its_lease_with_the_first_attempt() {
 }
 
 #[tokio::test]
-async fn a_process_whose_connections_were_closed_meanwhile_gets_a_lock_with_its_first_attempt() {
+async fn resumed_process_reconnects_on_first_attempt() {
     let testbed = testbed(3, false).await;
     // The node budget bounds the wait for new connections.
     let builder = Redlock::builder().urls(testbed.urls()).guard_window(TTL);

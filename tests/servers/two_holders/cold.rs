@@ -38,7 +38,7 @@ fn is_guard(fault: &Fault) -> bool {
 }
 
 #[tokio::test]
-async fn a_durable_node_restarts_from_an_image_with_a_live_registration() {
+async fn old_image_with_live_registration_is_guarded() {
     let testbed = Testbed::start(1).await.unwrap();
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     let before = attempt(wide(&urls)).await.unwrap().detach().unwrap();
@@ -53,7 +53,7 @@ async fn a_durable_node_restarts_from_an_image_with_a_live_registration() {
 }
 
 #[tokio::test]
-async fn an_address_moves_to_a_server_that_was_checked_long_before() {
+async fn address_moved_to_inspected_server_is_guarded() {
     let testbed = Testbed::builder().nodes(2).proxies(true).start().await.unwrap();
     let [old, new] = testbed.nodes() else {
         unreachable!()
@@ -74,7 +74,7 @@ async fn an_address_moves_to_a_server_that_was_checked_long_before() {
 }
 
 #[tokio::test]
-async fn a_node_that_has_left_another_set_votes_for_no_client_of_an_earlier_one() {
+async fn reused_node_does_not_vote_for_earlier_set() {
     let testbed = Testbed::start(4).await.unwrap();
     let [first, second, reused, last] = testbed.nodes() else {
         unreachable!()
@@ -106,7 +106,7 @@ async fn a_node_that_has_left_another_set_votes_for_no_client_of_an_earlier_one(
 }
 
 #[tokio::test]
-async fn a_node_without_the_lock_tells_its_mark() {
+async fn mark_is_read_from_node_without_the_lock() {
     let testbed = Testbed::start(3).await.unwrap();
     let redlock: Redlock = wide(&testbed.urls()).connect().await.unwrap();
     let period = Period::containing(SystemTime::now(), Duration::from_secs(365 * 24 * 3_600)).unwrap();

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use common::{PATIENCE, eventually, unguarded};
 
 #[tokio::test]
-async fn a_waiter_in_one_database_hears_no_release_in_another() {
+async fn releases_do_not_wake_waiters_in_other_database() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
     let in_database = async |number: usize| {

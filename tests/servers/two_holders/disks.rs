@@ -60,13 +60,13 @@ async fn put_back_after<B: Fn(&[String]) -> RedlockBuilder>(age: Duration, build
 
 /// Registrations in the backup have expired.
 #[tokio::test]
-async fn a_backup_from_long_ago_is_put_back_on_a_majority() {
+async fn old_backup_is_restored_on_majority() {
     put_back_after(2 * WINDOW, |urls| short(urls).watchdog(false)).await;
 }
 
 /// Registrations in the backup live, but the holder has registered again since.
 #[tokio::test]
-async fn a_backup_from_some_seconds_before_is_put_back_on_a_majority() {
+async fn recent_backup_is_restored_on_majority() {
     put_back_after(LOOK_PERIOD + Duration::from_secs(1), wide).await;
 }
 

@@ -41,7 +41,7 @@ async fn assert_left_out(redlock: &Redlock) {
 }
 
 #[tokio::test]
-async fn an_evicted_lock_gets_no_second_holder_and_its_mark_stays() {
+async fn eviction_gives_no_second_holder_and_keeps_mark() {
     let testbed = evicting().await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     let redlock = wide(&urls).connect().await.unwrap();
@@ -71,7 +71,7 @@ async fn locks_return_when_the_evictions_have_ended() {
 }
 
 #[tokio::test]
-async fn a_node_that_never_evicts_is_not_asked() {
+async fn non_evicting_node_skips_eviction_check() {
     const GRANTS: u64 = 200;
     let testbed = Testbed::start(1).await.unwrap();
     let redlock = wide(&testbed.urls()).connect().await.unwrap();
@@ -82,7 +82,7 @@ async fn a_node_that_never_evicts_is_not_asked() {
 }
 
 #[tokio::test]
-async fn an_evicted_registration_costs_the_node_no_new_incarnation() {
+async fn evicted_registration_keeps_incarnation() {
     let testbed = evicting().await;
     let node = &testbed.nodes()[0];
     let redlock = short(&testbed.urls())

@@ -46,28 +46,28 @@ async fn flushed(losers: usize, watchdog: bool) {
 }
 
 #[tokio::test]
-async fn of_a_majority_that_is_flushed_under_a_lease_that_is_renewed() {
+async fn majority_flush_under_renewed_lease() {
     flushed(2, true).await;
 }
 
 #[tokio::test]
-async fn of_a_majority_that_is_flushed_under_a_lease_that_is_not_renewed() {
+async fn majority_flush_under_unrenewed_lease() {
     flushed(2, false).await;
 }
 
 #[tokio::test]
-async fn of_all_nodes_that_are_flushed_under_a_lease_that_is_renewed() {
+async fn full_flush_under_renewed_lease() {
     flushed(3, true).await;
 }
 
 #[tokio::test]
-async fn of_all_nodes_that_are_flushed_under_a_lease_that_is_not_renewed() {
+async fn full_flush_under_unrenewed_lease() {
     flushed(3, false).await;
 }
 
 /// The lock's keys stay. Clients leave these nodes out until they have a new record.
 #[tokio::test]
-async fn records_that_are_deleted_by_hand() {
+async fn deleted_records_give_no_second_holder() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = testbed.urls();
     let holders = Holders::default();

@@ -26,7 +26,7 @@ async fn testbed() -> Testbed {
 
 /// The first client renews on the old servers. The second one knows only the new ones. They share one node.
 #[tokio::test]
-async fn a_client_of_the_new_servers_does_not_get_what_is_held_on_the_old_ones() {
+async fn new_servers_do_not_grant_lock_held_on_old_ones() {
     let testbed = testbed().await;
     let urls = testbed.urls()[..3].to_vec();
     let holders = Holders::default();
@@ -47,7 +47,7 @@ async fn a_client_of_the_new_servers_does_not_get_what_is_held_on_the_old_ones()
 
 /// The same, but both clients take the lock after the move.
 #[tokio::test]
-async fn clients_of_old_and_new_servers_do_not_both_get_a_lock() {
+async fn old_and_new_servers_do_not_both_grant() {
     set_up("the first client still uses the old servers", async || {
         let testbed = testbed().await;
         let urls = testbed.urls()[..3].to_vec();
@@ -74,7 +74,7 @@ async fn clients_of_old_and_new_servers_do_not_both_get_a_lock() {
 /// A new server takes the first node's place until it votes, and then the old one is back. When the second client asks, all nodes
 /// that are up have missed the first client's lock.
 #[tokio::test]
-async fn an_address_that_leads_back_leads_to_a_server_that_has_missed_locks() {
+async fn address_moved_back_is_guarded() {
     set_up("half of the lease is left for the contest", lead_back).await;
 }
 

@@ -41,11 +41,11 @@ async fn replaced(old_lives: bool) {
 }
 
 #[tokio::test]
-async fn by_a_server_that_is_some_seconds_old() {
+async fn node_is_replaced_by_recent_server() {
     replaced(false).await;
 }
 
 #[tokio::test]
-async fn by_a_server_that_is_some_seconds_old_while_the_old_one_lives_on() {
+async fn node_is_replaced_while_old_server_runs() {
     replaced(true).await;
 }

@@ -76,29 +76,29 @@ async fn a_replica_for_a_moment(master: usize, seen: Seen, fencing: bool) {
 }
 
 #[tokio::test]
-async fn of_a_server_outside_the_set_and_nobody_saw_it() {
+async fn unnoticed_replica_of_outside_server() {
     a_replica_for_a_moment(3, Seen::Nothing, true).await;
 }
 
 /// Locks without tokens need the same checks.
 #[tokio::test]
-async fn of_a_server_outside_the_set_and_nobody_saw_it_without_fencing() {
+async fn unnoticed_replica_without_fencing() {
     a_replica_for_a_moment(3, Seen::Nothing, false).await;
 }
 
 /// The node comes back with another node's record.
 #[tokio::test]
-async fn of_another_node_and_nobody_saw_it() {
+async fn unnoticed_replica_of_another_node() {
     a_replica_for_a_moment(2, Seen::Nothing, true).await;
 }
 
 /// Before Redis 7, the error of a script's refused write does not begin with READONLY.
 #[tokio::test]
-async fn of_a_server_outside_the_set_seen_by_a_refused_write_only() {
+async fn replica_noticed_only_by_rejected_write() {
     a_replica_for_a_moment(3, Seen::ReadOnly, true).await;
 }
 
 #[tokio::test]
-async fn of_a_server_that_was_not_there_yet() {
+async fn replica_of_unreachable_master() {
     a_replica_for_a_moment(3, Seen::MasterDown, true).await;
 }

@@ -23,7 +23,7 @@ async fn left(node: &TestNode) -> Option<u64> {
 }
 
 #[tokio::test]
-async fn a_longer_retention_lengthens_the_life_of_the_counter_and_no_shorter_one_shortens_it() {
+async fn counter_retention_only_extends_expiry() {
     const HOUR: Duration = Duration::from_secs(3_600);
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
@@ -84,7 +84,7 @@ async fn slow_answers(server: SocketAddr, delay: Duration) -> SocketAddr {
 /// A client with slow answers takes clocks to be behind by half of the delay. It must not start a counter below one that was lost
 /// just after its start.
 #[tokio::test]
-async fn incarnation_that_is_lost_just_after_counters_were_started() {
+async fn tokens_rise_after_early_loss_of_incarnation() {
     // Well below the 500 ms of silence after which a client opens a second connection (T4).
     const DELAY: Duration = Duration::from_millis(300);
     let testbed = Testbed::start(3).await.unwrap();

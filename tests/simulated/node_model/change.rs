@@ -43,7 +43,7 @@ pub(crate) fn agreement(keyspace: &mut Keyspace, swap: Option<Swap>) -> Result<A
         state: record(keyspace).1.to_owned(),
         age: Duration::from_micros((keyspace.now - since).max(0) as u64),
         clock: keyspace.now as u64,
-        oldest_counter: (since + 1_000_001).max(0) as u64,
+        min_fencing_counter: (since + 1_000_001).max(0) as u64,
         registered_for: registered_for(keyspace),
         own_lists: Vec::new(),
         window: None,

@@ -145,7 +145,7 @@ impl Server {
             Continuity::Same => None,
             Continuity::Renamed(record) => Some(record.to_string()),
             Continuity::Resumed(record) => {
-                let (head, tail) = record.around_since();
+                let (head, tail) = record.split_at_timestamp();
                 Some(format!("{head}{time:016}{tail}"))
             }
             Continuity::New => {

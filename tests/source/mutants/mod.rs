@@ -45,7 +45,7 @@ struct Edit {
 }
 
 #[test]
-fn each_still_applies() {
+fn each_mutant_still_applies() {
     let into = env::var_os("QUORLOCK_MUTANTS_INTO").map(PathBuf::from);
     let mut mutants: BTreeMap<String, Mutant> = BTreeMap::new();
     for entry in fs::read_dir(root().join("tests/source/mutants")).unwrap() {

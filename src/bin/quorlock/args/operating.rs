@@ -59,7 +59,7 @@ pub(crate) struct Locks {
     /// Sum up by holder
     #[arg(long)]
     pub(crate) holders: bool,
-    /// List only what needs attention: keys without an expiry, keys on too few nodes, data that is no lock, counters of fencing tokens
+    /// List only what needs attention: keys without an expiry, keys on too few nodes, data that is not a lock, counters of fencing tokens
     /// without an expiry
     #[arg(long, conflicts_with = "holders")]
     pub(crate) leaked: bool,

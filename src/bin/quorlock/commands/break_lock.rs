@@ -11,17 +11,17 @@ use quorlock::{Inspection, KeyValue, LockStatus, NodeVote, Redlock, Share, Votes
 use serde_json::json;
 
 use crate::args::Break;
-use crate::connect::nodes::{GRACE_OF_REPORTS, connect_to_all};
+use crate::connect::nodes::{REPORT_CONNECT_GRACE, connect_to_all};
 use crate::exit::{self, Failure};
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out, question};
-use crate::survey::breaking::{Outcome, PATIENCE, sole_owner, take_away};
+use crate::survey::breaking::{Outcome, STOP_ACK_TIMEOUT, sole_owner, stop_and_break};
 use crate::survey::lock_text::text;
 
 pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, Failure> {
     let given_owner = arguments.owner.as_deref().map(parse_owner).transpose()?;
     let resource = &*arguments.resource;
-    let redlock = connect_to_all(&arguments.existing, Some(resource), GRACE_OF_REPORTS).await?;
+    let redlock = connect_to_all(&arguments.existing, Some(resource), REPORT_CONNECT_GRACE).await?;
     if let Some(mark) = &arguments.mark {
         return break_mark(&redlock, resource, mark, report).await;
     }
@@ -36,9 +36,9 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
     let patience = if arguments.now {
         None
     } else {
-        Some(arguments.patience.unwrap_or(PATIENCE))
+        Some(arguments.patience.unwrap_or(STOP_ACK_TIMEOUT))
     };
-    let (outcome, votes) = take_away(&redlock, resource, owner, patience)
+    let (outcome, votes) = stop_and_break(&redlock, resource, owner, patience)
         .await
         .map_err(Failure::usage)?;
     let summary = match other_holders {
@@ -53,7 +53,7 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
 async fn break_counter(redlock: &Redlock, resource: &str, report: &Report) -> Result<u8, Failure> {
     let votes = redlock.break_counter(resource).await.map_err(Failure::usage)?;
     let outcome = Outcome::of(&votes);
-    let summary = outcome.words_for_counters(&votes);
+    let summary = outcome.describe_counter_break(&votes);
     print(
         resource,
         None,

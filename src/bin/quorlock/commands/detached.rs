@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::args::variables::{FENCING_TOKEN, HANDLE, PERMIT, READ_TOKEN, RESOURCE};
 use crate::args::{Acquire, Extend, Handle};
 use crate::connect::locking;
-use crate::connect::nodes::{self, CLEAN_UP, clean_up};
+use crate::connect::nodes::{self, CLEAN_UP_TIMEOUT, clean_up};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire;
@@ -63,7 +63,7 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
         Ok(Err(failure)) => Err(locking::not_acquired(failure, &arguments.lock)),
         Err(signal) => Ok(End::by(signal)),
     };
-    clean_up(&redlock, CLEAN_UP).await;
+    clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
     end
 }
 
@@ -191,7 +191,7 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
             )
         },
     );
-    clean_up(&redlock, CLEAN_UP).await;
+    clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
     printed.map(|()| exit::OK)
 }
 
@@ -201,7 +201,11 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
 /// A lock's keys expire no earlier than one TTL after the owner token was created. The real TTL is therefore at most
 /// the token's age plus the keys' remaining time.
 async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Failure> {
-    if handle.ttl() <= arguments.guard_window.unwrap_or(locking::USUAL_WINDOW) {
+    if handle.ttl()
+        <= arguments
+            .guard_window
+            .unwrap_or(locking::LIBRARY_DEFAULT_GUARD_WINDOW)
+    {
         return Ok(());
     }
     let observer = nodes::connect(&arguments.existing, Some(handle.resource())).await?;
@@ -263,7 +267,7 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Fa
         || json!({"resource": handle.resource(), "outcome": outcome.kind()}),
         || format!("{}: {outcome}\n", escape_control_characters(handle.resource())),
     );
-    clean_up(&redlock, CLEAN_UP).await;
+    clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
     printed.map(|()| code)
 }
 

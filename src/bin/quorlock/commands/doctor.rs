@@ -151,7 +151,7 @@ fn summary_line(check_up: &CheckUp) -> String {
     let quorum_warning = if check_up.has_quorum_in_reach() {
         ""
     } else {
-        "; NO QUORUM IS IN REACH"
+        "; NO QUORUM IS REACHABLE"
     };
     let summary = counts.join(", ");
     format!(

@@ -15,13 +15,13 @@ use tokio::time::{sleep_until, timeout_at};
 
 use crate::args::Hold;
 use crate::connect::locking;
-use crate::connect::nodes::{self, CLEAN_UP, clean_up};
+use crate::connect::nodes::{self, CLEAN_UP_TIMEOUT, clean_up};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire;
 use crate::holding::release::report_release;
 use crate::holding::supervise::Times;
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::format::json_line;
 use crate::output::out;
 use crate::output::report::Report;
@@ -53,7 +53,7 @@ pub(crate) async fn hold(arguments: Hold, report: &Report) -> Result<End, Failur
         report,
     );
     let end = acquire_and_hold(&arguments, &redlock, &mut signals, report).await;
-    clean_up(&redlock, CLEAN_UP).await;
+    clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
     end
 }
 
@@ -94,7 +94,7 @@ async fn acquire_and_hold(
                 // Keep the lock. Ctrl-C and service managers usually signal the client program too, and the program
                 // needs the lock until it has shut down.
                 Err(_) => report.event(&Event::Log {
-                    weight: Weight::Notice,
+                    weight: EventLevel::Notice,
                     text: &format!("{resource} stays locked until standard input is closed"),
                 }),
             }

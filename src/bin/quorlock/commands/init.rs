@@ -22,11 +22,11 @@ pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure
 
     let (outcome, text) = if redlock.nodes().iter().all(grants_locks) {
         if redlock.has_restart_guard() {
-            ("unchanged", "the nodes give locks already")
+            ("unchanged", "the nodes already grant locks")
         } else {
             (
                 "unchanged",
-                "not changed: with the restart guard off, the nodes give locks already",
+                "not changed: with the restart guard off, the nodes already grant locks",
             )
         }
     } else {
@@ -43,7 +43,7 @@ pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure
         }
         if arguments.yes || question::ask(QUESTION.to_owned()).await {
             redlock.declare_new().await.map_err(failure)?;
-            ("declared", "the nodes give locks now")
+            ("declared", "the nodes now grant locks")
         } else {
             ("declined", "not changed")
         }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::args::Locks;
 use crate::connect::nodes::{self, have_quorums, observe_nodes};
 use crate::exit::{self, Failure};
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::format::counted;
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out};
@@ -63,10 +63,10 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
         .collect();
     let mut forgetful = nodes::forgetful(&redlock);
     forgetful.retain(|(node, _)| locks.faults().all(|(faulty, _)| faulty != node));
-    nodes::warn_of_forgetful(&forgetful, report);
+    nodes::warn_of_lost_keys(&forgetful, report);
     if !faults.is_empty() {
         report.event(&Event::Log {
-            weight: Weight::Warning,
+            weight: EventLevel::Warning,
             text: &format!(
                 "some nodes were not read to the end, so locks may be missing: {}",
                 faults.join("; ")
@@ -84,7 +84,7 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
     }
     if found == 0 && !report.is_json() {
         let what = if arguments.leaked {
-            "nothing is left behind"
+            "no leaked keys"
         } else {
             "no locks"
         };

@@ -6,7 +6,7 @@ use quorlock::node::Fault;
 use crate::args::Status;
 use crate::connect::{locking, nodes};
 use crate::exit::{self, Failure};
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::out;
 use crate::output::report::Report;
 use crate::survey::node_states::{Verdict, document, lines, text};
@@ -14,7 +14,7 @@ use crate::survey::node_states::{Verdict, document, lines, text};
 pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Failure> {
     let builder = nodes::builder_for(&arguments.existing)?.observe();
     let (redlock, error) = locking::with_times(builder, &arguments.times)
-        .connect_grace(nodes::GRACE_OF_REPORTS)
+        .connect_grace(nodes::REPORT_CONNECT_GRACE)
         .connect_without_quorum()
         .await
         .map_err(|error| nodes::not_connected(&error))?;
@@ -41,7 +41,7 @@ pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Fai
             "the node set is {view}: locks also need a quorum of the new nodes, which `quorlock members` shows"
         );
         report.event(&Event::Log {
-            weight: Weight::Warning,
+            weight: EventLevel::Warning,
             text,
         });
     }

@@ -40,7 +40,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
     // Storing a window needs all nodes, so wait for them longer than when only showing it.
     let grace = match arguments.window {
         Some(_) => existing.nodes.connect_timeout,
-        None => nodes::GRACE_OF_REPORTS,
+        None => nodes::REPORT_CONNECT_GRACE,
     };
     let redlock = nodes::connect_to_all(existing, None, grace).await?;
     let stored = match arguments.window {

@@ -7,7 +7,7 @@ use quorlock::node::Fault;
 use quorlock::{NodeConfig, Redlock, split_urls};
 
 use crate::args::{Command, Nodes};
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 
 /// Returns whether `--no-restart-guard` or a node URL disables the restart guard. Invalid URLs are ignored
@@ -31,7 +31,7 @@ pub(crate) fn warn_if_off(command: &Command, report: &Report) {
         return;
     }
     report.event(&Event::Log {
-        weight: Weight::Warning,
+        weight: EventLevel::Warning,
         text: "the restart guard is off: after a restart, a flush or a fail-over, a lock can have two holders. Keep it on in production",
     });
 }

@@ -8,11 +8,11 @@ use quorlock::{LockRequest, Redlock, RedlockBuilder};
 use super::nodes;
 use crate::args::{LockTimes, Locking, Nodes, Wait};
 use crate::exit::{self, Failure};
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 
 /// The library's default guard window: how long a node that may have lost its keys is excluded from voting.
-pub(crate) const USUAL_WINDOW: Duration = Duration::from_secs(30);
+pub(crate) const LIBRARY_DEFAULT_GUARD_WINDOW: Duration = Duration::from_secs(30);
 
 /// With `--wait forever`, connecting waits for unreachable nodes for one TTL, but for at least this long. The
 /// library's acquire tolerates outages of the same length.
@@ -100,12 +100,12 @@ pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guard
     }
     let ttl = format_duration(times.ttl);
     let text = match times.guard_window {
-        None if is_guarded && times.ttl > USUAL_WINDOW => format!(
+        None if is_guarded && times.ttl > LIBRARY_DEFAULT_GUARD_WINDOW => format!(
             "--ttl {ttl} is rarely needed: the default TTL is renewed for as long as the command runs. \
              It is longer than the usual guard window of {}: if a node loses its data, other clients would use that node \
              again while this lock is held. Give all clients of these nodes --guard-window {ttl}, this one too, unless \
              `quorlock window` has stored a guard window for all clients",
-            format_duration(USUAL_WINDOW)
+            format_duration(LIBRARY_DEFAULT_GUARD_WINDOW)
         ),
         Some(window) if window < times.ttl => format!(
             "--guard-window {} is shorter than --ttl {ttl}, so the TTL is used: set it to the longest TTL that any client uses",
@@ -114,7 +114,7 @@ pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guard
         _ => return,
     };
     report.event(&Event::Log {
-        weight: Weight::Warning,
+        weight: EventLevel::Warning,
         text: &text,
     });
 }

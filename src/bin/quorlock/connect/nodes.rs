@@ -18,17 +18,17 @@ use crate::args::variables::{ACKNOWLEDGED_BY, CONFIG, CREDENTIALS_COMMAND, NODES
 use crate::args::{Existing, Inspected, Nodes};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 use crate::process::signals::Signals;
 
 /// How long subcommands that report on nodes (`status`, `top`, ...) wait for the remaining nodes once a
 /// quorum is connected. Connecting to a node in another region can take almost a second.
-pub(crate) const GRACE_OF_REPORTS: Duration = Duration::from_secs(2);
+pub(crate) const REPORT_CONNECT_GRACE: Duration = Duration::from_secs(2);
 
 /// How long the CLI waits before exiting for slow nodes to delete lock keys. Keys that remain expire with
 /// their TTL.
-pub(crate) const CLEAN_UP: Duration = Duration::from_secs(2);
+pub(crate) const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the URLs of the configured nodes. Fails if there are none.
 pub(crate) fn urls(nodes: &Nodes) -> Result<Vec<String>, Failure> {
@@ -61,7 +61,7 @@ pub(crate) fn check(list: &str) -> Result<(), ConfigError> {
 }
 
 /// Returns whether a list of URLs contains a password.
-pub(crate) fn have_passwords(list: &str) -> bool {
+pub(crate) fn contains_password(list: &str) -> bool {
     let Ok(urls) = split_urls(list) else {
         // A malformed list can contain a password too, so fall back to a conservative guess.
         return list.contains('@') || list.to_lowercase().contains("pass");
@@ -147,7 +147,7 @@ pub(crate) fn builder_for(existing: &Existing) -> Result<RedlockBuilder, Failure
 /// Connects as an observer: a client that inspects locks but acquires none. Succeeds even without a quorum.
 /// `resource` is the lock to inspect, or `None` for all locks.
 pub(crate) async fn observe_nodes(inspected: &Inspected, resource: Option<&str>) -> Result<Redlock, Failure> {
-    let mut builder = observer(&inspected.existing, resource)?.connect_grace(GRACE_OF_REPORTS);
+    let mut builder = observer(&inspected.existing, resource)?.connect_grace(REPORT_CONNECT_GRACE);
     if let Some(window) = inspected.guard_window {
         builder = builder.guard_window(window);
     }
@@ -248,7 +248,7 @@ pub(crate) fn warnings(state: NodeState) -> Result<Vec<String>, Fault> {
 
 /// Merges identical warnings from the nodes (hash slots) of a Redis Cluster into one line with a count. A
 /// partitioned cluster has many such slots per server, which would all repeat the same warning.
-pub(crate) fn of_slots<'a>(warnings: impl Iterator<Item = &'a String>) -> Vec<String> {
+pub(crate) fn merge_slot_warnings<'a>(warnings: impl Iterator<Item = &'a String>) -> Vec<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for warning in warnings {
         *counts.entry(warning).or_default() += 1;
@@ -281,7 +281,7 @@ pub(crate) fn may_have_lost_keys(fault: &Fault) -> bool {
 }
 
 /// Prints one warning that lists the nodes that may have lost lock keys. Prints nothing if there are none.
-pub(crate) fn warn_of_forgetful(forgetful: &[(Arc<str>, Fault)], report: &Report) {
+pub(crate) fn warn_of_lost_keys(forgetful: &[(Arc<str>, Fault)], report: &Report) {
     if forgetful.is_empty() {
         return;
     }
@@ -291,7 +291,7 @@ pub(crate) fn warn_of_forgetful(forgetful: &[(Arc<str>, Fault)], report: &Report
         .collect();
     let advice = guard::advice(forgetful.iter().map(|(_, fault)| fault));
     report.event(&Event::Log {
-        weight: Weight::Warning,
+        weight: EventLevel::Warning,
         text: &format!(
             "some nodes may have forgotten locks: {}{advice}",
             nodes.join("; ")

@@ -10,7 +10,7 @@ Exit codes:
     0  the period or key is done already (--once-per, --once-for): the command was not run
        (-E sets another code)
     2  usage error: options, URLs, durations; nothing was done
-   69  no quorum of nodes is in reach and gives locks, or --testbed found no server: the command
+   69  no quorum of nodes is reachable and grants locks, or --testbed found no server: the command
        was not run
    71  the system refused a process, a pipe or a signal handler
    75  the lock is held by another client, or all --attempts have begun: the command was not run
@@ -47,7 +47,7 @@ pub(crate) const HOLD: &str = "\
 Exit codes:
     0  the lock was held until standard input ended
     2  usage error: options, URLs, durations; standard input ended before the lock was acquired
-   69  no quorum of nodes is in reach and gives locks
+   69  no quorum of nodes is reachable and grants locks
    71  the token could not be printed: the lock was released. Or standard input could not be read:
        the lock ends when its TTL is over
    75  the lock is held by another client (-E sets another code)
@@ -59,7 +59,7 @@ pub(crate) const ACQUIRE: &str = "\
 Exit codes:
     0  the lock was acquired
     2  usage error: options, URLs, durations, the lock's name
-   69  no quorum of nodes is in reach and gives locks
+   69  no quorum of nodes is reachable and grants locks
    71  the handle could not be printed: the lock was released
    75  the lock is held by another client (-E sets another code)
    78  a node may not vote, or other clients use another list of nodes

@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::args::Wait;
 use crate::args::variables::HOLDERS;
 use crate::exit::{self, Failure};
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::format::millis;
 use crate::output::holder;
 use crate::output::report::Report;
@@ -53,7 +53,7 @@ pub(crate) async fn refuse<T>(
             let text = &format!(
                 "{resource} is held by the quorlock that runs this command, and will not be free until that outer quorlock has exited"
             );
-            let weight = Weight::Warning;
+            let weight = EventLevel::Warning;
             report.event(&Event::Log { weight, text });
             return None;
         }
@@ -72,7 +72,7 @@ pub(crate) async fn refuse<T>(
 
 /// Returns whether an enclosing `quorlock` holds the lock in shared mode. If so, this process must be allowed
 /// to overtake a waiting writer: the writer waits for the enclosing process, which waits for this process.
-pub(crate) async fn is_within_a_reader(redlock: &Redlock, resource: &str) -> bool {
+pub(crate) async fn is_inside_shared_lock(redlock: &Redlock, resource: &str) -> bool {
     let enclosing = EnclosingHolds::read(redlock, resource).await;
     enclosing.is_some_and(|enclosing| enclosing.shares.contains(&Share::Reader))
 }

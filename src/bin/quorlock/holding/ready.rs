@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::connect::guard;
 use crate::exit::{self, Failure};
-use crate::output::event::{Event, Obstacle, Weight};
+use crate::output::event::{Event, EventLevel, Obstacle};
 use crate::output::format::utc;
 use crate::output::report::Report;
 
@@ -48,7 +48,7 @@ pub(crate) async fn wait_out(
         if let Some(fault) = node.left_out {
             let text = &format!("{}: {fault}", node.name);
             report.event(&Event::Log {
-                weight: Weight::Detail,
+                weight: EventLevel::Detail,
                 text,
             });
         }

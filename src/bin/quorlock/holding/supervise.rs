@@ -18,7 +18,7 @@ use crate::args::variables::{
 };
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 use crate::process::job::{Change, Job};
 use crate::process::orphans;
@@ -249,7 +249,7 @@ pub(crate) async fn supervise(
                     lease.resource(),
                     job.processes().running()
                 );
-                report.event(&Event::Log { weight: Weight::Notice, text: &text });
+                report.event(&Event::Log { weight: EventLevel::Notice, text: &text });
                 None
             }
             () = sleep_until(next_check) => {

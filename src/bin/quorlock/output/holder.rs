@@ -58,7 +58,7 @@ pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
             format!("held by {}", sharers(lock))
         }
         (LockStatus::Held, Some(holder)) => format!("held by {}", words(holder)),
-        (LockStatus::Held, None) if has_wrong_type(lock) => "not usable: data that is no lock".to_owned(),
+        (LockStatus::Held, None) if has_wrong_type(lock) => "not usable: data that is not a lock".to_owned(),
         (LockStatus::Held, None) => "held by an unknown client (quorlock 0.1, or another library)".to_owned(),
         (status, Some(holder)) => format!("{status}; keys of {}", words(holder)),
         (status, None) => status.to_string(),
@@ -235,7 +235,7 @@ pub(crate) fn node_line(node: &NodeInspection) -> String {
     let mut line = match &state.value {
         KeyValue::Free => "free".to_owned(),
         KeyValue::Owner(owner) => format!("owner {}", owner.value()),
-        KeyValue::WrongType => "data that is no lock".to_owned(),
+        KeyValue::WrongType => "data that is not a lock".to_owned(),
         KeyValue::Group(entries) => counted(entries.len() as u64, "owner"),
         KeyValue::Other(text) => format!("another library's lock, or data: {text:?}"),
         _ => "a value of an unknown kind".to_owned(),

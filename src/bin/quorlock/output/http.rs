@@ -61,7 +61,7 @@ pub(crate) async fn serve(listener: TcpListener, routes: impl Routes) {
                 // pause.
                 if !is_accept_failing {
                     is_accept_failing = true;
-                    tracing::warn!(%error, "connections are not accepted");
+                    tracing::warn!(%error, "the HTTP server cannot accept connections");
                 }
                 sleep(Duration::from_millis(100)).await;
                 continue;
@@ -69,7 +69,7 @@ pub(crate) async fn serve(listener: TcpListener, routes: impl Routes) {
         };
         if is_accept_failing {
             is_accept_failing = false;
-            tracing::warn!("connections are accepted again");
+            tracing::warn!("the HTTP server accepts connections again");
         }
         let routes = routes.clone();
         tokio::spawn(async move {

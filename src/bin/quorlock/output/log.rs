@@ -9,7 +9,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, registry};
 
-use super::event::{Event, Weight};
+use super::event::{Event, EventLevel};
 use super::report::Report;
 use crate::args::Output;
 use crate::args::variables::LOG;
@@ -58,10 +58,10 @@ impl<S: Subscriber> Layer<S> for ReportLayer {
         let mut fields = Fields::default();
         event.record(&mut fields);
         let weight = match *event.metadata().level() {
-            Level::ERROR => Weight::Error,
-            Level::WARN => Weight::Warning,
-            Level::INFO => Weight::Detail,
-            _ => Weight::Debug,
+            Level::ERROR => EventLevel::Error,
+            Level::WARN => EventLevel::Warning,
+            Level::INFO => EventLevel::Detail,
+            _ => EventLevel::Debug,
         };
         // The log filter has already selected this record, so use `print`, which skips the verbosity check.
         self.0.print(&Event::Log {

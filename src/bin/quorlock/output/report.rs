@@ -11,7 +11,7 @@ use std::time::Duration;
 use anstream::{AutoStream, ColorChoice};
 use anstyle::{AnsiColor, Style};
 
-use super::event::{Event, Weight};
+use super::event::{Event, EventLevel};
 use super::format::{is_unprintable, json_line};
 use super::progress::Progress;
 use super::stream::Blocking;
@@ -28,7 +28,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct Report {
     queue: SyncSender<Message>,
     /// The least important level that is still printed.
-    verbosity: Weight,
+    verbosity: EventLevel,
     is_json: bool,
     has_colours: bool,
     /// Whether to draw progress bars. They need a terminal, and are disabled by `--json` and `--quiet`.
@@ -54,13 +54,13 @@ impl Report {
             .name("report".into())
             .spawn(move || run_writer(&messages, choice));
         let verbosity = match (output.quiet, output.verbose) {
-            (true, _) => Weight::Error,
+            (true, _) => EventLevel::Error,
             // With `--json`, also print details by default, because a consuming program needs the `acquired`
             // event.
-            (false, 0) if output.json => Weight::Detail,
-            (false, 0) => Weight::Notice,
-            (false, 1) if !output.json => Weight::Detail,
-            (false, _) => Weight::Debug,
+            (false, 0) if output.json => EventLevel::Detail,
+            (false, 0) => EventLevel::Notice,
+            (false, 1) if !output.json => EventLevel::Detail,
+            (false, _) => EventLevel::Debug,
         };
         Report {
             queue,
@@ -110,7 +110,7 @@ impl Report {
         // With `--quiet` and a conflict exit code of 0, a held lock is an expected skip. Print nothing,
         // because cron would mail any output. `--json` still gets the event.
         let is_skip = failure.is_contention && failure.code == exit::OK;
-        if is_skip && self.verbosity == Weight::Error && !self.is_json {
+        if is_skip && self.verbosity == EventLevel::Error && !self.is_json {
             return;
         }
         self.event(&Event::Failure {
@@ -128,13 +128,13 @@ impl Report {
         }
     }
 
-    fn style(&self, weight: Weight) -> Style {
+    fn style(&self, weight: EventLevel) -> Style {
         match weight {
             _ if !self.has_colours => Style::new(),
-            Weight::Error => AnsiColor::Red.on_default().bold(),
-            Weight::Warning => AnsiColor::Yellow.on_default().bold(),
-            Weight::Notice => Style::new().bold(),
-            Weight::Detail | Weight::Debug => Style::new().dimmed(),
+            EventLevel::Error => AnsiColor::Red.on_default().bold(),
+            EventLevel::Warning => AnsiColor::Yellow.on_default().bold(),
+            EventLevel::Notice => Style::new().bold(),
+            EventLevel::Detail | EventLevel::Debug => Style::new().dimmed(),
         }
     }
 }

@@ -88,7 +88,7 @@ pub(crate) fn client_name(subcommand: &str, command: &[OsString]) -> String {
 }
 
 /// Checks that the command's program exists, so that a typo fails before any wait for the lock.
-pub(crate) fn look_for(command: &[OsString]) -> Result<(), Failure> {
+pub(crate) fn check_exists(command: &[OsString]) -> Result<(), Failure> {
     match command.first() {
         Some(program) if find(program).is_none() => Err(not_found(program)),
         _ => Ok(()),

@@ -116,7 +116,7 @@ impl Signals {
     }
 
     /// Returns whether a termination signal ([`END`]) has been received.
-    pub(crate) fn told_to_end(&mut self) -> bool {
+    pub(crate) fn has_termination_signal(&mut self) -> bool {
         self.has_received(&END)
     }
 

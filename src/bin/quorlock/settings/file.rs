@@ -22,7 +22,7 @@ use super::setting::{Setting, VARIABLE_PREFIX, all_options, file_key};
 use crate::args::variables::CONFIG;
 use crate::connect::nodes;
 use crate::exit::Failure;
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 
 /// In bytes. The limit prevents reading without end from a path such as `/dev/zero`.
@@ -125,11 +125,11 @@ impl ConfigFile {
             .filter(|setting| file_key(setting.option).as_deref() == Some("nodes"))
             .flat_map(|setting| &setting.values)
             .filter_map(|list| list.to_str())
-            .any(nodes::have_passwords);
+            .any(nodes::contains_password);
         if has_passwords && is_world_readable(&self.path) {
             let path = self.path.display();
             report.event(&Event::Log {
-                weight: Weight::Warning,
+                weight: EventLevel::Warning,
                 text: &format!("{path} contains passwords, and all users may read it: chmod o-r {path}"),
             });
         }

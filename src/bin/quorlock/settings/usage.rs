@@ -8,7 +8,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::separator;
 use crate::args::Output;
-use crate::connect::nodes::have_passwords;
+use crate::connect::nodes::contains_password;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
@@ -26,7 +26,7 @@ pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -
         ContextKind::InvalidValue,
         ContextKind::InvalidSubcommand,
     ] {
-        if matches!(error.get(context), Some(ContextValue::String(word)) if word.contains("://") && have_passwords(word))
+        if matches!(error.get(context), Some(ContextValue::String(word)) if word.contains("://") && contains_password(word))
         {
             error.insert(context, ContextValue::String("a URL with a password".into()));
         }

@@ -8,7 +8,7 @@ use quorlock::typed;
 use super::setting::{PASSWORD_OPTIONS, VARIABLE_PREFIX, all_options};
 use crate::args::variables;
 use crate::connect::nodes;
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 
 /// Known `QUORLOCK_*` variables that set no option: those that the CLI sets for a child process, the log filter, and the
@@ -40,7 +40,7 @@ pub(super) fn warn_of_unknown_variables(cli: &Command, report: &Report) {
     unknown.sort_unstable();
     if !unknown.is_empty() {
         report.event(&Event::Log {
-            weight: Weight::Warning,
+            weight: EventLevel::Warning,
             text: &format!("unknown variables, which have no effect: {}", unknown.join(", ")),
         });
     }
@@ -51,7 +51,7 @@ pub(super) fn warn_of_unknown_variables(cli: &Command, report: &Report) {
 pub(super) fn warn_if_password_unused(origin: &str, matches: &ArgMatches, report: &Report) {
     if has_nodes_without_password(matches) {
         report.event(&Event::Log {
-            weight: Weight::Warning,
+            weight: EventLevel::Warning,
             text: &format!(
                 "{origin} is not used, because the node URLs come from a source with higher precedence. If they need this password, add --password-file or --credentials-command"
             ),
@@ -70,7 +70,7 @@ fn has_nodes_without_password(matches: &ArgMatches) -> bool {
     let has_password_option = PASSWORD_OPTIONS
         .iter()
         .any(|id| command.try_contains_id(id).unwrap_or(false));
-    !has_password_option && !lists.any(|list| nodes::have_passwords(list))
+    !has_password_option && !lists.any(|list| nodes::contains_password(list))
 }
 
 /// Warns about values that are valid, but probably mistakes. `--quiet` does not suppress these warnings, because such a
@@ -83,7 +83,7 @@ pub(super) fn warn_of_likely_mistakes(command: &Command, matches: &ArgMatches, r
         for value in values.filter_map(OsStr::to_str) {
             if let Some(text) = likely_mistake(option, value) {
                 report.print(&Event::Log {
-                    weight: Weight::Warning,
+                    weight: EventLevel::Warning,
                     text: &text,
                 });
             }

@@ -9,7 +9,7 @@ use crate::exit;
 
 /// How long a holder has to acknowledge a request to stop. This must exceed one second, because a holder
 /// subscribes to such requests only one second after acquiring the lock.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
+pub(crate) const STOP_ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the owner to break if the user did not select one. `None` if the lock has no owner, or has
 /// several.
@@ -23,7 +23,7 @@ pub(crate) fn sole_owner(lock: &Inspection) -> Option<OwnerToken> {
 
 /// Asks the holder to stop and release the lock, then deletes any keys that remain. The holder has
 /// `ack_timeout` to acknowledge the request. With `None`, the keys are deleted without asking.
-pub(crate) async fn take_away(
+pub(crate) async fn stop_and_break(
     redlock: &Redlock,
     resource: &str,
     owner: OwnerToken,
@@ -93,7 +93,7 @@ impl Outcome {
         match self {
             Outcome::Nothing => "there was nothing to break: no node has this owner's key".to_owned(),
             Outcome::Broken => format!("broken: deleted on {deleted} of {nodes} nodes"),
-            Outcome::Stopped => "broken: the holder has given it up".to_owned(),
+            Outcome::Stopped => "broken: the holder released the lock on request".to_owned(),
             Outcome::OtherOwner => {
                 "not broken: another owner now holds the lock; check with `quorlock show`".to_owned()
             }
@@ -107,7 +107,7 @@ impl Outcome {
 
     /// Describes the outcome of `break --counter`, which deletes a fencing counter that is implausibly far
     /// ahead.
-    pub(crate) fn words_for_counters(self, votes: &Votes) -> String {
+    pub(crate) fn describe_counter_break(self, votes: &Votes) -> String {
         let deleted = votes.yes();
         let nodes = votes.iter().count();
         match self {

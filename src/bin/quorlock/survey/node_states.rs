@@ -111,8 +111,8 @@ impl Verdict {
 
     fn describe_ready_nodes(&self) -> String {
         match self.ready {
-            1 => "1 of them gives".to_owned(),
-            ready => format!("{ready} of them give"),
+            1 => "1 of them grants".to_owned(),
+            ready => format!("{ready} of them grant"),
         }
     }
 
@@ -237,7 +237,7 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
         }
     }
     if verdict.partitions > 1 {
-        for warning in nodes::of_slots(lines.iter().flat_map(|line| &line.warnings)) {
+        for warning in nodes::merge_slot_warnings(lines.iter().flat_map(|line| &line.warnings)) {
             let _ = writeln!(text, "warning: {warning}");
         }
     }
@@ -256,7 +256,7 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
     if lines.iter().any(is_misconfigured) {
         let _ = writeln!(
             text,
-            "a node may not vote: connected clients continue without it, but new ones get no locks until its configuration is corrected"
+            "a node may not vote: connected clients continue without it, but new clients get no locks until its configuration is corrected"
         );
     }
     let conflict = lines.iter().find_map(|line| match &line.fault {

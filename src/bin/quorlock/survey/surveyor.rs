@@ -21,7 +21,7 @@ use crate::output::holder;
 /// How long a survey may spend listing locks. The list is cut short after this time.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of locks whose details a survey keeps for display. Further locks are only counted.
-pub(crate) const MOST_SHOWN: usize = 200;
+pub(crate) const MAX_SHOWN_LOCKS: usize = 200;
 /// The pause between two runs of the `doctor` checks.
 const DOCTOR_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -38,15 +38,15 @@ pub(crate) struct Survey {
 impl Survey {
     /// Returns whether the survey saw every held lock. That is the case if a quorum of nodes was read,
     /// because a held lock is on a quorum of nodes, and any two quorums overlap.
-    pub(crate) fn knows_locks(&self) -> bool {
+    pub(crate) fn has_seen_all_locks(&self) -> bool {
         self.locks.has_read_quorum
     }
 
     /// Describes how many locks are held, noting any uncertainty from nodes that could not be read.
-    pub(crate) fn locks_in_words(&self) -> String {
+    pub(crate) fn describe_locks(&self) -> String {
         let nodes = self.locks.nodes();
         let read = self.locks.read;
-        let mut text = match (self.knows_locks(), self.locks.held) {
+        let mut text = match (self.has_seen_all_locks(), self.locks.held) {
             (true, held) => format!("{} held", counted(held, "lock")),
             (false, 0) => "locks unknown".to_owned(),
             (false, held) => format!("at least {} held", counted(held, "lock")),
@@ -61,7 +61,7 @@ impl Survey {
     }
 
     /// Lists the nodes whose locks could not be read, with the reasons. Empty if all nodes were read.
-    pub(crate) fn unread_in_words(&self) -> String {
+    pub(crate) fn describe_unread_nodes(&self) -> String {
         let unread = self.locks.unread.iter();
         let text: Vec<String> = unread.map(|(node, why)| format!("{node} {why}")).collect();
         text.join("; ")
@@ -108,7 +108,7 @@ pub(crate) struct Locks {
     pub(crate) unread: BTreeMap<Arc<str>, String>,
     /// Whether the listing was cut short by [`LISTING_TIMEOUT`].
     pub(crate) is_cut: bool,
-    /// The first [`MOST_SHOWN`] locks that have a key on at least one node.
+    /// The first [`MAX_SHOWN_LOCKS`] locks that have a key on at least one node.
     pub(crate) shown: Vec<Inspection>,
     /// Whether more locks have keys than fit into `shown`.
     pub(crate) has_more: bool,
@@ -138,7 +138,7 @@ impl Surveyor {
     ) -> Result<Arc<Surveyor>, Failure> {
         let builder = builder(existing, times)?.observe();
         let builder = builder
-            .connect_grace(nodes::GRACE_OF_REPORTS)
+            .connect_grace(nodes::REPORT_CONNECT_GRACE)
             .connect_without_quorum();
         // A missing quorum is not an error here, because the nodes may become reachable later.
         let (redlock, _) = builder.await.map_err(|error| nodes::not_connected(&error))?;
@@ -240,7 +240,7 @@ impl Surveyor {
 
     /// Runs the `doctor` checks every [`DOCTOR_INTERVAL`], and stores the findings for later surveys. Never
     /// returns.
-    pub(crate) async fn check_again_and_again(&self) {
+    pub(crate) async fn run_doctor_periodically(&self) {
         loop {
             let found = match builder(&self.existing, &self.times) {
                 Ok(builder) => builder.check_up().await.map_err(|error| error.to_string()),
@@ -319,7 +319,7 @@ impl Locks {
         for leak in lock.leaks(false) {
             *self.leaks.entry(leak_name(&leak)).or_default() += 1;
         }
-        if lock.keys() > 0 && self.shown.len() < MOST_SHOWN {
+        if lock.keys() > 0 && self.shown.len() < MAX_SHOWN_LOCKS {
             self.shown.push(lock);
         } else if lock.keys() > 0 {
             self.has_more = true;
@@ -356,6 +356,6 @@ mod tests {
             locks: Arc::new(locks),
             findings: None,
         };
-        assert_eq!(survey.locks_in_words(), "locks unknown, 1 of 3 nodes read");
+        assert_eq!(survey.describe_locks(), "locks unknown, 1 of 3 nodes read");
     }
 }

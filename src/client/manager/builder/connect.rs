@@ -194,7 +194,12 @@ impl RedlockBuilder {
             let first = first.clone();
             Box::new(move |number| dialler.dial_later(number, &first))
         });
-        let redlock = Redlock::from_parts(self.prefix, self.defaults.of_manager(), first, partitions);
+        let redlock = Redlock::from_parts(
+            self.prefix,
+            self.defaults.into_manager_defaults(),
+            first,
+            partitions,
+        );
         let quorum = async move {
             let errors = join_all(quorums).await.into_iter().filter_map(Result::err);
             drop(connecting);
@@ -238,7 +243,7 @@ impl RedlockBuilder {
         connector: Arc<dyn Connector>,
         runtime: Runtime,
     ) -> Proposer {
-        let defaults = self.defaults.of_manager();
+        let defaults = self.defaults.into_manager_defaults();
         let times = Times {
             window: defaults.longest_ttl + heartbeat_period(defaults.own_window()),
             is_window_set: defaults.guard_window.is_some(),
@@ -261,7 +266,7 @@ impl RedlockBuilder {
         if timeout.is_zero() || timeout > MAX_CONNECT_TIMEOUT {
             return Err(ConfigError::ConnectTimeout { timeout });
         }
-        let defaults = self.defaults.clone().of_manager();
+        let defaults = self.defaults.clone().into_manager_defaults();
         defaults.settings()?;
         options::check_prefix(&self.prefix)?;
         let client = self.client()?;
@@ -335,7 +340,7 @@ impl RedlockBuilder {
         clock: Clock,
     ) -> Result<Redlock, ConnectError> {
         let runtime = Runtime::current()?;
-        let defaults = self.defaults.of_manager();
+        let defaults = self.defaults.into_manager_defaults();
         defaults.settings()?;
         options::check_prefix(&self.prefix)?;
         check_count(nodes.len())?;

@@ -15,7 +15,7 @@ use crate::lock::keys::pending_delete::{DeleteHorizon, PendingDelete};
 use crate::lock::round::Round;
 use crate::node::votes::Votes;
 use crate::node::{Action, ReleaseKind, ReleaseNotice, Reply, Request};
-use crate::protocol::quorum::{Standing, quorum};
+use crate::protocol::quorum::{HoldVerdict, quorum};
 
 pub(super) const FREE: ReleaseNotice = ReleaseNotice {
     kind: ReleaseKind::Free,
@@ -84,12 +84,12 @@ impl<'a> Deletion<'a> {
         }
         // Only members count: a node that is joining the node set may never have had the key.
         round
-            .settle(|tally| tally.members.standing() != Standing::Pending)
+            .settle(|tally| tally.members.standing() != HoldVerdict::Pending)
             .await;
         let (outcome, denial) = match round.tally().members.standing() {
-            Standing::Confirmed => (ReleaseOutcome::Released, None),
-            Standing::Refused => (ReleaseOutcome::AlreadyGone, Some(final_denial(round).await)),
-            Standing::Unclear | Standing::Pending => (ReleaseOutcome::Uncertain(round.votes()), None),
+            HoldVerdict::Confirmed => (ReleaseOutcome::Released, None),
+            HoldVerdict::Refused => (ReleaseOutcome::AlreadyGone, Some(final_denial(round).await)),
+            HoldVerdict::Unclear | HoldVerdict::Pending => (ReleaseOutcome::Uncertain(round.votes()), None),
         };
         ReleaseResult { outcome, denial }
     }

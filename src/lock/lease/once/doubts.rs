@@ -62,7 +62,7 @@ impl LeaseHandle {
             .collect();
         clocks.sort_unstable();
         let node_time = period::moment(clocks.get(clocks.len() / 2)? / 1_000)?;
-        occurrence.by_other_clocks(started, self.shared.wall_time(), node_time)
+        occurrence.clock_skew_doubt(started, self.shared.wall_time(), node_time)
     }
 
     /// Compares this host's time zone with the previous holder's. If they differ, overwrites the note, so that the other host warns, too.

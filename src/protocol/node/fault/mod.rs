@@ -96,9 +96,7 @@ pub enum Fault {
     },
     /// The node was flushed, replaced or rolled back since this client last checked it. The node did not execute the
     /// request, and the client probes it again.
-    #[error(
-        "was emptied, or is another server by now, so it did not execute the request; the client is probing the node again"
-    )]
+    #[error("was flushed or replaced, so it may have lost locks")]
     OtherMemory,
     /// The server at this address was restarted, flushed or replaced, and another client may still rely on its previous
     /// data. Until that client's registration on the nodes expires, this node neither grants nor renews locks.
@@ -133,9 +131,7 @@ pub enum Fault {
     OtherNodes(Arc<ListConflict>),
     /// The request was made for a different version of the node set than the node stores, so the node did not execute
     /// it. The client switches to the node's version if that is newer.
-    #[error(
-        "knows the set of nodes as {0}, which differs from the version that this request used, so it did not execute the request"
-    )]
+    #[error("stores the node set {0}, which differs from this client's")]
     OtherView(Arc<AgreedView>),
     /// The node was removed from the node set, or has lost its data since it was added. Its keys do not count towards a
     /// quorum.
@@ -227,7 +223,7 @@ pub enum Fault {
     /// A cluster stores its number of [partitions](crate::docs::deployments#partitions) in three fixed hash slots, the
     /// metadata slots. Fewer than two of them have confirmed this client's number.
     #[error(
-        "no locks are granted until two of the three home slots (the hash slots that store the number of partitions) \
+        "no locks are granted until two of the three metadata slots (the hash slots that store the number of partitions) \
          confirm that number ({reason})"
     )]
     #[non_exhaustive]
@@ -361,7 +357,7 @@ impl Fault {
     }
 
     /// Returns whether the request failed because the connection was down, or was lost during the request.
-    pub(crate) fn is_of_closed_connection(&self) -> bool {
+    pub(crate) fn is_connection_closed(&self) -> bool {
         matches!(self, Fault::Disconnected { .. } | Fault::ConnectionLost { .. })
     }
 
@@ -390,7 +386,7 @@ impl Fault {
 
 /// Returns the advice for nodes in the restart guard. `was_used` is true if a client has used any of those nodes
 /// before, which rules out `quorlock init`.
-pub(crate) fn way_out_of_guard(was_used: bool) -> &'static str {
+pub(crate) fn restart_guard_remedy(was_used: bool) -> &'static str {
     if was_used { ADVICE_IF_USED } else { ADVICE_IF_NEW }
 }
 

@@ -37,7 +37,7 @@ pub enum Unfit {
     /// A seed (a server named in the URL) lists no master that serves hash slots. The seed has left its cluster, or the
     /// cluster has not been created yet.
     #[error(
-        "the seed {seed} knows no cluster: that server was removed from its cluster or reset, or the cluster is not \
+        "the seed {seed} belongs to no cluster: that server was removed from its cluster or reset, or the cluster is not \
          created yet. Put a member of the cluster that the other clients use into the URL. Hash slots on this server \
          would form a second cluster, with separate locks"
     )]
@@ -83,7 +83,7 @@ pub enum Unfit {
     /// The key in which clients store the node's incarnation record (a random ID by which they detect data loss) holds
     /// other data.
     #[error(
-        "the key {key:?} holds other data than the record of a node: it is from a later version of quorlock or from another program; \
+        "the key {key:?} holds other data than quorlock's identity record for this node: it is from a later version of quorlock or from another program; \
          upgrade this client, or give all clients another key prefix"
     )]
     OtherRecord {

@@ -3,7 +3,7 @@
 //!
 //! A node that is new to a node list lacks that list's locks, however long it has been running. The record preserves
 //! when the node joined, so that even a client that has just started can apply the restart guard. The record never
-//! expires. Each heartbeat reads it, computes the new value with [`Sighting::judge`], and writes it back if it has
+//! expires. Each heartbeat reads it, computes the new value with [`NodeReading::judge`], and writes it back if it has
 //! changed. All times are in microseconds of the node's clock.
 
 use std::fmt;
@@ -27,7 +27,7 @@ const FOUNDING_PERIOD: Duration = Duration::from_secs(5);
 
 /// A node's membership record: the node lists that it has joined, its evictions, and the guard window.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SetRecord {
+pub(crate) struct MembershipRecord {
     /// The incarnation that wrote this record. Under another incarnation, only `window` is kept.
     incarnation: IncarnationId,
     pub(crate) window: Option<Window>,
@@ -45,16 +45,16 @@ struct JoinedList {
     /// When the node joined the list. [`NEVER`] if the node has missed no lock of this list, and so needs no restart
     /// guard for it.
     at: i64,
-    /// When a client was first [ready to take locks](Visitor::takes_locks) with this node list. `None` if none has
+    /// When a client was first [ready to take locks](HeartbeatSender::takes_locks) with this node list. `None` if none has
     /// been.
     used: Option<i64>,
 }
 
 /// What one heartbeat has read from one node.
 #[derive(Clone, Debug)]
-pub(crate) struct Sighting {
+pub(crate) struct NodeReading {
     pub(crate) record: Record,
-    pub(crate) set_record: Option<SetRecord>,
+    pub(crate) set_record: Option<MembershipRecord>,
     /// The node's clock, in microseconds.
     pub(crate) now: i64,
     pub(crate) may_evict: bool,
@@ -64,7 +64,7 @@ pub(crate) struct Sighting {
 
 /// The state of the client that sends a heartbeat.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Visitor<'a> {
+pub(crate) struct HeartbeatSender<'a> {
     /// The client's node list.
     pub(crate) view: &'a View,
     /// The address at which the client reaches this node.
@@ -75,20 +75,20 @@ pub(crate) struct Visitor<'a> {
     /// Whether a change of the node set has admitted this incarnation. The change has ensured that the node lacks no
     /// lock (N6).
     pub(crate) is_named: bool,
-    /// Whether any of the client's nodes [has been serving clients](Sighting::is_in_use).
+    /// Whether any of the client's nodes [has been serving clients](NodeReading::is_in_use).
     pub(crate) set_is_in_use: bool,
     /// The length of this client's restart guard.
     pub(crate) guard: Duration,
 }
 
-impl Sighting {
+impl NodeReading {
     /// Returns the node lists that the current incarnation has joined.
     fn lists(&self) -> &[JoinedList] {
         self.current_record().map_or(&[], |stored| &stored.lists)
     }
 
     /// Returns the stored membership record, unless it belongs to an earlier incarnation.
-    fn current_record(&self) -> Option<&SetRecord> {
+    fn current_record(&self) -> Option<&MembershipRecord> {
         self.set_record
             .as_ref()
             .filter(|stored| stored.incarnation == self.record.id)
@@ -111,7 +111,7 @@ impl Sighting {
     /// Returns the updated membership record to store on the node, and the inputs to the node's restart guard.
     ///
     /// The guard is safe even if storing the record fails: the next heartbeat then starts the guard again.
-    pub(crate) fn judge(&self, visitor: Visitor<'_>) -> (SetRecord, Guard) {
+    pub(crate) fn judge(&self, visitor: HeartbeatSender<'_>) -> (MembershipRecord, Guard) {
         let mut new = self.updated_record();
         let (joined, is_used) = self.join(&mut new.lists, visitor);
         let guard = Guard {
@@ -129,7 +129,7 @@ impl Sighting {
     ///
     /// Timestamps in the future are clamped to `now`. They appear when the node's clock jumps backward, and a restart
     /// guard that counts from them could last indefinitely.
-    pub(crate) fn updated_record(&self) -> SetRecord {
+    pub(crate) fn updated_record(&self) -> MembershipRecord {
         let known = self.current_record();
         let before = known.map_or(0, |known| known.evictions);
         let evicted = known.map_or(NEVER, |known| known.evicted);
@@ -144,7 +144,7 @@ impl Sighting {
         for list in &mut lists {
             list.at = list.at.min(self.now);
         }
-        SetRecord {
+        MembershipRecord {
             incarnation: self.record.id,
             window: self.set_record.as_ref().and_then(|stored| stored.window),
             evictions,
@@ -159,7 +159,7 @@ impl Sighting {
 
     /// Adds the client's node list to `lists` if it is new. Returns when the node joined that list, and whether clients
     /// have used the list.
-    fn join(&self, lists: &mut Vec<JoinedList>, visitor: Visitor<'_>) -> (i64, bool) {
+    fn join(&self, lists: &mut Vec<JoinedList>, visitor: HeartbeatSender<'_>) -> (i64, bool) {
         let view = visitor.view;
         let used = visitor.takes_locks.then_some(self.now);
         let addresses = view.addresses();
@@ -207,7 +207,7 @@ impl Sighting {
     }
 
     /// Returns whether a stored node list is the same as the client's, whose sorted addresses are `addresses`.
-    fn is_same_list(&self, list: &JoinedList, addresses: &[Arc<str>], visitor: Visitor<'_>) -> bool {
+    fn is_same_list(&self, list: &JoinedList, addresses: &[Arc<str>], visitor: HeartbeatSender<'_>) -> bool {
         if list.view.addresses() == addresses {
             return true;
         }
@@ -223,7 +223,7 @@ impl Sighting {
     }
 }
 
-impl SetRecord {
+impl MembershipRecord {
     /// Makes `view` the node's only node list, and records that the node has neither missed nor evicted a lock. This
     /// ends the restart guard that joining or an eviction had started.
     pub(crate) fn reset_to_founder(&mut self, view: View) {
@@ -259,7 +259,7 @@ impl SetRecord {
     }
 }
 
-impl fmt::Display for SetRecord {
+impl fmt::Display for MembershipRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let window = self.window.unwrap_or(Duration::ZERO.into());
         let incarnation = self.incarnation;
@@ -277,7 +277,7 @@ impl fmt::Display for SetRecord {
     }
 }
 
-impl FromStr for SetRecord {
+impl FromStr for MembershipRecord {
     type Err = ();
 
     /// Accepts only the text that `Display` writes.
@@ -293,7 +293,7 @@ impl FromStr for SetRecord {
             longest: Duration::from_millis(number(guard)?),
         };
         let has_window = !window.shortest.is_zero() && window.longest <= MAX_WINDOW;
-        let record = SetRecord {
+        let record = MembershipRecord {
             incarnation: incarnation.parse()?,
             window: has_window.then_some(window),
             evictions: number(evictions)?,

@@ -3,8 +3,8 @@ use super::*;
 const HOUR: i64 = 3_600_000_000;
 
 /// Returns a node whose incarnation, with ID 1, began at hour 1. Its clock shows hour 2.
-fn node() -> Sighting {
-    Sighting {
+fn node() -> NodeReading {
+    NodeReading {
         record: format!("1 {:032} {HOUR:016} {:016} + run -", 1, 0)
             .parse()
             .unwrap(),
@@ -20,12 +20,12 @@ fn node() -> Sighting {
 ///
 /// `list` has one letter for each address, starting with this node's. A trailing `!` marks a list that was decided by a
 /// change of the node set.
-fn visit(node: &mut Sighting, list: &str, change: impl FnOnce(&mut Visitor<'_>)) -> i64 {
+fn visit(node: &mut NodeReading, list: &str, change: impl FnOnce(&mut HeartbeatSender<'_>)) -> i64 {
     let (addresses, is_agreed) = list.strip_suffix('!').map_or((list, false), |list| (list, true));
     let member = |(id, address): (u128, char)| (Some(id.into()), address.to_string().into());
     let mut view = View::new((1..).zip(addresses.chars()).map(member));
     view.is_agreed = is_agreed;
-    let mut visitor = Visitor {
+    let mut visitor = HeartbeatSender {
         view: &view,
         address: &list[..1],
         takes_locks: true,
@@ -40,9 +40,9 @@ fn visit(node: &mut Sighting, list: &str, change: impl FnOnce(&mut Visitor<'_>))
     guard.joined / HOUR
 }
 
-fn client(_: &mut Visitor<'_>) {}
+fn client(_: &mut HeartbeatSender<'_>) {}
 
-fn observer(visitor: &mut Visitor<'_>) {
+fn observer(visitor: &mut HeartbeatSender<'_>) {
     visitor.takes_locks = false;
 }
 
@@ -59,16 +59,16 @@ fn each_list_after_the_first_is_guarded_once() {
 
 #[test]
 fn inspected_server_is_new_to_a_list() {
-    let mut checked = Sighting { now: 0, ..node() };
+    let mut checked = NodeReading { now: 0, ..node() };
     visit(&mut checked, "x", observer);
     assert_eq!(visit(&mut checked, "a", client), 2);
-    let beside_others = |visitor: &mut Visitor<'_>| visitor.set_is_in_use = true;
+    let beside_others = |visitor: &mut HeartbeatSender<'_>| visitor.set_is_in_use = true;
     assert_eq!(visit(&mut node(), "abc", beside_others), 3);
 }
 
 #[test]
 fn join_time_survives_set_changes() {
-    let named = |visitor: &mut Visitor<'_>| visitor.is_named = true;
+    let named = |visitor: &mut HeartbeatSender<'_>| visitor.is_named = true;
     let node = &mut node();
     visit(node, "x", client);
     assert_eq!(visit(node, "abc", client), 4);
@@ -91,7 +91,7 @@ fn observers_do_not_evict_used_lists() {
 
 #[test]
 fn any_count_change_is_an_eviction() {
-    let mut node = Sighting {
+    let mut node = NodeReading {
         may_evict: true,
         ..node()
     };
@@ -130,7 +130,7 @@ fn corrupt_records_are_rejected() {
         &format!("{good}\n"),
         &good.replace('@', ""),
     ] {
-        assert!(damaged.parse::<SetRecord>().is_err(), "{damaged:?}");
+        assert!(damaged.parse::<MembershipRecord>().is_err(), "{damaged:?}");
     }
 }
 
@@ -152,7 +152,7 @@ fn address_aliases_need_no_guard() {
 
 #[test]
 fn only_use_before_guard_counts() {
-    fn was_used(node: &Sighting, list: &str) -> bool {
+    fn was_used(node: &NodeReading, list: &str) -> bool {
         let view = View::new(list.chars().map(|address| (None, address.to_string().into())));
         node.updated_record().was_used_before_guard(&node.record, &view)
     }

@@ -14,11 +14,11 @@ use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::rules::Rules;
 use crate::redis::connection::probe::RunIds;
 use crate::redis::discovery::cluster::Cluster;
-use crate::redis::discovery::poll::Witnesses;
+use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::address::Addresses;
-use crate::redis::wire::connect_timeout::Patience;
-use crate::redis::wire::socket::Setup;
+use crate::redis::wire::connect_timeout::AdaptiveTimeout;
+use crate::redis::wire::socket::Connection;
 use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::redis::link::endpoint";
@@ -30,7 +30,7 @@ pub(crate) struct Endpoint {
     pub(crate) node: NodeConfig,
     pub(crate) addresses: Addresses,
     /// The sentinels or cluster masters that name this node's master. `None` for a node with a fixed address.
-    pub(crate) discovery: Option<Witnesses>,
+    pub(crate) discovery: Option<DiscoveryPeers>,
     /// Present if the node is a hash slot of a cluster.
     pub(crate) cluster: Option<Arc<Cluster>>,
     /// The server processes behind all nodes of the set. Reveals a server that is listed twice.
@@ -42,9 +42,9 @@ pub(crate) struct Endpoint {
     /// The connect timeout that the user configured.
     pub(crate) timeout: Duration,
     /// A shorter timeout for opening the connection for locks. It adapts to the node's latency.
-    pub(crate) lock_connect_timeout: Patience,
+    pub(crate) lock_connect_timeout: AdaptiveTimeout,
     /// The same for the pub/sub connection, which takes another number of round trips to open.
-    pub(crate) pubsub_connect_timeout: Patience,
+    pub(crate) pubsub_connect_timeout: AdaptiveTimeout,
     pub(crate) time: Arc<ServerTime>,
     pub(crate) rules: Rules,
     pub(crate) window: Arc<StoredWindow>,
@@ -98,9 +98,9 @@ impl Endpoint {
     }
 
     /// Opens a connection for locks. On a cluster, that is a channel within the connection that all slots on the server share.
-    pub(super) async fn dial(&self, route: &Route) -> Result<Setup, Fault> {
+    pub(super) async fn dial(&self, route: &Route) -> Result<Connection, Fault> {
         match self.cluster.as_ref().zip(route.shared_server()) {
-            Some((cluster, server)) => cluster.open_lane(server, route, &self.client_name).await,
+            Some((cluster, server)) => cluster.open_channel(server, route, &self.client_name).await,
             None => route.dial(&self.client_name).await,
         }
     }

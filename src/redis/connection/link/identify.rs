@@ -13,7 +13,7 @@ use crate::redis::connection::probe::{finding::Finding, settings};
 use crate::redis::scripts::RECORD;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
-use crate::redis::wire::socket::Setup;
+use crate::redis::wire::socket::Connection;
 use crate::sys::host::random_uuid;
 
 const LOG_TARGET: &str = "quorlock::redis::link::identify";
@@ -30,7 +30,7 @@ pub(super) struct Identity {
 
 /// Reads the server's incarnation record, and replaces it if it is missing, outdated or `rejected`.
 pub(super) async fn identify(
-    connection: &mut Setup,
+    connection: &mut Connection,
     endpoint: &Endpoint,
     info: &Info,
     process: &Process,
@@ -64,7 +64,7 @@ pub(super) async fn identify(
             (Continuity::Renamed(record), _) => arguments.push(record.to_string()),
             (Continuity::Resumed(record), _) => {
                 // The script inserts the server's current time between the two parts.
-                let (head, tail) = record.around_since();
+                let (head, tail) = record.split_at_timestamp();
                 arguments.extend([head, tail]);
                 tracing::debug!(
                     target: LOG_TARGET,
@@ -74,7 +74,7 @@ pub(super) async fn identify(
             }
             (Continuity::New | Continuity::Same, old) => {
                 let id = IncarnationId::from(random_uuid().as_u128());
-                let (head, tail) = Record::new(id, 0, process.clone(), durability).around_since();
+                let (head, tail) = Record::new(id, 0, process.clone(), durability).split_at_timestamp();
                 arguments.extend([head, tail]);
                 tracing::info!(
                     target: LOG_TARGET,
@@ -100,7 +100,7 @@ fn is_trustworthy(record: &Record, endpoint: &Endpoint, process: &Process, clock
     let age = clock.server_time.saturating_sub(record.began());
     let is_former_server = endpoint.is_former_server(record.id, age, clock.received);
     // A guard that starts in the future could last arbitrarily long.
-    let is_from_future = record.is_from_after(clock.server_time);
+    let is_from_future = record.is_dated_after(clock.server_time);
     !is_copy_of_other_node && !is_former_server && !is_from_future
 }
 
@@ -129,7 +129,7 @@ fn record_key(endpoint: &Endpoint) -> String {
 
 /// Reads the record. With `arguments`, first replaces the record if it still equals the first argument.
 async fn read_or_swap(
-    connection: &mut Setup,
+    connection: &mut Connection,
     endpoint: &Endpoint,
     arguments: Vec<String>,
 ) -> Result<Stored, Fault> {
@@ -165,7 +165,7 @@ fn malformed_reply() -> Fault {
 }
 
 /// Returns the server's settings that contain `appendfsync` in their name. The list is empty if `CONFIG GET` is not allowed.
-pub(crate) async fn fsync_settings(connection: &mut Setup) -> Vec<(String, String)> {
+pub(crate) async fn fsync_settings(connection: &mut Connection) -> Vec<(String, String)> {
     // The pattern also matches `no-appendfsync-on-rewrite`.
     let command = resp::command(&["CONFIG", "GET", "*appendfsync*"]);
     let Ok(Value::List(settings)) = connection.ask(command).await else {

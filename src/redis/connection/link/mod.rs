@@ -36,7 +36,7 @@ use crate::redis::wire::address::Addresses;
 use crate::redis::wire::connect_timeout::too_late;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp;
-use crate::redis::wire::socket::{Reader, Setup, Writer};
+use crate::redis::wire::socket::{Connection, Reader, Writer};
 use endpoint::Endpoint;
 use time::{ClockSample, ServerTime};
 
@@ -161,7 +161,7 @@ impl Link {
 
     /// Checks that the server may vote, and identifies its incarnation (R1, R2).
     async fn probe(
-        connection: &mut Setup,
+        connection: &mut Connection,
         info: &Info,
         route: &Route,
         endpoint: &Endpoint,
@@ -278,7 +278,7 @@ struct Permissions {
 
 /// Runs the lock script without any request, which changes nothing. Fails if the user may not run that script (R1).
 async fn check_permissions(
-    connection: &mut Setup,
+    connection: &mut Connection,
     endpoint: &Endpoint,
     target: &Target,
 ) -> Result<Permissions, Fault> {

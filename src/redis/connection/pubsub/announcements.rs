@@ -28,7 +28,7 @@ use crate::protocol::timeouts::{
 };
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::pipeline::Pipeline;
-use crate::redis::discovery::poll::Witnesses;
+use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::announcement;
 use crate::redis::wire::address::Addresses;
@@ -202,7 +202,7 @@ impl Session {
         let route = match endpoint.addresses.current() {
             None => endpoint.route().await?,
             current => {
-                let master = endpoint.discovery.as_ref().and_then(Witnesses::last_master);
+                let master = endpoint.discovery.as_ref().and_then(DiscoveryPeers::last_master);
                 Route::to(&endpoint.node, current, master).await?
             }
         };

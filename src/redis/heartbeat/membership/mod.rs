@@ -18,7 +18,7 @@ use crate::protocol::node::uptime::Uptime;
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::incarnation::IncarnationId;
-use crate::protocol::set::record::{SetRecord, Visitor};
+use crate::protocol::set::record::{HeartbeatSender, MembershipRecord};
 use crate::protocol::set::restart_guard::{Guard, NEVER, Window, after};
 use crate::protocol::set::view::{Difference, View};
 use crate::protocol::timeouts::FIRST_USE_DELAY;
@@ -218,13 +218,13 @@ impl Membership {
         &self,
         view: &View,
         answers: &[HeartbeatAnswer],
-    ) -> Vec<(SetRecord, Guard)> {
+    ) -> Vec<(MembershipRecord, Guard)> {
         let set_is_in_use = answers.iter().any(|answer| answer.registered.node.is_in_use());
         let registers = self.rules.participation.registers();
         let mut results = Vec::with_capacity(answers.len());
         for answer in answers {
             let address = &self.members[answer.number].address;
-            let (mut record, mut guard) = answer.registered.node.judge(Visitor {
+            let (mut record, mut guard) = answer.registered.node.judge(HeartbeatSender {
                 view,
                 address,
                 takes_locks: registers && self.may_be_first_user,

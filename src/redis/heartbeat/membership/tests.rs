@@ -1,5 +1,5 @@
 use super::*;
-use crate::protocol::set::record::Sighting;
+use crate::protocol::set::record::NodeReading;
 
 const SECOND: Duration = Duration::from_secs(1);
 const PERIOD: Duration = Duration::from_secs(5);
@@ -10,7 +10,7 @@ struct Client {
     membership: Membership,
     now: Uptime,
     /// What the nodes store.
-    set_records: [Option<SetRecord>; 3],
+    set_records: [Option<MembershipRecord>; 3],
 }
 
 impl Client {
@@ -100,7 +100,7 @@ fn answer(number: usize) -> HeartbeatAnswer {
             is_full: false,
             acceptor: String::new(),
             registered_at_millis: 0,
-            node: Sighting {
+            node: NodeReading {
                 record: format!("1 {} {1:016} {1:016} + run -", incarnation(number), 0)
                     .parse()
                     .unwrap(),

@@ -26,14 +26,14 @@ macro_rules! for_each_release {
 }
 
 for_each_release![
-    they_exclude_each_other_and_tokens_rise,
-    each_names_the_holder_of_the_other_and_hears_its_release,
-    each_reads_the_marks_handles_and_terms_of_the_other,
-    each_refuses_another_list_of_the_other,
-    each_follows_and_finishes_a_change_of_the_other,
+    releases_exclude_each_other_and_tokens_rise,
+    holders_and_release_announcements_are_compatible,
+    marks_handles_and_terms_are_compatible,
+    releases_reject_each_others_conflicting_lists,
+    node_set_changes_are_compatible,
 ];
 
-async fn they_exclude_each_other_and_tokens_rise(release: Release) {
+async fn releases_exclude_each_other_and_tokens_rise(release: Release) {
     both_ways(release, 3, async |one, other, testbed| {
         let (inside, tokens) = (testbed.folder().join("inside"), testbed.folder().join("tokens"));
         let work = r#"mkdir "$0" && echo "$QUORLOCK_FENCING_TOKEN" >>"$1" && sleep 0.02 && rmdir "$0""#;
@@ -55,7 +55,7 @@ async fn they_exclude_each_other_and_tokens_rise(release: Release) {
     .await;
 }
 
-async fn each_names_the_holder_of_the_other_and_hears_its_release(release: Release) {
+async fn holders_and_release_announcements_are_compatible(release: Release) {
     both_ways(release, 3, async |one, other, _| {
         let (holder, token) = one.hold("run --name first", "job").await;
         other.ends("run --wait 3s job -- true", 75).await;
@@ -75,7 +75,7 @@ async fn each_names_the_holder_of_the_other_and_hears_its_release(release: Relea
     .await;
 }
 
-async fn each_reads_the_marks_handles_and_terms_of_the_other(release: Release) {
+async fn marks_handles_and_terms_are_compatible(release: Release) {
     both_ways(release, 3, async |one, other, _| {
         one.ends("run --once-per 365d report -- true", 0).await;
         other.ends("run --once-per 365d -E 9 report -- true", 9).await;
@@ -98,7 +98,7 @@ async fn each_reads_the_marks_handles_and_terms_of_the_other(release: Release) {
     .await;
 }
 
-async fn each_refuses_another_list_of_the_other(release: Release) {
+async fn releases_reject_each_others_conflicting_lists(release: Release) {
     both_ways(release, 5, async |one, other, testbed| {
         let (holder, _) = one.hold("run", "job").await;
         other
@@ -112,7 +112,7 @@ async fn each_refuses_another_list_of_the_other(release: Release) {
     .await;
 }
 
-async fn each_follows_and_finishes_a_change_of_the_other(release: Release) {
+async fn node_set_changes_are_compatible(release: Release) {
     both_ways(release, 5, async |one, other, testbed| {
         let (one, other) = (&one.for_a_change(), &other.for_a_change());
         other.ends("run --once-per 365d report -- true", 0).await;
@@ -147,7 +147,7 @@ async fn each_follows_and_finishes_a_change_of_the_other(release: Release) {
 
 #[tokio::test]
 #[ignore = "make compat"]
-async fn readers_and_permits_keep_0_2_0_out_and_are_kept_out_by_it() {
+async fn shared_locks_and_0_2_0_exclude_each_other() {
     let testbed = Testbed::start(3).await.unwrap();
     let released = Tool::new(&Release::V0_2_0.path(), &testbed.urls());
     let today = Tool::new(TODAY, &testbed.urls());

@@ -67,7 +67,7 @@ async fn permits_are_counted_together() {
 
 #[tokio::test]
 #[ignore = "make compat"]
-async fn each_reads_the_handles_with_limits_and_shares_of_the_other() {
+async fn handles_with_limits_and_shares_are_compatible() {
     both_ways(Release::V0_2_1, 3, async |one, other, _| {
         for (resource, option, format) in [
             ("limited", "--max-hold 1h", "v2:"),
@@ -90,7 +90,7 @@ async fn each_reads_the_handles_with_limits_and_shares_of_the_other() {
 
 #[tokio::test]
 #[ignore = "make compat"]
-async fn each_finds_the_calendar_periods_and_keys_of_the_other_done() {
+async fn calendar_and_key_marks_are_compatible() {
     both_ways(Release::V0_2_1, 3, async |one, other, _| {
         for once in ["--once-per year --tz Europe/Berlin", "--once-for build#7"] {
             one.ends(&format!("run {once} -E 9 report -- true"), 0).await;
@@ -117,7 +117,7 @@ async fn attempts_are_counted_together() {
 
 #[tokio::test]
 #[ignore = "make compat"]
-async fn each_adopts_the_window_that_the_other_has_stored() {
+async fn stored_window_is_compatible() {
     both_ways(Release::V0_2_1, 3, async |one, other, _| {
         one.ends("window 5m", 0).await;
         assert_eq!(other.json("window").await["window_ms"], json!(300_000));
@@ -129,7 +129,7 @@ async fn each_adopts_the_window_that_the_other_has_stored() {
 
 #[tokio::test]
 #[ignore = "make compat"]
-async fn they_exclude_each_other_in_each_partition_of_a_cluster() {
+async fn releases_exclude_each_other_in_each_partition() {
     let cluster = Cluster::start(3, 0).await;
     let tools = both_tools(format!("{}&partitions=2", cluster.url()));
     tools[0].ends("init --yes", 0).await;
@@ -146,7 +146,7 @@ async fn they_exclude_each_other_in_each_partition_of_a_cluster() {
 
 #[tokio::test]
 #[ignore = "make compat"]
-async fn they_exclude_each_other_on_a_sentinel_group() {
+async fn releases_exclude_each_other_on_sentinel_group() {
     let group = Group::start(2).await;
     assert_exclusion(&both_tools(group.url()), "job").await;
 }

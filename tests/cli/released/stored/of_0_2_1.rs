@@ -18,7 +18,7 @@ fn shares(shown: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn the_window_and_the_list_in_the_set_record() {
+async fn reads_stored_window_and_node_list() {
     let stored = Stored::start(&["0.2.1/locks.keys"]).await;
     let (urls, record) = (stored.urls(), value(stored.node(), "quorlock:#set#views").await);
     assert_eq!(json(&urls, &["window"]).await["window_ms"], 300_000);
@@ -34,7 +34,7 @@ async fn the_window_and_the_list_in_the_set_record() {
 }
 
 #[tokio::test]
-async fn readers_and_a_waiting_writer() {
+async fn reads_stored_readers_and_waiting_writer() {
     let stored = Stored::start(&["0.2.1/locks.keys"]).await;
     let urls = stored.urls();
     let shown = json(&urls, &["show", "catalog"]).await;
@@ -68,7 +68,7 @@ async fn permits() {
 }
 
 #[tokio::test]
-async fn handles_with_limits_and_of_shares() {
+async fn reads_handles_with_limits_and_shares() {
     let stored = Stored::start(&["0.2.1/locks.keys"]).await;
     let urls = stored.urls();
     let handles = stored.filled_in(stored.node(), "0.2.1/handles.txt").await;
@@ -107,7 +107,7 @@ async fn handles_with_limits_and_of_shares() {
 }
 
 #[tokio::test]
-async fn periods_and_keys_that_are_done() {
+async fn reads_stored_completion_marks() {
     let stored = Stored::start(&["0.2.1/marks.keys"]).await;
     for job in [
         "--once-per day --tz UTC daily",
@@ -121,7 +121,7 @@ async fn periods_and_keys_that_are_done() {
 }
 
 #[tokio::test]
-async fn attempts_that_have_begun() {
+async fn reads_stored_attempt_counts() {
     let stored = Stored::start(&["0.2.1/marks.keys"]).await;
     for job in ["--once-for build#8 deploy", "--once-per 365d report"] {
         let words = format!("run --attempts 2 {job} -- false");
@@ -131,7 +131,7 @@ async fn attempts_that_have_begun() {
 }
 
 #[tokio::test]
-async fn an_eviction_and_marks_without_an_expiry() {
+async fn reads_stored_eviction_and_permanent_marks() {
     let evicting = Testbed::builder().nodes(2).arg("maxmemory", "100mb");
     let testbed = evicting.arg("maxmemory-policy", "volatile-lru").start().await;
     let stored = Stored::on(testbed.unwrap(), &["0.2.1/evicted.keys"]).await;
@@ -149,7 +149,7 @@ async fn an_eviction_and_marks_without_an_expiry() {
 }
 
 #[tokio::test]
-async fn the_record_of_a_durable_restart() {
+async fn reads_record_of_durable_restart() {
     let stored = Stored::start(&["0.2.1/restarted.keys"]).await;
     let record = value(stored.node(), "quorlock:#node").await;
     let said = ends(&stored.urls(), "run --ttl 5m --no-wait job -- true", 69).await;
@@ -158,7 +158,7 @@ async fn the_record_of_a_durable_restart() {
 }
 
 #[tokio::test]
-async fn a_sentinel_group() {
+async fn reads_data_of_sentinel_group() {
     let stored = Stored::on(Group::start(2).await.0, &["0.2.1/sentinel.keys"]).await;
     let sentinel = stored.testbed.sentinels()[0].addr();
     let urls = [format!(
@@ -173,7 +173,7 @@ async fn a_sentinel_group() {
 }
 
 #[tokio::test]
-async fn the_slots_and_partitions_of_a_cluster() {
+async fn reads_cluster_slots_and_partitions() {
     let stored = Stored::on(Cluster::start(3, 0).await.0, &["0.2.1/cluster.keys"; 3]).await;
     let said = ends(&stored.testbed.urls(), "run job -- true", 78).await;
     assert!(said.contains("partitions=2"), "{said}");

@@ -26,7 +26,7 @@ async fn locks_and_counters_of_0_1() {
 }
 
 #[tokio::test]
-async fn the_record_locks_counters_and_holders_of_0_2() {
+async fn reads_record_locks_counters_and_holders_of_0_2() {
     let stored = Stored::start(&["0.2/locks.keys"]).await;
     let (urls, record) = (stored.urls(), value(stored.node(), "quorlock:#node").await);
     let members = json(&urls, &["members"]).await;
@@ -105,7 +105,7 @@ async fn the_agreed_view_of_0_2() {
 }
 
 #[tokio::test]
-async fn a_change_that_0_2_has_left_half_way() {
+async fn handles_unfinished_change_of_0_2() {
     let stored = Stored::start(&["0.2/changing.keys", "0.2/joining.keys"]).await;
     let set = &json(&stored.urls(), &["members", "--follow-changes"]).await["set"];
     assert_eq!((&set["version"], &set["has_proposal"]), (&json!(1), &json!(true)));

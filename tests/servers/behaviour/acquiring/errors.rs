@@ -11,14 +11,14 @@ use crate::behaviour::world::{World, behaviours, on_own_nodes};
 use common::PATIENCE;
 
 behaviours![
-    a_name_that_collides_with_data_is_not_held_with_or_without_a_script,
+    name_colliding_with_data_is_not_held,
     a_collision_on_a_minority_does_not_matter,
-    a_lock_overwritten_by_other_data_is_a_fault_to_its_release,
+    release_of_overwritten_lock_is_a_fault,
 ];
 
 on_own_nodes![
-    a_server_out_of_memory_is_named_and_still_releases,
-    a_server_that_forgot_the_script_is_sent_it_again,
+    out_of_memory_is_reported_and_release_works,
+    flushed_script_is_resent,
 ];
 
 /// Checks that every live node that answered reported this fault, and that at least one did.
@@ -55,7 +55,7 @@ async fn nothing_is_left(redlock: &Redlock, world: &World) {
     }
 }
 
-async fn a_name_that_collides_with_data_is_not_held_with_or_without_a_script(world: &World) {
+async fn name_colliding_with_data_is_not_held(world: &World) {
     let redlock = world.redlock().await;
     let resource = world.resource("list");
     world.tell::<i64>("RPUSH", &resource, &["data"]).await;
@@ -78,7 +78,7 @@ async fn a_name_that_collides_with_data_is_not_held_with_or_without_a_script(wor
 
 /// Some libraries keep a lock as a hash. The mock has no hashes, so this test runs in no world.
 #[tokio::test]
-async fn a_hash_with_an_expiry_is_held() {
+async fn hash_with_expiry_counts_as_held() {
     let testbed = Testbed::start(1).await.unwrap();
     let (node, key) = (&testbed.nodes()[0], "quorlock:job");
     let redlock = common::connect(&testbed).await;
@@ -129,7 +129,7 @@ async fn everywhere(world: &World, args: &[&[u8]]) {
     }
 }
 
-async fn a_server_out_of_memory_is_named_and_still_releases(world: &World) {
+async fn out_of_memory_is_reported_and_release_works(world: &World) {
     let redlock = world.redlock().await;
     let lease = redlock.lock(world.resource("held")).acquire().await.unwrap();
     everywhere(world, &[b"CONFIG", b"SET", b"maxmemory", b"1"]).await;
@@ -143,7 +143,7 @@ async fn a_server_out_of_memory_is_named_and_still_releases(world: &World) {
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
 
-async fn a_server_that_forgot_the_script_is_sent_it_again(world: &World) {
+async fn flushed_script_is_resent(world: &World) {
     let redlock = world.redlock().await;
     let resource = world.resource("job");
     for _ in 0..2 {
@@ -165,7 +165,7 @@ async fn a_server_that_forgot_the_script_is_sent_it_again(world: &World) {
 }
 
 /// The release reports WRONGTYPE (R5).
-async fn a_lock_overwritten_by_other_data_is_a_fault_to_its_release(world: &World) {
+async fn release_of_overwritten_lock_is_a_fault(world: &World) {
     let redlock = world.redlock().await;
     let resource = world.resource("overwritten");
     let request = redlock.lock(resource.as_str()).ttl(TTL).node_budget(PATIENCE);

@@ -10,17 +10,17 @@ use super::calls::{take_calls, undisturbed};
 use crate::behaviour::world::{SHORT, World, behaviours, on_own_nodes};
 
 behaviours![
-    one_token_stands_on_every_node_and_release_leaves_no_key,
-    the_second_client_is_refused_with_what_every_node_said,
+    all_nodes_store_one_token_until_release,
+    second_client_is_refused_with_all_votes,
     settings_of_a_call_override_those_of_the_manager,
     clients_that_collide_never_both_win,
 ];
 
-on_own_nodes![trying_is_one_call_to_each_node,];
+on_own_nodes![try_acquire_is_one_call_per_node,];
 
 const TTL: Duration = Duration::from_secs(30);
 
-async fn one_token_stands_on_every_node_and_release_leaves_no_key(world: &World) {
+async fn all_nodes_store_one_token_until_release(world: &World) {
     let redlock = world.redlock().await;
     let resource = world.resource("job");
     let before = Instant::now();
@@ -43,7 +43,7 @@ async fn one_token_stands_on_every_node_and_release_leaves_no_key(world: &World)
     world.gone(&resource).await;
 }
 
-async fn the_second_client_is_refused_with_what_every_node_said(world: &World) {
+async fn second_client_is_refused_with_all_votes(world: &World) {
     let (first, second) = (world.redlock().await, world.redlock().await);
     let resource = world.resource("job");
     let lease = first.lock(resource.as_str()).acquire().await.unwrap();
@@ -163,7 +163,7 @@ async fn clients_that_collide_never_both_win(world: &World) {
     futures_util::future::join_all(waits).await;
 }
 
-async fn trying_is_one_call_to_each_node(world: &World) {
+async fn try_acquire_is_one_call_per_node(world: &World) {
     let (made, error) = undisturbed(world, async |redlock| {
         let resource = world.resource("job");
         let stranger = world.tell::<String>("SET", &resource, &["stranger"]).await;

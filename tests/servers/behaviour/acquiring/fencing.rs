@@ -10,20 +10,20 @@ use crate::behaviour::world::{World, behaviours, on_own_nodes, short};
 use common::eventually;
 
 behaviours![
-    tokens_rise_from_lease_to_lease_whoever_holds_it,
+    tokens_rise_across_holders,
     tokens_rise_over_expired_and_dropped_leases,
-    a_token_is_the_same_from_beginning_to_end,
-    a_lock_without_fencing_has_no_token_and_leaves_no_counter,
+    token_is_constant_during_lease,
+    unfenced_lock_has_no_token_or_counter,
     a_release_with_a_wrong_token_changes_no_counter,
     counters_agree_and_expire,
     counters_are_kept_as_long_as_asked_for,
     lost_counters_start_ahead_of_every_token,
-    counters_that_are_no_numbers_are_a_fault_and_leave_no_lock,
+    non_numeric_counter_is_fault_and_leaves_no_lock,
 ];
 
 on_own_nodes![
-    a_set_is_one_call_to_each_node_however_large,
-    acquiring_is_one_call_to_each_node_from_the_first_use_on,
+    multi_lock_is_one_call_per_node,
+    acquire_is_one_call_per_node_from_first_use,
 ];
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
@@ -63,7 +63,7 @@ async fn agreed(world: &World, resource: &str, token: u64) {
     .await;
 }
 
-async fn tokens_rise_from_lease_to_lease_whoever_holds_it(world: &World) {
+async fn tokens_rise_across_holders(world: &World) {
     let resource = world.resource("job");
     let requests = [fenced(world, &resource).await, fenced(world, &resource).await];
     let mut latest = 0;
@@ -92,7 +92,7 @@ async fn tokens_rise_over_expired_and_dropped_leases(world: &World) {
     }
 }
 
-async fn a_token_is_the_same_from_beginning_to_end(world: &World) {
+async fn token_is_constant_during_lease(world: &World) {
     let resource = world.resource("job");
     let lease = fenced(world, &resource).await.acquire().await.unwrap();
     world.spread(&resource).await;
@@ -105,7 +105,7 @@ async fn a_token_is_the_same_from_beginning_to_end(world: &World) {
     assert_eq!(handle.fencing_token().unwrap().get(), token);
 }
 
-async fn a_lock_without_fencing_has_no_token_and_leaves_no_counter(world: &World) {
+async fn unfenced_lock_has_no_token_or_counter(world: &World) {
     let resource = world.resource("job");
     let lease = world.redlock().await.lock(resource.as_str()).fencing(false);
     let lease = lease.acquire().await.unwrap();
@@ -205,7 +205,7 @@ async fn lost_counters_start_ahead_of_every_token(world: &World) {
     }
 }
 
-async fn counters_that_are_no_numbers_are_a_fault_and_leave_no_lock(world: &World) {
+async fn non_numeric_counter_is_fault_and_leaves_no_lock(world: &World) {
     for (write, nonsense, named) in [
         ("SET", "seven", "#fence\" holds data of an unknown format"),
         ("SET", "9007199254740991", "fencing counter"),
@@ -240,7 +240,7 @@ async fn unknown(world: &World) -> Vec<String> {
     refused
 }
 
-async fn acquiring_is_one_call_to_each_node_from_the_first_use_on(world: &World) {
+async fn acquire_is_one_call_per_node_from_first_use(world: &World) {
     settled(world).await;
     let made = undisturbed(world, async |redlock| {
         let resource = world.resource("job");
@@ -264,7 +264,7 @@ async fn acquiring_is_one_call_to_each_node_from_the_first_use_on(world: &World)
     assert_eq!(made, vec![['a']; 3 * world.live().len()]);
 }
 
-async fn a_set_is_one_call_to_each_node_however_large(world: &World) {
+async fn multi_lock_is_one_call_per_node(world: &World) {
     settled(world).await;
     for count in [1, 2, 8, 64] {
         let (made, partitions) = undisturbed(world, async |redlock| {

@@ -6,7 +6,7 @@ use crate::behaviour::world::{World, in_one_world};
 
 in_one_world![
     a_scope_nests_in_functions_and_tasks,
-    outside_of_its_scope_a_lock_is_held_by_this_process,
+    lock_outside_scope_is_held_by_this_process,
 ];
 
 async fn a_scope_nests_in_functions_and_tasks(world: &World) {
@@ -27,7 +27,7 @@ async fn a_scope_nests_in_functions_and_tasks(world: &World) {
     world.gone(item).await;
 }
 
-async fn outside_of_its_scope_a_lock_is_held_by_this_process(world: &World) {
+async fn lock_outside_scope_is_held_by_this_process(world: &World) {
     let order = &world.resource("order");
     let redlock = world.redlock().await;
     let (_lease, line) = (redlock.scope().lock(order).acquire().await.unwrap(), line!());

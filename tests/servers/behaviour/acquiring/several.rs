@@ -10,8 +10,8 @@ use crate::behaviour::world::{World, behaviours};
 behaviours![
     each_resource_is_the_lock_of_its_name,
     one_held_resource_leaves_the_others_free,
-    the_loss_of_one_is_the_loss_of_the_set,
-    overlapping_sets_exclude_each_other,
+    losing_one_lock_loses_the_multi_lock,
+    overlapping_multi_locks_exclude_each_other,
 ];
 
 async fn each_resource_is_the_lock_of_its_name(world: &World) {
@@ -50,7 +50,7 @@ async fn one_held_resource_leaves_the_others_free(world: &World) {
     assert!(lease.unwrap().is_held());
 }
 
-async fn the_loss_of_one_is_the_loss_of_the_set(world: &World) {
+async fn losing_one_lock_loses_the_multi_lock(world: &World) {
     let (kept, deleted) = (&world.resource("kept"), &world.resource("deleted"));
     let run = world
         .redlock()
@@ -66,7 +66,7 @@ async fn the_loss_of_one_is_the_loss_of_the_set(world: &World) {
     world.gone(kept).await;
 }
 
-async fn overlapping_sets_exclude_each_other(world: &World) {
+async fn overlapping_multi_locks_exclude_each_other(world: &World) {
     let forks = [(); 3].map(|()| (world.resource("fork"), AtomicBool::new(false)));
     let dine = async |seat: usize| {
         let own = [&forks[seat], &forks[(seat + 1) % 3]];

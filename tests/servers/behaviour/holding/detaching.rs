@@ -11,19 +11,19 @@ use common::polled::polled;
 use common::{acquire_on_all, connect};
 
 behaviours![
-    another_client_goes_on_with_a_detached_lease,
+    another_client_attaches_detached_lease,
     a_detached_lease_is_released_by_another_client,
     a_detached_lease_that_was_lost_is_not_attached,
     a_dropped_attach_deletes_nothing,
     a_lease_that_has_ended_cannot_be_detached,
-    nodes_that_lack_the_key_have_it_when_attach_returns,
+    attach_repairs_nodes_missing_the_key,
 ];
 
 in_one_world![
     a_detached_lease_keeps_its_maximum,
-    a_token_that_was_not_issued_is_refused_and_raises_no_counter,
+    unissued_token_is_rejected_and_raises_no_counter,
     a_lease_whose_counters_are_gone_is_attached,
-    a_release_needs_neither_the_right_token_nor_the_right_ttl,
+    detached_release_ignores_wrong_token_and_ttl,
     an_observer_attaches_nothing,
 ];
 
@@ -44,7 +44,7 @@ async fn detached(world: &World, resource: &str) -> DetachedLease {
     detached.to_string().parse().unwrap()
 }
 
-async fn another_client_goes_on_with_a_detached_lease(world: &World) {
+async fn another_client_attaches_detached_lease(world: &World) {
     let resource = world.resource("job");
     let detached = detached(world, &resource).await;
     world.tell::<i64>("PEXPIRE", &resource, &["9000"]).await;
@@ -141,7 +141,7 @@ fn mistyped(detached: &DetachedLease, part: usize, number: u64) -> DetachedLease
     parts.join(":").parse().unwrap()
 }
 
-async fn nodes_that_lack_the_key_have_it_when_attach_returns(world: &World) {
+async fn attach_repairs_nodes_missing_the_key(world: &World) {
     let resource = world.resource("job");
     let detached = detached(world, &resource).await;
     lose_a_minority(world, &resource).await;
@@ -178,7 +178,7 @@ async fn a_detached_lease_keeps_its_maximum(world: &World) {
     );
 }
 
-async fn a_token_that_was_not_issued_is_refused_and_raises_no_counter(world: &World) {
+async fn unissued_token_is_rejected_and_raises_no_counter(world: &World) {
     let resource = world.resource("job");
     let detached = detached(world, &resource).await;
     lose_a_minority(world, &resource).await;
@@ -209,7 +209,7 @@ async fn a_lease_whose_counters_are_gone_is_attached(world: &World) {
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
 
-async fn a_release_needs_neither_the_right_token_nor_the_right_ttl(world: &World) {
+async fn detached_release_ignores_wrong_token_and_ttl(world: &World) {
     let other = world.redlock().await;
     for (part, number) in [(1, 8_000_000_000_000_000), (2, 0), (2, u64::MAX)] {
         let resource = world.resource("job");
@@ -234,7 +234,7 @@ async fn an_observer_attaches_nothing(world: &World) {
 }
 
 #[tokio::test]
-async fn a_node_that_hangs_does_not_hold_up_an_attach_for_its_budget() {
+async fn hung_node_does_not_delay_attach() {
     let testbed = Testbed::start(3).await.unwrap();
     let detached = acquire_on_all(&connect(&testbed).await, "job")
         .await

@@ -11,7 +11,7 @@ use common::polled::polled;
 use common::{eventually, keys};
 
 behaviours![
-    dropping_a_lease_outside_of_a_runtime_deletes_its_keys,
+    drop_outside_runtime_deletes_keys,
     an_acquire_after_a_drop_follows_the_deletion,
     a_lease_outlives_its_manager,
 ];
@@ -21,7 +21,7 @@ on_own_nodes![acquires_dropped_at_any_poll_leave_nothing,];
 /// Longer than any test.
 const LONG: Duration = Duration::from_secs(3_600);
 
-async fn dropping_a_lease_outside_of_a_runtime_deletes_its_keys(world: &World) {
+async fn drop_outside_runtime_deletes_keys(world: &World) {
     let resource = world.resource("job");
     let redlock = world.redlock().await;
     let lease = redlock.lock(resource.as_str()).acquire().await.unwrap();

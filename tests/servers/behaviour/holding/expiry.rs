@@ -8,16 +8,16 @@ use tokio::time::{sleep, timeout};
 use crate::behaviour::world::{SHORT, World, behaviours, short};
 
 behaviours![
-    without_a_watchdog_it_is_lost_at_the_deadline_and_not_before,
+    unrenewed_lease_is_lost_exactly_at_deadline,
     an_expired_lock_is_free_for_others,
-    a_watchdog_keeps_it_for_longer_than_three_ttls,
+    watchdog_keeps_lease_beyond_three_ttls,
     a_watchdog_notices_that_the_keys_are_gone,
-    max_hold_ends_it_in_spite_of_the_watchdog,
+    max_hold_ends_lease_despite_watchdog,
     max_hold_may_be_shorter_than_the_ttl,
-    a_cancellation_token_is_cancelled_when_the_lease_ends,
+    cancellation_token_fires_when_lease_ends,
 ];
 
-async fn without_a_watchdog_it_is_lost_at_the_deadline_and_not_before(world: &World) {
+async fn unrenewed_lease_is_lost_exactly_at_deadline(world: &World) {
     let request = short(world.lock("job").await).watchdog(false);
     let lease = request.acquire().await.unwrap();
     let deadline = lease.deadline();
@@ -52,7 +52,7 @@ async fn without_a_watchdog_it_is_lost_at_the_deadline_and_not_before(world: &Wo
     assert_eq!(lost.reason, LossReason::Expired { last_failure: None });
 }
 
-async fn a_cancellation_token_is_cancelled_when_the_lease_ends(world: &World) {
+async fn cancellation_token_fires_when_lease_ends(world: &World) {
     let short_lived = short(world.lock("job").await).watchdog(false);
     let lost = short_lived.acquire().await.unwrap();
     let token = lost.cancellation_token();
@@ -80,7 +80,7 @@ async fn an_expired_lock_is_free_for_others(world: &World) {
     assert_eq!(next.release().await, ReleaseOutcome::Released);
 }
 
-async fn a_watchdog_keeps_it_for_longer_than_three_ttls(world: &World) {
+async fn watchdog_keeps_lease_beyond_three_ttls(world: &World) {
     let ttl = Duration::from_secs(3);
     let other = world.redlock().await;
     let resource = world.resource("job");
@@ -130,7 +130,7 @@ async fn a_watchdog_notices_that_the_keys_are_gone(world: &World) {
     assert_eq!(world.copies(&resource).await, 0);
 }
 
-async fn max_hold_ends_it_in_spite_of_the_watchdog(world: &World) {
+async fn max_hold_ends_lease_despite_watchdog(world: &World) {
     let resource = world.resource("job");
     let most = SHORT * 3 / 2;
     let before = Instant::now();

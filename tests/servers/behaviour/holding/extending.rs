@@ -8,16 +8,16 @@ use crate::behaviour::world::{World, behaviours, short};
 use common::eventually;
 
 behaviours![
-    extending_moves_the_deadline_and_the_expiry_on_the_nodes,
+    extend_moves_deadline_and_key_expiry,
     extending_never_shortens,
-    extending_after_the_keys_are_gone_is_a_loss_at_once_and_does_not_bring_them_back,
-    extending_after_a_takeover_is_a_loss_and_leaves_the_stranger_alone,
+    extend_without_keys_is_loss_and_restores_nothing,
+    extend_after_takeover_is_loss_and_keeps_new_key,
     extending_after_the_deadline_is_a_loss,
 ];
 
 const TTL: Duration = Duration::from_secs(30);
 
-async fn extending_moves_the_deadline_and_the_expiry_on_the_nodes(world: &World) {
+async fn extend_moves_deadline_and_key_expiry(world: &World) {
     let resource = world.resource("job");
     let lease = world.hold(&resource, TTL).await;
     let acquired_until = lease.deadline();
@@ -48,7 +48,7 @@ async fn extending_never_shortens(world: &World) {
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
 
-async fn extending_after_the_keys_are_gone_is_a_loss_at_once_and_does_not_bring_them_back(world: &World) {
+async fn extend_without_keys_is_loss_and_restores_nothing(world: &World) {
     let resource = world.resource("job");
     let lease = world.hold(&resource, TTL).await;
     world.delete(&resource).await;
@@ -68,7 +68,7 @@ async fn extending_after_the_keys_are_gone_is_a_loss_at_once_and_does_not_bring_
     assert_eq!(world.copies(&resource).await, 0);
 }
 
-async fn extending_after_a_takeover_is_a_loss_and_leaves_the_stranger_alone(world: &World) {
+async fn extend_after_takeover_is_loss_and_keeps_new_key(world: &World) {
     let resource = world.resource("job");
     let lease = world.hold(&resource, TTL).await;
     world

@@ -7,7 +7,7 @@ use quorlock::{AcquireError, Lease, LockRequest, Redlock, ReleaseOutcome};
 use crate::behaviour::world::{World, behaviours};
 
 behaviours![
-    a_lock_that_is_released_early_stays_for_its_minimum,
+    early_release_keeps_lock_until_min_hold,
     a_lock_that_was_held_for_its_minimum_is_deleted,
     a_waiter_gets_the_lock_when_the_minimum_is_over,
     a_detached_lease_keeps_its_minimum,
@@ -25,7 +25,7 @@ async fn held(world: &World, resource: &str, min_hold: Duration) -> Lease {
     lease.unwrap()
 }
 
-async fn a_lock_that_is_released_early_stays_for_its_minimum(world: &World) {
+async fn early_release_keeps_lock_until_min_hold(world: &World) {
     let least = world.ttl() / 2;
     for is_dropped in [false, true] {
         let resource = world.resource("job");

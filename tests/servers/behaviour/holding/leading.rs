@@ -9,7 +9,7 @@ use common::{PATIENCE, eventually};
 
 behaviours![
     observers_see_each_term,
-    the_term_is_known_without_counters_and_belongs_to_its_leader,
+    term_without_counters_belongs_to_its_leader,
 ];
 
 on_own_nodes![without_a_quorum_the_leader_is_unknown,];
@@ -49,7 +49,7 @@ async fn observers_see_each_term(world: &World) {
         .unwrap_err();
 }
 
-async fn the_term_is_known_without_counters_and_belongs_to_its_leader(world: &World) {
+async fn term_without_counters_belongs_to_its_leader(world: &World) {
     let name = &world.resource("cron");
     let redlock = world.redlock().await;
     let election = redlock.election(name);

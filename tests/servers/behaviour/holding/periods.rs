@@ -13,10 +13,10 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 behaviours![
     work_is_done_by_the_first_that_succeeds,
-    a_mark_on_one_node_counts_and_is_set_on_the_others,
+    mark_on_one_node_counts_and_is_copied,
     marks_of_other_periods_do_not_count,
-    a_late_process_neither_repeats_work_nor_undoes_a_mark,
-    without_the_lock_nothing_is_known_and_nothing_is_marked,
+    late_process_neither_repeats_work_nor_undoes_mark,
+    marks_cannot_be_read_or_set_without_lock,
     a_mark_is_listed_and_deleted,
 ];
 
@@ -59,7 +59,7 @@ async fn work_is_done_by_the_first_that_succeeds(world: &World) {
     assert!(refused.unwrap_err().to_string().contains("a period of 0ns"));
 }
 
-async fn a_mark_on_one_node_counts_and_is_set_on_the_others(world: &World) {
+async fn mark_on_one_node_counts_and_is_copied(world: &World) {
     let resource = world.resource("report");
     let lease = world.hold(&resource, world.ttl()).await;
     let period = this_year();
@@ -106,7 +106,7 @@ async fn marks_of_other_periods_do_not_count(world: &World) {
 }
 
 /// A process that waited from last year finds what was done meanwhile.
-async fn a_late_process_neither_repeats_work_nor_undoes_a_mark(world: &World) {
+async fn late_process_neither_repeats_work_nor_undoes_mark(world: &World) {
     let resource = world.resource("report");
     let lease = world.hold(&resource, world.ttl()).await;
     let now = this_year();
@@ -123,7 +123,7 @@ async fn a_late_process_neither_repeats_work_nor_undoes_a_mark(world: &World) {
     }
 }
 
-async fn without_the_lock_nothing_is_known_and_nothing_is_marked(world: &World) {
+async fn marks_cannot_be_read_or_set_without_lock(world: &World) {
     let resource = world.resource("report");
     let lease = world.hold(&resource, world.ttl()).await;
     world.delete(&resource).await;

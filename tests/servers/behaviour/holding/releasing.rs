@@ -12,16 +12,16 @@ use crate::behaviour::world::{SHORT, World, behaviours, short};
 const LONG: Duration = Duration::from_secs(3_600);
 
 behaviours![
-    released_after_its_key_was_deleted_it_was_already_gone,
-    taken_over_it_was_already_gone_and_the_strangers_key_stays,
+    release_of_deleted_key_is_already_gone,
+    release_after_takeover_keeps_new_key,
     a_minority_without_the_key_does_not_matter,
     a_release_is_not_a_loss,
     a_release_goes_on_when_nobody_waits_for_it,
-    shutdown_waits_for_clean_ups_and_then_refuses_locks,
-    shutdown_waits_for_no_future_that_nobody_polls,
+    shutdown_awaits_cleanup_then_refuses_locks,
+    shutdown_does_not_wait_for_unpolled_futures,
 ];
 
-async fn released_after_its_key_was_deleted_it_was_already_gone(world: &World) {
+async fn release_of_deleted_key_is_already_gone(world: &World) {
     let resource = world.resource("job");
     let lease = world.hold(&resource, LONG).await;
     world.delete(&resource).await;
@@ -29,7 +29,7 @@ async fn released_after_its_key_was_deleted_it_was_already_gone(world: &World) {
     assert_eq!(world.copies(&resource).await, 0);
 }
 
-async fn taken_over_it_was_already_gone_and_the_strangers_key_stays(world: &World) {
+async fn release_after_takeover_keeps_new_key(world: &World) {
     let (resource, other) = (world.resource("job"), world.resource("job"));
     let (first, second) = (world.redlock().await, world.redlock().await);
     let mut leases = Vec::new();
@@ -101,7 +101,7 @@ async fn a_release_goes_on_when_nobody_waits_for_it(world: &World) {
     world.gone(&resource).await;
 }
 
-async fn shutdown_waits_for_clean_ups_and_then_refuses_locks(world: &World) {
+async fn shutdown_awaits_cleanup_then_refuses_locks(world: &World) {
     let redlock = world.redlock().await;
     let resources: Vec<String> = (0..5).map(|_| world.resource("job")).collect();
     for resource in &resources {
@@ -123,7 +123,7 @@ async fn shutdown_waits_for_clean_ups_and_then_refuses_locks(world: &World) {
 }
 
 /// `select!` on `&mut future` may leave such a future behind.
-async fn shutdown_waits_for_no_future_that_nobody_polls(world: &World) {
+async fn shutdown_does_not_wait_for_unpolled_futures(world: &World) {
     let redlock = world.redlock().await;
     let lock = |resource: &str| {
         let lock = redlock.lock(resource).ttl(world.ttl());

@@ -13,14 +13,14 @@ use common::PATIENCE;
 
 behaviours![
     it_gives_the_output_and_releases,
-    it_does_not_start_without_the_lock,
-    it_renews_while_the_work_runs,
-    it_cancels_the_work_before_the_deadline_when_the_keys_vanish,
+    run_does_not_start_without_lock,
+    run_renews_while_work_runs,
+    run_cancels_work_when_keys_vanish,
     dropping_the_run_drops_the_work_and_releases,
     work_that_panics_leaves_no_key,
-    work_that_may_fail_gives_one_result,
-    it_reports_a_loss_that_its_release_finds,
-    it_reports_work_that_blocked_its_thread_beyond_the_deadline,
+    fallible_work_gives_flat_result,
+    run_reports_loss_found_at_release,
+    run_reports_work_blocking_past_deadline,
 ];
 
 async fn it_gives_the_output_and_releases(world: &World) {
@@ -38,7 +38,7 @@ async fn it_gives_the_output_and_releases(world: &World) {
     world.gone(&resource).await;
 }
 
-async fn work_that_may_fail_gives_one_result(world: &World) {
+async fn fallible_work_gives_flat_result(world: &World) {
     type Outcome = Result<u8, Box<dyn std::error::Error + Send + Sync>>;
     let resource = &world.resource("job");
     let redlock = world.redlock().await;
@@ -58,7 +58,7 @@ async fn work_that_may_fail_gives_one_result(world: &World) {
     assert!(refused.unwrap_err().is::<RunError>());
 }
 
-async fn it_does_not_start_without_the_lock(world: &World) {
+async fn run_does_not_start_without_lock(world: &World) {
     let resource = world.resource("job");
     let redlock = world.redlock().await;
     let _lease = redlock.lock(resource.as_str()).acquire().await.unwrap();
@@ -77,7 +77,7 @@ async fn it_does_not_start_without_the_lock(world: &World) {
     assert!(!started.load(Ordering::Relaxed));
 }
 
-async fn it_renews_while_the_work_runs(world: &World) {
+async fn run_renews_while_work_runs(world: &World) {
     let ttl = Duration::from_secs(3);
     let redlock = world.redlock().await;
     let outcome = redlock
@@ -100,7 +100,7 @@ impl Drop for Dropped {
     }
 }
 
-async fn it_cancels_the_work_before_the_deadline_when_the_keys_vanish(world: &World) {
+async fn run_cancels_work_when_keys_vanish(world: &World) {
     let resource = world.resource("job");
     let redlock = world.redlock().await;
     let (dropped, when) = oneshot::channel();
@@ -170,7 +170,7 @@ async fn work_that_panics_leaves_no_key(world: &World) {
     world.gone(&resource).await;
 }
 
-async fn it_reports_a_loss_that_its_release_finds(world: &World) {
+async fn run_reports_loss_found_at_release(world: &World) {
     let resource = &world.resource("job");
     // Without a watchdog, only the release can notice.
     let request = world.redlock().await.lock(resource).watchdog(false);
@@ -186,7 +186,7 @@ async fn it_reports_a_loss_that_its_release_finds(world: &World) {
     assert!(matches!(lost.reason, LossReason::Gone(_)), "{lost}");
 }
 
-async fn it_reports_work_that_blocked_its_thread_beyond_the_deadline(world: &World) {
+async fn run_reports_work_blocking_past_deadline(world: &World) {
     let request = short(world.lock("job").await).watchdog(false);
     let outcome = request
         .run(async |lease| {

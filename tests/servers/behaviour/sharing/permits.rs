@@ -12,7 +12,7 @@ use super::{joined, left};
 use crate::behaviour::world::{World, behaviours, in_one_world, short};
 
 behaviours![
-    each_permit_has_one_holder_and_a_released_one_is_found,
+    permits_are_exclusive_and_reused,
     tasks_of_two_clients_never_exceed_the_permits,
     a_dead_holders_permit_passes_on,
 ];
@@ -20,11 +20,11 @@ behaviours![
 in_one_world![
     a_name_is_a_lock_or_a_semaphore,
     wrong_limits_send_nothing,
-    of_different_limits_the_largest_holds,
+    largest_of_different_limits_applies,
     a_scope_has_one_permit,
 ];
 
-async fn each_permit_has_one_holder_and_a_released_one_is_found(world: &World) {
+async fn permits_are_exclusive_and_reused(world: &World) {
     let (name, one, other) = (
         &world.resource("exports"),
         world.redlock().await,
@@ -154,7 +154,7 @@ async fn wrong_limits_send_nothing(world: &World) {
     assert_eq!(world.copies(name).await, 0);
 }
 
-async fn of_different_limits_the_largest_holds(world: &World) {
+async fn largest_of_different_limits_applies(world: &World) {
     let (name, redlock) = (&world.resource("exports"), world.redlock().await);
     let small = joined(world, redlock.semaphore(name, 1)).await;
     let large = joined(world, redlock.semaphore(name, 2)).await;

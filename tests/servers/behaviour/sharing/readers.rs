@@ -13,21 +13,21 @@ use crate::behaviour::world::{World, behaviours, in_one_world, in_worlds, short}
 
 behaviours![
     readers_hold_together_and_a_writer_alone,
-    a_waiting_writer_keeps_new_readers_out_until_it_gives_up,
-    a_dead_readers_entry_expires_while_another_is_renewed,
+    waiting_writer_blocks_new_readers_until_cancelled,
+    dead_reader_expires_while_another_renews,
 ];
 
 in_one_world![
-    a_scope_reads_again_and_does_not_upgrade,
+    scope_reenters_read_lock_but_does_not_upgrade,
     an_operator_sees_each_reader_and_breaks_one,
-    work_is_not_done_once_by_readers,
+    readers_cannot_run_once,
 ];
 
 // A quorum must keep the entry, and external nodes may have none to spare.
-in_worlds!(run_shared a_detached_reader_is_healed_as_a_reader; n3, n3_mock;);
+in_worlds!(run_shared detached_reader_is_repaired_as_reader; n3, n3_mock;);
 
 // Each change rewrites the group, so a full one would hold up the tests that share its servers.
-in_worlds!(run_alone a_full_group_refuses_a_reader_and_stays_as_it_is; n1;);
+in_worlds!(run_alone reader_limit_rejects_without_side_effects; n1;);
 
 async fn readers_hold_together_and_a_writer_alone(world: &World) {
     let (name, one, other) = (
@@ -73,7 +73,7 @@ async fn readers_hold_together_and_a_writer_alone(world: &World) {
     world.gone(name).await;
 }
 
-async fn a_waiting_writer_keeps_new_readers_out_until_it_gives_up(world: &World) {
+async fn waiting_writer_blocks_new_readers_until_cancelled(world: &World) {
     let (name, redlock) = (&world.resource("catalog"), world.redlock().await);
     let reader = joined(world, redlock.lock(name).shared()).await;
     let writer = tokio::spawn(world.redlock().await.lock(name).forever().acquire());
@@ -89,7 +89,7 @@ async fn a_waiting_writer_keeps_new_readers_out_until_it_gives_up(world: &World)
     world.gone(name).await;
 }
 
-async fn a_dead_readers_entry_expires_while_another_is_renewed(world: &World) {
+async fn dead_reader_expires_while_another_renews(world: &World) {
     let (name, redlock) = (&world.resource("catalog"), world.redlock().await);
     let living = joined(world, redlock.lock(name).shared()).await;
     let dead = short(redlock.lock(name).shared())
@@ -108,7 +108,7 @@ async fn a_dead_readers_entry_expires_while_another_is_renewed(world: &World) {
     world.gone(name).await;
 }
 
-async fn a_scope_reads_again_and_does_not_upgrade(world: &World) {
+async fn scope_reenters_read_lock_but_does_not_upgrade(world: &World) {
     let (name, redlock) = (&world.resource("catalog"), world.redlock().await);
     let scope = redlock.scope();
     let outer = joined(world, scope.lock(name).shared()).await;
@@ -191,7 +191,7 @@ async fn an_operator_sees_each_reader_and_breaks_one(world: &World) {
     world.gone(name).await;
 }
 
-async fn a_detached_reader_is_healed_as_a_reader(world: &World) {
+async fn detached_reader_is_repaired_as_reader(world: &World) {
     let (name, redlock) = (&world.resource("catalog"), world.redlock().await);
     let lease = joined(world, redlock.lock(name).shared()).await;
     let (token, handle) = (lease.read_token(), lease.detach().unwrap().to_string());
@@ -214,7 +214,7 @@ async fn a_detached_reader_is_healed_as_a_reader(world: &World) {
     world.gone(name).await;
 }
 
-async fn a_full_group_refuses_a_reader_and_stays_as_it_is(world: &World) {
+async fn reader_limit_rejects_without_side_effects(world: &World) {
     let (name, redlock) = (&world.resource("catalog"), world.redlock().await);
     let request = redlock
         .lock(name)
@@ -237,7 +237,7 @@ async fn a_full_group_refuses_a_reader_and_stays_as_it_is(world: &World) {
     world.gone(name).await;
 }
 
-async fn work_is_not_done_once_by_readers(world: &World) {
+async fn readers_cannot_run_once(world: &World) {
     let (name, redlock) = (&world.resource("job"), world.redlock().await);
     for request in [redlock.lock(name).shared(), redlock.semaphore(name, 2)] {
         let once = request.run_once_per(Duration::from_secs(60), async |_| Ok::<_, RunError>(()));

@@ -53,7 +53,7 @@ async fn change_to(list: &[usize]) {
 }
 
 #[tokio::test]
-async fn a_node_is_replaced_by_a_server_with_another_address() {
+async fn node_is_replaced_at_another_address() {
     change_to(&[0, 1, 3]).await;
 }
 

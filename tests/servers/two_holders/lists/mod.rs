@@ -94,28 +94,28 @@ async fn five_nodes_first_then_three() {
 }
 
 #[tokio::test]
-async fn five_nodes_first_then_five_with_another_one() {
+async fn five_nodes_then_list_with_one_replaced() {
     second_is_refused(&[0, 1, 2, 3, 4], &[0, 1], Absence::Stopped, &[0, 1, 2, 3, 5]).await;
 }
 
 #[tokio::test]
-async fn five_nodes_with_another_one_first() {
+async fn list_with_one_replaced_then_five_nodes() {
     second_is_refused(&[0, 1, 2, 3, 5], &[0, 1], Absence::Killed, &[0, 1, 2, 3, 4]).await;
 }
 
 #[tokio::test]
-async fn the_first_three_of_five_nodes_first_then_the_last_three() {
+async fn first_three_nodes_then_last_three() {
     second_is_refused(&[0, 1, 2], &[2], Absence::Killed, &[2, 3, 4]).await;
 }
 
 #[tokio::test]
-async fn the_last_three_of_five_nodes_first_then_the_first_three() {
+async fn last_three_nodes_then_first_three() {
     second_is_refused(&[2, 3, 4], &[2], Absence::Stopped, &[0, 1, 2]).await;
 }
 
 /// A node that was away at the first client's start does not help the second client, either.
 #[tokio::test]
-async fn three_nodes_of_which_one_is_away_from_the_start_then_five() {
+async fn three_nodes_with_one_down_then_five() {
     let testbed = Testbed::start(5).await.unwrap();
     let (ours, theirs) = (urls(&testbed, &[0, 1, 2]), urls(&testbed, &[0, 1, 2, 3, 4]));
     let holders = Holders::default();
@@ -131,7 +131,7 @@ async fn three_nodes_of_which_one_is_away_from_the_start_then_five() {
 
 /// The only common node is away at first. Once it is back, one client is refused.
 #[tokio::test]
-async fn lists_that_meet_while_both_run() {
+async fn conflict_is_found_when_shared_node_returns() {
     let testbed = Testbed::start(5).await.unwrap();
     let lists = [urls(&testbed, &[0, 1, 2]), urls(&testbed, &[2, 3, 4])];
     testbed.nodes()[2].kill().await.unwrap();

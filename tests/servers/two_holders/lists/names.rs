@@ -59,16 +59,16 @@ async fn in_turns(event: Event) {
 }
 
 #[tokio::test]
-async fn with_a_node_that_restarts() {
+async fn aliased_lists_survive_restart() {
     in_turns(Event::Restart(Data::Keep)).await;
 }
 
 #[tokio::test]
-async fn with_a_node_that_comes_back_empty() {
+async fn aliased_lists_survive_restart_without_data() {
     in_turns(Event::Restart(Data::Wipe)).await;
 }
 
 #[tokio::test]
-async fn with_a_node_that_is_flushed() {
+async fn aliased_lists_survive_flush() {
     in_turns(Event::Flush).await;
 }

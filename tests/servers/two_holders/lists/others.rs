@@ -34,7 +34,7 @@ async fn an_idle_client_cannot_connect_to_restarted_nodes() {
 }
 
 #[tokio::test]
-async fn a_client_with_a_wrong_list_waits_without_registering_it() {
+async fn client_with_wrong_list_does_not_register() {
     let testbed = Testbed::start(3).await.unwrap();
     for node in testbed.nodes() {
         node.restart(Data::Wipe).await.unwrap();
@@ -63,7 +63,7 @@ async fn a_client_with_a_wrong_list_waits_without_registering_it() {
 }
 
 #[tokio::test]
-async fn a_long_registration_ends_with_its_client_unless_a_lease_stays() {
+async fn long_registration_ends_unless_lease_remains() {
     let testbed = Testbed::start(3).await.unwrap();
     let builder = || Redlock::builder().urls(testbed.urls()).connect_timeout(PATIENCE);
     let _usual = builder().connect().await.unwrap();

@@ -369,7 +369,7 @@ async fn each_attempt_has_a_token_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn for_ever_sits_out_a_holder_but_not_an_outage() {
+async fn forever_waits_for_holder_but_not_outage() {
     let nodes = scripted_nodes(3, |_, _| {
         at_once(Err(Fault::Disconnected {
             reason: "gone".into(),

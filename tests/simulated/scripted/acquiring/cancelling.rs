@@ -53,7 +53,7 @@ async fn an_acquire_dropped_at_any_poll_leaves_nothing() {
 
 /// The future is kept and not polled again; the shutdown ends it (L3).
 #[tokio::test(start_paused = true)]
-async fn an_acquire_kept_at_any_poll_leaves_nothing_after_a_shutdown() {
+async fn shutdown_cleans_up_unpolled_acquire() {
     for polls in 0.. {
         let servers = servers();
         let manager = redlock(&servers, Redlock::builder().ttl(TTL));
@@ -72,7 +72,7 @@ async fn an_acquire_kept_at_any_poll_leaves_nothing_after_a_shutdown() {
 
 /// The second round raises counters (F3).
 #[tokio::test(start_paused = true)]
-async fn an_acquire_dropped_while_counters_are_raised_leaves_nothing() {
+async fn acquire_dropped_during_raise_leaves_nothing() {
     let mut raised = 0;
     for polls in 0.. {
         let servers = servers();
@@ -131,7 +131,7 @@ async fn a_release_dropped_at_any_poll_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_extension_dropped_at_any_poll_leaves_the_lease_as_it_was() {
+async fn dropped_extension_leaves_lease_unchanged() {
     for polls in 0.. {
         let servers = servers();
         let manager = redlock(&servers, Redlock::builder().ttl(TTL).watchdog(false));
@@ -172,7 +172,7 @@ async fn a_run_dropped_at_any_poll_leaves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_dropped_at_any_poll_lets_the_clean_ups_go_on() {
+async fn dropped_shutdown_lets_cleanup_continue() {
     for polls in 0..5 {
         let servers = servers();
         let manager = redlock(&servers, Redlock::builder().ttl(TTL));

@@ -66,7 +66,7 @@ async fn equal_counters_need_one_round() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_are_behind_are_raised_before_the_lock_is_won() {
+async fn lagging_counters_are_raised_before_success() {
     let plans = vec![
         at_once(granted(7)),
         at_once(granted(3)),
@@ -99,7 +99,7 @@ async fn matching_late_grant_completes_the_quorum() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_grant_that_is_ahead_is_counted_only_where_it_is_needed() {
+async fn late_higher_grant_counts_only_if_needed() {
     // Whether the node that is behind can be raised.
     for (obeys, issued) in [(true, 7), (false, 9)] {
         let plans = vec![
@@ -137,7 +137,7 @@ async fn a_node_that_does_not_answer_a_raise_does_not_count() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_that_cannot_be_certified_gives_no_lease_and_is_cleaned_up() {
+async fn uncertified_token_fails_and_is_cleaned_up() {
     let too_low = Ok(Reply::Raised { counter: token(6) });
     for (answer, held) in [
         (at_once(Ok(Reply::Missing)), true),
@@ -171,7 +171,7 @@ async fn a_token_that_cannot_be_certified_gives_no_lease_and_is_cleaned_up() {
 
 /// The lease's deadline also limits the round that raises counters (A5).
 #[tokio::test(start_paused = true)]
-async fn a_token_that_comes_too_late_is_none() {
+async fn token_certified_after_deadline_is_rejected() {
     let budget = ms(900);
     for (after, valid) in [(600, true), (900, false)] {
         let plans = vec![
@@ -233,7 +233,7 @@ async fn implausible_counter_fails_only_its_node() {
 
 /// Late grants with smaller counters do not prolong the second round.
 #[tokio::test(start_paused = true)]
-async fn a_second_round_takes_a_budget_at_most() {
+async fn raise_round_is_bounded_by_request_timeout() {
     let late_grant = |after| Plan::Answer(ms(after), granted(3));
     let plans = vec![
         at_once(granted(7)),
@@ -286,7 +286,7 @@ async fn a_grant_makes_all_counters_equal() {
 
 /// Counters that are above the current time are only incremented. They agree again once the time has passed them (F1, F5).
 #[tokio::test(start_paused = true)]
-async fn counters_that_are_ahead_agree_once_the_time_has_passed_them() {
+async fn high_counters_converge_when_time_passes_them() {
     let ahead = servers([1], 0)[0].with_keyspace(|keyspace| keyspace.now as u64) + 1_000_000;
     let servers = servers([4, 2, 20].map(|more| ahead + more), 10);
     let manager = redlock(&servers, Redlock::builder());

@@ -57,7 +57,7 @@ async fn nested_work_dropped_at_any_poll_leaves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_longest_ttl_and_any_watchdog_hold() {
+async fn nested_leases_use_longest_ttl_and_any_watchdog() {
     let scope = manager(&servers(3)).scope();
     let lock = async |ttl, watchdog| {
         scope
@@ -77,7 +77,7 @@ async fn the_longest_ttl_and_any_watchdog_hold() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_extension_counts_with_the_ttl_that_it_was_sent_with() {
+async fn extension_uses_ttl_it_was_sent_with() {
     let nodes = scripted_nodes(3, |_, action| match action {
         Action::Extend { ttl, .. } if ttl > ms(1_000) => Plan::Never,
         action => Plan::Answer(ms(10), Ok(yes(action))),
@@ -122,7 +122,7 @@ async fn waiting_multi_lock_does_not_own_the_scopes_locks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_under_a_lost_lease_gets_no_new_token_from_its_scope() {
+async fn lost_lease_gets_no_new_token_from_scope() {
     let scope = manager(&servers(3)).scope();
     let lost = scope.lock("x").watchdog(false).acquire().await.unwrap();
     sleep(lost.ttl()).await;
@@ -133,7 +133,7 @@ async fn work_under_a_lost_lease_gets_no_new_token_from_its_scope() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nested_work_that_is_cancelled_leaves_the_outer_lease_its_time() {
+async fn cancelled_nested_work_keeps_outer_deadline() {
     let scope = manager(&servers(3)).scope();
     let outer = scope.lock("x").max_hold(ms(1_000)).acquire().await.unwrap();
     scope.lock("x").run(|_| sleep(ms(5_000))).await.unwrap_err();

@@ -57,7 +57,7 @@ async fn half_way(
 }
 
 #[tokio::test(start_paused = true)]
-async fn free_resources_take_one_round_trip_however_many_they_are() {
+async fn free_resources_take_one_round_trip() {
     for count in [1, 2, 8, 64] {
         let (manager, began) = (manager(&servers(5)), Instant::now());
         let lease = manager
@@ -115,7 +115,7 @@ async fn unpolled_multi_lock_expires_and_starts_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_ttl_and_both_limits_of_the_hold_count_from_the_last_attempt() {
+async fn ttl_and_hold_limits_count_from_last_attempt() {
     let complete = async |servers: &[Arc<Server>], set: fn(LockRequest<Several>) -> LockRequest<Several>| {
         let (acquiring, b) = half_way(servers, set).await;
         drop(b);
@@ -178,7 +178,7 @@ async fn multi_lock_gets_resources_that_are_never_free_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn philosophers_all_eat() {
+async fn dining_philosophers_do_not_starve() {
     for seed in 0..5 {
         fastrand::seed(seed);
         let servers = scattered(seed, 500..=8_000, None);

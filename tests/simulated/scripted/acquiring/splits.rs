@@ -13,7 +13,7 @@ use crate::scripted::waiting::crowd::{manager, scattered};
 
 /// Two contenders have two grants each. The fifth node could decide, but it hangs, and is not waited for.
 #[tokio::test(start_paused = true)]
-async fn a_hung_node_does_not_delay_attempts_that_split_the_votes() {
+async fn hung_node_does_not_delay_split_vote() {
     let mut won = 0;
     for seed in 0..50 {
         fastrand::seed(seed);

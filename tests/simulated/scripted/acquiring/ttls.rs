@@ -21,7 +21,7 @@ async fn hold(request: LockRequest, millis: u64) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_expected_hold_gets_a_ttl_that_covers_it_or_an_error() {
+async fn expected_hold_gets_covering_ttl_or_error() {
     for (expected, ttl) in [(0, 2_000), (1_500, 6_500), (20_000, 30_000)] {
         assert_eq!(hold(request(1).expected_hold(ms(expected)), 0).await, ms(ttl));
     }
@@ -64,7 +64,7 @@ async fn the_history_of_a_label_gives_a_ttl_within_bounds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ttl_that_is_too_short_is_warned_of_once_for_each_label() {
+async fn short_ttl_warns_once_per_label() {
     let (log, _guard) = Log::start();
     let warnings = || log.text().matches("held for most of its TTL").count();
     let request = request(1).ttl(ms(1_000));

@@ -9,7 +9,7 @@ use super::{NEW, Network, OLD, TTL, addresses, carry_out};
 use crate::scripted::nodes::ms;
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_moves_to_the_new_nodes_and_is_handed_over_there() {
+async fn lease_moves_to_new_nodes_and_is_handed_over() {
     let network = Network::new();
     let (holder, other) = (network.follower(), network.follower());
     let lease = holder.lock("r").acquire().await.unwrap();
@@ -64,7 +64,7 @@ async fn the_first_call_under_a_joint_view_succeeds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn under_a_joint_view_neither_list_alone_grants_or_renews() {
+async fn joint_view_needs_both_lists_to_grant_or_renew() {
     for (cut_off, fencing) in [([0, 1], true), ([0, 1], false), ([3, 4], true), ([3, 4], false)] {
         let network = Network::new();
         network.begin(&NEW).await.unwrap();
@@ -92,7 +92,7 @@ async fn a_contender_sets_no_keys_on_new_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_new_list_waits_until_leases_of_the_old_one_have_ended() {
+async fn new_list_waits_for_old_leases() {
     let network = Network::new();
     let old = network.client(&OLD);
     let lease = old.lock("r").acquire().await.unwrap();
@@ -145,7 +145,7 @@ async fn tokens_rise_across_a_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pinned_set_leaves_an_emptied_node_out_until_a_change_admits_it() {
+async fn pinned_set_excludes_emptied_node_until_change() {
     for is_pinned in [false, true] {
         let network = Network::new();
         carry_out(network.proposer().pin(is_pinned), &[0, 1, 3])
@@ -163,7 +163,7 @@ async fn a_pinned_set_leaves_an_emptied_node_out_until_a_change_admits_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn keys_that_an_undone_change_has_left_end_no_lease() {
+async fn keys_left_by_undone_change_end_no_lease() {
     let network = Network::new();
     let client = network.follower();
     network.begin(&NEW).await.unwrap();

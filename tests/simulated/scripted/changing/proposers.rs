@@ -58,7 +58,7 @@ async fn a_change_that_is_killed_at_any_request_is_finished_or_undone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_changes_at_once_one_wins_and_the_other_is_told() {
+async fn only_one_of_two_concurrent_changes_wins() {
     for seed in 0..200 {
         fastrand::seed(seed);
         let network = Network::new();
@@ -77,7 +77,7 @@ async fn of_two_changes_at_once_one_wins_and_the_other_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_finish_needs_both_lists_and_an_undo_only_the_old_one() {
+async fn finish_needs_both_lists_and_undo_only_old() {
     for cut_off in [[0, 1], [3, 4]] {
         let network = Network::new();
         assert!(network.without(&cut_off).begin(&NEW).await.is_err() && network.views().is_empty());
@@ -98,7 +98,7 @@ async fn a_finish_needs_both_lists_and_an_undo_only_the_old_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_were_emptied_during_a_change_end_it_only_by_force() {
+async fn emptied_members_need_force_to_end_change() {
     let network = Network::new();
     network.begin(&NEW).await.unwrap();
     network.servers[..2].iter().for_each(|server| server.begin_anew());
@@ -114,7 +114,7 @@ async fn members_that_were_emptied_during_a_change_end_it_only_by_force() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forced_change_waits_for_the_leases_of_a_lost_majority() {
+async fn forced_change_waits_for_old_leases() {
     for lost in [&OLD[..2], &OLD] {
         let network = Network::new();
         let lease = network.follower().lock("r").acquire().await.unwrap();
@@ -126,7 +126,7 @@ async fn a_forced_change_waits_for_the_leases_of_a_lost_majority() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_begins_when_new_nodes_are_past_their_guard() {
+async fn change_waits_for_guard_of_new_nodes() {
     let network = Network::new();
     network.servers[3].begin_anew();
     let started = Instant::now();
@@ -135,7 +135,7 @@ async fn a_change_begins_when_new_nodes_are_past_their_guard() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_change_is_finished_while_tokens_are_far_ahead_of_the_clocks() {
+async fn finish_is_refused_if_tokens_are_far_ahead() {
     let network = Network::new();
     let now = network.nodes()[0].clock().unwrap();
     network.servers[1].set_counter("quorlock:r", now + 60_000_000);
@@ -151,7 +151,7 @@ async fn no_change_is_finished_while_tokens_are_far_ahead_of_the_clocks() {
 
 /// A counter that follows the clock is at its node's present time.
 #[tokio::test(start_paused = true)]
-async fn old_clocks_may_be_ahead_by_as_much_as_the_wait_makes_up() {
+async fn finish_tolerates_clock_lead_covered_by_wait() {
     for (ahead, finishes) in [(ms(0), true), (ms(900), true), (TTL, true), (2 * TTL, false)] {
         let network = Network::new();
         let clock = || network.nodes()[3].clock().unwrap();
@@ -171,7 +171,7 @@ async fn old_clocks_may_be_ahead_by_as_much_as_the_wait_makes_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn counters_that_follow_the_clock_during_a_long_transfer_are_not_ahead() {
+async fn counters_rising_during_transfer_allow_finish() {
     let network = Network::new();
     *network.faults.page_time.lock().unwrap() = ms(500);
     let grants = async {
@@ -206,7 +206,7 @@ async fn a_node_of_another_set_is_not_added() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_the_proposer_may_not_ask_are_not_replaced_by_force() {
+async fn force_keeps_members_proposer_may_not_contact() {
     let network = Network::new();
     network.change(&NEW).await.unwrap();
     let known = Arc::new(network.nodes()[..3].to_vec());
@@ -216,7 +216,7 @@ async fn members_that_the_proposer_may_not_ask_are_not_replaced_by_force() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_finish_beside_a_begin_returns_no_joint_view() {
+async fn finish_racing_begin_returns_no_joint_view() {
     for delay in 0..40 {
         let network = Network::new();
         let finish = async {

@@ -190,7 +190,7 @@ async fn a_replacement_has_a_way_out_of_each_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forced_step_takes_marks_and_tokens_from_the_abandoned_nodes_and_waits_for_their_leases() {
+async fn force_copies_old_data_and_waits_for_leases() {
     for target in [None, Some([0, 1, 2]), Some([1, 2, 4])] {
         let network = Network::new();
         network.begin(&[3]).await.unwrap();
@@ -220,7 +220,7 @@ async fn a_forced_step_takes_marks_and_tokens_from_the_abandoned_nodes_and_waits
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_finish_copies_the_marks_of_a_member_with_a_new_incarnation() {
+async fn finish_copies_marks_from_new_incarnation() {
     let network = Network::new();
     network.mark(0);
     network.begin(&NEW).await.unwrap();
@@ -230,7 +230,7 @@ async fn a_finish_copies_the_marks_of_a_member_with_a_new_incarnation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forced_change_stops_at_a_node_whose_marks_cannot_be_read() {
+async fn forced_change_stops_at_unreadable_marks() {
     let network = Network::new();
     network.cut_off(&[0, 1]);
     *network.faults.page_time.lock().unwrap() = 100 * TTL;
@@ -273,7 +273,7 @@ async fn force_takes_nodes_that_have_left_another_set() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_force_is_advised_or_used_while_the_new_nodes_may_not_be_asked() {
+async fn force_is_unused_if_new_nodes_are_off_limits() {
     let network = Network::new();
     network.begin(&NEW).await.unwrap();
     network.suffer(&OLD, Fate::Emptied(2));

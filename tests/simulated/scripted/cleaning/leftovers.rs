@@ -82,7 +82,7 @@ async fn slow_node_is_still_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_silent_is_heard_again() {
+async fn recovered_node_completes_quorum_despite_leftover() {
     for token in [0, u128::MAX / 2, u128::MAX] {
         let three = [free(0, ms(1)), left_behind(1, ms(1), token), once_silent(2)];
         assert!(get(&three).await < ms(2_000));

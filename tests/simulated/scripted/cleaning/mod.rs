@@ -102,7 +102,7 @@ async fn deletions_to_a_hung_node_are_limited() {
 
 /// More leases are dropped than deletions may be in flight, and each lock has a waiter (W1).
 #[tokio::test(start_paused = true)]
-async fn waiters_for_a_dropped_lease_do_not_wait_for_a_hung_node() {
+async fn waiters_for_dropped_lease_skip_hung_node() {
     const LOCKS: usize = 400;
     let hung = Arc::new(AtomicBool::new(false));
     let servers: Vec<_> = (0..3).map(|number| Server::new(number, || ms(1))).collect();

@@ -145,7 +145,7 @@ async fn undeletable_key_fails_only_its_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_of_another_client_is_held_beside_own_leftovers() {
+async fn foreign_lock_is_held_despite_own_leftovers() {
     let world = world(5, 2);
     world.leave(true).await;
     let other = redlock(&world.servers, Redlock::builder().ttl(TTL));
@@ -171,7 +171,7 @@ async fn a_lease_of_this_client_is_no_leftover() {
 
 /// During its minimum hold, a key is not a leftover, even if no node has confirmed the release.
 #[tokio::test(start_paused = true)]
-async fn a_key_that_is_kept_is_no_leftover() {
+async fn key_under_min_hold_is_not_a_leftover() {
     let world = world(3, 3);
     let lock = || world.redlock.lock("job").min_hold(ms(20_000));
     let lease = lock().acquire().await.unwrap();

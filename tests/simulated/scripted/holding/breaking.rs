@@ -99,7 +99,7 @@ async fn a_lock_that_is_broken_on_too_few_nodes_stays_held() {
 
 /// Any client that may publish can announce that the key was deleted. That causes no more renewals than failures do.
 #[tokio::test(start_paused = true)]
-async fn forged_deletions_neither_end_a_lease_nor_flood_the_nodes() {
+async fn forged_deletions_cause_no_loss_or_flood() {
     let servers = servers(3);
     let holder = manager(&servers);
     let lease = holder.lock("job").ttl(ms(30_000)).acquire().await.unwrap();

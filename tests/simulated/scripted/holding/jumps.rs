@@ -69,7 +69,7 @@ async fn a_lease_that_the_machine_slept_through_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_outlives_a_suspension_is_renewed_at_once() {
+async fn lease_surviving_suspension_renews_at_once() {
     let machine = Machine::default();
     let nodes = obedient(3);
     let lease = acquire(&redlock(&nodes, machine.builder()), true).await;
@@ -86,7 +86,7 @@ async fn a_lease_that_outlives_a_suspension_is_renewed_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_suspension_before_the_answers_come_is_counted() {
+async fn suspension_before_replies_shortens_lease() {
     let machine = Machine::default();
     let asleep = machine.clone();
     let nodes = scripted_nodes(3, move |_, action| {
@@ -276,7 +276,7 @@ async fn old_jump_does_not_fail_an_acquire() {
 
 /// A clock that runs too fast is a little further ahead at each answer.
 #[tokio::test(start_paused = true)]
-async fn small_steps_cost_no_renewal_each() {
+async fn small_jumps_trigger_no_extra_renewals() {
     let nodes = obedient(3);
     let redlock = redlock(&nodes, Redlock::builder());
     let lease = acquire(&redlock, true).await;

@@ -35,7 +35,7 @@ async fn a_campaign_outlasts_an_outage_and_warns_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_is_cancelled_within_its_term_and_started_again_in_the_next() {
+async fn work_stops_within_term_and_restarts_in_next() {
     struct EndsInTime(quorlock::Leadership);
     impl Drop for EndsInTime {
         fn drop(&mut self) {
@@ -55,7 +55,7 @@ async fn work_is_cancelled_within_its_term_and_started_again_in_the_next() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_candidate_leads_a_round_trip_after_a_resignation() {
+async fn successor_leads_one_round_trip_after_resignation() {
     let servers = servers(5);
     let first = manager(&servers).election("cron").campaign().await.unwrap();
     let (term, election) = (first.term(), manager(&servers).election("cron"));
@@ -74,7 +74,7 @@ async fn the_next_candidate_leads_a_round_trip_after_a_resignation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn neither_defaults_nor_a_scope_end_a_term_or_share_it() {
+async fn term_ignores_client_defaults_and_scope() {
     let defaults = Redlock::builder()
         .watchdog(false)
         .fencing(false)
@@ -89,7 +89,7 @@ async fn neither_defaults_nor_a_scope_end_a_term_or_share_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_resigns_although_the_leadership_was_passed_on() {
+async fn stop_resigns_even_if_leadership_was_moved() {
     let servers = servers(3);
     let manager = manager(&servers);
     let (election, mut kept) = (manager.election("cron"), None);
@@ -104,7 +104,7 @@ async fn a_stop_resigns_although_the_leadership_was_passed_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_campaigns_of_one_process_back_off_in_an_outage() {
+async fn local_campaigns_back_off_in_outage() {
     let mut calls = 0;
     let nodes = scripted_nodes(1, move |_, _| {
         calls += 1;

@@ -37,7 +37,7 @@ fn each_kind(redlock: &Redlock) -> [LockRequest; 3] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn remaining_keys_stay_until_the_lost_lease_is_dropped_or_released() {
+async fn lost_lease_keeps_keys_until_drop_or_release() {
     let servers = servers(3);
     let manager = manager(&servers);
     for is_dropped in [true, false] {
@@ -60,7 +60,7 @@ async fn remaining_keys_stay_until_the_lost_lease_is_dropped_or_released() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn remaining_keys_of_a_lost_term_stay_until_the_leader_resigns() {
+async fn lost_term_keeps_keys_until_resignation() {
     let servers = servers(3);
     let election = manager(&servers).election("cron").ttl(ms(TTL));
     let leadership = election.campaign().await.unwrap();
@@ -84,7 +84,7 @@ async fn remaining_keys_of_lock_all_stay_until_it_is_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_lease_that_is_kept_blocks_its_own_process_for_no_longer_than_a_ttl() {
+async fn lost_lease_blocks_own_process_at_most_one_ttl() {
     let servers = servers(3);
     let manager = manager(&servers);
     for request in [manager.lock("writer"), manager.semaphore("permit", 1)] {
@@ -168,7 +168,7 @@ fn after(millis: u64, reply: Reply) -> Plan {
 }
 
 #[tokio::test(start_paused = true)]
-async fn run_reports_a_quorum_of_other_owners_in_any_order_of_the_answers() {
+async fn run_reports_takeover_in_any_reply_order() {
     for missing_after in [0, 15, 30] {
         let plans = [
             after(10, Reply::Foreign),
@@ -225,7 +225,7 @@ async fn a_resent_release_proves_no_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn run_reports_only_a_rival_that_its_kind_of_lock_excludes() {
+async fn run_reports_only_conflicting_rivals() {
     type Request = fn(&Redlock) -> LockRequest;
     let writer: Request = |redlock| redlock.lock("job");
     let reader: Request = |redlock| redlock.lock("job").shared();
@@ -271,7 +271,7 @@ async fn the_holder_of_another_permit_is_no_rival() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lock_all_and_work_that_is_done_once_report_a_loss_that_their_release_finds() {
+async fn lock_all_and_run_once_report_loss_at_release() {
     let servers = servers(3);
     let take_over = async || {
         servers.iter().for_each(|server| server.forget());

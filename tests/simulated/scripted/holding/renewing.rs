@@ -141,7 +141,7 @@ async fn all_combinations_of_replies_to_an_extension() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_watchdog_sends_a_third_of_the_ttl_after_the_last_send() {
+async fn watchdog_renews_third_of_ttl_after_last_send() {
     // Slow answers do not delay the next renewal.
     let nodes = extending(|node| Plan::Answer(ms(70 * (node as u64 + 1)), Ok(Reply::Extended)));
     let (lease, started) = acquire(&nodes, true).await;
@@ -225,7 +225,7 @@ async fn a_renewal_that_works_again_saves_the_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_denial_is_announced_at_once() {
+async fn denied_renewal_reports_loss_at_once() {
     let nodes = extending(|node| {
         at_once(match node {
             0 => Ok(Reply::Missing),
@@ -240,7 +240,7 @@ async fn a_denial_is_announced_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_renewal_is_ever_sent_after_a_release_or_a_drop() {
+async fn no_renewal_follows_release_or_drop() {
     for answer_after in [0, 130, 400] {
         for moment in (900..=1_500).step_by(7) {
             for dropped in [false, true] {
@@ -283,7 +283,7 @@ async fn max_hold_is_kept_to_the_millisecond() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expiring_comes_before_the_end_by_the_lead() {
+async fn expiring_comes_one_lead_time_before_deadline() {
     let nodes = extending(|_| at_once(fault()));
     let (lease, started) = acquire(&nodes, false).await;
     let lead = ms(500);

@@ -89,7 +89,7 @@ fn plain_announcements_keep_the_old_format() {
 
 /// Any client may publish in the channel, so malformed messages must be ignored.
 #[test]
-fn everything_else_is_ignored() {
+fn unknown_announcements_are_ignored() {
     let known: Vec<String> = all().into_iter().map(|(_, text)| text).collect();
     for text in &known {
         for at in 0..text.len() {
@@ -131,7 +131,7 @@ fn without_the_right_to_publish_requests_succeed() {
 }
 
 #[test]
-fn only_the_holder_proclaims_a_term_and_it_is_announced_once() {
+fn only_holder_proclaims_term_and_only_once() {
     let proclaim = Action::Proclaim {
         term: token(7),
         ttl: TTL,

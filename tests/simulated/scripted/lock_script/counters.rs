@@ -58,7 +58,7 @@ fn counter_error_keeps_the_key_of_a_resent_acquire() {
 }
 
 #[test]
-fn a_heal_that_cannot_raise_the_counter_leaves_no_key() {
+fn repair_with_failed_raise_leaves_no_key() {
     let mut script = Script::new();
     script.command(&["RPUSH", COUNTER, "item"]);
     let answer = script.ask(heal(fencing(NOW, None), NOW));

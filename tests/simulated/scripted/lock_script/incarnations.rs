@@ -87,7 +87,7 @@ fn other_incarnation_executes_only_releases() {
 
 /// In one call, the release succeeds and the acquire after it fails.
 #[test]
-fn a_lock_is_not_passed_on_by_another_incarnation() {
+fn wrong_incarnation_does_not_hand_over_lock() {
     let mut script = Script::held("5");
     script.command(&["SET", &lock_script::record_key(), &lock_script::record(2, 0)]);
     let call = [

@@ -144,7 +144,7 @@ fn a_release_with_a_minimum_only_shortens() {
 
 /// Only the holder sets and reads the completion mark (L5). A mark of a later period stays, unless it is implausibly far ahead.
 #[test]
-fn a_mark_is_the_owners_and_never_falls() {
+fn mark_needs_owner_and_never_decreases() {
     const HOUR: u64 = 3_600_000;
     const END: u64 = 497_222 * HOUR;
     let mark = |end_ms, length_ms| DoneMark { end_ms, length_ms };
@@ -264,7 +264,7 @@ fn a_refusal_names_the_holder_and_the_remaining_time() {
 
 /// Requests of one call are executed in order. A failed one does not affect the others (W1, T2).
 #[test]
-fn one_call_passes_the_lock_on() {
+fn one_call_releases_and_reacquires() {
     let mut script = Script::held(&NOW.to_string());
     script.command(&["RPUSH", "list", "item"]);
     let mut other = script.exchange(owner(1), acquire(fencing(NOW, None)), NOW);

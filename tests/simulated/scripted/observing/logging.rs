@@ -49,7 +49,7 @@ fn lines(log: &Log) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_is_two_spans_of_its_callers() {
+async fn lock_has_two_spans_under_callers_span() {
     let (log, _guard) = Log::start();
     let out = Arc::new(AtomicBool::new(false));
     let redlock = redlock(&nodes(1, &out), Redlock::builder().ttl(TTL));
@@ -88,7 +88,7 @@ async fn a_lock_is_two_spans_of_its_callers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_loss_and_what_came_before_it_are_warnings_told_once() {
+async fn loss_and_failed_renewals_warn_once() {
     let (log, _guard) = Log::start();
     let out = Arc::new(AtomicBool::new(false));
     let redlock = redlock(&nodes(0, &out), Redlock::builder().ttl(TTL));
@@ -126,7 +126,7 @@ async fn a_loss_and_what_came_before_it_are_warnings_told_once() {
 
 /// With a subscriber for each thread, `tracing` would switch off callsites that another thread reaches first, for all threads.
 #[test]
-fn a_callsite_that_another_thread_reached_first_is_logged() {
+fn callsite_first_hit_by_other_thread_is_logged() {
     fn met() {
         tracing::info!("met");
     }

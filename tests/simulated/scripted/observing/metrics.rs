@@ -52,7 +52,7 @@ fn refusing() -> Vec<Arc<ScriptedNode>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_was_held_at_first() {
+async fn contended_lock_records_expected_metrics() {
     let counts = counts(async {
         let redlock = redlock(&refusing(), Redlock::builder().ttl(ms(3_000)));
         let lease = redlock.lock("nightly").label("jobs").acquire().await.unwrap();
@@ -127,7 +127,7 @@ async fn each_loss_is_counted_once() {
 
 /// A future that is dropped has an outcome, too.
 #[tokio::test(start_paused = true)]
-async fn what_is_given_up_is_counted() {
+async fn dropped_futures_are_counted() {
     let hangs = Arc::new(AtomicBool::new(true));
     let hung = hangs.clone();
     let nodes = scripted_nodes(3, move |_, action| match action {
@@ -164,7 +164,7 @@ async fn what_is_given_up_is_counted() {
 
 /// Gauges show the current numbers of leases, waiters and leftover keys.
 #[tokio::test(start_paused = true)]
-async fn leases_waiters_and_leftovers_are_counted_while_there_are_any() {
+async fn gauges_track_leases_waiters_and_leftovers() {
     let held = Arc::new(AtomicBool::new(false));
     let is_held = held.clone();
     let nodes = scripted_nodes(3, move |node, action| match action {
@@ -199,7 +199,7 @@ async fn leases_waiters_and_leftovers_are_counted_while_there_are_any() {
 
 /// The nodes' counters differ, so the token takes a second round; and a node that has lost a key gets it again.
 #[tokio::test(start_paused = true)]
-async fn second_rounds_and_heals_are_counted() {
+async fn second_rounds_and_repairs_are_counted() {
     let has_key = Arc::new(AtomicBool::new(false));
     let nodes = scripted_nodes(3, move |node, action| match action {
         Action::Acquire { .. } if node > 0 => at_once(Ok(Reply::Granted {

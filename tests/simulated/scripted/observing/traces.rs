@@ -39,7 +39,7 @@ fn tree(mut spans: Vec<SpanData>) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_contended_acquire_and_a_failed_renewal_are_a_tree() {
+async fn acquire_and_renewal_spans_form_a_tree() {
     // With only one subscriber registered, `tracing` would let a test that has no subscriber disable these spans for all threads.
     let (_log, _logging) = Log::start();
     let exporter = InMemorySpanExporter::default();

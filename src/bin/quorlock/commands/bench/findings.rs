@@ -8,7 +8,7 @@ use humantime::format_duration;
 use super::Results;
 use super::round_trips::MeasuredNode;
 use super::tally::{Failures, ms};
-use crate::connect::nodes::of_slots;
+use crate::connect::nodes::merge_slot_warnings;
 
 /// A node is reported as slow only if its latency is at least this many times the median node's latency.
 const SLOW_NODE_FACTOR: u32 = 3;
@@ -77,7 +77,7 @@ pub(crate) fn findings(results: &Results) -> Vec<BenchFinding> {
     if results.partitions > 1 {
         let warnings = results.nodes.iter().flat_map(|node| node.state.iter().flatten());
         all.extend(
-            of_slots(warnings)
+            merge_slot_warnings(warnings)
                 .into_iter()
                 .map(|warning| advice("node_settings", warning)),
         );
@@ -183,7 +183,7 @@ fn ttl_finding(results: &Results, voting: &[&MeasuredNode]) -> Option<BenchFindi
         .chain(loads)
         .filter_map(|(what, latencies)| Some((latencies.percentile(99.0)?, what)))
         .max()?;
-    let facts = format!("One answer in a hundred takes {} ms or more ({what})", ms(took));
+    let facts = format!("1 % of requests take {} ms or more ({what})", ms(took));
     if took * quorlock::ROUND_TRIPS_IN_A_TTL > ttl {
         return Some(advice("node_budget", with_ttl_advice(ttl, &facts, took)));
     }
@@ -199,7 +199,9 @@ fn with_ttl_advice(ttl: Duration, facts: &str, took: Duration) -> String {
     let enough = format_duration(quorlock::ttl_for_round_trip(took));
     let timeout = format_duration(ttl / 10);
     let ttl = format_duration(ttl);
-    format!("{facts}, and with a TTL of {ttl} a node has {timeout} (a tenth). Use a TTL of {enough} or more.")
+    format!(
+        "{facts}, and with a TTL of {ttl} the request timeout is {timeout} (a tenth of the TTL). Use a TTL of {enough} or more."
+    )
 }
 
 /// Returns a finding for each kind of failure. `source` names the measurement or the node.

@@ -183,7 +183,7 @@ async fn with_nodes(
         node.votes = votes.take(&node.name);
         node.failures.append(node.votes.faults.clone());
     }
-    nodes::clean_up(&redlock, nodes::CLEAN_UP).await;
+    nodes::clean_up(&redlock, nodes::CLEAN_UP_TIMEOUT).await;
 
     out::print(report, || json::document(&results), || text::text(&results))?;
     if let Some(chart) = chart {

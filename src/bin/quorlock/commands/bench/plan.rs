@@ -87,8 +87,8 @@ impl Plan {
             .counter_retention(self.retention)
     }
 
-    /// Returns the request timeout for measuring round trips. It is longer than the usual timeout, so that nodes too
-    /// slow to vote can still be measured.
+    /// Returns the request timeout for measuring round trips. It has a generous lower bound, so that nodes that
+    /// are too slow for a short TTL can still be measured.
     pub(crate) fn round_trip_timeout(&self) -> Duration {
         self.request_timeout
             .max(MIN_ROUND_TRIP_TIMEOUT)

@@ -93,7 +93,7 @@ pub(crate) async fn measure(
     let mut probes: Vec<Probe<'_>> = probes.into_iter().flatten().collect();
     take_turns(plan, &mut probes, length, stop).await;
     let redlocks = probes.iter().map(|probe| &probe.redlock);
-    join_all(redlocks.map(|redlock| nodes::clean_up(redlock, nodes::CLEAN_UP))).await;
+    join_all(redlocks.map(|redlock| nodes::clean_up(redlock, nodes::CLEAN_UP_TIMEOUT))).await;
 }
 
 /// Repeatedly gives a turn to the node that has used the least time so far. All nodes thus get a similar share of time,

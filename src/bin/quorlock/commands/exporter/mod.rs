@@ -55,7 +55,7 @@ pub(crate) async fn exporter(arguments: Exporter, report: &Report) -> Result<End
     };
     tokio::select! {
         () = http::serve(listener, pages) => {}
-        () = surveyor.check_again_and_again() => {}
+        () = surveyor.run_doctor_periodically() => {}
         _ = signals.next() => {}
     }
     Ok(End::Code(exit::OK))

@@ -10,7 +10,7 @@ use crate::output::format::{counted, tenths, utc};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
 use crate::survey::node_states::{Line, Verdict};
-use crate::survey::surveyor::{Findings, MOST_SHOWN, Survey};
+use crate::survey::surveyor::{Findings, MAX_SHOWN_LOCKS, Survey};
 
 const HEAD: &str = "<!doctype html>
 <html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">
@@ -51,19 +51,19 @@ pub(super) fn html(survey: &Survey) -> String {
         }
     }
     let locks = survey.locks_now();
-    if survey.knows_locks() || !locks.is_empty() {
-        write_list(&mut page, &survey.locks_in_words(), locks.iter().map(lock_item));
+    if survey.has_seen_all_locks() || !locks.is_empty() {
+        write_list(&mut page, &survey.describe_locks(), locks.iter().map(lock_item));
     } else {
-        write_paragraph(&mut page, "Locks", &survey.locks_in_words());
+        write_paragraph(&mut page, "Locks", &survey.describe_locks());
     }
     if !survey.locks.unread.is_empty() {
-        let unread = escape_html(&survey.unread_in_words());
+        let unread = escape_html(&survey.describe_unread_nodes());
         let _ = writeln!(page, "<p><small>{unread}</small></p>");
     }
     if survey.locks.has_more {
         let _ = writeln!(
             page,
-            "<p><small>The first {MOST_SHOWN}: <code>quorlock locks</code> lists all.</small></p>"
+            "<p><small>The first {MAX_SHOWN_LOCKS}: <code>quorlock locks</code> lists all.</small></p>"
         );
     }
     page.push_str("</body></html>\n");

@@ -85,7 +85,7 @@ fn write_lock_metrics(text: &mut MetricsText, survey: &Survey) {
         unlabelled(flag(locks.is_cut)),
     );
     // If too few nodes were read, omit the lock metrics: a count of 0 would falsely claim that no lock is held.
-    if !survey.knows_locks() {
+    if !survey.has_seen_all_locks() {
         return;
     }
     text.gauge(

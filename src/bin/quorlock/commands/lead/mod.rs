@@ -14,14 +14,14 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::args::variables::PERIOD;
 use crate::args::{Lead, Supervised, Wait};
 use crate::connect::locking;
-use crate::connect::nodes::{self, CLEAN_UP, clean_up};
+use crate::connect::nodes::{self, CLEAN_UP_TIMEOUT, clean_up};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire::not_acquired;
 use crate::holding::release::report_release;
 use crate::holding::supervise::{Outcome, Times, start, supervise};
 use crate::holding::{nested, ready};
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::http;
 use crate::output::report::Report;
 use crate::process::command;
@@ -37,7 +37,7 @@ const YIELD_DELAY: Duration = Duration::from_secs(2);
 pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failure> {
     let (name, job) = (&arguments.election, &arguments.job);
     let times = Times::new(arguments.times.ttl, job.kill_after, None)?;
-    command::look_for(&job.command)?;
+    command::check_exists(&job.command)?;
     let client_name = arguments
         .name
         .unwrap_or_else(|| command::client_name("lead", &job.command));
@@ -73,14 +73,14 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
     };
     let health_server = listening.map(|(listener, address)| {
         candidate.log(
-            Weight::Detail,
+            EventLevel::Detail,
             &format!("answering probes at http://{address}/healthz"),
         );
         AbortOnDropHandle::new(tokio::spawn(http::serve(listener, Health(redlock.clone()))))
     });
     let end = candidate.serve(&mut signals).await;
     drop(health_server);
-    clean_up(&redlock, CLEAN_UP).await;
+    clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
     // SIGINT or SIGQUIT may have arrived after the child command exited. The signal then takes precedence over the exit
     // code.
     Ok(signals.interrupt().map_or(end?, End::by))
@@ -122,12 +122,12 @@ impl Candidate<'_> {
             let (times, reaper) = self.times.fitted(reaper, lease, self.job.kill_after, None)?;
             self.report.event(&Event::Acquired { lease });
             self.log(
-                Weight::Notice,
+                EventLevel::Notice,
                 &format!("leading {} in term {}", self.name, leadership.term()),
             );
             let mut job = match start(self.job, &[(PERIOD, None)], lease, times, reaper).await {
                 Err(failure) if failure.code == exit::LOST => {
-                    self.log(Weight::Warning, &failure.message);
+                    self.log(EventLevel::Warning, &failure.message);
                     continue;
                 }
                 job => job?,
@@ -188,12 +188,12 @@ impl Candidate<'_> {
             return;
         }
         self.log(
-            Weight::Notice,
+            EventLevel::Notice,
             &format!("standing by: {}", election::words(self.name, state)),
         );
     }
 
-    fn log(&self, weight: Weight, text: &str) {
+    fn log(&self, weight: EventLevel, text: &str) {
         self.report.event(&Event::Log { weight, text });
     }
 }

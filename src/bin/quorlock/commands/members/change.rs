@@ -15,7 +15,7 @@ use super::format;
 use crate::args::{Members, MembersAction};
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 use crate::output::{out, question};
 
@@ -26,7 +26,7 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
         !edit.added.is_empty() || !edit.removed.is_empty() || arguments.pin || arguments.no_pin;
     if action == MembersAction::Change && !has_change_options {
         return Err(Failure::usage(
-            "name the change: --to, --add, --remove, --replace, --pin or --no-pin",
+            "specify the change: --to, --add, --remove, --replace, --pin or --no-pin",
         ));
     }
     if action != MembersAction::Change && (has_change_options || arguments.dry_run || arguments.no_finish) {
@@ -36,7 +36,7 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
     }
     if arguments.force {
         report.print(&Event::Log {
-            weight: Weight::Warning,
+            weight: EventLevel::Warning,
             text: format::FORCE_WARNING,
         });
     }
@@ -79,7 +79,7 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
     // the clients.
     for text in &plan.as_ref().map(format::prefix_warnings).unwrap_or_default() {
         report.event(&Event::Log {
-            weight: Weight::Warning,
+            weight: EventLevel::Warning,
             text,
         });
     }
@@ -147,8 +147,8 @@ fn report_step(step: Step, report: &Report) {
 async fn confirm(plan: Option<&Plan>, arguments: &Members, report: &Report) -> Result<bool, Failure> {
     let text = plan.map(format::plan_text).unwrap_or_default();
     let warnings = plan.map(format::warnings).unwrap_or_default();
-    let lines = text.lines().map(|text| (Weight::Notice, text));
-    for (weight, text) in lines.chain(warnings.iter().map(|text| (Weight::Warning, &**text))) {
+    let lines = text.lines().map(|text| (EventLevel::Notice, text));
+    for (weight, text) in lines.chain(warnings.iter().map(|text| (EventLevel::Warning, &**text))) {
         let line = Event::Log { weight, text };
         // A user who is about to be asked must see the plan, even with `--quiet`.
         if arguments.yes {
@@ -210,7 +210,7 @@ impl NodeListEdit {
             .find(|node| !members.contains(node) && !given.contains(node))
         {
             return Err(Failure::usage(format!(
-                "{unknown} is no member; the members are {}",
+                "{unknown} is not in the node set; the members are {}",
                 members.join(", ")
             )));
         }

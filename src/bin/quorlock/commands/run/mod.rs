@@ -14,7 +14,7 @@ use quorlock::{Lease, Occurrence, Redlock, ReleaseOutcome};
 use crate::args::Run;
 use crate::args::variables::PERIOD;
 use crate::connect::locking;
-use crate::connect::nodes::{self, CLEAN_UP, clean_up};
+use crate::connect::nodes::{self, CLEAN_UP_TIMEOUT, clean_up};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire::acquire;
@@ -28,7 +28,7 @@ use crate::process::signals::Signals;
 use once::ScheduledRun;
 
 /// How long to wait at exit for slow nodes to delete their keys, after a quorum has confirmed the release or the lease
-/// was lost. Shorter than [`CLEAN_UP`], because the leftover keys no longer hold the lock.
+/// was lost. Shorter than [`CLEAN_UP_TIMEOUT`], because the leftover keys no longer hold the lock.
 const SHORT_CLEAN_UP_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure> {
@@ -37,7 +37,7 @@ pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure>
         arguments.job.kill_after,
         arguments.max_hold,
     )?;
-    command::look_for(&arguments.job.command)?;
+    command::check_exists(&arguments.job.command)?;
     locking::check(&arguments.resource, &arguments.lock)?;
     let min_hold = arguments.min_hold;
     let ttl = arguments.lock.times.ttl;
@@ -53,7 +53,7 @@ pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure>
     let scheduled = scheduled.as_ref();
     if scheduled.is_some() && (arguments.lock.shared || arguments.lock.permits.is_some()) {
         return Err(Failure::usage(
-            "--once-per and --once-for need the lock alone, or several runs would do the work: leave out --shared and --permits",
+            "--once-per and --once-for need an exclusive lock, or several runs would do the work: leave out --shared and --permits",
         ));
     }
     let mut signals = Signals::for_command()?;
@@ -97,11 +97,11 @@ async fn with_nodes(
     let lease = match signals.or(lock(arguments, &redlock, report)).await {
         Ok(Ok(lease)) => lease,
         Ok(Err(failure)) => {
-            clean_up(&redlock, CLEAN_UP).await;
+            clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
             return Err(locking::not_acquired(failure, &arguments.lock));
         }
         Err(signal) => {
-            clean_up(&redlock, CLEAN_UP).await;
+            clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
             return Ok(End::by(signal));
         }
     };
@@ -109,7 +109,7 @@ async fn with_nodes(
         Ok(fitted) => fitted,
         Err(failure) => {
             drop(lease);
-            clean_up(&redlock, CLEAN_UP).await;
+            clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
             return Err(failure);
         }
     };
@@ -160,7 +160,7 @@ async fn with_nodes(
     let clean_up_timeout = match released {
         ReleaseOutcome::Released => SHORT_CLEAN_UP_TIMEOUT,
         _ if is_lost => SHORT_CLEAN_UP_TIMEOUT,
-        _ => CLEAN_UP,
+        _ => CLEAN_UP_TIMEOUT,
     };
     clean_up(&redlock, clean_up_timeout).await;
     // A takeover by another client matters only if the command ran, because only then could their work overlap.

@@ -15,7 +15,7 @@ use crate::args::{Once, Per};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::supervise::{Outcome, Times, still_held};
-use crate::output::event::{Event, Weight};
+use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 use crate::process::signals::Signals;
 
@@ -119,7 +119,7 @@ impl ScheduledRun {
         let has_succeeded = matches!(outcome, Ok(Outcome::Ended(End::Code(exit::OK))));
         // A command that received a termination signal may exit with 0 without finishing its work, so it is not marked
         // as done.
-        if !has_succeeded || signals.told_to_end() {
+        if !has_succeeded || signals.has_termination_signal() {
             report.event(&Event::NotDone {
                 resource,
                 occurrence,
@@ -169,7 +169,8 @@ impl ScheduledRun {
             };
             let why = first_error.get_or_insert(error);
             sleep(MARK_RETRY_DELAY).await;
-            if signals.told_to_end() || !lease.is_held() || started.elapsed() > MARK_RETRY_TIMEOUT {
+            if signals.has_termination_signal() || !lease.is_held() || started.elapsed() > MARK_RETRY_TIMEOUT
+            {
                 report.event(&Event::NotMarked {
                     resource: lease.resource(),
                     occurrence: &self.occurrence,
@@ -210,6 +211,6 @@ fn fixed_period(now: SystemTime, length: Duration, report: &Report) -> Result<Pe
 
 /// Prints a warning even with `--quiet`, because the problem can make a scheduled job miss a run.
 fn warn(text: &str, report: &Report) {
-    let weight = Weight::Warning;
+    let weight = EventLevel::Warning;
     report.print(&Event::Log { weight, text });
 }

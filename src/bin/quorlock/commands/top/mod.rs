@@ -35,10 +35,10 @@ use crate::exit::{self, Failure};
 use crate::output::report::Report;
 use crate::output::{holder, out};
 use crate::process::signals::{self, Signals};
-use crate::survey::breaking::{PATIENCE, take_away};
+use crate::survey::breaking::{STOP_ACK_TIMEOUT, stop_and_break};
 use crate::survey::lock_text;
 use crate::survey::node_states::{self, Verdict};
-use crate::survey::surveyor::{MOST_SHOWN, Survey, Surveyor};
+use crate::survey::surveyor::{MAX_SHOWN_LOCKS, Survey, Surveyor};
 use state::{KeyAction, State};
 
 /// How often the screen is redrawn without a key press or a new survey, so that the displayed times keep advancing.
@@ -158,7 +158,7 @@ async fn wait_if_some<T>(work: &mut Option<BoxFuture<'_, T>>) -> T {
 
 /// Breaks the lock, and returns a message for the footer.
 async fn break_lock(surveyor: Arc<Surveyor>, lock: Arc<str>, owner: OwnerToken) -> String {
-    let message = match take_away(surveyor.redlock(), &lock, owner, Some(PATIENCE)).await {
+    let message = match stop_and_break(surveyor.redlock(), &lock, owner, Some(STOP_ACK_TIMEOUT)).await {
         Ok((outcome, votes)) => outcome.words(&votes),
         Err(error) => error.to_string(),
     };
@@ -179,7 +179,7 @@ fn spawn_surveys(surveyor: Arc<Surveyor>, interval: Duration) -> Receiver<Arc<Su
 
 fn document(survey: &Survey) -> Value {
     let locks: Vec<Value> = survey.locks_now().iter().map(holder::lock_document).collect();
-    let are_locks_known = survey.knows_locks();
+    let are_locks_known = survey.has_seen_all_locks();
     let unread = survey.locks.unread.iter();
     let unread: Vec<Value> = unread
         .map(|(node, why)| json!({"node": &**node, "trouble": why}))
@@ -194,15 +194,15 @@ fn document(survey: &Survey) -> Value {
 
 fn text(survey: &Survey) -> String {
     let mut text = node_states::text(&survey.nodes, &Verdict::of(&survey.nodes));
-    let _ = writeln!(text, "{}", survey.locks_in_words());
+    let _ = writeln!(text, "{}", survey.describe_locks());
     if !survey.locks.unread.is_empty() {
-        let _ = writeln!(text, "{}", survey.unread_in_words());
+        let _ = writeln!(text, "{}", survey.describe_unread_nodes());
     }
     text.extend(survey.locks_now().iter().map(lock_text::line));
     if survey.locks.has_more {
         let _ = writeln!(
             text,
-            "these are the first {MOST_SHOWN}: `quorlock locks` lists all"
+            "these are the first {MAX_SHOWN_LOCKS}: `quorlock locks` lists all"
         );
     }
     text

@@ -18,7 +18,7 @@ use crate::output::format::{counted, tenths};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
 use crate::survey::node_states::{self, Verdict};
-use crate::survey::surveyor::{MOST_SHOWN, Survey};
+use crate::survey::surveyor::{MAX_SHOWN_LOCKS, Survey};
 
 const GOOD: Style = Style::new().fg(Color::Green);
 const BAD: Style = Style::new().fg(Color::Red);
@@ -60,7 +60,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
     let needed = verdict.needed();
     let headline = format!("quorlock: {} ({count}, {needed})", verdict.words());
     let head_lines = fit::wrap(&headline, columns);
-    let unread = escape_control_characters(&survey.unread_in_words());
+    let unread = escape_control_characters(&survey.describe_unread_nodes());
     let mut lock_lines = fit::wrap(&unread, columns);
     lock_lines.truncate(MAX_UNREAD_NODE_LINES);
     let locks = state.locks();
@@ -124,7 +124,7 @@ fn draw_nodes(frame: &mut Frame<'_>, area: Rect, survey: &Survey, state: &State)
 /// Returns the line above the lock table, with the number of locks, the filter and the sort order. `count` locks match
 /// the filter.
 fn lock_summary(survey: &Survey, state: &State, count: usize) -> String {
-    let mut text = survey.locks_in_words();
+    let mut text = survey.describe_locks();
     let _ = match state.filter.as_str() {
         "" => Ok(()),
         filter if count == 0 => write!(text, ", none with: {filter}"),
@@ -132,7 +132,7 @@ fn lock_summary(survey: &Survey, state: &State, count: usize) -> String {
     };
     let _ = write!(text, ", by {}", state.sort.name());
     if survey.locks.has_more {
-        let _ = write!(text, ", the first {MOST_SHOWN} with keys");
+        let _ = write!(text, ", the first {MAX_SHOWN_LOCKS} with keys");
     }
     escape_control_characters(&text)
 }

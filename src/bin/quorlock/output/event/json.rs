@@ -6,7 +6,7 @@ use quorlock::change::Step;
 use quorlock::{LossReason, NodeVote, ReadToken, ReleaseOutcome, Votes};
 use serde_json::{Value, json};
 
-use super::{Event, Obstacle, Weight, reply_name};
+use super::{Event, EventLevel, Obstacle, reply_name};
 use crate::output::format::{at, millis, time};
 use crate::output::holder;
 
@@ -121,10 +121,10 @@ impl Event<'_> {
             }
             Event::Log { weight, text } => {
                 let level = match weight {
-                    Weight::Error => "error",
-                    Weight::Warning => "warning",
-                    Weight::Notice | Weight::Detail => "info",
-                    Weight::Debug => "debug",
+                    EventLevel::Error => "error",
+                    EventLevel::Warning => "warning",
+                    EventLevel::Notice | EventLevel::Detail => "info",
+                    EventLevel::Debug => "debug",
                 };
                 json!({"event": "log", "level": level, "message": text})
             }

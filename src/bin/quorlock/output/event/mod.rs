@@ -20,7 +20,7 @@ pub(crate) const OTHER_USER_ADVICE: &str =
 /// The severity of an event, most important first. `--quiet` and `--verbose` set the lowest level that is
 /// printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Weight {
+pub(crate) enum EventLevel {
     Error,
     Warning,
     /// Printed by default.
@@ -121,7 +121,7 @@ pub(crate) enum Event<'a> {
     /// `quorlock members` has reached the next step in changing the node set.
     Changing(&'a Step),
     Log {
-        weight: Weight,
+        weight: EventLevel,
         text: &'a str,
     },
     Failure {
@@ -151,29 +151,29 @@ impl Obstacle {
 }
 
 impl Event<'_> {
-    pub(crate) fn weight(&self) -> Weight {
+    pub(crate) fn weight(&self) -> EventLevel {
         match self {
             Event::Failure { .. }
             | Event::Lost { .. }
             | Event::Broken { .. }
             | Event::Stalled { .. }
             | Event::NotStopped { .. }
-            | Event::NotMarked { .. } => Weight::Error,
-            Event::Released { outcome, .. } if **outcome != ReleaseOutcome::Released => Weight::Warning,
+            | Event::NotMarked { .. } => EventLevel::Error,
+            Event::Released { outcome, .. } if **outcome != ReleaseOutcome::Released => EventLevel::Warning,
             Event::NotDone {
                 is_unnoticed: true, ..
-            } => Weight::Error,
+            } => EventLevel::Error,
             Event::Changing(_)
             | Event::NotDone { .. }
             | Event::Waiting { .. }
             | Event::Done { .. }
             | Event::Stopped { .. }
-            | Event::Plan { .. } => Weight::Notice,
+            | Event::Plan { .. } => EventLevel::Notice,
             Event::Acquired { .. }
             | Event::Started { .. }
             | Event::Released { .. }
-            | Event::Measuring { .. } => Weight::Detail,
-            Event::Renewed { .. } => Weight::Debug,
+            | Event::Measuring { .. } => EventLevel::Detail,
+            Event::Renewed { .. } => EventLevel::Debug,
             Event::Log { weight, .. } => *weight,
         }
     }

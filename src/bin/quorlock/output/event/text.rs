@@ -6,7 +6,7 @@ use quorlock::change::Step;
 use quorlock::node::Reply;
 use quorlock::{LossReason, Lost, NodeVote, ReleaseOutcome};
 
-use super::{Event, OTHER_USER_ADVICE, Obstacle, Weight, reply_name};
+use super::{Event, EventLevel, OTHER_USER_ADVICE, Obstacle, reply_name};
 use crate::output::format::{counted, millis, short, utc};
 use crate::output::holder;
 
@@ -92,7 +92,7 @@ impl Event<'_> {
                 occurrence,
                 why,
             } => format!(
-                "{resource} has run for {occurrence}, but this could not be noted, so another run may repeat it: {why}"
+                "{resource} has run for {occurrence}, but this could not be recorded on the nodes, so another run may repeat it: {why}"
             ),
             Event::Started { pid } => format!("started the command, pid {pid}"),
             Event::Renewed { resource, valid } => format!("renewed {resource}, valid {}", short(*valid)),
@@ -204,8 +204,8 @@ impl Event<'_> {
             },
             Event::Measuring { what, part, parts } => format!("measuring {what} ({part} of {parts})"),
             Event::Log { weight, text } => match weight {
-                Weight::Error => format!("error: {text}"),
-                Weight::Warning => format!("warning: {text}"),
+                EventLevel::Error => format!("error: {text}"),
+                EventLevel::Warning => format!("warning: {text}"),
                 _ => (*text).to_owned(),
             },
             Event::Failure { message, .. } => (*message).to_owned(),
