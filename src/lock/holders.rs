@@ -15,7 +15,7 @@ use crate::node::{ClientId, ClientInfo, Holder, OwnerToken};
 use crate::sys::mutex::lock;
 use crate::sys::timer::timeout;
 
-/// How long the nodes may take to return a client's description.
+/// How long the nodes may take to return a client's description (name, host, process ID).
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the result of a lookup is reused before the nodes are queried again.
 const CACHE_TTL: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ pub(crate) struct Clients {
 
 #[derive(Clone)]
 struct CacheEntry {
-    /// `None` if no node had a description.
+    /// The client's name, host and process ID. `None` if no node had them.
     info: Option<Arc<ClientInfo>>,
     updated: Instant,
     /// A lookup is in flight.

@@ -29,7 +29,8 @@ pub trait Admin: Send + Sync {
         unsupported()
     }
 
-    /// Deletes a lock's completion mark `name`. Returns whether that mark existed.
+    /// Deletes a lock's completion mark `name`, a key that records scheduled work as done or attempted. Returns whether that mark
+    /// existed.
     fn delete_mark(&self, key: Arc<str>, name: Arc<str>) -> BoxFuture<'static, Result<bool, Fault>> {
         let _ = (key, name);
         unsupported()
@@ -52,24 +53,26 @@ pub trait Admin: Send + Sync {
         unsupported()
     }
 
-    /// Makes all clients' registrations expire within `longest`.
+    /// Makes the entries in which clients announce their node lists (registrations) expire within `longest`.
     fn shorten_registrations(&self, longest: Duration) -> BoxFuture<'static, Result<(), Fault>> {
         let _ = longest;
         unsupported()
     }
 
-    /// Returns whether a client that is registered on this node has ever held a lock.
+    /// Returns whether a client that has announced itself on this node has ever held a lock.
     fn has_held_lock(&self, client: ClientId) -> BoxFuture<'static, Result<bool, Fault>> {
         let _ = client;
         unsupported()
     }
 
-    /// Returns whether clients used the node before its current restart guard began (M8).
+    /// Returns whether clients used the node before the start of the waiting time in which it grants no locks (restart guard)
+    /// (M8).
     fn was_used_before_guard(&self) -> BoxFuture<'static, Result<bool, Fault>> {
         unsupported()
     }
 
-    /// Ends the node's restart guard, by backdating its records (M2).
+    /// Lets a new node grant locks at once, by backdating the stored times from which its waiting period (restart guard) counts
+    /// (M2).
     fn declare_new(&self) -> BoxFuture<'static, Result<(), Fault>> {
         unsupported()
     }
@@ -80,13 +83,15 @@ pub trait Admin: Send + Sync {
         unsupported()
     }
 
-    /// Reads one page of fencing counters and completion marks, to copy them to new nodes. Fails if the incarnation has changed.
+    /// Reads one page of fencing counters and records of finished work (completion marks), to copy them to new nodes. Fails if the
+    /// ID of the server's data is not `incarnation`, because the server may then have lost keys.
     fn export(&self, incarnation: IncarnationId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
         let _ = (incarnation, from);
         unsupported()
     }
 
-    /// Stores each completion mark, unless the node has one that ends at least as late. Fails if the incarnation has changed.
+    /// Stores each record of finished work (completion mark), unless the node has one that ends at least as late. Fails if the ID
+    /// of the server's data is not `incarnation`, because the server may then have lost keys.
     fn import(
         &self,
         incarnation: IncarnationId,

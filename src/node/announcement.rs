@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::owner::OwnerToken;
 
-/// The announcement of a deleted key.
+/// The pub/sub message that a lock's key was deleted.
 ///
 /// It is only a hint: it shortens a wait, or lets another process go first for a moment. No client relies on receiving it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +31,8 @@ pub(crate) enum ControlMessage {
 }
 
 impl ControlMessage {
-    /// Encodes the message as the notice of an abandoned attempt by process 0, with the message's number as its count. A client that
-    /// does not know control messages just retries once.
+    /// Encodes the message as the pub/sub notice of an abandoned attempt by the fictitious process 0, with the message's number as
+    /// its count. A client that does not know control messages just retries once.
     pub(crate) fn notice(self) -> ReleaseNotice {
         let from = Sender {
             id: WaiterId(0),
@@ -66,7 +66,7 @@ pub struct Turn {
     pub next: Option<Successor>,
 }
 
-/// The announcement that a process is waiting for the lock.
+/// The pub/sub message that a process is waiting for the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaitNotice {
     /// The process.
@@ -75,12 +75,12 @@ pub struct WaitNotice {
     pub slot: Duration,
 }
 
-/// The process that sent an announcement, and its count of announcements for this lock.
+/// The process that sent a pub/sub message, and its count of such messages for this lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sender {
     /// The process.
     pub id: WaiterId,
-    /// Increases with each announcement by this process.
+    /// Increases with each pub/sub message about this lock by this process.
     pub count: u32,
 }
 
@@ -100,7 +100,7 @@ pub struct WaiterId(pub u64);
 /// The longest time for which other processes hold back for the process whose turn is next.
 pub(crate) const LONGEST_SLOT: Duration = Duration::from_millis(500);
 
-/// One announcement.
+/// A pub/sub message about a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Announcement {
     /// The lock with this owner token was released.
@@ -111,7 +111,7 @@ pub enum Announcement {
     Term,
 }
 
-/// Receives one node's announcements about one key.
+/// Receives one node's pub/sub messages about one key.
 ///
 /// Handed to [`Node::listen`](crate::node::Node::listen).
 #[derive(Clone)]
@@ -120,7 +120,7 @@ pub struct Listener {
     sink: Arc<dyn ReleaseSink>,
 }
 
-/// Receives all nodes' announcements about one lock.
+/// Receives all nodes' pub/sub messages about one lock.
 pub(crate) trait ReleaseSink: Send + Sync {
     fn set_subscribed(&self, node: usize, subscribed: bool);
     fn released(&self, node: usize, owner: OwnerToken, notice: ReleaseNotice);
@@ -133,18 +133,18 @@ impl Listener {
         Listener { node, sink }
     }
 
-    /// Reports that the node delivers every announcement from here on, until [`unsubscribed`](Self::unsubscribed). Call it again after each
-    /// interruption.
+    /// Reports that the node delivers every pub/sub message from here on, until [`unsubscribed`](Self::unsubscribed). Call it again
+    /// after each interruption.
     pub fn subscribed(&self) {
         self.sink.set_subscribed(self.node, true);
     }
 
-    /// Reports that the subscription is interrupted, so announcements may be missed.
+    /// Reports that the subscription is interrupted, so pub/sub messages may be missed.
     pub fn unsubscribed(&self) {
         self.sink.set_subscribed(self.node, false);
     }
 
-    /// Delivers an announcement that the node has published.
+    /// Delivers a pub/sub message that the node has published.
     pub fn announced(&self, announcement: Announcement) {
         match announcement {
             Announcement::Release(owner, notice) => self.sink.released(self.node, owner, notice),

@@ -54,7 +54,7 @@ pub struct ClientInfo {
     pub pid: u32,
     /// The version of quorlock that the client uses.
     pub version: String,
-    /// How many leases the client held at its last heartbeat, normally a few seconds ago.
+    /// How many leases the client held when it last refreshed this description, normally a few seconds ago.
     pub locks: usize,
 }
 

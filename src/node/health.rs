@@ -18,7 +18,7 @@ use crate::protocol::timeouts::CUSTOM_NODE_REFRESH;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
-/// The timers' resolution. A shorter sleep for the rest of a restart guard would spin.
+/// The timers' resolution. A shorter sleep until a restarted node grants locks again would spin.
 const MIN_SLEEP: Duration = Duration::from_millis(1);
 
 pub(crate) struct NodeHealth {
@@ -26,7 +26,8 @@ pub(crate) struct NodeHealth {
     pub(crate) state: NodeState,
     /// Why the node grants no locks although it is connected.
     pub(crate) left_out: Option<Fault>,
-    /// Whether the node only lacks a new connection or a fresh heartbeat.
+    /// Whether the node only lacks a new connection or a new success of the client's periodic check (heartbeat), so that it may be
+    /// usable again soon.
     pub(crate) is_recovering: bool,
 }
 
@@ -48,7 +49,8 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// Takes a snapshot of `nodes`, which belong to `set`. `guard` is the length of the caller's restart guard, or `None` to ignore it.
+    /// Takes a snapshot of `nodes`, which belong to `set`. `guard` is how long a restarted node must grant no locks (restart
+    /// guard), or `None` to ignore restarts.
     pub(crate) fn of(set: &NodeSet, nodes: &Nodes, guard: Option<Duration>) -> Health {
         // Subscribe before reading, so that no change is missed.
         let changed = set.connector.health_changed();
@@ -77,7 +79,7 @@ impl Health {
         Health { nodes, changed }
     }
 
-    /// Returns whether the nodes reconnect and send heartbeats on their own, as Redis nodes do.
+    /// Returns whether the nodes reconnect and recheck their servers on their own, as Redis nodes do.
     pub(crate) fn can_recover(&self) -> bool {
         self.changed.is_some()
     }
@@ -117,8 +119,8 @@ pub(crate) async fn outdated(runtime: &Runtime, snapshots: Vec<Health>, limit: D
     }
 }
 
-/// Waits until `condition` holds for the health of `nodes`, but at most for `limit`. Returns the last snapshot. The snapshots ignore
-/// the restart guard. Cancel safe.
+/// Waits until `condition` holds for the health of `nodes`, but at most for `limit`. Returns the last snapshot. The snapshots
+/// ignore that recently restarted nodes grant no locks (restart guard). Cancel safe.
 pub(crate) async fn wait_until(
     runtime: &Runtime,
     set: &NodeSet,

@@ -17,14 +17,14 @@ pub struct KeyState {
     pub remaining: Option<Duration>,
     /// The counter from which the lock's fencing tokens are issued. `None` if the node has no counter for this lock.
     pub counter: Option<Counter>,
-    /// The end of the last [`Period`](crate::Period) in which the resource's work was done, according to the node's
-    /// completion mark. `None` if there is no mark. Also `None` if the mark is implausibly far ahead of this machine's
-    /// clock: clients ignore such a mark.
+    /// The end of the last [`Period`](crate::Period) in which the resource's work was done, according to the key that records this
+    /// (completion mark). `None` if there is no mark. Also `None` if the mark is implausibly far ahead of this machine's clock:
+    /// clients ignore such a mark.
     pub done_until: Option<SystemTime>,
     /// The term of the holder, if it is the leader of an [`Election`](crate::Election). Otherwise `None`.
     pub term: Option<FencingToken>,
-    /// The auxiliary keys (counter, completion mark or term) that hold data of an [unknown
-    /// format](super::Fault::UnknownFormat). The fields above do not reflect the content of these keys.
+    /// The auxiliary keys (fencing counter, record of finished work, or leader's term) that hold data of an
+    /// [unknown format](super::Fault::UnknownFormat). The fields above do not reflect the content of these keys.
     pub unknown_format: Vec<Arc<str>>,
 }
 
@@ -124,7 +124,7 @@ pub struct MarkState {
     pub remaining: Option<Duration>,
 }
 
-/// One page of a scan over a lock's completion marks on one node.
+/// One page of a scan over a lock's records of finished work (completion marks) on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MarkPage {
     /// Marks, in no order. A mark may occur on two pages.

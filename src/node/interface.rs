@@ -53,7 +53,8 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         unsupported()
     }
 
-    /// Reads the description that a client has registered on this node. `Ok(None)` if that client is unknown or anonymous.
+    /// Reads the name, host and process ID that a client has stored on this node. `Ok(None)` if that client is unknown or
+    /// anonymous.
     fn client_info(&self, client: ClientId) -> BoxFuture<'static, Result<Option<ClientInfo>, Fault>> {
         let _ = client;
         ready(Ok(None)).boxed()
@@ -69,14 +70,16 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         NodeState::Up { warnings: Vec::new() }
     }
 
-    /// Returns why the node would reject an acquire now although it is connected, or `None` if it would not. `guard` is the client's
-    /// restart guard: for example, a node that has restarted within that time returns [`Fault::Restarted`].
+    /// Returns why the node would reject an acquire now although it is connected, or `None` if it would not. `guard` is how long a
+    /// node must grant no locks after it may have lost its keys (restart guard): a node that has restarted within that time returns
+    /// [`Fault::Restarted`].
     fn left_out(&self, guard: Option<Duration>) -> Option<Fault> {
         let _ = guard;
         None
     }
 
-    /// Returns whether the node only lacks a new connection or a fresh heartbeat, so that a failed request is worth retrying soon.
+    /// Returns whether the node only lacks a new connection or a new success of the client's periodic check (heartbeat), so that a
+    /// failed request is worth retrying soon.
     fn is_recovering(&self) -> bool {
         false
     }

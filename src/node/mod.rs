@@ -48,7 +48,7 @@ pub use request::Reply;
 pub(crate) use request::{Answer, GroupDetail, SetMark, time_left};
 pub(crate) use set::{Connector, NodeSet};
 
-// Programs of 0.1 find these here. New ones take them from `simulation`.
+// Programs written for version 0.1 import these names from here. New programs import them from `simulation`.
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use {

@@ -20,7 +20,7 @@ use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::token::FencingToken;
 
-/// The nodes of one view, in the order of [`Lists`]. A node's index is valid only within this view.
+/// The nodes of one version of the node list (view), in the order of [`Lists`]. A node's index is valid only within this view.
 #[derive(Clone)]
 pub(crate) struct Nodes(Arc<Inner>);
 
@@ -34,7 +34,8 @@ struct Inner {
 
 #[derive(Default)]
 struct Voter {
-    /// The only incarnation of this node that may vote under this view. `None` if any may.
+    /// The random ID that the server's data (incarnation) must have for this node to vote, so that a node which has lost its data
+    /// is excluded. `None` if any ID is accepted.
     pinned: Option<IncarnationId>,
     /// How far the node's clock had jumped forward when `observe_clock` last looked, in microseconds.
     advanced: AtomicU64,
@@ -92,8 +93,8 @@ impl Nodes {
         self.0.lists
     }
 
-    /// Returns the nodes, except those that a change is still adding. Every holder has a quorum among these, so waiters and observers
-    /// can ignore the others.
+    /// Returns the nodes, except those that a change of the node set is still adding. Every holder has a quorum among these, so
+    /// waiters and observers can ignore the others.
     pub(crate) fn members(&self) -> &[Arc<dyn Node>] {
         &self[self.lists().members()]
     }
@@ -107,12 +108,13 @@ impl Nodes {
         fencing::seed(clocks, self.len(), micros(own))
     }
 
-    /// Returns the index of a node; `None` if it is not in this view.
+    /// Returns the index of a node; `None` if it is not in this version of the node list.
     pub(crate) fn number_of(&self, node: &Arc<dyn Node>) -> Option<usize> {
         self.iter().position(|ours| Arc::ptr_eq(ours, node))
     }
 
-    /// Returns whether the node may not vote, because it has lost the data with which this view admitted it (N10).
+    /// Returns whether the node may not vote, because it has lost its data since it was admitted to this version of the node list
+    /// (N10).
     pub(crate) fn excludes(&self, number: usize) -> bool {
         let Some(pinned) = self.0.voters[number].pinned else {
             return false;
@@ -161,7 +163,7 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Subscribes to one lock's announcements on all members that support that. Called within the manager's runtime.
+/// Subscribes to one lock's pub/sub messages on all members that support that. Called within the manager's runtime.
 pub(crate) fn listen_to_all(nodes: &Nodes, key: &Arc<str>, sink: Arc<dyn ReleaseSink>) -> Vec<Listening> {
     let listen =
         |(number, node): (usize, &Arc<dyn Node>)| node.listen(key, Listener::new(number, sink.clone()));

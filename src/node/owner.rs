@@ -16,7 +16,7 @@ use crate::sys::host;
 
 /// The value of a lock key: a UUID of version 7, one per attempt. It proves ownership.
 ///
-/// It is a capability, so `Debug` does not show it. [`value`](Self::value) and the tool's `show` do.
+/// It is a capability, so `Debug` does not show it. [`value`](Self::value) and the CLI's `show` do.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct OwnerToken(Uuid);
 

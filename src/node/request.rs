@@ -32,21 +32,23 @@ pub struct Request {
     pub(crate) origin: u64,
     /// The lower bound for fencing tokens that the last change of the node set has recorded (N7).
     pub(crate) floor: u64,
-    /// For [`Action::Mark`]: the key of an occurrence's completion mark (L6). `None` selects the resource's mark for periods.
+    /// For [`Action::Mark`]: the key that records whether one run of a scheduled job is done (L6). `None` selects the resource's
+    /// single such key for periods of a fixed length.
     pub(crate) mark_key: Option<Arc<MarkKey>>,
-    /// For the extension of a detached lease: the window of the client's restart guard. A promoted replica may have missed the lease's
-    /// release, so it confirms the extension only after that window (G6).
+    /// For the extension of a detached lease: the longest TTL in use (guard window). A promoted replica may have missed the lease's
+    /// release, so it confirms the extension only once that time has passed, by when a stale key has expired (G6).
     pub(crate) guard_of_handle: Option<Duration>,
-    /// For a reader, a permit or a reservation: the owner's entry in the key, which it shares with other owners (B1).
+    /// For a reader, a semaphore permit or a waiting writer: the owner's entry in the key, which it shares with other owners (B1).
     pub(crate) share: Option<Share>,
     /// Whether the lease's owner sends the request. An operator who deletes a key does not know the owner's `share`.
     pub(crate) is_from_owner: bool,
-    /// Whether a reader may acquire the lock although a waiting writer has a reservation (B7).
+    /// Whether a reader may acquire the lock although a waiting writer has reserved it to keep new readers out (B7).
     pub(crate) overtakes: bool,
 }
 
 impl Request {
-    /// Returns a request with default options. `view`, `origin` and `floor` are filled in when it is sent.
+    /// Returns a request with default options. The fields that describe the node set (`view`, `origin`, `floor`) are filled in when
+    /// it is sent.
     pub(crate) fn new(key: Arc<str>, owner: OwnerToken, action: Action) -> Request {
         Request {
             key,
@@ -79,7 +81,7 @@ pub enum Action {
         /// How to count the grant. The key and its counter change in one step. `None` counts nothing.
         fencing: Option<Fencing>,
         /// A node that started within this time (plus up to 5 s) may have lost a held lock, so it answers [`Fault::Restarted`].
-        /// `None` turns the restart guard off.
+        /// `None` turns this check (the restart guard) off.
         guard: Option<Duration>,
     },
     /// Repair a lease that a quorum of other nodes is known to hold: set the key to the owner token if it is free. This is not a grant,
@@ -87,7 +89,8 @@ pub enum Action {
     Heal {
         /// Expiry to set.
         ttl: Duration,
-        /// The proposed time and the lease's token. A lower counter is raised to both. `None` if the lease has no token.
+        /// The client's estimate of the nodes' time, and the lease's token. A lower counter is raised to both. `None` if the lease
+        /// has no token.
         fencing: Option<(Fencing, FencingToken)>,
     },
     /// If the key holds the owner token, raise its counter to `token`, if it is lower. A missing counter stays missing.
@@ -107,7 +110,8 @@ pub enum Action {
     Release {
         /// Always `None`, and ignored: a release changes no counter. Kept so that programs which name it compile.
         counter: Option<FencingToken>,
-        /// The announcement, if the key was deleted, or expires earlier now. `None` announces nothing: the lock was never held.
+        /// The pub/sub message for waiters, if the key was deleted, or expires earlier now. `None` announces nothing: the lock was
+        /// never held.
         notice: Option<ReleaseNotice>,
         /// Until when the key stays, but never beyond its expiry. `None`, or a past moment, deletes it now.
         keep_until: Option<Instant>,
@@ -115,7 +119,7 @@ pub enum Action {
     /// Return the completion mark, which names the last period in which the resource's work was done. A node sets a mark, or replies
     /// that it has none, only if its key holds the owner token.
     Mark {
-        /// The mark to set first. `None` only reads.
+        /// The record of finished work (completion mark) to store first. `None` only reads.
         set: Option<SetMark>,
     },
     /// If the key holds the owner token, store the holder's term for observers. Announce it, unless it was stored already.
@@ -144,7 +148,7 @@ pub(crate) fn time_left(until: Instant) -> Option<Duration> {
     Some(until.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero())
 }
 
-/// A completion mark to set.
+/// A completion mark to set: the value that records which scheduled work is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SetMark {
     /// The mark.
@@ -159,7 +163,8 @@ pub struct SetMark {
 /// How a node counts the grants of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fencing {
-    /// The proposed time, in microseconds since 1970: a grant leaves the counter at least this large. The same for all nodes.
+    /// The client's estimate of the nodes' time, in microseconds since 1970: a grant leaves the counter at least this large. The
+    /// same for all nodes.
     pub seed: FencingToken,
     /// How long a counter lives after a grant; `None`: for ever.
     pub retention: Option<Duration>,
@@ -193,13 +198,13 @@ pub enum Reply {
     Extended,
     /// Release: the key held the owner token, and is deleted or kept as asked.
     Released {
-        /// Whether any subscriber received the announcement.
+        /// Whether any subscriber received the pub/sub message about the release.
         notified: bool,
     },
     /// Mark: the key holds the owner token.
     Mark {
-        /// The mark that is there now. `None` if there is none. For an [`Occurrence`](crate::Occurrence) with a mark of its own, the
-        /// length is the time until the mark expires.
+        /// The record of finished work (completion mark) that is there now. `None` if there is none. For an
+        /// [`Occurrence`](crate::Occurrence) with a mark of its own, the length is the time until the mark expires.
         mark: Option<DoneMark>,
     },
     /// Announce: published, or the user may not publish. Proclaim: stored.
@@ -209,8 +214,8 @@ pub enum Reply {
     /// Raise, extend, release, mark or proclaim: the key holds another token. Release: or readers or permits that rule out
     /// the owner's entry.
     Foreign,
-    /// `Held`, with the reason why readers, a reservation or a semaphore refused the request. It is normalised to `Held` on arrival,
-    /// so [`Votes`](crate::Votes) never contain it.
+    /// `Held`, with the reason why readers, a waiting writer or a semaphore refused the request. It is normalised to `Held` on
+    /// arrival, so [`Votes`](crate::Votes) never contain it.
     #[doc(hidden)]
     #[non_exhaustive]
     Barred {
@@ -237,8 +242,8 @@ pub(crate) enum GroupDetail {
 }
 
 impl Reply {
-    /// Splits a group's reply into the reply that a plain lock would get and the extra information, so that the same rules apply to
-    /// both (B1). The result is never `Barred` or `Joined`.
+    /// Splits a reply about readers or semaphore permits into the reply that a plain lock would get and the extra information, so
+    /// that the same rules apply to both (B1). The result is never `Barred` or `Joined`.
     ///
     /// Those two variants only carry the detail through [`Node::call`](super::Node::call). Its return type is public, and users construct
     /// `Held` and `Granted`, so these cannot gain a field. Code that looks at a reply before a round does must call this first.

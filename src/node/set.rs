@@ -24,8 +24,8 @@ const LOG_TARGET: &str = "quorlock::node::set";
 
 /// Creates nodes from their addresses.
 pub trait Connector: Send + Sync + 'static {
-    /// Returns the nodes at `addresses`, for use under `view`, and disconnects all others. Leaves out the addresses that this client
-    /// may not connect to. An address that was also in the previous call keeps its node.
+    /// Returns the nodes at `addresses`, for use with this version of the node list (`view`), and disconnects all others. Leaves
+    /// out the addresses that this client may not connect to. An address that was also in the previous call keeps its node.
     fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Node>>;
 
     /// Returns a future that completes at the first change, after this call, of any node's `status`, `left_out` or `is_recovering`.
@@ -34,12 +34,13 @@ pub trait Connector: Send + Sync + 'static {
         None
     }
 
-    /// Returns the guard window that the nodes store. `None` if they store none.
+    /// Returns the longest allowed TTL (guard window) that the nodes store. `None` if they store none.
     fn window(&self) -> Option<Window> {
         None
     }
 
-    /// Called at shutdown. Withdraws the client's registration from the nodes, if it would block other clients for long (M4).
+    /// Called at shutdown. Withdraws the entry in which the client announces its node list on the servers (registration), if that
+    /// entry would block clients with a different list for long (M4).
     fn leave(&self) -> BoxFuture<'static, ()> {
         ready(()).boxed()
     }
@@ -74,12 +75,12 @@ impl NodeSet {
         lock(&self.current).version()
     }
 
-    /// Switches to a view that a node stores, if it is newer than the current view.
+    /// Switches to a version of the node list (view) that a node stores, if it is newer than the current one.
     pub(crate) fn learn(&self, view: &Arc<AgreedView>) {
         self.learn_from(std::slice::from_ref(view));
     }
 
-    /// Switches to the newest of the views that the nodes store, if it is newer than the current view.
+    /// Switches to the newest version of the node list (view) that the nodes store, if it is newer than the current one.
     pub(crate) fn learn_from(&self, stored: &[Arc<AgreedView>]) {
         let mut current = lock(&self.current);
         let Some(view) = current.view().view_to_follow(stored) else {
@@ -115,7 +116,7 @@ impl NodeSet {
         }
     }
 
-    /// Waits until the client has switched to a newer view than that of `nodes`. Cancel safe.
+    /// Waits until the client has switched to a newer version of the node list than that of `nodes`. Cancel safe.
     pub(crate) async fn changed_since(&self, nodes: &Nodes) {
         let mut count = self.changes.count();
         while self.version() == nodes.version() {
@@ -138,7 +139,7 @@ impl Connector for Vec<Arc<dyn Node>> {
     }
 }
 
-/// Stands in for a member of the view whose address this client may not connect to. It is always down.
+/// Stands in for a member of the node list whose address this client may not connect to. It is always down.
 #[derive(Debug)]
 struct UnknownNode {
     name: Arc<str>,

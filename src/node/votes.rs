@@ -12,8 +12,8 @@ use crate::sys::millis;
 
 /// Each node's answer to one request that was sent to all nodes.
 ///
-/// `Display` writes one line: the counts, then each node's fault. Nodes in the restart guard share one entry. `Debug` writes the same
-/// line, so that an error from `main` can be read; `{:#?}` lists each answer.
+/// `Display` writes one line: the counts, then each node's fault. Nodes that grant no locks yet after a restart share one entry.
+/// `Debug` writes the same line, so that an error from `main` can be read; `{:#?}` lists each answer.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Votes {
     votes: Box<[NodeVote]>,
@@ -83,7 +83,7 @@ impl Votes {
         }
     }
 
-    /// Returns why the attempt was refused, if readers, a reservation or a semaphore are the cause.
+    /// Returns why the attempt was refused, if readers, a waiting writer or a semaphore are the cause.
     pub(crate) fn barrier(&self) -> Option<Barrier> {
         self.barrier
     }
@@ -108,7 +108,8 @@ impl Votes {
         votes
     }
 
-    /// Turns refusals that this client's leftover keys caused into faults. Returns whether deleting those keys may give a quorum.
+    /// Turns refusals that this client's not yet deleted keys of earlier attempts or leases caused into faults. Returns whether
+    /// deleting those keys may give a quorum.
     pub(crate) fn mark_own_leftovers(
         &mut self,
         mut is_own_leftover: impl FnMut(usize, OwnerToken) -> bool,
@@ -147,8 +148,8 @@ impl Votes {
         tally.responsive() == Some(true)
     }
 
-    /// Returns whether so many nodes have failed that no quorum is left. A node that is only excluded for a while, for example by the
-    /// restart guard, does not count as failed (R2).
+    /// Returns whether so many nodes have failed that no quorum is left. A node that is only excluded for a while, for example
+    /// after a restart, does not count as failed (R2).
     pub(crate) fn out_of_reach(&self) -> bool {
         !self
             .lists

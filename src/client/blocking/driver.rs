@@ -20,7 +20,8 @@ use crate::options::ConfigError;
 
 const LOG_TARGET: &str = "quorlock::blocking::driver";
 
-/// How long dropping the last handle waits for leftover keys to be deleted. Keys that remain are left to expire.
+/// How long dropping the last handle waits for the background deletion of this client's lock keys. Keys that remain are left to
+/// expire.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// More than tokio's cooperative budget, which is the number of operations that a task may do before it must yield.
 const MORE_THAN_COOP_BUDGET: usize = 256;

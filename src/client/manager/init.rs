@@ -1,4 +1,5 @@
-//! Implements `quorlock init`: checks that no client has ever used the nodes, and then ends their restart guard (M2).
+//! Implements `quorlock init`: checks that no client has ever used the nodes, and then lets them grant locks without the usual wait
+//! for new or restarted nodes, the restart guard (M2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,8 +44,8 @@ impl Redlock {
     /// **For operators only: never call it at start-up.** Emptied nodes look like new ones, and a lock that they have forgotten would
     /// get a second holder. The Redis user needs the right `+scan`.
     ///
-    /// Takes up to five seconds, counted from the first connection of any client to the nodes. Running clients register within that
-    /// time. Detached leases and paused holders do not, and so go unnoticed.
+    /// Takes up to five seconds, counted from the first connection of any client to the nodes. Running clients announce themselves
+    /// on the nodes within that time. Detached leases and paused holders do not, and so go unnoticed.
     ///
     /// # Errors
     /// [`InitError`] unless all nodes answer, and none shows a sign of use.
@@ -66,7 +67,8 @@ impl Redlock {
     /// Cancel safe.
     pub async fn check_new(&self) -> Result<(), InitError> {
         let first = self.unused_nodes().await?;
-        // Emptied nodes look new until the running clients have registered again, which takes a heartbeat period at most.
+        // Emptied nodes look new until the running clients have announced themselves there again. Each client does so periodically,
+        // at least every `MAX_HEARTBEAT_PERIOD`, so wait that long and check again.
         let youngest = first.iter().map(|node| node.age).min().unwrap_or_default();
         if youngest >= MAX_HEARTBEAT_PERIOD {
             return Ok(());
@@ -110,7 +112,8 @@ impl Redlock {
 struct NodeUse {
     name: Arc<str>,
     incarnation: IncarnationId,
-    /// The age of the node's incarnation. Running clients have had that much time to register.
+    /// The time since the node was first used, or last restarted or lost its data. Running clients have had that long to announce
+    /// themselves on it.
     age: Duration,
     sign: Option<String>,
 }
@@ -133,7 +136,8 @@ async fn read_use(node: Arc<dyn Node>, pattern: String, guard: Option<Duration>)
     })
 }
 
-/// Returns evidence of use from the node's records. A client that was only rejected by the restart guard leaves none.
+/// Returns evidence of use from the metadata that clients store on the node. A client that has only connected while the new node
+/// was not yet granting locks (restart guard) does not count.
 async fn sign_in_records(
     node: &dyn Node,
     state: &Agreement,

@@ -23,7 +23,7 @@ tokio::task_local! {
 pub(super) struct Inner {
     pub(super) prefix: String,
     defaults: LockOptions,
-    /// The context of the partition that was connected first. Used for whatever does not depend on a resource, such as
+    /// The context of the node set (partition) that was connected first. Used for whatever does not depend on a resource, such as
     /// the runtime, the clock and the shutdown signal.
     pub(super) context: Context,
     pub(super) partitions: Partitions,
@@ -75,13 +75,13 @@ impl Inner {
         }
     }
 
-    /// Returns the default options for a request. The caller must still apply the guard window of the resource's
-    /// partition.
+    /// Returns the default options for a request. The caller must still apply the limit on TTLs (guard window) that the resource's
+    /// nodes store.
     pub(super) fn defaults(&self) -> LockOptions {
         self.defaults.clone()
     }
 
-    /// Waits until the resource's partition is connected, and returns an inspector for its nodes.
+    /// Waits until the node set that serves the resource (its partition) is connected, and returns an inspector for its nodes.
     pub(super) async fn inspector_of(&self, resource: &str) -> Inspector {
         self.inspector(self.partitions.connected(resource).await)
     }

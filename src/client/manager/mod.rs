@@ -63,10 +63,10 @@ pub struct NodeStatus {
     /// Why the node grants no new locks although it is up, given this manager's TTL and guard window. `None` if it
     /// grants locks.
     ///
-    /// The cause is the restart guard ([`Fault::Restarted`](crate::node::Fault::Restarted),
-    /// [`Fault::Evicted`](crate::node::Fault::Evicted)), or a disagreement with other clients
-    /// ([`Fault::Replaced`](crate::node::Fault::Replaced), [`Fault::Unregistered`](crate::node::Fault::Unregistered),
-    /// [`Fault::OtherNodes`](crate::node::Fault::OtherNodes)).
+    /// The cause is a recent restart or eviction, in which the node may have lost locks
+    /// ([`Fault::Restarted`](crate::node::Fault::Restarted), [`Fault::Evicted`](crate::node::Fault::Evicted)), or a disagreement
+    /// with other clients ([`Fault::Replaced`](crate::node::Fault::Replaced),
+    /// [`Fault::Unregistered`](crate::node::Fault::Unregistered), [`Fault::OtherNodes`](crate::node::Fault::OtherNodes)).
     pub left_out: Option<Fault>,
 }
 

@@ -20,12 +20,12 @@ use crate::schedule::occurrence::Occurrence;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::timer::timeout;
 
-/// How long a node may take to answer an administrative request, such as storing the guard window.
+/// How long a node may take to answer an administrative request, such as storing the longest allowed TTL.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Redlock {
-    /// Sends a request to every node of every partition. Returns all answers, or the name and fault of the first node
-    /// in the list that failed.
+    /// Sends a request to every node of every node set (partition). Returns all answers, or the name and fault of the first node in
+    /// the list that failed.
     pub(super) async fn ask_all_nodes<T>(
         &self,
         ask: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<T, Fault>>,
@@ -172,9 +172,9 @@ impl Redlock {
         Ok(inspector.break_counter(key).await)
     }
 
-    /// Lists each node's completion marks for a lock's [scheduled work](crate::LockRequest::run_once): the periods and
-    /// keys that are done, or have been attempted. Changes nothing. Needs the ACL permission `+scan`, and scans all
-    /// keys of each node.
+    /// Lists each node's completion marks, the keys that record the progress of a lock's
+    /// [scheduled work](crate::LockRequest::run_once): the periods and keys that are done, or have been attempted. Changes nothing.
+    /// Needs the ACL permission `+scan`, and scans all keys of each node.
     ///
     /// # Errors
     /// [`ConfigError`] if the name is invalid.
@@ -281,7 +281,7 @@ impl Redlock {
         Ok(outcome)
     }
 
-    /// Validates a detached lease's name and options, and waits until its partition is connected.
+    /// Validates a detached lease's name and options, and waits until the node set that serves it (its partition) is connected.
     async fn prepare_attach<'a>(
         &'a self,
         detached: &'a DetachedLease,
@@ -311,7 +311,8 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn identify(&self, holder: Holder) -> Holder {
-        // A client stores its description only in the partitions that it uses, so query every connected partition.
+        // A client stores its name, host and process ID only on the node sets (partitions) that it uses, so query every connected
+        // partition.
         let partitions = self.inner.partitions.started();
         let lookups: Vec<_> = partitions
             .map(|partition| partition.clients.identify(holder.clone()))

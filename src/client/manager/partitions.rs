@@ -32,12 +32,13 @@ impl Partition {
         }
     }
 
-    /// Applies the guard window stored on these nodes to `options`. That window is the longest TTL allowed.
+    /// Limits `options` to the longest TTL that these nodes allow (their stored guard window).
     pub(super) fn under_window(&self, options: LockOptions) -> LockOptions {
         options.under(self.context.set.connector.window())
     }
 
-    /// Waits until leftover keys are deleted, and then withdraws this client's registration from the nodes.
+    /// Waits until the background deletions of lock keys are done, and then withdraws the entry in which this client announces its
+    /// node list on the servers (registration).
     pub(super) async fn shut_down(&self) {
         self.cleanup.finished().await;
         self.context.set.connector.leave().await;
@@ -48,8 +49,8 @@ impl Partition {
 pub(super) type StartPartition = Box<dyn Fn(usize) -> Context + Send + Sync>;
 
 pub(super) struct Partitions {
-    /// A connected partition costs periodic heartbeats, so a partition that was not needed at startup is connected on
-    /// first use.
+    /// The independent node sets. Each connected one costs periodic requests to its nodes, so a set that was not needed at startup
+    /// is connected on first use.
     all: Box<[OnceLock<Partition>]>,
     start: StartPartition,
 }
@@ -69,12 +70,12 @@ impl Partitions {
         Partitions::new(1, vec![(0, context.clone())], Box::new(move |_| context.clone()))
     }
 
-    /// Returns the partition of a resource. It may still be [connecting](Context::connected).
+    /// Returns the node set (partition) that serves a resource. It may still be [connecting](Context::connected).
     pub(super) fn of(&self, resource: &str) -> &Partition {
         self.get(partition_of(resource, self.all.len()))
     }
 
-    /// Returns the partition of a resource, once it is connected.
+    /// Returns the node set (partition) that serves a resource, once it is connected.
     pub(super) async fn connected(&self, resource: &str) -> &Partition {
         let partition = self.of(resource);
         partition.context.connected().await;

@@ -19,7 +19,7 @@ use crate::protocol::timeouts::{FIRST_USE_DELAY, READY_TIMEOUT, RECONNECT_GRACE,
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotReady {
-    /// The restart guard lasts longer than the limit.
+    /// The time for which new or restarted nodes grant no locks (restart guard) lasts longer than the limit.
     #[error(
         "the nodes grant no locks for another {}, because they are new, restarted or emptied (restart guard): {advice}",
         short(*remaining)
@@ -54,9 +54,9 @@ fn listed(faults: &[(Arc<str>, Fault)]) -> String {
         .collect()
 }
 
-/// The health of all partitions that a client is connected to.
+/// The health of all node sets (partitions) that a client is connected to.
 pub(super) struct ClientHealth {
-    /// The members of each partition, in the form that users see.
+    /// The nodes of each independent node set (partition), in the form that users see.
     pub(super) partitions: Vec<Vec<NodeStatus>>,
     snapshots: Vec<Health>,
 }
@@ -72,7 +72,8 @@ impl ClientHealth {
         self.ready_in() == Some(Duration::ZERO) || !nodes.any(|node| node.is_recovering)
     }
 
-    /// Returns the time until each partition has a quorum that grants locks. `None` if waiting alone will not achieve that.
+    /// Returns the time until each node set (partition) has a quorum that grants locks. `None` if waiting alone will not achieve
+    /// that.
     fn ready_in(&self) -> Option<Duration> {
         let mut longest = Duration::ZERO;
         for nodes in &self.partitions {
@@ -121,7 +122,8 @@ impl Redlock {
     pub async fn ready_within(&self, limit: Duration) -> Result<(), NotReady> {
         let context = &self.inner.context;
         let started = Instant::now();
-        // Set once the nodes have announced when they will be ready. Counts from `started`, as `limit` does.
+        // A longer timeout, set once it is known when the excluded nodes will grant locks again. Counts from `started`, as `limit`
+        // does.
         let mut extended_timeout = None;
         self.wait_for_late_nodes(limit).await;
         loop {
@@ -166,15 +168,16 @@ impl Redlock {
         }
     }
 
-    /// Waits, for `limit` at most, while some nodes are in their restart guard and others are still connecting. The latter might
-    /// complete a quorum without the guarded nodes.
+    /// Waits, for `limit` at most, while some nodes grant no locks yet after a restart (restart guard) and others are still
+    /// connecting. The latter might complete a quorum without the restarted nodes.
     ///
     /// # Cancel safety
     /// Cancel safe.
     #[doc(hidden)]
     pub async fn wait_for_late_nodes(&self, limit: Duration) {
         let started = Instant::now();
-        // A node that is connected but has not registered the client is awaited only at first, because it may never do so.
+        // A node that is connected but has not yet stored this client's node list cannot vote. It is awaited only briefly, because
+        // storing the list may never succeed.
         self.wait_for_health(limit.min(REGISTRATION_TIMEOUT), |health| {
             !awaits_node(health, |node| {
                 is_connecting(node) || node.left_out == Some(Fault::Unregistered)
@@ -242,7 +245,8 @@ impl Redlock {
     }
 }
 
-/// Returns whether the restart guard prevents a quorum, while a node that `is_late` might still complete one.
+/// Returns whether a quorum is missing and some node grants no locks yet after a restart (restart guard), while a node that
+/// `is_late` might still complete one.
 fn awaits_node(health: &ClientHealth, is_late: impl Fn(&NodeStatus) -> bool) -> bool {
     let has_guarded_node = health
         .nodes()
@@ -258,7 +262,8 @@ fn is_connecting(node: &NodeStatus) -> bool {
 fn grants_locks_in(node: &NodeStatus) -> Option<Duration> {
     match fault_of(node) {
         None => Some(Duration::ZERO),
-        // This fault's own time includes a margin for a failed heartbeat.
+        // The client is still checking for other clients with a different node list. `remaining` includes a margin in case a
+        // request of that check fails, so cap it at the check's normal duration.
         Some(Fault::Unsettled { remaining }) => Some(remaining.min(FIRST_USE_DELAY)),
         Some(fault) => fault.gives_locks_in(),
     }

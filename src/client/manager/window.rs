@@ -10,7 +10,7 @@ use crate::node::{Agreement, Fault, Node};
 use crate::options::{DEFAULT_GUARD_WINDOW, MAX_TTL, MIN_TTL};
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 
-/// Why the guard window was not stored on all nodes.
+/// Why the guard window (the longest TTL that clients may use) was not stored on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WindowError {
@@ -21,7 +21,8 @@ pub enum WindowError {
         /// The rejected window.
         window: Duration,
     },
-    /// A node failed. Until the call is repeated, clients may use the shorter window for TTLs and the longer one for the guard.
+    /// A node failed. Until the call is repeated, clients may limit TTLs to the shorter of the old and new windows, and exclude
+    /// restarted nodes for the longer one.
     #[error("the window must stand on all nodes, but {node}: {fault}. Try again when all nodes answer")]
     #[non_exhaustive]
     Unavailable {
@@ -30,28 +31,28 @@ pub enum WindowError {
         /// Why the node failed.
         fault: Fault,
     },
-    /// Clients have used these nodes only in lists of another length. Nothing was changed.
+    /// Clients have used these nodes only in node lists of another length, so this list may be incomplete. Nothing was changed.
     #[error("the window must stand on all nodes, but clients use another list: [{}]", list.join(", "))]
     #[non_exhaustive]
     OtherList {
         /// The addresses in the latest such list.
         list: Vec<Arc<str>>,
     },
-    /// A client may hold locks for longer than the new window. The guard was not shortened.
+    /// A client may hold locks for longer than the new window. The time for which restarted nodes grant no locks was not shortened.
     #[error(
         "a client may hold locks for another {}, which is longer than this window: stop the clients, and try again by then",
         humantime::format_duration(Duration::from_secs(remaining.as_secs() + 1))
     )]
     #[non_exhaustive]
     InUse {
-        /// The time until that client's registration ends, unless it is renewed.
+        /// The time until that client's locks have certainly expired, unless it keeps running.
         remaining: Duration,
     },
 }
 
 impl Redlock {
-    /// Returns the guard window that the nodes store; the shortest, if they disagree. `None` if they, or the nodes of one
-    /// partition, store none: each client then uses its own [setting](crate::RedlockBuilder::guard_window).
+    /// Returns the longest allowed TTL (guard window) that the nodes store; the shortest, if they disagree. `None` if they, or the
+    /// nodes of one partition, store none: each client then uses its own [setting](crate::RedlockBuilder::guard_window).
     pub fn guard_window(&self) -> Option<Duration> {
         let partitions = self.inner.partitions.started();
         let stored = partitions.map(|partition| Some(partition.context.set.connector.window()?.shortest));
@@ -70,8 +71,9 @@ impl Redlock {
         self.store_window(window, false).await
     }
 
-    /// As `set_guard_window`, but also shortens the registrations of clients with a longer window. **Only if no lock is held for longer
-    /// than the new window**: such a lock could get a second holder. Nodes that answer shorten them even if the call fails.
+    /// As `set_guard_window`, but also shortens the entries (registrations) in which clients with a longer window announce how long
+    /// their locks may last. **Only if no lock is held for longer than the new window**: such a lock could get a second holder.
+    /// Nodes that answer shorten them even if the call fails.
     ///
     /// # Errors
     /// [`WindowError`] unless all nodes answer.
@@ -86,10 +88,12 @@ impl Redlock {
         if !(MIN_TTL..=MAX_TTL).contains(&window) {
             return Err(WindowError::OutOfBounds { window });
         }
-        // No client that respects the new window registers for longer than this.
+        // Each client keeps an entry on the nodes that outlasts its leases (registration). Under the new limit on TTLs, such an
+        // entry lasts at most that limit plus the interval at which the client refreshes it.
         let longest = window + heartbeat_period(window);
         if is_forced {
-            // Shorten even if a node is dead: a long registration may block the change that replaces that node.
+            // Shorten the clients' entries first, even if a dead node then fails this call. Replacing that node may have to wait
+            // until those entries have expired.
             self.shorten_registrations(longest).await?;
         }
         let states = self.read_states().await?;
@@ -104,10 +108,11 @@ impl Redlock {
                 self.check_guards(longest)?;
             }
         }
-        // Store the stricter of the old and new values first, so that no client uses a longer TTL before all nodes have the longer guard.
+        // Store the stricter of the old and new values first, so that no client uses a longer TTL before all nodes wait long enough
+        // after a restart for such a lock to expire.
         let old = stored.unwrap_or(longest_registration(&states).max(DEFAULT_GUARD_WINDOW).into());
         self.store_on_all_nodes(old.strictest(window.into())).await?;
-        // A client may have registered in the meantime.
+        // A client with a longer TTL may have connected in the meantime.
         if is_forced {
             self.shorten_registrations(longest).await?;
         } else {
@@ -132,7 +137,8 @@ impl Redlock {
         Ok(())
     }
 
-    /// Fails if a node's restart guard outlasts `longest`, because that node may have lost the registration of a long lease.
+    /// Fails if a restarted node will grant no locks for longer than `longest` (restart guard). The restart may have erased the
+    /// entry that shows that a client still holds a long lease, so lowering the limit on TTLs is not yet known to be safe.
     fn check_guards(&self, longest: Duration) -> Result<(), WindowError> {
         let guards = self
             .nodes()
@@ -177,7 +183,8 @@ fn longest_registration(states: &[Agreement]) -> Duration {
         .unwrap_or_default()
 }
 
-/// Fails if a client is registered for longer than `longest`, and so may hold a lease that the new window does not cover.
+/// Fails if a client's entry on the nodes (registration) expires later than `longest` from now. Such an entry outlasts the client's
+/// leases, so the client may hold a lease that is longer than the new limit on TTLs.
 fn check_registrations(states: &[Agreement], longest: Duration) -> Result<(), WindowError> {
     let remaining = longest_registration(states);
     if remaining > longest {

@@ -80,7 +80,7 @@ impl Acquire {
 
     async fn run_attempt(&self, owner: OwnerToken) -> Result<Lease, AttemptFailure> {
         let (settings, clock) = (&self.settings, &self.context.clock);
-        // Every early return drops the claim, which deletes its keys (A6).
+        // Every early return drops `claim`, a guard that deletes the keys which this attempt may have set (A6).
         let mut claim =
             PendingClaim::acquire(&self.context, &self.cleanup, self.key.clone(), owner, settings);
         if split_vote::verdict(&mut claim).await != Verdict::Won {
@@ -150,7 +150,8 @@ impl Acquire {
         ))
     }
 
-    /// Classifies an attempt that got no quorum of grants. If this client's own leftover keys were in the way, resends their deletions.
+    /// Classifies an attempt that got no quorum of grants. If this client's own keys from an earlier attempt or lease were in the
+    /// way, resends their deletions.
     fn explain_refusal(&self, claim: &PendingClaim) -> AttemptFailure {
         let round = &claim.round;
         let mut votes = round.votes();
@@ -160,7 +161,8 @@ impl Acquire {
         let barrier = claim.barrier();
         let is_held_by_readers = barrier == Some(Barrier::Readers);
         if is_held_by_readers {
-            // A node names only one of its readers. Even if that one is a leftover, others may hold the lock, so keep the refusals.
+            // A node names only one of its readers. Even if that one is an entry that this client is already deleting, others may
+            // hold the lock, so keep the refusals.
             votes = round.votes();
         }
         if let Some(holder) = votes.holder() {

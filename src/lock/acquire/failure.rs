@@ -41,7 +41,7 @@ pub(super) enum FailureKind {
     Held,
     /// Too few nodes replied.
     NoQuorum,
-    /// Blocked by this client's leftover keys. A quorum is possible once the nodes have deleted them (A6).
+    /// Blocked by this client's keys from an earlier attempt or lease. A quorum is possible once the nodes have deleted them (A6).
     BlockedByOwnKeys,
     /// Blocked by a reader that this client is already releasing. There may or may not be other readers.
     BlockedByOwnReader,

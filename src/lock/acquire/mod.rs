@@ -127,8 +127,8 @@ impl Acquire {
         }
     }
 
-    /// Waits for a reader's `turn` at the head of its queue. Whenever the reader at the head gets the lock, this reader makes an attempt,
-    /// too, without losing its place (B8).
+    /// Waits until this reader reaches the head of this process's queue (`turn`). Whenever the reader at the head gets the lock,
+    /// this reader makes an attempt, too, without losing its place (B8).
     async fn follow(
         &self,
         entered: &Notify,

@@ -71,7 +71,8 @@ impl ScopeLeases {
         };
         let t0 = parts[0].context.clock.now();
         let lengthened = join_all(held.iter().map(|(_, shared)| shared.lengthen(settings))).await;
-        // This request becomes an owner only after its last await, so that it keeps no lock from being released while it waits (S4).
+        // This request joins the leases that the scope already holds only after its last await, so that it keeps no lock from being
+        // released while it waits (S4).
         let mut nested = Vec::new();
         for ((number, shared), lengthened) in held.into_iter().zip(lengthened) {
             match (Lease::nested(shared).filter(|lease| lease.is_held()), lengthened) {
@@ -100,7 +101,8 @@ impl ScopeLeases {
         Ok(Pass::Done(leases))
     }
 
-    /// Acquires the missing resources as provisional leases. Returns `None` if another task of the scope acquires one of them first (S3).
+    /// Acquires the missing resources as provisional leases, which have no background renewal or hold limits yet. Returns `None` if
+    /// another task of the scope acquires one of them first (S3).
     async fn gather(&self, missing: Vec<Acquire>) -> Result<Option<Vec<Lease>>, AcquireError> {
         if missing.is_empty() {
             return Ok(Some(Vec::new()));
@@ -148,7 +150,8 @@ impl ScopeLeases {
         true
     }
 
-    /// Returns the scope's lease on this resource, or `None` if it has none. Fails if the request cannot nest in that lease.
+    /// Returns the scope's lease on this resource, or `None` if it has none. Fails if the request cannot share that lease, for
+    /// example a write request under a read lock.
     fn held(&self, part: &Acquire) -> Result<Option<Arc<SharedLease>>, AcquireError> {
         let Some(shared) = lock(&self.0.leases).get(&part.resource).and_then(Weak::upgrade) else {
             return Ok(None);

@@ -71,7 +71,7 @@ impl AcquireAll {
             .boxed()
     }
 
-    /// Acquires all locks as provisional leases, and logs the outcome.
+    /// Acquires all locks as provisional leases (without background renewal or hold limits yet), and logs the outcome.
     pub(super) fn gather(self) -> BoxFuture<'static, Result<Vec<Lease>, AcquireError>> {
         let names: Vec<&str> = self.parts.iter().map(|part| &*part.resource).collect();
         let label = self.settings.label;
@@ -262,7 +262,7 @@ fn latest(leases: &[impl Borrow<Lease>]) -> Option<&Lease> {
         .max_by_key(|lease| lease.shared().started)
 }
 
-/// Returns the failure of the first provisional lease with no time left under `settings`. `None` if all are valid.
+/// Returns the failure of the first of the leases acquired so far with no time left under `settings`. `None` if all are valid.
 pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -> Option<PartFailure> {
     let last = latest(leases)?.shared();
     let is_over = last.now() >= last.started + settings.first_validity();
@@ -275,7 +275,8 @@ pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -
     ))
 }
 
-/// Gives provisional leases their final settings, as if the last attempt had acquired all of them (C6).
+/// Once all resources are held, gives their leases background renewal and hold limits as in `settings`, as if the last attempt had
+/// acquired all of them (C6).
 pub(super) fn finalise(leases: &[Lease], settings: &LockSettings) {
     if let Some(last) = latest(leases) {
         for lease in leases {

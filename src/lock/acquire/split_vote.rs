@@ -11,17 +11,19 @@ use crate::node::{Answer, OwnerToken, Reply};
 use crate::protocol::quorum::Verdict;
 use crate::protocol::tie_break::{VoteOwner, wins_tie_break};
 
-/// If only nodes that have not replied could decide a split vote, an attempt waits for them for its request timeout divided by this.
+/// If only nodes that have not replied could decide a vote that is split between contenders, an attempt waits for them for its
+/// request timeout divided by this.
 const STALEMATE_DIVISOR: u32 = 10;
-/// A node that does not reply during a stalemate wait is marked as unresponsive for this many times the length of that wait.
+/// A node that does not reply while a split vote depends on it is marked as unresponsive for this many times the length of that
+/// wait.
 const UNRESPONSIVE_FACTOR: u32 = 10;
-/// How often the winner of a tie-break may ask the other nodes again within one attempt.
+/// How often the contender that wins the tie-break of a split vote may ask the other nodes again within one attempt.
 const MAX_TIE_BREAKS: u32 = 3;
 
 /// Waits for the verdict on an attempt (A4). If this contender wins the tie-break of a split vote, it keeps its grants and asks the other
 /// nodes again, within the same request timeout.
 ///
-/// Cancel safe: keys that were set are deleted with the claim.
+/// Cancel safe: keys that were set are deleted when `claim` is dropped.
 pub(super) async fn verdict(claim: &mut PendingClaim) -> Verdict {
     for tie_breaks in 0.. {
         let verdict = verdict_or_stalemate(&mut claim.round).await;

@@ -50,8 +50,8 @@ impl History {
         self.limit_warnings.insert((key.clone(), limit))
     }
 
-    /// Records the warning that this label's TTL was shortened to the guard window. Returns `true` the first time, when
-    /// the caller should log it.
+    /// Records the warning that this label's TTL was shortened to the longest allowed TTL (guard window). Returns `true` the first
+    /// time, when the caller should log it.
     pub(crate) fn mark_shortened(&mut self, label: Label) -> bool {
         self.shortened_ttl_warnings.insert(label)
     }

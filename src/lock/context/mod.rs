@@ -32,7 +32,7 @@ pub(crate) struct Shared {
     /// Cancelled when the manager shuts down and stops acquiring locks.
     pub(crate) closed: CancellationToken,
     pub(crate) set: Arc<NodeSet>,
-    /// Set once the initial wait for a quorum of this partition's nodes has succeeded or timed out.
+    /// Set once the initial wait for a quorum of these nodes has succeeded or timed out.
     is_connected: Arc<SetOnce<()>>,
     history: Arc<Mutex<History>>,
     owners: Owners,
@@ -43,7 +43,7 @@ pub(crate) struct Shared {
 /// Generates a unique owner token on each call.
 pub(crate) type Owners = Arc<dyn Fn() -> OwnerToken + Send + Sync>;
 
-/// A guard that is held during the initial wait for a quorum of a partition's nodes. Dropping it wakes the callers of
+/// A guard that is held during the initial wait for a quorum of a node set. Dropping it wakes the callers of
 /// [`Context::connected`].
 #[derive(Default)]
 pub(crate) struct Connecting(Arc<SetOnce<()>>);
@@ -106,8 +106,8 @@ impl Context {
         }))
     }
 
-    /// Waits until a quorum of the nodes is connected, or the connect timeout has passed. Partitions connect on first
-    /// use, so only the first callers wait.
+    /// Waits until a quorum of the nodes is connected, or the connect timeout has passed. A cluster's further node sets
+    /// (partitions) connect on first use, so only the first callers wait.
     pub(crate) async fn connected(&self) {
         // Fast path: every acquire calls this function, and after connecting it costs one atomic load.
         if !self.is_connected.initialized() {

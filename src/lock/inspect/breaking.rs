@@ -127,7 +127,8 @@ impl Inspector {
             if without_key >= needed {
                 return was_held;
             }
-            // A lock with a minimum hold keeps its keys after the release, so also watch for the release message.
+            // A lock that must stay held for a minimum time keeps its keys after the release, so also watch for the release
+            // message.
             let released = async {
                 events
                     .wait_for(|events| events.is_stopping && events.is_released)

@@ -12,11 +12,11 @@ use crate::schedule::occurrence::{Occurrence, Progress};
 use crate::schedule::period;
 
 impl Inspector {
-    /// Returns for each occurrence whether it is done. An entry is `None` if no node has the completion mark, but fewer
-    /// than a quorum of nodes could be read.
+    /// Returns for each run of a scheduled job (occurrence) whether it is done. An entry is `None` if no node has the key that
+    /// records this, but fewer than a quorum of nodes could be read.
     pub(crate) async fn are_done(&self, key: &str, occurrences: &[Occurrence]) -> Vec<Option<bool>> {
-        // The mark of an occurrence has the same key as the period mark of a lock named `{key}{infix}`. So inspecting
-        // that lock reads the occurrence's mark (L6).
+        // The key that records an occurrence as done has the same name as the key that records the last finished period of a lock
+        // named `{key}{infix}`. So inspecting that lock reads it (L6).
         let keys: Arc<[Arc<str>]> = occurrences
             .iter()
             .map(|occurrence| format!("{key}{}", occurrence.key.infix).into())
@@ -27,7 +27,8 @@ impl Inspector {
         for (index, occurrence) in occurrences.iter().enumerate() {
             let done = period::moment(occurrence.mark(Progress::Done).end_ms);
             let states: Vec<_> = answers.iter().flatten().map(|states| &states[index]).collect();
-            // A mark on a single node is enough to make clients skip the work, so it counts as done here too.
+            // A "done" key (completion mark) on a single node is enough to make clients skip the work, so it counts as done here
+            // too.
             let is_done = done.is_some() && states.iter().any(|state| state.done_until == done);
             let readable = states.iter().filter(|state| state.unknown_format.is_empty());
             let is_known = is_done || readable.count() >= quorum(members);

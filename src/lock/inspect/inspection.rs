@@ -89,8 +89,8 @@ impl Inspection {
             sharers: Vec::new(),
             nodes,
         };
-        // Compute the status before dropping the sharers that lack a quorum: the nodes that did not answer may have
-        // their entries too.
+        // Compute the status before dropping the readers, permit holders and waiting writers (sharers) that lack a quorum: the
+        // nodes that did not answer may have their entries too.
         inspection.sharers = inspection.all_sharers();
         inspection.status = inspection.quorum_status();
         let quorum = quorum(inspection.nodes.len());
@@ -98,7 +98,7 @@ impl Inspection {
         inspection
     }
 
-    /// Returns every sharer that has an entry on at least one node.
+    /// Returns every reader, permit holder and waiting writer that has an entry on at least one node.
     fn all_sharers(&self) -> Vec<Sharer> {
         let mut entries = Vec::new();
         for value in self.values() {
@@ -199,14 +199,14 @@ impl Inspection {
         counters.get(quorum(self.nodes.len()) - 1).copied()
     }
 
-    /// Returns the end of the last [`Period`](crate::Period) in which the resource's work was done. `None` if no node
-    /// has a completion mark.
+    /// Returns the end of the last [`Period`](crate::Period) in which the resource's work was done. `None` if no node has a key
+    /// that records this.
     pub fn done_until(&self) -> Option<SystemTime> {
         self.states().filter_map(|state| state.done_until).max()
     }
 
-    /// Returns [`Fault::UnknownFormat`] if a node has a fencing counter, a completion mark or a leader's term that this
-    /// version cannot read. Then [`counter`](Self::counter) and [`done_until`](Self::done_until) may be incomplete.
+    /// Returns [`Fault::UnknownFormat`] if a node has a fencing counter, a record of finished work (completion mark) or a leader's
+    /// term that this version cannot read. Then [`counter`](Self::counter) and [`done_until`](Self::done_until) may be incomplete.
     pub fn unknown_format(&self) -> Option<Fault> {
         let key = self.states().find_map(|state| state.unknown_format.first())?;
         Some(Fault::UnknownFormat { key: key.clone() })

@@ -23,7 +23,7 @@ const MAX_LOCKS_PER_REQUEST: usize = 16;
 /// process was suspended.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
-/// The progress of listing the locks on the nodes of one partition.
+/// The progress of listing the locks on one node set.
 pub(super) struct Listing {
     inspector: Inspector,
     /// The pattern for locks, then optionally one for counters, to find locks that have only a counter.
@@ -248,7 +248,8 @@ impl Listing {
             .inspections(&keys, &answers)
             .partition(|lock| lock.status == LockStatus::Partial);
         if !partial.is_empty() {
-            // A lock that was taken or released between the reads seems partial. Read it again, from all nodes at once.
+            // A lock that was taken or released between the reads seems to be on only a minority of nodes. Read it again, from all
+            // nodes at once.
             let keys: Arc<[Arc<str>]> = partial
                 .iter()
                 .map(|lock| format!("{}{}", self.inspector.prefix, lock.resource).into())

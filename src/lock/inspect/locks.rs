@@ -12,7 +12,7 @@ use crate::node::Fault;
 /// The locks of all nodes under a prefix. Returned by [`Redlock::locks`](crate::Redlock::locks).
 ///
 /// A lock whose keys stay on the same nodes during the listing is returned. A lock may be missed if it is acquired, released or
-/// repaired meanwhile. It is returned twice if a node fails meanwhile, or resizes its table of keys.
+/// restored on a node meanwhile. It is returned twice if a node fails meanwhile, or resizes its table of keys.
 ///
 /// The listing pauses for half of the time, to limit its load on the servers. In a fast network, it reads about a
 /// thousand locks a second.
@@ -21,7 +21,7 @@ use crate::node::Fault;
 /// [`faults`](Self::faults) after the last lock.
 pub struct Locks {
     partitions: Vec<Listing>,
-    /// The partition that is being listed.
+    /// The index of the node set (partition) that is being listed.
     current: usize,
 }
 

@@ -16,7 +16,7 @@ use crate::node::{Fault, MarkState, Node};
 pub struct NodeMarks {
     /// The node's name: an address without credentials.
     pub node: Arc<str>,
-    /// The marks in the order of their names, or why they are unknown.
+    /// The keys that record finished work, in the order of their names, or why they are unknown.
     pub marks: Result<Vec<MarkState>, Fault>,
 }
 

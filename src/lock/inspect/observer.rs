@@ -24,8 +24,8 @@ use crate::sys::mutex;
 /// Longest time between two reads. Polling is needed because pub/sub messages can be lost, and none is published for a
 /// renewal or an outage.
 const MAX_READ_INTERVAL: Duration = Duration::from_secs(1);
-/// Shortest time between two reads. Any Redis client can publish on the channel, and a flood of messages must not cause
-/// a flood of reads.
+/// Shortest time between two reads. Any Redis client can publish on the lock's pub/sub channel, and a flood of messages must not
+/// cause a flood of reads.
 const MIN_READ_INTERVAL: Duration = Duration::from_millis(2);
 /// Shortest delay of the read that is due when the leader's keys expire. A node that reports a wrong expiry must not
 /// cause a busy loop.
@@ -81,8 +81,8 @@ pub(crate) struct Observer {
     pub(crate) inspector: Inspector,
     pub(crate) resource: Arc<str>,
     pub(crate) key: Arc<str>,
-    /// The guard window: for this long after a restart, a node may lack the leader's key. `None` if the restart guard
-    /// is off.
+    /// For this long after a restart, a node may lack the key of a leader whose lease is still valid. `None` if the client trusts
+    /// restarted nodes at once (the restart guard is off).
     pub(crate) guard: Option<Duration>,
     /// The owner token and term of the last leader seen. A new term may be stored on only one node so far, and the next
     /// read may reach its quorum without that node.

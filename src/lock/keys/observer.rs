@@ -7,7 +7,7 @@ use crate::node::ReleaseNotice;
 
 /// The queue of this process's waiters for a lock, as seen by the lock's holder.
 pub(crate) trait ReleaseObserver: Send + Sync {
-    /// Called once, just before the lock is given up. Returns the announcement for waiters in other processes.
+    /// Called once, just before the lock is given up. Returns the pub/sub release message for waiters in other processes.
     fn notice(&self) -> ReleaseNotice;
 
     /// Called when the lease is lost. Its remaining keys stay until its owner releases or drops it (E6).
@@ -16,11 +16,11 @@ pub(crate) trait ReleaseObserver: Send + Sync {
     /// Called when the deletions are queued on the connections, so that a later acquire by this process is executed after them.
     fn freed(&self);
 
-    /// Called when a node reports that a subscriber received the release's announcement.
+    /// Called when a node reports that a subscriber received the release's pub/sub message.
     fn notified(&self);
 }
 
-/// A countdown latch that calls [`ReleaseObserver::freed`] once enough deletions of a dropped claim are queued.
+/// A countdown latch that calls [`ReleaseObserver::freed`] once enough deletions of a dropped lease's keys are queued.
 ///
 /// A deletion may have to wait in a clean-up task. If the next waiter sent its acquire first, the old keys would refuse it.
 pub(super) struct FreedLatch {

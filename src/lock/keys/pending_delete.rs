@@ -32,7 +32,7 @@ pub(super) struct PendingDelete {
     pub(super) in_flight: Option<(Instant, BoxFuture<'static, Answer>)>,
     /// Holds back the next local waiter until the deletion is queued on the connection.
     pub(super) latch: Option<Arc<FreedLatch>>,
-    /// The local waiters, which are notified if a subscriber received the deletion's announcement.
+    /// The local waiters, which are notified if a subscriber received the deletion's pub/sub message.
     pub(super) observer: Option<Arc<dyn ReleaseObserver>>,
     /// When the key will have expired, even if no deletion succeeds.
     pub(super) expired_at: Instant,
@@ -61,12 +61,13 @@ pub(super) struct DeleteHorizon {
     pub(super) from: Instant,
     /// The acquire's connection, if known. A deletion over the same connection is executed after the acquire, whenever it is sent.
     pub(super) connection: Option<u64>,
-    /// Whether a second request may set the key: a resent acquire (A8), or a repair. If not, a deleted key cannot reappear.
+    /// Whether a second request may set the key: a resent acquire (A8), or a request that restores the key on a node that lacked
+    /// it. If not, a deleted key cannot reappear.
     pub(super) is_sent_twice: bool,
 }
 
 impl DeleteHorizon {
-    /// Returns the horizon of a key for which no request is in flight.
+    /// Returns the value for a key for which no request is in flight.
     pub(super) fn now() -> DeleteHorizon {
         DeleteHorizon {
             from: Instant::now(),
@@ -75,7 +76,7 @@ impl DeleteHorizon {
         }
     }
 
-    /// Returns the horizon of two requests that may each set the key.
+    /// Combines two requests that may each set the key: a deletion is final only if it is executed after both.
     pub(super) fn merge(self, other: DeleteHorizon) -> DeleteHorizon {
         let is_same_connection = self.connection == other.connection;
         DeleteHorizon {

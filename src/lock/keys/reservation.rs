@@ -14,13 +14,15 @@ use crate::lock::round::Outstanding;
 use crate::options::LockSettings;
 use crate::protocol::group::Kind;
 
-/// The TTL of a reservation. If the writer crashes, new readers are blocked for this long.
+/// The TTL of the entry with which a waiting writer keeps new readers out. If the writer crashes, new readers are blocked for this
+/// long.
 const TTL: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest delay between two attempts of a writer that has a reservation. Each failed attempt renews the reservation.
+/// The longest delay between two attempts of a writer that keeps new readers out with an entry in the lock's key (reservation).
+/// Each failed attempt renews the reservation.
 pub(crate) const RENEWED_WITHIN: Duration = Duration::from_millis(600);
 
-/// A waiting writer's reservation. Dropping it deletes the entry on all nodes.
+/// A waiting writer's entry in a lock's key, which keeps new readers out. Dropping it deletes the entry on all nodes.
 pub(crate) struct Reservation {
     /// The latest requests. Their replies are ignored, but dropping a request that is still queued cancels it. Declared before
     /// `claim`, so that they are cancelled before the deletion is sent.
@@ -29,7 +31,8 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    /// Returns a reservation for a writer with these settings. Nothing is sent until [`renew`](Self::renew) is called.
+    /// Returns the entry that keeps new readers out (reservation) for a writer with these settings. Nothing is sent until
+    /// [`renew`](Self::renew) is called.
     pub(crate) fn new(
         context: &Context,
         cleanup: &Cleanup,

@@ -52,7 +52,8 @@ impl LeaseHandle {
         std::future::pending().await
     }
 
-    /// Publishes a control message on all nodes, in the background.
+    /// Publishes a pub/sub message that releases nothing, such as the reply to an operator's stop request, on all nodes, in the
+    /// background.
     pub(crate) fn send_control_message(&self, message: ControlMessage) {
         let lease = &self.shared;
         let owner = lease.owner;
@@ -97,15 +98,16 @@ impl DeletionWatch {
         }
     }
 
-    /// Waits until the lease's keys may have been deleted. This is only a hint: any client that may publish can forge an announcement.
-    /// Cancel safe.
+    /// Waits until the lease's keys may have been deleted. This is only a hint: any client that may publish can forge the pub/sub
+    /// message. Cancel safe.
     pub(super) async fn announced(&self) {
         self.sink.deletion.notified().await;
     }
 }
 
 impl ReleaseSink for DeletionSink {
-    /// Reports a possible deletion when the subscriptions become active on a quorum, because an earlier announcement may have been missed.
+    /// Reports a possible deletion when the subscriptions become active on a quorum, because an earlier pub/sub message may have
+    /// been missed.
     fn set_subscribed(&self, node: usize, is_subscribed: bool) {
         let mut subscribed = lock(&self.subscribed);
         if !is_subscribed {

@@ -22,7 +22,7 @@ const LOG_TARGET: &str = "quorlock::lease::leadership";
 pub struct Leadership {
     handle: LeaseHandle,
     term: FencingToken,
-    /// `None` in a copy made by `view`. Dropping such a copy does not resign.
+    /// `None` in a non-owning copy made by `view`. Dropping such a copy does not resign.
     _lease: Option<Lease>,
 }
 
@@ -98,7 +98,7 @@ async fn publish_term(lease: Arc<SharedLease>, term: FencingToken) {
     let mut has_warned = false;
     loop {
         let mut round = lease.send(&request, settings.node_budget);
-        // Only an unknown format is logged here. Any other fault also affects renewals, which log it.
+        // Only stored data that this version cannot read is logged here. Any other fault also affects renewals, which log it.
         let warn = async {
             round.settle(|_| false).await;
             if !has_warned && let Some(fault) = round.votes().unknown_format() {

@@ -118,7 +118,8 @@ impl Lease {
     /// [`ConfigError::MinHold`] or [`ConfigError::ShortenedTtl`] if `least` is longer than the TTL.
     pub fn min_hold(&self, least: Duration) -> Result<(), ConfigError> {
         let lease = self.shared();
-        // Check against the TTL that the nodes have confirmed. A nested lease may be asking for a longer one right now.
+        // Check against the TTL that the nodes have confirmed. A re-entrant acquire of the same lock may be asking for a longer one
+        // right now.
         let confirmed = LockSettings {
             ttl: lease.ttl(),
             ..lease.settings()
@@ -135,8 +136,9 @@ impl Lease {
     /// For locks that outlive a process, such as the steps of a script. If no process attaches it, the lock blocks the
     /// resource for the rest of the TTL. The minimum and the maximum hold [stay in force](DetachedLease#limits).
     ///
-    /// If the guard window has [shortened the TTL](crate::LockRequest::ttl), the lock would end earlier than the caller expects. The result
-    /// is then `None`, with an error in the log, and the lock is left to expire. [`try_detach`](Self::try_detach) returns that error.
+    /// If the limit on TTLs (guard window) has [shortened the TTL](crate::LockRequest::ttl), the lock would end earlier than the
+    /// caller expects. The result is then `None`, with an error in the log, and the lock is left to expire.
+    /// [`try_detach`](Self::try_detach) returns that error.
     pub fn detach(self) -> Option<DetachedLease> {
         let resource = self.shared().resource.clone();
         self.try_detach().unwrap_or_else(|error| {

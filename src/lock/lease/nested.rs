@@ -12,7 +12,8 @@ use crate::options::LockSettings;
 use crate::sys::clock::Moment;
 
 impl SharedLease {
-    /// Extends the keys for a nested request. Sends nothing unless the request has a longer TTL or a minimum hold.
+    /// Extends the keys for a re-entrant request for a lock that is already held. Sends nothing unless the request has a longer TTL
+    /// or a minimum hold.
     pub(crate) async fn lengthen(self: &Arc<Self>, wanted: &LockSettings) -> Result<(), ExtendError> {
         if wanted.ttl <= self.ttl() && wanted.min_hold.is_zero() {
             return Ok(());

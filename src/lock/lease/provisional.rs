@@ -23,7 +23,8 @@ impl Lease {
         }
     }
 
-    /// Gives a provisional lease its final settings. Its minimum and maximum hold count from `t0`, when the last resource was requested.
+    /// Gives one lease of a multi-lock its final settings, once all resources are held. Its minimum and maximum hold count from
+    /// `t0`, when the last resource was requested.
     pub(crate) fn finalise(&self, settings: &LockSettings, t0: Moment) {
         let lease = self.shared();
         let head_start = t0.since(lease.started);

@@ -79,7 +79,7 @@ impl Drop for Lease {
             let _entered = claim.span().enter();
             tracing::debug!(target: LOG_TARGET, held_ms = lease.held_ms(), "lease dropped; releasing it in the background");
         }
-        // Dropping the claim deletes the keys, also the remaining keys of a lost lease.
+        // Dropping `given_up` deletes the keys, also the remaining keys of a lost lease.
         drop(given_up);
     }
 }
@@ -89,7 +89,7 @@ impl LeaseHandle {
     pub(crate) async fn release(&self) -> ReleaseOutcome {
         let lease = &self.shared;
         let metric = OutcomeGuard::release(lease.label);
-        // If the lease was lost, its claim is dropped here, which deletes the remaining keys in the background.
+        // If the lease was lost, the guard that owns its remaining keys is dropped here, which deletes them in the background.
         let GivenUp::Held(claim) = lease.give_up() else {
             metric.ended(ReleaseOutcome::AlreadyGone.kind());
             return ReleaseOutcome::AlreadyGone;
@@ -112,7 +112,7 @@ impl LeaseHandle {
     }
 }
 
-/// Releases a claim. `keep_until` is the end of its minimum hold.
+/// Deletes the keys of a lease. `keep_until` is the end of its minimum hold.
 ///
 /// While the node set is changing, keys on either the old or the new nodes block the lock (N3). If the key may have been copied to the
 /// new nodes, the release therefore also waits for a quorum of them.
@@ -136,7 +136,8 @@ pub(crate) async fn release_claim(
     if result.outcome != ReleaseOutcome::Released {
         return result;
     }
-    // The claim waited only for the old nodes. Send a second deletion: any reply to it shows that the node has executed the release.
+    // The release above waited only for the old nodes. Send a second deletion: any reply to it shows that the node has executed the
+    // release.
     let mut round = Round::start(&context.nodes(), &request, NEW_NODES_TIMEOUT, &context);
     let replies = async { while !has_quorum_replied(&round) && round.next_answer().await.is_some() {} };
     timeout(&context.runtime, NEW_NODES_TIMEOUT, replies).await;

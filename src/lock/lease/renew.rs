@@ -35,10 +35,10 @@ pub(super) async fn renew(lease: &Arc<SharedLease>) -> Result<Moment, ExtendErro
 }
 
 async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, ExtendError> {
-    // Read once: a nested lease may raise the TTL while this extension is in flight (S2).
+    // Read once: a re-entrant acquire of the same lock may raise the TTL while this extension is in flight (S2).
     let settings = lease.settings();
     let mut round = extend(lease, &settings).await?;
-    // Each node's connection may turn out to be closed once.
+    // Allow one retry for each node, because each connection may turn out to have been closed unnoticed.
     let max_retries = round.nodes().len();
     let mut retries = 0;
     let mut has_copied_key = false;
@@ -99,7 +99,7 @@ fn is_worth_retrying(round: &Round, retries: usize) -> bool {
     retries == 0 || round.votes().any_fault(Fault::is_connection_closed)
 }
 
-/// Moves the deadline for an extension that a quorum has confirmed, and starts to repair the other nodes.
+/// Moves the deadline for an extension that a quorum has confirmed, and starts to set the key again on nodes that lack it.
 fn confirmed(
     lease: &Arc<SharedLease>,
     mut round: Round,
@@ -121,7 +121,8 @@ fn confirmed(
     }
     lease.changes.add();
     let sent = round.t0;
-    // Repairs are sent only right after a quorum has confirmed, so that they cannot revive a lost lease (E4).
+    // The key is set again on nodes that lack it only right after a quorum has confirmed, so that this cannot revive a lost lease
+    // (E4).
     if !round.answers().all(|answer| answer == Some(&Ok(Reply::Extended))) {
         let task_lease = lease.clone();
         let task = async move { follow_up(&task_lease, &mut round, &settings).await };
@@ -146,7 +147,7 @@ fn extension_of<'a>(round: &'a Round, settings: &LockSettings) -> Extension<'a, 
     }
 }
 
-/// Records the confirmations of slow nodes, and repairs nodes that lack the key. Stops if the lease ends.
+/// Records the confirmations of slow nodes, and sets the key again on nodes that lack it. Stops if the lease ends.
 async fn follow_up(lease: &SharedLease, round: &mut Round, settings: &LockSettings) {
     let repairs = repair_missing(
         &lease.resource,
@@ -201,7 +202,7 @@ pub(crate) async fn repair_missing(
                         repairs.push(timeout(&context.runtime, request_timeout, request));
                     }
                 }
-                // A node that failed is not repaired, because it may still have the key.
+                // The key is not set again on a node that failed, because that node may still have the key.
                 _ => {}
             }
         }

@@ -268,7 +268,8 @@ impl SharedLease {
         metrics::lost(self.label, kind);
         span.in_scope(|| tracing::warn!(target: LOG_TARGET, resource, reason = kind, held_ms, cause = %reason, "lease lost"));
         if reason == LossReason::MaxHold {
-            // The maximum hold is a promise to the waiters, so the keys are deleted at once (E6).
+            // The lease has reached its limit on total hold time (`max_hold`). Waiters rely on that limit, so the keys are deleted
+            // at once (E6).
             let claim = self.lock().take_lost_keys();
             drop(claim);
             return;
@@ -280,7 +281,7 @@ impl SharedLease {
         }
     }
 
-    /// Ends the lease on behalf of its owner, and returns the claim on its keys. Dropping the claim deletes them.
+    /// Ends the lease on behalf of its owner, and returns the guard that owns its keys (claim). Dropping the claim deletes them.
     pub(super) fn give_up(&self) -> GivenUp<Box<Claim>> {
         self.expire_if_due();
         let given_up = self.lock().give_up();

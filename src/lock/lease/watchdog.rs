@@ -13,7 +13,8 @@ use super::breaking::{DeletionWatch, SUBSCRIBE_DELAY};
 use super::renew::renew;
 use super::shared::SharedLease;
 
-/// An announced deletion triggers a renewal, but no sooner than TTL/30 after the last one. This is the upper limit of that gap.
+/// A pub/sub message that the key was deleted triggers a renewal to verify that, but no sooner than TTL/30 after the last one. This
+/// is the upper limit of that gap.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) fn spawn(lease: &Arc<SharedLease>) {
@@ -29,7 +30,7 @@ async fn run(lease: Arc<SharedLease>) {
     let mut is_deletion_announced = false;
     loop {
         let (changes, jumps) = (lease.changes.count(), lease.clock_jumps().count());
-        // The TTL is read each time, because a nested lease may have raised it.
+        // The TTL is read each time, because a re-entrant acquire of the same lock may have raised it.
         let (ttl, deadline, is_capped) = {
             let state = lease.lock_current();
             if state.has_ended() {
@@ -47,14 +48,15 @@ async fn run(lease: Arc<SharedLease>) {
         deletions.take_if(|watch| watch.view_version != lease.nodes().version());
         // With frequent renewals, a deletion is noticed soon enough without a subscription.
         let should_subscribe = ttl / 3 > SUBSCRIBE_DELAY && deletions.is_none();
-        // At the maximum hold, a renewal cannot move the deadline. It is only needed to verify an announced deletion.
+        // Once the deadline is at the limit on total hold time (`max_hold`), a renewal cannot move the deadline. It is only needed
+        // to verify a pub/sub message that the key was deleted.
         let should_renew = !is_capped || is_deletion_announced;
         tokio::select! {
             biased;
             _ = lease.changes.after(changes) => {}
             _ = lease.clock_jumps().after(jumps) => {}
-            // Announcements can be forged, so a renewal checks whether the key is really gone. The gap after the last renewal limits
-            // the load that forged announcements can cause.
+            // Pub/sub messages about a deletion can be forged, so a renewal checks whether the key is really gone. The gap after
+            // the last renewal limits the load that forged messages can cause.
             () = deletion_announced(deletions.as_ref()) => {
                 let earliest = last_renewal + (ttl / 30).min(MAX_RECHECK_DELAY);
                 next_renewal = next_renewal.min(lease.now().max(earliest));
@@ -88,7 +90,7 @@ pub(super) fn retry_delay(ttl: Duration) -> Duration {
     (ttl / 30).mul_f64(0.5 + fastrand::f64())
 }
 
-/// Waits until a deletion is announced. Never returns without a subscription.
+/// Waits until a pub/sub message reports that the lease's key may have been deleted. Never returns without a subscription.
 async fn deletion_announced(deletions: Option<&DeletionWatch>) {
     match deletions {
         Some(deletions) => deletions.announced().await,

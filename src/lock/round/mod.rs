@@ -48,7 +48,7 @@ pub(crate) struct Round {
     answers: Vec<Option<Answer>>,
     /// For each node, whether the request was resent because its connection broke (A8).
     was_resent: Vec<bool>,
-    /// The nodes that refused because of readers, a reservation or a semaphore, with the reason.
+    /// The nodes that refused because of readers, a waiting writer or a semaphore, with the reason.
     barriers: Vec<(usize, Barrier)>,
     tally: Tallies,
     /// The request for nodes that are joining the node set. It is held back until a quorum of the members has granted it (N9).
@@ -338,7 +338,7 @@ impl Round {
         self.answers[number].as_ref()?.as_ref().ok().copied()
     }
 
-    /// Returns why a request for `share` was refused, if readers, a reservation or a semaphore are the cause.
+    /// Returns why a request for `share` was refused, if readers, a waiting writer or a semaphore are the cause.
     pub(crate) fn barrier(&self, share: Option<Share>) -> Option<Barrier> {
         let stances: Vec<AttemptResponse> = self
             .nodes
@@ -374,7 +374,8 @@ impl Round {
     }
 }
 
-/// Returns the fault that replaces a stale "yes". It is one that counts as possibly executed, because the node may still have the key.
+/// Returns the fault that replaces the "yes" of a node that was flushed or replaced since. This fault counts as possibly executed,
+/// because the node may still have the key.
 fn stale_vote() -> Fault {
     Fault::ConnectionLost {
         reason: "the node was flushed or replaced after it replied".into(),

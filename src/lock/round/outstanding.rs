@@ -27,7 +27,7 @@ pub(crate) struct Outstanding {
     connection: Option<u64>,
     /// If the request was resent, why its first copy failed (A8). Boxed to keep this struct small, because resends are rare.
     pub(super) first_fault: Option<Box<Fault>>,
-    /// Set by the reply, if readers, a reservation or a semaphore caused a refusal.
+    /// Set by the reply, if readers, a waiting writer or a semaphore caused a refusal.
     pub(super) barrier: Option<Barrier>,
     pub(crate) call: BoxFuture<'static, Answer>,
 }
@@ -72,7 +72,8 @@ impl Outstanding {
             && Instant::now() < self.deadline
     }
 
-    /// Normalises the reply, and records or logs its detail about a group.
+    /// Converts a reply about readers or semaphore permits into that of a plain lock. Keeps the reason for a refusal, and logs a
+    /// disagreement about the number of permits.
     fn normalize(&mut self, reply: Reply) -> Reply {
         let (reply, detail) = reply.normalize();
         match detail {

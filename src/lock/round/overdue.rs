@@ -10,7 +10,8 @@ use crate::node::Fault;
 use crate::node::health::{self, Health, NodeHealth};
 use crate::node::votes::Votes;
 
-/// Returns whether a retry may succeed. If `votes` show a passing fault, first waits up to `limit` for a quorum to recover.
+/// Returns whether a retry may succeed. If `votes` show a transient fault, such as a closed connection, first waits up to `limit`
+/// for a quorum to recover.
 pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context) -> bool {
     let nodes = context.nodes();
     let was_outdated = nodes.lists().is_joint()
@@ -40,7 +41,8 @@ pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context)
 
 /// Returns whether `votes` show a flushed node. If so, first waits up to `limit` until the failed nodes have been probed again.
 ///
-/// Only a client without the restart guard uses this, because only that client gets locks from a flushed node at once.
+/// Only a client that does not wait for lost locks to expire (the restart guard is off) uses this, because only that client gets
+/// locks from a flushed node at once.
 pub(crate) async fn wait_for_emptied(votes: &Votes, limit: Duration, context: &Context) -> bool {
     if !votes.any_fault(|fault| *fault == Fault::OtherMemory) {
         return false;

@@ -31,7 +31,7 @@ use crate::sys::clock::Clock;
 use crate::sys::metrics;
 use crate::sys::runtime::Runtime;
 
-/// Resolves once every partition that is connected at startup has a quorum, or has failed to get one.
+/// Resolves once every independent node set (partition) that is connected at startup has a quorum, or has failed to get one.
 type QuorumWait = BoxFuture<'static, Result<(), ConnectError>>;
 
 impl RedlockBuilder {
@@ -168,7 +168,8 @@ impl RedlockBuilder {
             clock: Clock::new(self.slept),
             closed: CancellationToken::new(),
         };
-        // Connect now to the partitions of the resources given to `for_resources`, or to all if none were given.
+        // A cluster may spread its locks over several node sets (partitions). Connect now to those of the resources given to
+        // `for_resources`, or to all if none were given.
         let named: BTreeSet<_> = self
             .first_resources
             .iter()
@@ -218,8 +219,8 @@ impl RedlockBuilder {
         let builder = self.observe();
         let runtime = Runtime::current_with_io()?;
         let (mut books, settings) = builder.node_settings()?;
-        // Only clusters have several partitions, and a cluster's node set cannot be changed. So the first partition is
-        // enough.
+        // Only clusters have several independent node sets (partitions), and a cluster's node set cannot be changed. So the first
+        // partition is enough.
         let book = books.swap_remove(0);
         let shared = SharedBySlots::new(&book, &settings);
         let own_list = book.own_list();
@@ -259,8 +260,8 @@ impl RedlockBuilder {
         ))
     }
 
-    /// Validates all settings. Returns the node addresses of each partition, and the connection settings that they
-    /// share.
+    /// Validates all settings. Returns the node addresses of each independent node set (partition), and the connection settings
+    /// that they share.
     pub(crate) fn node_settings(&self) -> Result<(Vec<AddressBook>, Settings), ConfigError> {
         let timeout = self.connect_timeout;
         if timeout.is_zero() || timeout > MAX_CONNECT_TIMEOUT {
@@ -299,7 +300,8 @@ impl RedlockBuilder {
         Ok((books, settings))
     }
 
-    /// Creates this client's identity: a new random ID and, unless the client is anonymous, its description.
+    /// Creates this client's identity: a new random ID and, unless the client is anonymous, its description (name, host, process
+    /// ID).
     fn client(&self) -> Result<LocalClient, ConfigError> {
         options::check_name(self.name.as_deref())?;
         Ok(LocalClient {

@@ -17,7 +17,7 @@ use crate::sys::runtime::Runtime;
 
 /// The addresses and settings that a manager keeps in order to connect to any of its partitions.
 pub(super) struct Dialler {
-    /// The node addresses of each partition.
+    /// The node addresses of each partition: one of the independent node sets over which a cluster spreads its locks.
     pub(super) books: Vec<AddressBook>,
     pub(super) settings: Settings,
     pub(super) shared: SharedBySlots,
@@ -68,7 +68,8 @@ impl Dialler {
         (set, quorum)
     }
 
-    /// Starts connecting to a partition on its first use. `first` is the context of the manager's first partition.
+    /// Starts connecting to one of a cluster's node sets (partition) on its first use. `first` is the context of the manager's
+    /// first partition.
     ///
     /// A failure to connect is not reported here: the requests to that partition fail with the nodes' faults.
     pub(super) fn dial_later(&self, partition: usize, first: &Context) -> Context {

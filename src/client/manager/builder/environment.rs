@@ -85,7 +85,8 @@ impl Environment<'_> {
         if let Some(timeout) = self.duration("QUORLOCK_CONNECT_TIMEOUT")? {
             builder = builder.connect_timeout(timeout);
         }
-        // If the variable is off, do not call `restart_guard(true)`: the URLs may still turn the guard off.
+        // The restart guard keeps a restarted node from granting locks for a while. If the variable is off, do not call
+        // `restart_guard(true)`: that would conflict with URLs that have `restart_guard=off`.
         if self.is_on("QUORLOCK_NO_RESTART_GUARD")? {
             builder = builder.restart_guard(false);
         }

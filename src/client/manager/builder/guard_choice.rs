@@ -15,7 +15,8 @@ impl RedlockBuilder {
         self.defaults.restart_guard
     }
 
-    /// Recomputes whether the guard is on. Call it whenever a node is added or the setting changes.
+    /// Recomputes whether restarted nodes must wait before they grant locks (restart guard). Call it whenever a node is added or
+    /// the setting changes.
     pub(super) fn with_guard_decided(mut self) -> Self {
         let mut nodes = self.nodes.iter().flatten().peekable();
         // A mock ignores URLs.
@@ -25,10 +26,11 @@ impl RedlockBuilder {
         self
     }
 
-    /// Fails if a URL contradicts the setting or another URL. Spare nodes count, because they can become members.
+    /// Fails if a URL's `restart_guard` parameter contradicts the builder's setting or another URL. The URLs of spare nodes are
+    /// checked too, because an operator can add those nodes to the node set later.
     pub(super) fn check_guard_choice(&self) -> Result<(), ConfigError> {
-        // A benchmark client uses lock names of its own, so it is safe with or without the guard, whatever the URLs
-        // specify.
+        // A benchmark client uses lock names of its own, so it is safe whether or not restarted nodes wait before they grant locks
+        // (restart guard), whatever the URLs specify.
         if self.participation == Participation::Alone {
             return Ok(());
         }
@@ -57,8 +59,8 @@ impl RedlockBuilder {
         Ok(())
     }
 
-    /// Logs a warning if the guard is off. Observers and benchmark clients are exempt, because they compete for no
-    /// locks.
+    /// Logs a warning if restarted nodes may grant locks at once (the restart guard is off). Inspect-only clients and benchmark
+    /// clients are exempt, because they compete for no locks.
     pub(super) fn warn_if_unguarded(&self) {
         if !self.has_restart_guard() && self.participation == Participation::Full {
             tracing::warn!(

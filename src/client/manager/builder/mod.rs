@@ -46,7 +46,8 @@ pub struct RedlockBuilder {
     nodes: Vec<Result<NodeConfig, ConfigError>>,
     spare_nodes: Vec<Result<NodeConfig, ConfigError>>,
     follows_changes: bool,
-    /// The resources whose partitions are connected at startup. If empty, all partitions are.
+    /// On a cluster with several node sets (partitions), only those that serve these resources are connected at startup. If empty,
+    /// all are.
     pub(crate) first_resources: Vec<String>,
     accepts_eviction: bool,
     /// The argument of `restart_guard`, if it was called. `defaults.restart_guard` has the effective value, which also
@@ -73,7 +74,7 @@ pub(crate) struct InMemory {
     pub(crate) wall_clock: clock::WallClock,
 }
 
-/// Creates a mock's nodes for one client, given the client's identity and its heartbeat period.
+/// Creates a mock's nodes for one client, given the client's identity and the interval of its periodic node checks (heartbeats).
 type NodesForClient = dyn Fn(LocalClient, Duration) -> Vec<Arc<dyn Node>> + Send + Sync;
 
 impl Redlock {
@@ -203,10 +204,10 @@ impl RedlockBuilder {
     /// connected, and is extended on a slow network. With the restart guard, the first client to use a list of nodes
     /// waits longer.
     ///
-    /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. That node then
-    /// counts as down for the first calls. So `connect` does not report if that node is misconfigured,
-    /// [`run_once`](crate::LockRequest::run_once) does not see its completion marks, and it gets a lock's key only with
-    /// the first [renewal](crate::LeaseHandle::extend).
+    /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. That node then counts as down
+    /// for the first calls. So `connect` does not report if that node is misconfigured, [`run_once`](crate::LockRequest::run_once)
+    /// does not see its keys that record finished work, and it gets a lock's key only with the first
+    /// [renewal](crate::LeaseHandle::extend).
     pub fn connect_grace(mut self, grace: Duration) -> Self {
         self.connect_grace = grace;
         self
@@ -354,8 +355,8 @@ impl RedlockBuilder {
         self.with_guard_decided()
     }
 
-    /// Sets how long the [restart guard](Self::restart_guard) excludes a node. One heartbeat period is added to that
-    /// time: a sixth of the window, from 0.5 to 5 s. Default 30 s. The manager widens the window to its default
+    /// Sets how long the [restart guard](Self::restart_guard) excludes a node. The interval of the client's periodic node checks is
+    /// added to that time: a sixth of the window, from 0.5 to 5 s. Default 30 s. The manager widens the window to its default
     /// [`ttl`](Self::ttl), if that is longer.
     ///
     /// The window must cover the longest TTL that *any* client uses on these nodes. A request's TTL beyond the widened window is
@@ -368,8 +369,8 @@ impl RedlockBuilder {
         self
     }
 
-    /// Sets whether nodes may grant locks although they evict keys. Off by default, because a lock whose keys were
-    /// evicted can get a second holder. While off, the restart guard excludes a node after each eviction
+    /// Sets whether nodes may grant locks although they evict keys. Off by default, because a lock whose keys were evicted can get
+    /// a second holder. While off, a node grants no locks for a while after each eviction, as after a restart
     /// ([`Fault::Evicted`](crate::node::Fault::Evicted)). Fencing tokens keep increasing either way.
     pub fn accept_eviction(mut self, on: bool) -> Self {
         self.accepts_eviction = on;
@@ -396,9 +397,10 @@ impl RedlockBuilder {
         self
     }
 
-    /// Connects only to inspect nodes and locks, and to break locks. The manager acquires no locks. Its list of nodes
-    /// is not registered, so it cannot conflict with other clients' lists. If it is the first client to connect to a
-    /// node, it still writes that node's identity record, which starts the node's restart guard.
+    /// Connects only to inspect nodes and locks, and to break locks. The manager acquires no locks. Its list of nodes is not
+    /// announced on the servers, so it cannot conflict with other clients' lists. If it is the first client to connect to a node,
+    /// it still writes the key that identifies the node's data. That starts the time for which a new node grants no locks (restart
+    /// guard).
     pub fn observe(mut self) -> Self {
         self.participation = Participation::Observer;
         self.defaults.only_observes = true;

@@ -31,7 +31,8 @@ pub(super) async fn wait_for_quorum(
         deadline: started + settings.timeout,
         grace_deadline: None,
     };
-    // `connect` does not wait for the restart guard, but it does wait for the first use of a node list, which a guarded client sees.
+    // `connect` does not wait until restarted nodes grant locks again (restart guard), hence zero. `Some` still makes it wait for
+    // the short check, on the first use of a node list, that no other client uses these servers with a different list.
     let guard = settings.rules.is_guarded.then_some(Duration::ZERO);
     loop {
         let health = Health::of(set, nodes, guard);
@@ -98,7 +99,8 @@ impl QuorumWait<'_> {
         if !all_answered && !is_time_up {
             return None;
         }
-        // A demoted master may be unfit only for a moment, so it is an error only if no quorum is possible without it.
+        // A demoted master may be unable to vote only for a moment, during a failover, so it is an error only if no quorum is
+        // possible without it.
         let is_misconfigured = health.nodes.iter().any(|node| match &node.state {
             NodeState::Down(Fault::Unfit(unfit)) => !unfit.is_passing() || !is_quorum_possible,
             _ => false,
@@ -127,7 +129,8 @@ impl QuorumWait<'_> {
             .map_or(self.deadline, |grace| grace.min(self.deadline))
     }
 
-    /// Returns how long slow nodes are awaited after a quorum is ready. The first heartbeat has already waited for a short grace.
+    /// Returns how long slow nodes are awaited after a quorum is ready. Zero for a short grace period, because the client's first
+    /// check of its nodes (heartbeat) has already waited that long for slow nodes.
     fn grace(&self) -> Duration {
         if self.settings.grace > FIRST_HEARTBEAT_DELAY {
             self.settings.grace
@@ -136,7 +139,8 @@ impl QuorumWait<'_> {
         }
     }
 
-    /// Extends the deadline by one connect timeout at a time, so that a conflict which appears later is still reported promptly.
+    /// Extends the deadline by one connect timeout at a time, so that a conflict with another client's node list which appears
+    /// later is still reported promptly.
     fn extend_for_outage(&mut self, health: &Health, now: Instant) {
         let timeout = self.settings.timeout;
         let limit = self.started + self.settings.connect_within;
@@ -174,7 +178,8 @@ impl QuorumWait<'_> {
         })
     }
 
-    /// Returns the conflict with another client's node list. Observers ignore conflicts.
+    /// Returns the conflict if another client uses these servers with a different node list. Clients that only inspect or benchmark
+    /// ignore that.
     fn conflict(&self, health: &Health) -> Option<Arc<ListConflict>> {
         if self.settings.rules.participation != Participation::Full {
             return None;
@@ -186,7 +191,8 @@ impl QuorumWait<'_> {
     }
 }
 
-/// Returns whether the node is up, and does not wait for the first use of the node list. An acquire right after `connect` needs that.
+/// Returns whether the node is up, and the client has finished checking that no other client uses it with a different node list.
+/// Until then, an acquire right after `connect` would be rejected.
 fn is_ready(node: &NodeHealth) -> bool {
     node.is_up() && !matches!(node.left_out, Some(Fault::Unsettled { .. }))
 }

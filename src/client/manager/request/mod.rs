@@ -179,8 +179,8 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Validates the request's options against the partition's guard window. Logs a warning, once for each label, if
-    /// that shortens the TTL.
+    /// Validates the request's options against the longest TTL that these nodes allow (guard window). Logs a warning, once for each
+    /// label, if that shortens the TTL.
     pub(super) fn settings(&self, partition: &Partition) -> Result<LockSettings, ConfigError> {
         let mut options = self.options.clone();
         if options.uses_history {
@@ -201,7 +201,7 @@ impl<R> LockRequest<R> {
         Ok(settings)
     }
 
-    /// Returns the scope that this request belongs to, if any.
+    /// Returns the scope (the holder of re-entrant locks) that this request belongs to, if any.
     pub(super) fn scope(&self) -> Option<ScopeLeases> {
         self.scope.clone().or_else(|| self.redlock.installed_scope())
     }

@@ -69,13 +69,13 @@ impl LockRequest<One> {
         Ok(leases.remove(0))
     }
 
-    /// Waits until the resource's partition is connected, and builds the acquire.
+    /// Waits until the node set that serves the resource (its partition) is connected, and builds the acquire.
     async fn prepared(&self) -> Result<Acquire, ConfigError> {
         let partition = self.redlock.partitions.connected(&self.resources.0).await;
         self.prepare(&self.resources.0, partition, self.settings(partition)?)
     }
 
-    /// Acquires the lock, ignoring any scope: the lease is never nested in another lease.
+    /// Acquires the lock, ignoring any re-entrant scope: a lease that the caller already holds is never reused.
     pub(crate) async fn acquire_unscoped(&self) -> Result<Lease, AcquireError> {
         let acquire = self.prepared().await?;
         let acquiring = acquire.run(self.options.wait != Wait::Try);
@@ -240,8 +240,8 @@ impl LockRequest<One> {
         let _ = lease.release().await;
         match outcome? {
             None => Ok(None),
-            // Storing the completion mark succeeds only on nodes that still have the lease's key, so the lock was held
-            // throughout the work.
+            // Recording the work as done succeeds only on nodes that still have the lease's key, so the lock was held throughout
+            // the work.
             Some((output, _, Ok(()))) => Ok(Some(output)),
             Some((_, ended, Err(not_marked))) => match ended.or_else(|| handle.taken_over()) {
                 Some(lost) => Err(RunError::Lost(lost).into()),

@@ -40,14 +40,15 @@ pub(crate) struct ReleaseResult {
     pub(crate) denial: Option<Votes>,
 }
 
-/// The deletion of a claim's keys. Dropping it hands the keys that are not confirmed as deleted to the clean-up tasks, which makes
-/// [`release`](Self::release) cancel safe.
+/// The deletion of the keys that one attempt or lease has set. Dropping it hands the keys that are not confirmed as deleted to the
+/// clean-up tasks, which makes [`release`](Self::release) cancel safe.
 pub(super) struct Deletion<'a> {
     keys: &'a Keys,
     possible_keys: Vec<PossibleKey>,
-    /// The announcement that a node publishes when it deletes the key.
+    /// The pub/sub message that a node publishes when it deletes the key.
     notice: Option<ReleaseNotice>,
-    /// The end of the minimum hold. Before that time, a node only shortens the key's expiry (L4).
+    /// Until when the lock must stay held even if it is released (minimum hold). Before that time, a node only shortens the key's
+    /// expiry (L4).
     keep_until: Option<Instant>,
     observer: Option<&'a Arc<dyn ReleaseObserver>>,
     /// The requests of `release` and their replies, once they are sent.
@@ -82,7 +83,7 @@ impl<'a> Deletion<'a> {
         if let Some(observer) = self.observer {
             observer.freed();
         }
-        // Only members count: a node that is joining the node set may never have had the key.
+        // Only current members of the node set count: a node that is joining the node set may never have had the key.
         round
             .settle(|tally| tally.members.standing() != HoldVerdict::Pending)
             .await;
@@ -99,7 +100,7 @@ impl<'a> Deletion<'a> {
         drop(self);
     }
 
-    /// After a release: hands over each key whose deletion has no final reply yet.
+    /// After a release: passes to the background clean-up each key whose deletion has no final reply yet.
     fn clean_up_unconfirmed(&self, mut round: Round) {
         let mut in_flight = round.take_outstanding();
         for &PossibleKey { node, horizon } in &self.possible_keys {
@@ -119,7 +120,8 @@ impl<'a> Deletion<'a> {
         }
     }
 
-    /// Without a release: hands over all keys, and wakes the next local waiter once the deletions are queued for a quorum of nodes.
+    /// Without a release: passes all keys to the background clean-up, and wakes the next local waiter once the deletions are queued
+    /// for a quorum of nodes.
     fn clean_up_all(&self) {
         let needed = self
             .possible_keys

@@ -17,7 +17,8 @@ use crate::lock::round::{Outstanding, Round};
 use crate::node::{Operation, ReleaseNotice, Request, time_left};
 use crate::options::LockSettings;
 
-/// The keys of a lease or of a reservation. Dropping the claim deletes them in the background (L2).
+/// The keys of a lease or of a waiting writer's entry that keeps new readers out (reservation). Dropping the claim deletes them in
+/// the background (L2).
 pub(crate) struct Claim {
     keys: Keys,
     possible_keys: Vec<PossibleKey>,
@@ -27,7 +28,8 @@ pub(crate) struct Claim {
     keep_until: Option<Instant>,
     /// The lease's `tracing` span. It closes with the claim, even if handles to the lease live on.
     span: Span,
-    /// This process's waiters for the lock. `None` for a reservation, and for the release of a detached lease.
+    /// This process's waiters for the lock. `None` for a waiting writer's entry (reservation), and for the release of a detached
+    /// lease.
     observer: Option<Arc<dyn ReleaseObserver>>,
     /// Cleared when a `Deletion` or another process takes over the duty to delete the keys.
     is_responsible: bool,
@@ -51,7 +53,7 @@ impl Claim {
         })
     }
 
-    /// Returns a claim on keys that no acquire of this process has set. Any node may have the key.
+    /// Returns a guard (claim) that deletes keys that no acquire of this process has set. Any node may have the key.
     pub(crate) fn on_all_nodes(keys: Keys, observer: Option<Arc<dyn ReleaseObserver>>) -> Box<Claim> {
         let horizon = DeleteHorizon::now();
         let possible_keys = (0..keys.nodes.len())
@@ -93,7 +95,7 @@ impl Claim {
         self.set_key(node, request, settings.ttl, settings.node_budget)
     }
 
-    /// Sets or extends a waiting writer's reservation on one node (B7).
+    /// Sets or extends a waiting writer's entry, which keeps new readers out, on one node (B7).
     pub(crate) fn reserve(&mut self, node: usize, ttl: Duration, timeout: Duration) -> Outstanding {
         let owner = self.keys.owner;
         let request = Operation::Reserve { owner, ttl }.into_request(self.keys.key.clone());
@@ -110,7 +112,7 @@ impl Claim {
             is_sent_twice: connection.is_some(),
         };
         match self.possible_keys.iter_mut().find(|key| key.node == node) {
-            // The acquire or an earlier repair may still be in flight, on a connection that was abandoned.
+            // The acquire or an earlier request to restore the key may still be in flight, on a connection that was abandoned.
             Some(key) if key.horizon.from > sent => key.horizon = key.horizon.merge(horizon),
             Some(key) => key.horizon = horizon,
             None => self.possible_keys.push(PossibleKey { node, horizon }),
@@ -179,13 +181,15 @@ impl Claim {
         )
     }
 
-    /// Returns the announcement for waiters in other processes. Call it once: the observer counts the call as the end of a hold.
+    /// Returns the pub/sub release message for waiters in other processes. Call it once: the queue of local waiters (`observer`)
+    /// counts the call as the end of a hold.
     fn release_notice(&self) -> ReleaseNotice {
         let Some(observer) = &self.observer else {
             return FREE;
         };
         if self.keep_until.and_then(time_left).is_some() {
-            // The keys stay for the minimum hold. This notice makes each waiter ask once, and so learn the new expiry.
+            // The keys stay until the lock's minimum hold time is over. This pub/sub message makes each waiter ask once, and so
+            // learn the new expiry.
             return ABANDONED;
         }
         observer.notice()

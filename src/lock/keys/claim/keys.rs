@@ -19,8 +19,8 @@ const MIN_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A lock's key on each node, under one owner token.
 ///
-/// Dropping this deletes nothing: that is the job of the claim that wraps it. An attach uses bare `Keys` until a quorum has confirmed
-/// the detached lease, so that a failed attach leaves the lock held.
+/// Dropping this deletes nothing: that is the job of the guard (`Claim` or `PendingClaim`) that wraps it. An attach uses bare
+/// `Keys` until a quorum has confirmed the detached lease, so that a failed attach leaves the lock held.
 #[derive(Clone)]
 pub(crate) struct Keys {
     /// The nodes that requests go to. A claim replaces them when the node set changes.
@@ -29,11 +29,11 @@ pub(crate) struct Keys {
     pub(super) cleanup: Cleanup,
     pub(super) key: Arc<str>,
     pub(super) owner: OwnerToken,
-    /// For a reader, a permit or a reservation: the owner's entry in the key, which it shares with other owners (B1).
+    /// For a reader, a semaphore permit or a waiting writer: the owner's entry in the key, which it shares with other owners (B1).
     pub(super) share: Option<Share>,
-    /// Whether a reader may acquire the lock although a waiting writer has a reservation (B7).
+    /// Whether a reader may acquire the lock although a waiting writer has reserved it to keep new readers out (B7).
     overtakes: bool,
-    /// The lease's fencing token. A repair raises the node's counter to it.
+    /// The lease's fencing token. When the key is restored on a node that lacks it, that node's counter is raised to this token.
     token: Option<FencingToken>,
     pub(super) ttl: Duration,
     pub(super) release_timeout: Duration,
@@ -106,7 +106,7 @@ impl Keys {
         Request {
             share: self.share,
             is_from_owner: true,
-            // A reader that already holds the lock may restore its entry despite a reservation.
+            // A reader that already holds the lock may restore its entry even if a waiting writer keeps new readers out.
             overtakes: self.overtakes || matches!(action, Action::Heal { .. }),
             ..Request::new(self.key.clone(), self.owner, action)
         }
@@ -119,8 +119,8 @@ impl Keys {
 
     /// Sends the extension that attaches a detached lease.
     ///
-    /// The lease may have been released, and a promoted replica may have missed that release. The request carries the restart guard's
-    /// window, so that such a server does not confirm a stale key (G6).
+    /// The lease may have been released, and a promoted replica may have missed that release. The request carries the longest TTL
+    /// in use (guard window): a newly promoted server confirms no attach for that long, by when a stale key has expired (G6).
     pub(crate) fn extend_detached(&mut self, settings: &LockSettings) -> Round {
         self.send_extension(settings, settings.node_budget, settings.guard)
     }

@@ -44,7 +44,7 @@ impl PendingClaim {
             fencing: settings.fencing.then(|| keys.fencing(settings)),
             guard: settings.guard,
         };
-        // The claim is created before anything is sent, so that it cleans up if a user's `Node::call` panics.
+        // The guard that deletes the keys is created before anything is sent, so that it cleans up if a user's `Node::call` panics.
         let mut claim = PendingClaim {
             keys,
             action,
@@ -68,7 +68,7 @@ impl PendingClaim {
         self.keys.request(action)
     }
 
-    /// Returns why the acquire was refused, if readers, a reservation or a semaphore are the cause.
+    /// Returns why the acquire was refused, if readers, a waiting writer or a semaphore are the cause.
     pub(crate) fn barrier(&self) -> Option<Barrier> {
         self.round.barrier(self.keys.share)
     }
@@ -81,7 +81,8 @@ impl PendingClaim {
         cleanup.is_deleting(&nodes[node], key, owner)
     }
 
-    /// Turns a successful attempt into the claim of a lease. Also returns the late grants, if some nodes have not replied yet.
+    /// Turns a successful attempt into the guard that owns the lease's keys. Also returns the list that collects late grants, if
+    /// some nodes have not replied yet.
     ///
     /// Acquires that are still queued for slow nodes are not cancelled: a lease with keys on a bare quorum would be lost with a
     /// single node.
@@ -119,7 +120,8 @@ impl PendingClaim {
         // Cancel the acquires first, so that none is resent after the deletion.
         self.round.abandon();
         let possible_keys = self.possible_keys();
-        // Without a quorum of keys, the attempt cannot have blocked anybody. An announcement would wake waiters for nothing.
+        // Without a quorum of keys, the attempt cannot have blocked anybody. A pub/sub release message would wake waiters for
+        // nothing.
         let may_have_held = possible_keys.len() >= quorum(self.keys.nodes.members().len());
         let notice = may_have_held.then_some(ABANDONED);
         Deletion::new(&self.keys, possible_keys, notice, None, None)
@@ -135,7 +137,7 @@ impl PendingClaim {
             let latest_execution = round.started + round.timeout + max_lateness(baseline.late_by);
             let from = match round.answer(node) {
                 None => latest_execution,
-                // The reply covers only one of the two copies.
+                // The acquire was sent twice. The reply covers only one copy, and the other may still set the key.
                 Some(_) if is_sent_twice => latest_execution,
                 Some(Ok(Reply::Granted { .. })) => round.started,
                 Some(Err(fault)) if fault.may_have_executed() => latest_execution,

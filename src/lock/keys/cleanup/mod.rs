@@ -168,7 +168,7 @@ impl Cleanup {
             .get(&(key.clone(), owner))
             .cloned()?;
         if request.action.keeps_for().is_some() {
-            // The key is meant to stay until the end of its minimum hold, so it is not a leftover (L4).
+            // The key is meant to stay until the lock's minimum hold time is over, so it must not be treated as a stale key (L4).
             return None;
         }
         Some(request)

@@ -53,8 +53,8 @@ pub(super) struct CleanupWorker {
     backoff: Backoff,
     /// Deletions that are ready to be sent.
     queued: VecDeque<Job>,
-    /// Deletions whose reply was not final, because a delayed acquire could still set the key. Each is queued again at its horizon.
-    /// Sorted by horizon.
+    /// Deletions whose reply was not final, because a delayed acquire could still set the key. Each is queued again once no such
+    /// acquire can be executed any more (its horizon). Sorted by that time.
     deferred: VecDeque<Job>,
     outage: Option<Outage>,
     /// Mirrors `outage.is_some()` for `Cleanup::delete`.
@@ -131,7 +131,8 @@ impl CleanupWorker {
     /// Returns when the next retry or the next deferred deletion is due. `is_idle` says that no deletion is in flight.
     fn next_timer(&self, is_idle: bool) -> Option<Instant> {
         let retry_at = match self.outage {
-            // While a probe is in flight, no other deletion is sent, so its reply is awaited instead of a timer.
+            // While a deletion that tests a failing node is in flight, no other deletion is sent, so its reply is awaited instead
+            // of a timer.
             Some(outage) if is_idle && !self.queued.is_empty() => Some(outage.retry_at),
             _ => None,
         };

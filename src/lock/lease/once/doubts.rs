@@ -15,7 +15,8 @@ const LOG_TARGET: &str = "quorlock::lease::once::doubts";
 
 impl LeaseHandle {
     /// Returns every reason to doubt that a start at `started` counts for the period that it was meant for. Call it after
-    /// [`begin`](Self::begin), with that call's `standing`, and warn of each doubt. A named occurrence has none.
+    /// [`begin`](Self::begin), with that call's `standing`, and warn of each doubt. An occurrence that is a name instead of a
+    /// period has no doubts.
     ///
     /// Compares this host's clock with the nodes' clocks, and reads what other hosts have noted of their zones and clocks. Leaves such
     /// notes for them. Takes up to three round trips to a quorum. Nodes that fail are no error: a doubt may then be missed.
@@ -65,7 +66,8 @@ impl LeaseHandle {
         occurrence.clock_skew_doubt(started, self.shared.wall_time(), node_time)
     }
 
-    /// Compares this host's time zone with the previous holder's. If they differ, overwrites the note, so that the other host warns, too.
+    /// Compares this host's time zone with the previous holder's. If they differ, stores this host's zone on the nodes, so that the
+    /// other host warns, too.
     async fn compare_zones(&self, occurrence: &Occurrence) -> Option<Doubt> {
         let own = occurrence.zone_note()?;
         let stored = self.read_note(&own).await;
@@ -79,7 +81,7 @@ impl LeaseHandle {
         stored.find_map(|stored| occurrence.zone_doubt(stored))
     }
 
-    /// Reads a note from a quorum of nodes.
+    /// Reads what an earlier holder has stored about its clock or time zone (a note) from a quorum of nodes.
     async fn read_note(&self, note: &Note) -> Vec<Option<DoneMark>> {
         let mut round = marks::send(&self.shared, Some(&note.key), None);
         round.verdict().await;
@@ -90,7 +92,7 @@ impl LeaseHandle {
         let set = SetMark {
             mark: note.value,
             ttl: occurrence.life,
-            // With 0, a node never prefers the stored note, so the last writer wins.
+            // With 0, a node always overwrites the stored value, so the last writer wins.
             latest_plausible_ms: 0,
         };
         let mut round = marks::send(&self.shared, Some(&note.key), Some(set));

@@ -51,7 +51,7 @@ pub(super) struct LeaseState<K, V> {
     /// The time just before the acquire was sent. `expiries` and the minimum and maximum hold count from here (A5).
     started: Moment,
     deadline: Moment,
-    /// The node set of the last confirmed extension, or of the acquire.
+    /// The version of the node list (view) used by the last confirmed extension, or of the acquire.
     view: V,
     /// Until when each node in `view` keeps the key.
     expiries: Expiries,
@@ -90,7 +90,7 @@ pub(super) struct HeldCounters {
     pub(super) _gauge: GaugeGuard,
 }
 
-/// What a late grant of the acquire stands for.
+/// The acquire's node list version and validity, which are needed to count a slow node's grant that arrives after the lease began.
 struct AcquireTerms {
     view_version: u64,
     validity: Duration,
@@ -190,7 +190,8 @@ impl<K, V: NodeView> LeaseState<K, V> {
         self.owners
     }
 
-    /// Adds an owner. Returns `false` if the last owner has already left, because the lock is then being released.
+    /// Counts one more `Lease` value as an owner, for a re-entrant acquire. Returns `false` if the last owner has already left,
+    /// because the lock is then being released.
     pub(super) fn add_owner(&mut self) -> bool {
         if self.owners == 0 {
             return false;
@@ -247,7 +248,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
             return false;
         }
         self.seen_clock_jumps = jumps;
-        // The grants refer to nodes by their numbers in the acquire's view.
+        // The grants refer to nodes by their index in the acquire's node list, so they count only if that list has not changed.
         if self.view.version() == self.acquire.view_version {
             for grant in late_grants() {
                 self.expiries
@@ -282,7 +283,8 @@ impl<K, V: NodeView> LeaseState<K, V> {
         self.renewals
     }
 
-    /// Returns the keys for sending an extension or a repair. `None` if the lease has ended or its deadline has passed.
+    /// Returns the keys for sending an extension or restoring the key on a node. `None` if the lease has ended or its deadline has
+    /// passed.
     pub(super) fn keys_if_held(&mut self, now: Moment) -> Option<&mut K> {
         match &mut self.phase {
             Phase::Held { keys, .. } if now < self.deadline => Some(keys),
@@ -330,7 +332,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
         node: usize,
         clock_advanced: Duration,
     ) {
-        // In another view, the same number may mean another node.
+        // In another version of the node list, the same index may mean another node.
         if extension.view.version() == self.view.version() {
             let kept_for = extension.sent.since(self.started) + extension.validity;
             self.expiries.confirm(node, kept_for, clock_advanced);
