@@ -38,14 +38,15 @@ const SENTINEL_HELLO_CHANNEL: &str = "__sentinel__:hello";
 /// The host that is reported for loopback addresses and Unix sockets.
 const THIS_MACHINE: &str = "this machine";
 
-/// Returns the doctor's own shared state for a cluster. `None` unless the nodes are hash slots.
+/// Returns the state through which the doctor finds a Redis Cluster's masters, separate from any client's. `None` unless the
+/// nodes are hash slots of a cluster.
 pub(crate) fn cluster(configs: &[NodeConfig], prefix: &str) -> Option<Cluster> {
     let slot = configs.first().filter(|node| node.is_on_cluster())?;
     Some(Cluster::new(slot, prefix, CLIENT_NAME, false, Duration::ZERO))
 }
 
-/// Polls for the masters of the metadata slots, which store the cluster's partition count. Returns each slot's name and
-/// the result of its poll, and omits a slot for which no master was named.
+/// Asks the cluster for the masters of the metadata slots: the hash slots that store into how many independent node sets the
+/// cluster is split. Returns each slot's name with the tallied replies, and omits a slot for which no master was named.
 pub(crate) async fn metadata_slots(cluster: &Cluster) -> Vec<(Arc<str>, Count)> {
     let polls = cluster.partition_count.metadata_slots().map(|(slot, peers)| {
         peers

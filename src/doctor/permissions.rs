@@ -58,7 +58,7 @@ pub(super) async fn missing_rights(
     Ok(missing_rights.collect())
 }
 
-/// Encodes a trial command, with real names in place of its placeholders.
+/// Encodes a command that tests a permission, with real key and channel names in place of its placeholders.
 fn encode_trial(trial: &[&str], existing: &ProbeKey, missing: &ProbeKey) -> BytesMut {
     let words: Vec<&str> = trial
         .iter()

@@ -68,7 +68,8 @@ pub(crate) struct Clock {
     jumps: Arc<ChangeCount>,
     /// The number of leases that are held. The receiver is only notified of changes to and from zero.
     leases: Arc<watch::Sender<usize>>,
-    /// Whether a lease was ever detached. Another process may still be using that lease.
+    /// Whether a lease was ever detached, that is, left held for another process to take over. That process may still be using
+    /// the lease.
     has_detached: Arc<AtomicBool>,
     has_had_lease: Arc<AtomicBool>,
 }
@@ -155,7 +156,8 @@ impl Clock {
         self.has_had_lease.load(Relaxed)
     }
 
-    /// Records that a lease was detached. The lease stays valid, but [`leases`](Self::leases) does not count it.
+    /// Records that a lease was left held for another process to take over. The lease stays valid, but [`leases`](Self::leases)
+    /// does not count it.
     pub(crate) fn lease_detached(&self) {
         self.has_detached.store(true, Relaxed);
     }

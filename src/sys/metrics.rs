@@ -252,8 +252,8 @@ impl NodeMeter {
         }
     }
 
-    /// Records the result of a heartbeat: whether the node grants locks, the time left in its restart guard, and the server's clock
-    /// in microseconds since 1970.
+    /// Records the result of a periodic check of the node (a heartbeat): whether the node grants locks, how much longer it is
+    /// excluded after a restart (`left_out`), and the server's clock in microseconds since 1970.
     pub(crate) fn record_heartbeat(&self, gives_locks: bool, left_out: Duration, clock: Option<u64>) {
         self.handles.gives_locks.set(f64::from(u8::from(gives_locks)));
         self.handles.left_out.set(left_out);
@@ -307,7 +307,8 @@ pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
         metrics::counter!("quorlock_acquires_total", &labels).increment(0);
     }
     metrics::counter!("quorlock_stale_writes_refused_total").increment(0);
-    // Most processes never need a second round, and a panel without a series looks broken.
+    // This counts acquires that need a second round of requests to agree on a fencing token. Most processes never have one, so
+    // export a zero: a dashboard panel without a series looks broken.
     metrics::counter!("quorlock_token_second_rounds_total", &[label_pair(None)]).increment(0);
     metrics::gauge!("quorlock_set_version").increment(0);
     metrics::gauge!("quorlock_set_changing").increment(0);

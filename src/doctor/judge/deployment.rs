@@ -20,7 +20,7 @@ pub struct Deployment {
     pub promise: &'static str,
 }
 
-/// Returns the kind of deployment. `None` if a node is unfit, or none could be examined.
+/// Returns the kind of deployment. `None` if a server is unsuitable as a node, or none could be examined.
 pub(crate) fn deployment(facts: &SetFacts) -> Option<Deployment> {
     if facts.nodes.iter().all(|node| node.info().is_none())
         || facts

@@ -12,14 +12,14 @@ use crate::redis::connection::probe::info::Info;
 /// A lock request times out after the TTL divided by this number (A3).
 const TTL_PER_REQUEST_TIMEOUT: u32 = 10;
 
-/// All facts about a node set, or about all partitions of a cluster.
+/// All facts that the doctor has collected about a node set, or about all independent node sets (partitions) of a Redis Cluster.
 #[derive(Debug)]
 pub(crate) struct SetFacts {
-    /// The nodes, ordered by partition.
+    /// The nodes. If a cluster is split into independent node sets (partitions), they are ordered by set.
     pub(crate) nodes: Vec<NodeFacts>,
     pub(crate) partitions: usize,
-    /// The hash slots that store a cluster's partition count, each with the poll that found its master. Empty if there
-    /// is only one partition.
+    /// The hash slots that store into how many node sets (partitions) a cluster is split, each with the cluster's replies about
+    /// its master. Empty if there is only one partition.
     pub(crate) metadata_slots: Vec<(Arc<str>, Count)>,
     pub(crate) ttl: Duration,
     pub(crate) has_restart_guard: bool,
@@ -28,14 +28,15 @@ pub(crate) struct SetFacts {
     pub(crate) without_expiry: LocksWithoutExpiry,
 }
 
-/// The node lists that running clients have registered.
+/// The node lists that running clients have announced on the servers, so that clients with different lists can be detected.
 #[derive(Debug, Default)]
 pub(crate) struct ListsInUse {
-    /// The registered lists. With several partitions, those of the partition that has the most lists.
+    /// The distinct node lists that clients have announced. If a cluster has several node sets, those of the set with the most
+    /// lists.
     pub(crate) in_use: Vec<Vec<Arc<str>>>,
-    /// The new list, while a change is under way.
+    /// The new node list, while nodes are being added or removed.
     pub(crate) target: Option<Vec<Arc<str>>>,
-    /// The nodes whose registrations could not be read, and why.
+    /// The nodes from which the clients' announced lists could not be read, and why.
     pub(crate) faults: Vec<(Arc<str>, Fault)>,
 }
 
@@ -59,9 +60,9 @@ pub(crate) struct NodeFacts {
     pub(crate) is_slot: bool,
     /// How many replicas must acknowledge a grant before it counts; 0 if none (R6).
     pub(crate) acknowledged_by: u32,
-    /// Why the node is unreachable or unfit. `None` if it is up.
+    /// Why the node is unreachable, or its server is unsuitable for locks. `None` if it is up.
     pub(crate) down: Option<Fault>,
-    /// Why the node grants no new locks although it is up, for example because of the restart guard.
+    /// Why the node grants no new locks although it is up, for example because it restarted recently and may have lost locks.
     pub(crate) left_out: Option<Fault>,
     /// How long a test write took, or why it failed.
     pub(crate) write: Result<Duration, Fault>,
@@ -80,8 +81,8 @@ pub(crate) struct ServerFacts {
     pub(crate) info: Option<Info>,
     /// The settings with `appendfsync` in their name. Empty if the server does not show them.
     pub(crate) fsync: Vec<(String, String)>,
-    /// The ID in the node's incarnation record, which is unique unless the data was copied from another node. `None` if
-    /// there is no record yet.
+    /// The random ID that clients store on the server to identify its data (the incarnation). It is unique unless the data was
+    /// copied from another node. `None` if no ID is stored yet.
     pub(crate) incarnation: Option<IncarnationId>,
     /// The shortest of several round trips.
     pub(crate) round_trip: Duration,
@@ -94,7 +95,8 @@ pub(crate) struct ServerFacts {
     pub(crate) sentinels: Option<i64>,
     /// Whether the server has `cluster-require-full-coverage` on, so that its cluster stops while one shard is down.
     pub(crate) needs_full_coverage: bool,
-    /// For a Sentinel group or a hash slot: the poll that found the master. The other fields then describe that master.
+    /// For a Sentinel group or a hash slot: what the sentinels or cluster masters replied when asked for the master. The other
+    /// fields then describe that master.
     pub(crate) discovery: Option<DiscoveryFacts>,
     /// If the server is a sentinel: the names of the masters that it monitors.
     pub(crate) services: Vec<String>,
@@ -120,7 +122,7 @@ pub(crate) struct ClockOffset {
 }
 
 impl SetFacts {
-    /// Returns the nodes of each partition.
+    /// Returns the nodes of each independent node set (partition). Only a Redis Cluster can have more than one.
     pub(crate) fn by_partition(&self) -> impl Iterator<Item = &[NodeFacts]> {
         self.nodes.chunks(self.nodes.len() / self.partitions)
     }

@@ -6,11 +6,11 @@
 use crate::redis::connection::probe::finding::Finding;
 use crate::redis::connection::probe::settings;
 
-/// In a trial command, a placeholder for a key that was just written.
+/// In a command that the doctor sends to test a permission, a placeholder for a key that was just written.
 pub(crate) const EXISTING_KEY: &str = "<key>";
-/// In a trial command, a placeholder for a key that does not exist.
+/// In a command that the doctor sends to test a permission, a placeholder for a key that does not exist.
 pub(crate) const MISSING_KEY: &str = "<missing>";
-/// In a trial command, a placeholder for a channel without subscribers.
+/// In a command that the doctor sends to test a permission, a placeholder for a Pub/Sub channel without subscribers.
 pub(crate) const CHANNEL: &str = "<channel>";
 /// The permission that a database other than 0 needs. It has no trial command, because connecting already sends
 /// `SELECT`.

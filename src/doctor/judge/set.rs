@@ -35,7 +35,8 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
             "unless the servers are for development or tests, remove restart_guard=off from the URLs, and unset QUORLOCK_NO_RESTART_GUARD",
         ));
     }
-    // Report shared hosts only for the first partition that has any. The other partitions mostly use the same machines.
+    // If a cluster has several node sets (partitions), report shared hosts only for the first set that has any. The other sets
+    // mostly use the same machines.
     findings.extend(
         facts
             .by_partition()
@@ -86,7 +87,7 @@ fn node_count(nodes: usize) -> Option<Finding> {
 fn shared_hosts(nodes: &[NodeFacts]) -> Vec<Finding> {
     let mut hosts: BTreeMap<&Arc<str>, Vec<&str>> = BTreeMap::new();
     for node in nodes {
-        // Skip unfit nodes: a server that is listed under two addresses has its own finding.
+        // Skip nodes that were rejected as unsuitable: a server that is listed under two addresses has its own finding.
         let is_reported = matches!(node.down, Some(Fault::Unfit(_)));
         let host = node.server.as_ref().ok().and_then(|server| server.host.as_ref());
         if let Some(host) = host
@@ -111,8 +112,8 @@ fn shared_hosts(nodes: &[NodeFacts]) -> Vec<Finding> {
         .collect()
 }
 
-/// Finds different servers with the same incarnation ID. The ID is random, so one server's data must be a copy of the
-/// other's.
+/// Finds different servers whose data has the same ID (incarnation). Clients generate that ID at random for each server, so one
+/// server's data must be a copy of the other's.
 fn copied_data(facts: &SetFacts) -> Vec<Finding> {
     let mut seen: BTreeMap<_, (String, Arc<str>)> = BTreeMap::new();
     let mut findings = Vec::new();

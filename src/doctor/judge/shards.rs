@@ -10,7 +10,7 @@ use super::facts::{NodeFacts, SetFacts};
 use crate::protocol::set::poll::Count;
 use crate::redis::connection::probe::finding::Finding;
 
-/// A slot's name, and the result of the poll that found its master.
+/// A hash slot's name, and the cluster's replies about which server is its master.
 type PlacedSlot<'a> = (&'a Arc<str>, &'a Count);
 
 /// Returns the findings about the placement of slots. There are none for a cluster with fewer than three shards, where
@@ -66,8 +66,8 @@ fn shared_shards(slots: &[PlacedSlot<'_>], consequence: &str) -> Vec<Finding> {
     shared.collect()
 }
 
-/// Returns a finding if a shard has over 25 % more slots than the average, rounded up. The busiest shard limits the
-/// throughput of all partitions.
+/// Returns a finding if a shard has over 25 % more of the hash slots that act as lock nodes than the average, rounded up. The
+/// busiest shard limits the throughput of all locks.
 fn uneven(slots: &[PlacedSlot<'_>]) -> Option<Finding> {
     let mut on_shard: BTreeMap<String, usize> = BTreeMap::new();
     for (_, count) in slots {

@@ -33,7 +33,7 @@ pub enum Trouble {
 /// Effects of a command besides its reply.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Channels and messages.
+    /// The Pub/Sub messages that were published, each with its channel.
     pub published: Vec<(Bytes, Bytes)>,
     /// Keys that were found to have expired.
     pub expired: Vec<Bytes>,
@@ -64,7 +64,7 @@ pub struct Keyspace {
     /// The server's clock, in microseconds since 1970. It may be set backward.
     pub now: i64,
     pub trouble: Trouble,
-    /// The number of subscribers of each channel.
+    /// The number of subscribers of each Pub/Sub channel.
     pub subscribers: BTreeMap<String, u32>,
     pub effects: Effects,
     /// The sections of `INFO`, by their names in lower case.

@@ -21,9 +21,10 @@
 //! # Ok(()) }
 //! ```
 //!
-//! New nodes have no restart guard. After a [restart](Mock::restart_all) or a [flush](Mock::flush_all) they have one, as servers do.
-//! The periods of [`run_once_per`](crate::LockRequest::run_once_per) go by [the mock's clock](Mock::now), so a test can sleep through
-//! days. Calls that change the node set or its guard window fail.
+//! After a [restart](Mock::restart_all) or a [flush](Mock::flush_all), the nodes grant no locks for a while (the restart guard),
+//! as with real servers. New nodes skip that wait. The periods of [`run_once_per`](crate::LockRequest::run_once_per) go by
+//! [the mock's clock](Mock::now), so a test can sleep through days. Calls that change the node set or its maximum TTL (the guard
+//! window) fail.
 
 #[doc(hidden)]
 mod keyspace;
@@ -46,7 +47,8 @@ use crate::sys::mutex::lock;
 use node::{Descriptions, MockNode, Time};
 use server::{Keyspace, Resp};
 
-/// The TTL of a rival's lock: ten years, in milliseconds. A key without an expiry would be reported as a leak.
+/// The TTL of a lock that a test holds on behalf of an imaginary other client: ten years, in milliseconds. A key without an
+/// expiry would be reported as a leak.
 const RIVAL_TTL: &str = "315360000000";
 
 /// Three nodes in memory, with methods to inject failures. Clones share the nodes.
@@ -143,8 +145,8 @@ impl Mock {
 
     /// Deletes a lock whoever holds it, as `quorlock break` does.
     ///
-    /// A lease with a watchdog is lost within about a second of tokio's clock. Any other notices with its next extension, its release,
-    /// or its deadline.
+    /// A lease that is renewed automatically is lost within about a second of tokio's clock. Any other lease detects the loss at
+    /// its next extension, its release, or its deadline.
     pub fn lose(&self, resource: &str) {
         self.replace(&self.key(resource), None);
     }
@@ -178,15 +180,16 @@ impl Mock {
         }
     }
 
-    /// [Restarts](NodeSwitch::restart) all nodes with their data. Leases stay held, and new locks wait for the restart guard.
+    /// [Restarts](NodeSwitch::restart) all nodes with their data. Leases stay held, but the nodes grant no new locks until any
+    /// lock that they might have lost would have expired (the restart guard).
     pub fn restart_all(&self) {
         for node in self.nodes() {
             node.restart();
         }
     }
 
-    /// [Flushes](NodeSwitch::flush) all nodes. Leases are lost, work that was done once is forgotten, and new locks wait for the restart
-    /// guard.
+    /// [Flushes](NodeSwitch::flush) all nodes. Leases are lost, and so are the records of which scheduled jobs have run. The
+    /// nodes grant no new locks until the lost locks would have expired (the restart guard).
     pub fn flush_all(&self) {
         for node in self.nodes() {
             node.flush();
@@ -197,7 +200,8 @@ impl Mock {
         format!("{}{resource}", self.prefix)
     }
 
-    /// Overwrites or deletes a key on all nodes, and then announces a release for each of its previous owners.
+    /// Overwrites or deletes a key on all nodes, and then publishes a release message for each of its previous owners, to wake
+    /// waiters.
     fn replace(&self, key: &str, value: Option<&str>) {
         let mut losers = Vec::new();
         for node in &*self.nodes {
@@ -249,14 +253,14 @@ impl NodeSwitch {
         self.0.set_down(false);
     }
 
-    /// Restarts the node with all its data, as a server with `appendfsync always`. It confirms renewals at once, and grants no new locks
-    /// during the [restart guard](RedlockBuilder::restart_guard). A stopped node answers again.
+    /// Restarts the node with all its data, as a server with `appendfsync always`. It confirms renewals at once, but grants no
+    /// new locks for a while (the [restart guard](RedlockBuilder::restart_guard)). A stopped node answers again.
     pub fn restart(&self) {
         self.0.restart();
     }
 
-    /// Deletes all data of the node, as `FLUSHALL` or a restart without persistence does. The
-    /// [restart guard](RedlockBuilder::restart_guard) follows. Holders notice with their next renewal.
+    /// Deletes all data of the node, as `FLUSHALL` or a restart without persistence does. The node then grants no locks for a
+    /// while (the [restart guard](RedlockBuilder::restart_guard)). Holders notice with their next renewal.
     pub fn flush(&self) {
         self.0.flush();
     }

@@ -16,7 +16,7 @@ use crate::node::{
 use crate::redis::scripts::exchange::{self, Exchange, Incarnation};
 use crate::sys::mutex::lock;
 
-/// The descriptions of a mock's clients.
+/// The details by which each of a mock's clients is identified as a lock holder, by client ID.
 pub(super) type Descriptions = Arc<Mutex<HashMap<ClientId, ClientInfo>>>;
 
 /// The clock that all nodes of a mock share. It starts at the system's time, and advances with tokio's clock.
@@ -45,7 +45,8 @@ impl Time {
 pub(super) struct MockNode {
     name: Arc<str>,
     time: Time,
-    /// The client's heartbeat period, which is a part of the restart guard.
+    /// The longest time that a real client may go without checking a node. It is added to the time for which a restarted node
+    /// grants no locks (the restart guard).
     heartbeat_period: Duration,
     clients: Descriptions,
     state: Arc<Mutex<State>>,
@@ -63,7 +64,8 @@ struct State {
 }
 
 impl MockNode {
-    /// Returns a node that appears to have been running since 1970, so that no restart guard applies.
+    /// Returns a node that appears to have been running since 1970, so that it grants locks at once, unlike a freshly started
+    /// server.
     pub(super) fn new(number: usize, time: Time, clients: Descriptions) -> MockNode {
         let mut state = State::default();
         store_record(&mut state.keyspace, &exchange::record(number as u128 + 1, 1));
@@ -76,7 +78,7 @@ impl MockNode {
         }
     }
 
-    /// Returns the same node, for a client with this heartbeat period.
+    /// Returns the same node, for a client that would check a real node at least once per `heartbeat_period`.
     pub(super) fn for_client(&self, heartbeat_period: Duration) -> MockNode {
         MockNode {
             heartbeat_period,
@@ -84,7 +86,8 @@ impl MockNode {
         }
     }
 
-    /// Deletes all keys, and writes a new incarnation record, as a client does when it finds a server flushed.
+    /// Deletes all keys, and stores a new ID for the server's data (its incarnation), as a client does when it finds a server
+    /// flushed.
     pub(super) fn flush(&self) {
         let mut state = lock(&self.state);
         state.flushes += 1;
@@ -111,7 +114,8 @@ impl MockNode {
         self.set_down(false);
     }
 
-    /// Parses the node's incarnation record. Unlike real clients, a mock's clients see a new incarnation immediately.
+    /// Parses the key with the ID of the server's data (its incarnation), which changes on a flush. Unlike real clients, a mock's
+    /// clients see a new ID immediately.
     fn incarnation(&self, keyspace: &Keyspace) -> Option<Incarnation> {
         Incarnation::of(keyspace.string(&exchange::record_key())?, self.heartbeat_period)
     }

@@ -5,8 +5,7 @@ use super::group::{execute, wait_until, wait_until_replicating};
 use super::node::TestNode;
 
 const HASH_SLOTS: usize = 16_384;
-/// The hash tags of the three slots that clients use as nodes in an unpartitioned cluster. See
-/// `docs/formats.md`.
+/// The hash tags of the three hash slots that act as the voting nodes in a Redis Cluster by default. See `docs/formats.md`.
 const TAGS: [&str; 3] = ["{21418}", "{8209}", "{16418}"];
 
 /// Assigns equal ranges of hash slots to the first `shards` servers, makes the others their replicas, and
@@ -56,8 +55,9 @@ pub(super) async fn form(servers: &[TestNode], shards: usize, is_durable: bool) 
         }
     }
     if is_durable {
-        // Send every incarnation record to every master. A master rejects the records of slots that it does not
-        // serve, so each record ends up on the right master.
+        // Write each slot's data ID (incarnation record) in advance, so that clients grant locks at once instead of assuming data
+        // loss. Send every record to every master: a master rejects keys of slots that it does not serve, so each ends up on the
+        // right one.
         for master in masters {
             for tag in TAGS {
                 master.write_incarnation_record(tag).await?;

@@ -172,7 +172,7 @@ struct Acceptor {
     /// Whether new connections are refused.
     is_cut: bool,
     server: SocketAddr,
-    /// The network state of all connections that are not stranded.
+    /// The simulated network state of all connections, except those that are permanently blocked (`stranded`).
     network: watch::Sender<NetworkState>,
     /// The permanently blocked network states of connections frozen by [`Proxy::strand`]. The senders are
     /// kept because dropping one would end its connections.

@@ -67,8 +67,8 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     end
 }
 
-/// Detaches the lease and prints its handle, which passes ownership of the lock to the reader. Releases the lock if the
-/// handle cannot be printed.
+/// Stops managing the lease without releasing it, and prints its handle: the string with which a later process can extend or
+/// release the lock. Releases the lock if the handle cannot be printed.
 async fn detach_and_print(
     redlock: &Redlock,
     lease: Lease,
@@ -163,7 +163,7 @@ fn number_or_empty(number: Option<u64>) -> String {
     number.map(|number| number.to_string()).unwrap_or_default()
 }
 
-/// Attaches to the handle's lease, which renews the lock for another TTL, and detaches again.
+/// Resumes the lease that the handle string describes, which renews the lock for another TTL, and leaves the lock held on exit.
 pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Failure> {
     let handle = &arguments.handle.lease()?;
     check_ttl(&arguments.handle, handle).await?;
@@ -195,11 +195,11 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
     printed.map(|()| exit::OK)
 }
 
-/// Rejects a handle whose TTL appears to have been altered. Without this check, the client would register the wrong TTL
-/// on the nodes as its guard window.
+/// Rejects a handle whose TTL appears to have been altered. Without this check, the client would announce the wrong TTL on the
+/// nodes as the longest TTL that it uses (its guard window).
 ///
-/// A lock's keys expire no earlier than one TTL after the owner token was created. The real TTL is therefore at most
-/// the token's age plus the keys' remaining time.
+/// A lock's keys expire no earlier than one TTL after the owner token was created. The real TTL is therefore at most the token's
+/// age plus the keys' remaining time.
 async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Failure> {
     if handle.ttl()
         <= arguments
@@ -209,7 +209,7 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
         return Ok(());
     }
     let observer = nodes::connect(&arguments.existing, Some(handle.resource())).await?;
-    // If the nodes store a guard window, the library itself rejects any longer TTL.
+    // If the nodes store a maximum TTL for all clients (the guard window), the library itself rejects any longer TTL.
     if observer.guard_window().is_some() {
         return Ok(());
     }
@@ -254,7 +254,8 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
 
 pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Failure> {
     let handle = &arguments.lease()?;
-    // Connect as an observer: a client that only deletes keys does not need to register its node list.
+    // Connect as an observer, which does not announce its node list on the servers. That announcement protects clients that
+    // acquire locks, and this client only deletes keys.
     let redlock = connect(builder(&arguments, handle)?.observe()).await?;
     let outcome = redlock.release_detached(handle).await.map_err(Failure::usage)?;
     let code = match outcome {

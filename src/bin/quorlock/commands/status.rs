@@ -34,7 +34,7 @@ pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Fai
         );
     }
     let lines = lines(&redlock).await;
-    // The view is the node list in effect. It has a target list while a change of the node set is in progress.
+    // `view` is the node list in effect. While nodes are being added or removed, it also has the new list as its target.
     let view = redlock.watch_nodes().borrow().clone();
     if view.target().is_some() {
         let text = &format!(

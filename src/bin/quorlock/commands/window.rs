@@ -20,10 +20,12 @@ use crate::output::format::millis;
 use crate::output::out;
 use crate::output::report::{Report, escape_control_characters};
 
-/// A longer window is probably a typo, such as `5M` (months) for `5m` (minutes).
+/// A restarted node grants no locks for about the length of the guard window. A window longer than this is probably a typo, such
+/// as `5M` (months) for `5m` (minutes), so it needs `--force`.
 const MAX_WINDOW_WITHOUT_FORCE: Duration = Duration::from_secs(24 * 3_600);
 
-/// The guard window of each registered client. `None` for a client whose version does not report its window.
+/// For each client that has announced itself on the nodes, the longest TTL that it allows for (its guard window). `None` for a
+/// client whose version does not report that value.
 type ClientWindows = BTreeMap<Arc<str>, Option<Duration>>;
 
 pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Failure> {
@@ -37,7 +39,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
             format_duration(window)
         )));
     }
-    // Storing a window needs all nodes, so wait for them longer than when only showing it.
+    // Changing the stored maximum TTL (the guard window) needs all nodes, so wait for them longer than when only showing it.
     let grace = match arguments.window {
         Some(_) => existing.nodes.connect_timeout,
         None => nodes::REPORT_CONNECT_GRACE,
@@ -58,8 +60,8 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
         .flat_map(|list| list.clients.into_iter().zip(list.windows))
         .collect();
     let window = arguments.window.or(redlock.guard_window());
-    // Keep only the clients that differ from the stored window. If no window is stored, keep all clients unless they
-    // all use the same window.
+    // List only the clients whose maximum TTL (guard window) differs from the one stored on the nodes. If none is stored, list
+    // all clients unless they all use the same value.
     let agreed = window.or(clients.values().next().copied().flatten());
     if window.is_some() || clients.values().all(|client_window| *client_window == agreed) {
         clients.retain(|_, client_window| *client_window != agreed);
@@ -105,7 +107,7 @@ fn text(window: Option<Duration>, clients: &ClientWindows) -> String {
     text + "\n"
 }
 
-/// Formats each client with its window. `separator` precedes every entry.
+/// Formats each client with its maximum TTL (guard window). `separator` precedes every entry.
 fn client_list(clients: &ClientWindows, separator: &str) -> String {
     let mut list = String::new();
     for (client, window) in clients {

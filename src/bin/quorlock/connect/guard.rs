@@ -10,8 +10,8 @@ use crate::args::{Command, Nodes};
 use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 
-/// Returns whether `--no-restart-guard` or a node URL disables the restart guard. Invalid URLs are ignored
-/// here; they are reported when the client connects.
+/// Returns whether `--no-restart-guard` or a node URL disables the restart guard, so that a restarted node grants locks at once.
+/// Invalid URLs are ignored here; they are reported when the client connects.
 pub(crate) fn is_off(nodes: &Nodes) -> bool {
     let mut urls = nodes
         .node
@@ -22,11 +22,10 @@ pub(crate) fn is_off(nodes: &Nodes) -> bool {
         || urls.any(|url| NodeConfig::from_url(&url).is_ok_and(|node| node.is_disposable()))
 }
 
-/// Prints a warning if the restart guard is disabled. Called once per process, however many clients the
-/// subcommand creates.
+/// Prints a warning if the restart guard is disabled, because a restarted node could then grant a lock that is still held. Called
+/// once per process, however many clients the subcommand creates.
 pub(crate) fn warn_if_off(command: &Command, report: &Report) {
-    // `doctor` reports a disabled restart guard among its findings, even with `-q`, so it needs no extra
-    // warning.
+    // `doctor` reports this unsafe setting among its findings, even with `-q`, so it needs no extra warning.
     if matches!(command, Command::Doctor(_)) || !command.guarded_nodes().is_some_and(is_off) {
         return;
     }
@@ -36,11 +35,11 @@ pub(crate) fn warn_if_off(command: &Command, report: &Report) {
     });
 }
 
-/// Returns advice on what to do about nodes in the restart guard, as a clause to append to a message. Empty
-/// if none of the faults is caused by the restart guard.
+/// Returns advice about nodes that grant no locks yet because they are new, restarted or flushed (the restart guard), as a clause
+/// to append to a message. Empty if none of the faults has that cause.
 pub(crate) fn advice<'a>(faults: impl IntoIterator<Item = &'a Fault>) -> String {
-    // Prefer the advice for a `Replaced` node. Clients have used such a node before, so the node set is not
-    // new and `quorlock init` must not be suggested.
+    // Prefer the advice for a `Replaced` node, which a client was using just before its restart or flush. The advice for other
+    // nodes may suggest `quorlock init`, which skips the wait and is safe only for nodes that were never used.
     let guarded = faults.into_iter().filter(|fault| fault.is_restart_guard());
     let most_relevant = guarded.max_by_key(|fault| matches!(fault, Fault::Replaced { .. }));
     match most_relevant.and_then(Fault::guard_advice) {

@@ -58,7 +58,8 @@ fn fails_when_refused(lock: &Locking) -> bool {
     wait(lock).wait.is_none() && !lock.is_connect_timeout_given && lock.guard_wait.is_none()
 }
 
-/// Applies the TTL, guard window, counter retention and eviction options to `builder`.
+/// Applies the options for the TTL, the longest TTL of any client (guard window), the lifetime of fencing counters, and eviction
+/// to `builder`.
 pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> RedlockBuilder {
     builder = builder.accept_eviction(times.accept_eviction);
     if times.is_ttl_fixed() {

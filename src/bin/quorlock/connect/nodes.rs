@@ -96,7 +96,8 @@ pub(crate) fn builder(nodes: &Nodes, urls: &[String]) -> Result<RedlockBuilder, 
     Ok(builder_of(nodes, configs(nodes, urls)?))
 }
 
-/// Returns one configuration per node. A Redis Cluster URL expands to three nodes (hash slots) per partition.
+/// Returns one configuration per node. In a Redis Cluster, hash slots act as the nodes: its URL expands to three slots for each
+/// independent node set (partition).
 pub(crate) fn each(nodes: &Nodes, urls: &[String]) -> Result<Vec<NodeConfig>, Failure> {
     Ok(configs(nodes, urls)?.iter().flat_map(NodeConfig::nodes).collect())
 }
@@ -108,8 +109,7 @@ pub(crate) fn builder_of(nodes: &Nodes, configs: Vec<NodeConfig>) -> RedlockBuil
         tracing::warn!("TLS options are given, but nothing is encrypted: write rediss:// in the nodes' URLs");
     }
     let mut builder = Redlock::builder();
-    // Without `--no-restart-guard`, leave the setting alone so that the node URLs can disable the restart
-    // guard.
+    // Without `--no-restart-guard`, leave the setting alone, so that a node URL can still disable the wait after node restarts.
     if nodes.no_restart_guard {
         builder = builder.restart_guard(false);
     }
@@ -246,8 +246,8 @@ pub(crate) fn warnings(state: NodeState) -> Result<Vec<String>, Fault> {
     }
 }
 
-/// Merges identical warnings from the nodes (hash slots) of a Redis Cluster into one line with a count. A
-/// partitioned cluster has many such slots per server, which would all repeat the same warning.
+/// Merges identical warnings from the hash slots that act as nodes in a Redis Cluster into one line with a count. One server may
+/// have many such slots, which would all repeat the same warning.
 pub(crate) fn merge_slot_warnings<'a>(warnings: impl Iterator<Item = &'a String>) -> Vec<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for warning in warnings {

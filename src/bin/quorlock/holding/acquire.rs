@@ -40,7 +40,7 @@ pub(crate) async fn acquire(
     nested::refuse(redlock, resource, wanted, limits.wait, report, acquiring).await
 }
 
-/// Waits until the nodes' restart guard has ended, and then acquires the lock.
+/// Waits until enough new or restarted nodes grant locks again (their restart guard has ended), and then acquires the lock.
 async fn after_the_guard(
     redlock: &Redlock,
     resource: &str,
@@ -53,12 +53,12 @@ async fn after_the_guard(
     let limit = limits.guard.or(wait).map_or(Duration::ZERO, Wait::limit);
     loop {
         ready::wait_out(redlock, resource, limit.saturating_sub(started.elapsed()), report).await?;
-        // Without a limit of its own, the wait for the guard counts against `--wait`.
+        // Without `--guard-wait`, the time spent waiting for restarted nodes counts against `--wait`.
         if let (None, Some(Wait::Within(limit))) = (limits.guard, limits.wait) {
             wait = Some(Wait::Within(limit.saturating_sub(started.elapsed())));
         }
         match contend(redlock, resource, request.clone(), wait, report).await {
-            // Nodes were restarted during the wait, so wait for their new guard.
+            // Nodes were restarted in the meantime and grant no locks for a while, so loop and wait for them again.
             Err(failure) if failure.code == exit::NO_QUORUM && ready::remaining(redlock).is_some() => {}
             outcome => return outcome,
         }
@@ -92,7 +92,7 @@ async fn contend(
                 Ok(lease) => Ok(lease),
                 Err(error) => Err(not_acquired(&identified(redlock, error).await)),
             },
-            // The restart guard is over. Only a new attempt shows who holds the lock now.
+            // The restarted nodes grant locks again. Only a new attempt shows who holds the lock now.
             () = report_obstacle(redlock, resource, obstacle, report) => {}
         }
     }
@@ -108,7 +108,8 @@ async fn identified(redlock: &Redlock, mut error: AcquireError) -> AcquireError 
     error
 }
 
-/// Reports why the command waits, and reports again whenever that reason changes. Returns when a restart guard has ended.
+/// Reports why the command waits, and reports again whenever that reason changes. Returns only if restarted nodes prevented a
+/// quorum and now grant locks again.
 async fn report_obstacle(redlock: &Redlock, resource: &str, mut first: Obstacle, report: &Report) {
     if let Obstacle::Held(_, holder) = &mut first
         && let Some(known) = holder.take()
@@ -147,7 +148,7 @@ struct ObstacleWatch {
     reported: Obstacle,
     /// The votes of the first attempt, if it found the lock held.
     held: Option<Votes>,
-    /// Whether a restart guard has prevented a quorum during this wait.
+    /// Whether, at some point in this wait, there was no quorum because restarted nodes granted no locks yet (the restart guard).
     was_guarded: bool,
 }
 
@@ -183,9 +184,11 @@ impl ObstacleWatch {
             &self.held,
         ) {
             (Some(obstacle), _) => obstacle,
-            // The nodes are back. The holder is left out, because another client may hold the lock by now.
+            // A quorum is reachable again, so report the lock as held. Omit the holder's name, because another client may hold
+            // the lock by now.
             (None, Some(votes)) if !self.was_guarded => Obstacle::Held(votes.clone(), None),
-            // The first attempt saw no holder, or a restart has erased that holder's keys. Only an acquire can tell more.
+            // The first attempt saw no holder, or a restart may have erased that holder's keys. There is nothing to report until
+            // the next attempt.
             (None, _) => return None,
         };
         (!obstacle.is_like(&self.reported)).then_some(Change::Obstacle(obstacle))

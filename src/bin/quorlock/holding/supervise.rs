@@ -94,8 +94,8 @@ impl Times {
         Ok(times)
     }
 
-    /// Recomputes the times, and replaces the reaper (the watchdog process), if the lease's TTL differs from
-    /// the requested TTL. This happens when the guard window stored on the nodes caps the TTL.
+    /// Recomputes the signal times, and replaces the reaper (the watchdog process), if the lease's TTL differs from the requested
+    /// TTL. This happens when the nodes store a lower maximum TTL for all clients (the guard window).
     pub(crate) fn fitted(
         self,
         reaper: Reaper,
@@ -163,8 +163,8 @@ pub(crate) async fn start(
     still_held(lease, times).await?;
     orphans::adopt();
     let job = Job::start(&job.command, &environment, job.signal, reaper).await?;
-    // Send the signal times immediately. Until the reaper has them, it would not stop the command if this
-    // process were suspended.
+    // Send the times for SIGTERM and SIGKILL to the watchdog process (the reaper) immediately. Until it has them, it would not
+    // stop the command if this process were suspended.
     schedule_reaper(&job, times, Instant::from_std(lease.deadline()));
     Ok(job)
 }

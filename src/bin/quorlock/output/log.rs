@@ -15,8 +15,8 @@ use crate::args::Output;
 use crate::args::variables::LOG;
 use crate::exit::Failure;
 
-/// The log target of the library's warning that the restart guard is disabled. That warning is suppressed,
-/// because the CLI prints its own once per process instead of once per client.
+/// The log target of the library's warning that restarted nodes may grant locks at once (the restart guard is disabled). That
+/// warning is suppressed, because the CLI prints its own once per process instead of once per client.
 const GUARD_OFF_TARGET: &str = "quorlock::guard_off";
 
 /// Installs the global subscriber, which sends log records to `report`. `settings_shown` hides the library's
@@ -28,8 +28,8 @@ pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> R
             // Even `--quiet` shows the key prefix warning, because it means that a lock can have two holders.
             (true, _) => "error,quorlock::prefix=warn",
             (false, 0 | 1) if settings_shown => "warn,quorlock::redis::link::endpoint=error,quorlock::guard=error",
-            // Hide the library's warnings about a lost lease, a conflicting node list and the restart guard,
-            // because the CLI reports these conditions itself.
+            // Hide the library's warnings about a lost lease, clients with different node lists, and restarted nodes that grant
+            // no locks yet, because the CLI reports these conditions itself.
             (false, 0 | 1) => "warn,quorlock::lease=error,quorlock::lease::leadership=warn,quorlock::redis::heartbeat::decide=error,quorlock::guard=error",
             (false, 2) => "quorlock=debug,warn",
             (false, _) => "trace",

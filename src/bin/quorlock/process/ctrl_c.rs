@@ -20,7 +20,7 @@ use super::signals::with_blocked;
 
 /// The hidden command-line argument that makes this executable run as the Ctrl-C detector.
 const ROLE: &str = "witness";
-/// The detector's exit code if Ctrl-C was pressed.
+/// The exit code with which the helper process (the detector) reports that Ctrl-C was pressed.
 const SAW_CTRL_C: u8 = 130;
 
 /// If `args` selects the detector role, runs the detector until its stdin is closed and returns its exit
@@ -56,7 +56,7 @@ fn has_pending_ctrl_c() -> bool {
     false
 }
 
-/// The parent's handle to a running detector process.
+/// The parent's handle to a running detector: a helper process in the command's process group that notices Ctrl-C.
 #[derive(Debug)]
 pub(crate) struct CtrlCDetector {
     child: Child,
@@ -66,8 +66,8 @@ pub(crate) struct CtrlCDetector {
 }
 
 impl CtrlCDetector {
-    /// Starts a detector in process group `group`. Returns `None` if spawning fails; the command then runs
-    /// without Ctrl-C detection.
+    /// Starts the helper process that notices Ctrl-C, in process group `group`. Returns `None` if spawning fails; the command
+    /// then runs without Ctrl-C detection.
     pub(crate) fn start(group: Pid) -> Option<CtrlCDetector> {
         // Spawn with all signals blocked, so that the child inherits that mask. If the command reads the terminal
         // right away, SIGTTIN stops its whole group. A child that is stopped before `exec` would make `spawn` hang.

@@ -217,8 +217,8 @@ impl Process {
             }
             next += 1;
         }
-        // `quorlock` always has at least one child, its reaper process. Finding no children therefore means
-        // that the `children` files could not be read.
+        // `quorlock` always has at least one child, its watchdog process. Finding no children therefore means that the `children`
+        // files in `/proc` could not be read.
         let is_alive = Process::read(self.pid).is_some_and(|now| now.id() == self.id() && !now.is_zombie);
         (is_alive && tree.len() > 1).then_some(tree)
     }

@@ -70,7 +70,7 @@ pub(super) fn merge<'a>(
     Ok(merged)
 }
 
-/// An option that a higher layer has set, and that may override settings in lower layers.
+/// An option that a source with higher precedence (a higher layer) has set, and that may override settings from lower layers.
 struct Override<'a> {
     option: &'a Arg,
     /// `false` for a flag that is set to `false`. Such a flag does not conflict with other options.
@@ -79,20 +79,20 @@ struct Override<'a> {
 }
 
 impl Override<'_> {
-    /// Returns whether a lower layer's value for `option` must be discarded.
+    /// Returns whether a value for `option` from a source with lower precedence must be discarded.
     fn discards(&self, command: &Command, option: &Arg) -> bool {
         let is_same = self.option.get_id() == option.get_id();
         let can_coexist =
             is_no_restart_guard(option) || (is_no_restart_guard(self.option) && !self.is_on_command_line);
         let is_conflict = are_in_conflict(command, self.option, option) && !can_coexist;
-        // A lower layer's password was meant for other nodes than the ones that this layer sets.
+        // A password from a source with lower precedence was meant for other nodes than the ones that this source sets.
         let is_password_for_other_nodes = self.option.get_id() == "node" && is_password_option(option);
         is_same || (self.is_enabled && (is_conflict || is_password_for_other_nodes))
     }
 }
 
-/// Returns the settings in `layer` that `command` accepts and that no higher layer overrides. Fails if two of the
-/// remaining settings conflict with each other.
+/// Returns the settings in `layer` (the environment or the file) that `command` accepts and that no source with higher precedence
+/// overrides. Fails if two of the remaining settings conflict with each other.
 fn without_overridden<'a>(
     command: &'a Command,
     overrides: &[Override<'_>],
@@ -103,7 +103,8 @@ fn without_overridden<'a>(
         && layer.iter().any(|setting| setting.option.get_id() == "node");
     for setting in layer {
         let option = setting.option;
-        // A layer that lists nodes disables the restart guard only for those nodes, not for the nodes of a higher layer.
+        // If a source lists nodes and sets `no-restart-guard`, that unsafe flag was meant for those nodes. Drop the flag if a
+        // source with higher precedence has replaced the nodes.
         if are_nodes_overridden && is_no_restart_guard(option) {
             continue;
         }
@@ -129,10 +130,10 @@ fn without_overridden<'a>(
     Ok(kept)
 }
 
-/// Returns whether the option is `--no-restart-guard`.
+/// Returns whether the option is `--no-restart-guard`, which lets restarted nodes grant locks without the usual wait.
 ///
-/// On the command line, this flag conflicts with `--guard-window`. From the environment or the configuration file it
-/// does not, so that a CI job can disable the restart guard for production scripts that set a guard window.
+/// On the command line, this flag conflicts with `--guard-window`, which sets the length of that wait. From the environment or
+/// the configuration file it does not, so that a CI job can disable the wait for production scripts that set its length.
 fn is_no_restart_guard(option: &Arg) -> bool {
     option.get_id() == "no_restart_guard"
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::output::format::{counted, millis, short};
 use crate::output::report::escape_control_characters;
 
-/// A completion mark, and the number of nodes that have an identical copy.
+/// A key that records a scheduled job's completion or attempts (a mark), and the number of nodes that have an identical copy.
 struct Summary<'a> {
     /// The copy that expires last. That expiry is the one that matters, because a copy on a single node is
     /// enough to skip a run.
@@ -20,7 +20,8 @@ struct Summary<'a> {
     nodes: usize,
 }
 
-/// Merges the copies of each mark that agree on name, period and number of attempts.
+/// Each node has its own copy of the keys that record scheduled jobs (marks). Merges the copies that agree on name, period and
+/// number of attempts.
 fn summaries(listed: &[NodeMarks]) -> impl Iterator<Item = Summary<'_>> {
     let mut found = BTreeMap::new();
     for mark in listed.iter().flat_map(|node| node.marks.iter().flatten()) {
@@ -47,7 +48,7 @@ fn expires_later(one: &MarkState, other: &MarkState) -> bool {
     }
 }
 
-/// Returns a line of text for each completion mark.
+/// Returns a line of text for each key that records a scheduled job's completion or attempts.
 pub(crate) fn text(listed: &[NodeMarks]) -> String {
     let mut text = String::new();
     for Summary { longest: mark, nodes } in summaries(listed) {
@@ -73,7 +74,7 @@ pub(crate) fn text(listed: &[NodeMarks]) -> String {
     text
 }
 
-/// Returns a JSON array with an object for each completion mark.
+/// Returns a JSON array with an object for each key that records a scheduled job's completion or attempts.
 pub(crate) fn document(listed: &[NodeMarks]) -> Value {
     summaries(listed)
         .map(|Summary { longest: mark, nodes }| {

@@ -57,16 +57,16 @@ impl Line {
 
 /// Whether a quorum of nodes can grant locks, now or once restarted nodes may vote again.
 pub(crate) struct Verdict {
-    /// How many nodes of one partition must grant a lock.
+    /// How many nodes must grant a lock: a majority of one node set (partition).
     quorum: usize,
     partitions: usize,
-    /// How many partitions have no quorum now.
+    /// How many partitions (independent node sets, each serving a share of the lock names) have no quorum now.
     unready_partitions: usize,
     up: usize,
     /// How many nodes can grant locks now.
     pub(crate) ready: usize,
-    /// The time until every partition has a quorum that can grant locks. `None` if waiting will not produce a
-    /// quorum.
+    /// The time until every independent node set (partition) has a quorum that can grant locks. `None` if waiting will not
+    /// produce a quorum.
     quorum_in: Option<Duration>,
 }
 
@@ -76,7 +76,8 @@ impl Verdict {
             .chunk_by(|one, other| one.partition == other.partition)
             .map(time_until_quorum)
             .collect();
-        // The slowest partition decides. If any partition will not reach a quorum, the result is `None`.
+        // Each partition is an independent node set that needs its own quorum, so take the longest wait. If any partition will
+        // not reach a quorum, the result is `None`.
         let longest = times.iter().copied().reduce(|one, other| Some(one?.max(other?)));
         Verdict {
             quorum: nodes::quorum(lines.len() / times.len().max(1)),
@@ -154,7 +155,7 @@ impl Verdict {
     }
 }
 
-/// Returns the time until a quorum of one partition's nodes can grant locks. `None` if too few ever will.
+/// Returns the time until a quorum of these nodes, which form one node set, can grant locks. `None` if too few ever will.
 fn time_until_quorum(lines: &[Line]) -> Option<Duration> {
     let mut ready_in: Vec<Duration> = lines.iter().filter_map(Line::ready_in).collect();
     ready_in.sort_unstable();
@@ -178,8 +179,8 @@ pub(crate) async fn lines(redlock: &Redlock) -> Vec<Line> {
 fn line(node: NodeStatus, partition: usize, written: Result<Duration, Fault>) -> Line {
     let write = written.as_ref().ok().copied();
     let (up, fault, warnings) = match nodes::warnings(node.state) {
-        // Prefer a failed write as the reported fault. The other reasons for excluding a node (the restart
-        // guard, a conflicting node list) expire by themselves.
+        // Prefer a failed write as the reported fault. The other reasons for excluding a node (a recent restart, another client
+        // with a different node list) expire by themselves.
         Ok(warnings) => (true, written.err().or(node.left_out), warnings),
         Err(fault) => (false, Some(fault), Vec::new()),
     };

@@ -24,8 +24,8 @@ pub(crate) struct CurrentPeriod {
     is_done: Option<bool>,
 }
 
-/// Reads the completion marks of the current periods from the nodes. If this host's time zone cannot be
-/// determined, logs a warning and returns no periods.
+/// Reads from the nodes whether the lock's scheduled job has run in the current day, week, month and year. If this host's time
+/// zone cannot be determined, logs a warning and returns no periods.
 pub(crate) async fn read(redlock: &Redlock, resource: &str) -> Result<Vec<CurrentPeriod>, Failure> {
     let occurrences = match periods_containing(SystemTime::now()) {
         Ok(occurrences) => occurrences,

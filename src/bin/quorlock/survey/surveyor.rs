@@ -18,9 +18,9 @@ use crate::exit::Failure;
 use crate::output::format::{counted, short};
 use crate::output::holder;
 
-/// How long a survey may spend listing locks. The list is cut short after this time.
+/// How long one snapshot of the nodes may spend listing locks. The list is cut short after this time.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of locks whose details a survey keeps for display. Further locks are only counted.
+/// The maximum number of locks whose details a snapshot keeps for display. Further locks are only counted.
 pub(crate) const MAX_SHOWN_LOCKS: usize = 200;
 /// The pause between two runs of the `doctor` checks.
 const DOCTOR_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,8 +36,8 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// Returns whether the survey saw every held lock. That is the case if a quorum of nodes was read,
-    /// because a held lock is on a quorum of nodes, and any two quorums overlap.
+    /// Returns whether this snapshot includes every held lock. That is the case if a quorum of nodes was read, because a held
+    /// lock is on a quorum of nodes, and any two quorums overlap.
     pub(crate) fn has_seen_all_locks(&self) -> bool {
         self.locks.has_read_quorum
     }
@@ -102,7 +102,7 @@ pub(crate) struct Locks {
     /// The number of nodes whose locks were listed completely. Counted here, because the node set may have
     /// changed since the nodes' health was read.
     read: usize,
-    /// Whether the completely listed nodes form a quorum in every partition.
+    /// Whether the completely listed nodes form a quorum in every independent node set (partition).
     has_read_quorum: bool,
     /// The nodes whose listing is incomplete or may lack lost keys, each with the reason.
     pub(crate) unread: BTreeMap<Arc<str>, String>,
@@ -130,7 +130,7 @@ pub(crate) struct Surveyor {
 type Cached<T> = tokio::sync::Mutex<Option<(Instant, Arc<T>)>>;
 
 impl Surveyor {
-    /// Connects to the nodes as an observer. Results are cached for `max_age`.
+    /// Connects to the nodes as an observer, a client that inspects locks but acquires none. Results are cached for `max_age`.
     pub(crate) async fn start(
         existing: &Existing,
         times: &LockTimes,

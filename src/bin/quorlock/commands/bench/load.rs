@@ -32,14 +32,14 @@ pub(crate) struct Load {
     pub(crate) gap: Latencies,
     /// For a contended lock, the time from the acquire until the start of its release.
     pub(crate) held: Latencies,
-    /// For a contended lock, how many times each task acquired it.
+    /// For a contended lock, how many times each task acquired the lock.
     pub(crate) grants: Vec<u64>,
     pub(crate) failures: Failures,
     /// Completed acquire and release pairs per second, excluding those that finish after the measurement has ended.
     pub(crate) per_second: f64,
     /// The CPU usage of this process, as a percentage of one core.
     pub(crate) cpu_percent: f64,
-    /// When the latest release of the contended lock started. The next acquire uses it to record `gap`.
+    /// When the latest release of the contended lock started. The next acquire measures `gap` from this time.
     released_at: Option<Instant>,
 }
 

@@ -59,13 +59,14 @@ impl Plan {
         })
     }
 
-    /// Limits the locks' TTL to the guard window stored on the nodes, because the library rejects longer TTLs.
+    /// Caps the locks' TTL at the longest TTL that the nodes allow (the stored guard window), because the library rejects longer
+    /// TTLs.
     pub(crate) fn limit_ttl(&mut self, guard_window: Option<Duration>) {
         self.lock_ttl = self.lock_ttl.min(guard_window.unwrap_or(Duration::MAX));
         self.request_timeout = self.request_timeout.min(self.lock_ttl / 2);
     }
 
-    /// Returns the number of measurements: the round trips, one for each task count, and the hand-over.
+    /// Returns the number of measurements: one of the round trips, one for each task count, and one of a contended lock.
     pub(crate) fn measurement_count(&self) -> usize {
         self.args.tasks.len() + 2
     }

@@ -18,10 +18,10 @@ use crate::connect::nodes;
 /// A node is no longer measured after this many consecutive failures, because each further request could take the full
 /// timeout.
 const MAX_CONSECUTIVE_FAILURES: u32 = 3;
-/// The maximum number of requests of each kind in a node's turn. A single request would skew the results, because the
-/// first request to an idle node is slower.
+/// The nodes are measured in turns. This is the maximum number of requests of each kind in one turn. A single request would skew
+/// the results, because the first request to an idle node is slower.
 const MAX_REQUESTS_PER_TURN: u32 = 10;
-/// A node's turn ends once it has taken this long.
+/// The benchmark moves on to the next node once one node's turn has taken this long.
 const MAX_TURN_DURATION: Duration = Duration::from_millis(10);
 /// The maximum request timeout after a failure, so that an unresponsive node does not use up the measurement.
 const MAX_TIMEOUT_AFTER_FAILURE: Duration = Duration::from_millis(500);

@@ -110,8 +110,8 @@ fn write_lock_metrics(text: &mut MetricsText, survey: &Survey) {
         "Locks with keys of which too few nodes answered to say whether they are held.",
         unlabelled(locks.uncertain as f64),
     );
-    // The age is 0 only if certainly no lock is held. If locks are held but their age is unknown, the metric is
-    // omitted.
+    // The age of the oldest lock is 0 only if certainly no lock is held. If locks are held but their age is unknown, the metric
+    // is omitted.
     let is_none_held = locks.held == 0 && locks.uncertain == 0;
     let oldest = locks.oldest.or(is_none_held.then_some(Duration::ZERO));
     text.gauge(

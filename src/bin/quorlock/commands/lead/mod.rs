@@ -158,8 +158,8 @@ impl Candidate<'_> {
 
     /// Campaigns until this process is elected, and meanwhile logs each change of leader.
     async fn stand_by(&self) -> Result<Leadership, Failure> {
-        // Wait for restarted nodes to leave the restart guard. An error is ignored, because the campaign retries
-        // anyway.
+        // A restarted node grants no locks for a while (the restart guard), so wait until enough nodes grant locks again. An
+        // error is ignored, because the campaign retries anyway.
         let _ = ready::wait_out(self.redlock, self.name, Duration::MAX, self.report).await;
 
         tokio::select! {

@@ -75,8 +75,8 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
         Err(error) => return Err(failure(error, &mut proposer).await),
     };
     let survey = proposer.survey().await;
-    // Repeat the warnings about other key prefixes, because the operator's next step is to give the new node list to
-    // the clients.
+    // The change covers only one key prefix. Repeat the warnings about other prefixes on these nodes, because the operator's next
+    // step is to give the new node list to the clients.
     for text in &plan.as_ref().map(format::prefix_warnings).unwrap_or_default() {
         report.event(&Event::Log {
             weight: EventLevel::Warning,
@@ -107,7 +107,8 @@ fn print_plan(plan: &Plan, report: &Report) -> Result<(), Failure> {
     )
 }
 
-/// Returns a proposer that reports its progress. `spare` has the nodes that may join the node set.
+/// Returns the object that carries out a change of the node set, set up to report its progress. `spare` has the nodes that may
+/// join.
 pub(super) fn proposer(
     arguments: &Members,
     spare: Vec<NodeConfig>,

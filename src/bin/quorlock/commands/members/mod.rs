@@ -36,8 +36,8 @@ pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, F
     let (registrations, survey) =
         tokio::join!(nodes::builder_for(existing)?.registrations(), proposer.survey());
     let mut registrations = registrations.map_err(Failure::usage)?;
-    // Also report nodes whose metadata has an unknown format or belongs to another configuration, because the
-    // registrations read from such a node may be incomplete.
+    // Also report nodes whose metadata has an unknown format or belongs to another configuration. The node lists that clients
+    // have announced on such a node (their registrations) may have been read incompletely.
     for node in survey.nodes() {
         if let Some(
             fault @ (Fault::UnknownFormat { .. }
@@ -72,7 +72,8 @@ fn exit_code(registrations: &Registrations, node_count: usize) -> u8 {
     exit::OK
 }
 
-/// Returns whether a node is set up for a different number of cluster partitions than this client's URL specifies.
+/// Returns whether a node is set up for a different number of partitions (independent node sets in one Redis Cluster) than this
+/// client's URL specifies.
 fn has_other_partitions(registrations: &Registrations) -> bool {
     registrations
         .faults
@@ -135,8 +136,8 @@ fn text(registrations: &Registrations, survey: &Survey, node_count: usize, parti
     for (node, fault) in &registrations.unlisted {
         let _ = writeln!(text, "{node}: clients are not listed: {fault}");
     }
-    // If the node set has ever been changed, or a change is proposed, end with the set's stored state instead of the
-    // verdict.
+    // If the node set has ever been changed, or a change is proposed, end with the node set as stored on the servers, instead of
+    // the line about whether all clients use the same node list.
     if !registrations.has_conflict && (survey.view().version() > 0 || survey.proposed().is_some()) {
         return text + &format::text(survey);
     }

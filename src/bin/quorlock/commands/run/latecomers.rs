@@ -10,7 +10,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::args::{Run, Wait};
 use crate::connect::guard;
 
-/// Long enough for a slightly slower node in the same network, and short enough not to delay a short job.
+/// How long to wait for the remaining nodes once a quorum is connected. Long enough for a slightly slower node in the same
+/// network, and short enough not to delay a short job.
 const SHORT_GRACE: Duration = Duration::from_millis(3);
 /// With a `--wait` of at least this length, a slow node connects in time for a later attempt.
 const LONG_WAIT: Duration = Duration::from_secs(1);
@@ -21,10 +22,11 @@ pub(super) fn grace(arguments: &Run, is_once: bool) -> Option<Duration> {
     let lock = &arguments.lock;
     // If another node has a stale key, the slow node has the deciding vote, and there is no time for a second attempt.
     let has_short_wait = lock.no_wait || matches!(lock.wait, Wait::Within(limit) if limit < LONG_WAIT);
-    // The slow node may be the only one that records the period's work as done. And without the restart guard, nothing else waits
-    // for that node to report a conflicting node list (M8).
+    // The slow node may be the only one with the key that records that this scheduled job has already run. It may also be the
+    // only one to show that another client uses a different node list. If the wait after node restarts (the restart guard) is
+    // disabled, nothing else waits for that reply (M8).
     let may_know_more = is_once || guard::is_off(&arguments.nodes);
-    // A minimum hold outlasts this process, so nobody could set the key on the slow node later.
+    // With `--min-hold`, the lock stays held after this process exits, so nobody could set the key on the slow node later.
     let has_min_hold = !arguments.min_hold.is_zero();
     let needs_all_nodes = has_short_wait || may_know_more || has_min_hold;
     arguments

@@ -184,7 +184,7 @@ async fn connect(arguments: &Run, urls: &[String], is_once: bool) -> Result<Redl
         command::client_name("run", &arguments.job.command),
     )?;
     if arguments.testbed {
-        // The testbed was started for this run, so its nodes cannot have lost any locks.
+        // These temporary servers were started for this run and cannot have lost any locks, so skip the usual wait for new nodes.
         builder = builder.restart_guard(false);
     }
     if let Some(max_hold) = arguments.max_hold {

@@ -19,9 +19,9 @@ use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 use crate::process::signals::Signals;
 
-/// The delay before retrying a failed write of the completion mark.
+/// The delay before retrying a failed write of the key that records that the job has run (the completion mark).
 const MARK_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long to keep retrying the write of the completion mark.
+/// How long to keep retrying the write of the key that records that the job has run (the completion mark).
 const MARK_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default of `--remember`.
 const DEFAULT_REMEMBER: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -30,18 +30,18 @@ const SECONDS_PER_MONTH: u64 = 2_630_016;
 /// The length of "1year" in a parsed duration: 365.25 days.
 const SECONDS_PER_YEAR: u64 = 31_557_600;
 
-/// One run of a scheduled job: its occurrence, and the time at which this process started it.
+/// One run of a scheduled job: the period or key that the run is for (its occurrence), and the time at which this process started
+/// it.
 pub(crate) struct ScheduledRun {
     pub(crate) occurrence: Occurrence,
     started: SystemTime,
 }
 
 impl ScheduledRun {
-    /// Validates the options, and determines the current occurrence. Returns `None` without `--once-per` or
+    /// Validates the options, and determines the period or key that this run is for. Returns `None` without `--once-per` or
     /// `--once-for`.
     ///
-    /// The period is determined by this host's clock, because the host's scheduler uses the same clock to start the
-    /// job.
+    /// The period is determined by this host's clock, because the host's scheduler uses the same clock to start the job.
     pub(crate) fn now(once: &Once, report: &Report) -> Result<Option<ScheduledRun>, Failure> {
         let started = SystemTime::now();
         let occurrence = match (once.once_per, &once.once_for) {
@@ -78,8 +78,8 @@ impl ScheduledRun {
         Ok(Some(ScheduledRun { occurrence, started }))
     }
 
-    /// Runs `command` unless the occurrence is already done, and writes the completion mark if the command exits with
-    /// 0. `skip_code` is the exit code for a skipped command (`--conflict-exit-code`).
+    /// Runs `command` unless the job has already succeeded for this period or key. If the command exits with 0, records that
+    /// success on the nodes. `skip_code` is the exit code for a skipped command (`--conflict-exit-code`).
     pub(crate) async fn run(
         &self,
         lease: &Lease,
@@ -134,8 +134,8 @@ impl ScheduledRun {
         }
     }
 
-    /// Asks the nodes whether the occurrence still needs to run. Warns if this run may have been assigned to the wrong
-    /// period, for example because of clock skew or a different time zone.
+    /// Asks the nodes whether the job still needs to run for this period or key. Warns if this run may have been assigned to the
+    /// wrong period, for example because of clock skew or a different time zone.
     async fn begin(&self, lease: &Lease, report: &Report) -> Result<Standing, PeriodError> {
         let resource = lease.resource();
         let occurrence = &self.occurrence;
@@ -155,11 +155,11 @@ impl ScheduledRun {
         Ok(standing)
     }
 
-    /// Writes the completion mark. Retries until [`MARK_RETRY_TIMEOUT`] has passed, the lease ends, or a termination
-    /// signal arrives.
+    /// Writes the key that records that the job has run (the completion mark). Retries until [`MARK_RETRY_TIMEOUT`] has passed,
+    /// the lease ends, or a termination signal arrives.
     ///
-    /// On giving up, reports the first error, which is the most likely to show the cause, and returns a pending SIGINT
-    /// or SIGQUIT if there is one. Returns `None` on success.
+    /// On giving up, reports the first error, which is the most likely to show the cause, and returns a pending SIGINT or SIGQUIT
+    /// if there is one. Returns `None` on success.
     async fn write_mark(&self, lease: &Lease, signals: &mut Signals, report: &Report) -> Option<Signal> {
         let started = Instant::now();
         let mut first_error = None;

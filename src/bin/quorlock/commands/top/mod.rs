@@ -41,7 +41,7 @@ use crate::survey::node_states::{self, Verdict};
 use crate::survey::surveyor::{MAX_SHOWN_LOCKS, Survey, Surveyor};
 use state::{KeyAction, State};
 
-/// How often the screen is redrawn without a key press or a new survey, so that the displayed times keep advancing.
+/// How often the screen is redrawn without a key press or new data from the nodes, so that the displayed times keep advancing.
 const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn top(arguments: Top, report: &Report) -> Result<End, Failure> {
@@ -82,7 +82,7 @@ async fn start(arguments: &Top) -> Result<Arc<Surveyor>, Failure> {
     Surveyor::start(&arguments.existing, &arguments.times, arguments.every).await
 }
 
-/// Returns whether `top` shows the full-screen display, rather than printing one survey and exiting.
+/// Returns whether `top` shows the full-screen display, rather than printing one snapshot of the nodes and locks and exiting.
 pub(crate) fn is_interactive(report: &Report) -> bool {
     !report.is_json() && stdin().is_terminal() && stdout().is_terminal()
 }
@@ -140,7 +140,8 @@ async fn event_loop(
     }
 }
 
-/// Receives the next survey. Stays pending while the nodes are not connected yet, which disables its `select!` branch.
+/// Receives the next snapshot of the nodes and locks. Stays pending while the nodes are not connected yet, which disables its
+/// `select!` branch.
 async fn next_survey(surveys: &mut Option<Receiver<Arc<Survey>>>) -> Option<Arc<Survey>> {
     match surveys {
         Some(surveys) => surveys.recv().await,
@@ -156,7 +157,7 @@ async fn wait_if_some<T>(work: &mut Option<BoxFuture<'_, T>>) -> T {
     }
 }
 
-/// Breaks the lock, and returns a message for the footer.
+/// Takes the lock away from its holder, and returns a message for the screen's footer.
 async fn break_lock(surveyor: Arc<Surveyor>, lock: Arc<str>, owner: OwnerToken) -> String {
     let message = match stop_and_break(surveyor.redlock(), &lock, owner, Some(STOP_ACK_TIMEOUT)).await {
         Ok((outcome, votes)) => outcome.words(&votes),
@@ -165,8 +166,8 @@ async fn break_lock(surveyor: Arc<Surveyor>, lock: Arc<str>, owner: OwnerToken) 
     format!("{message}: {lock}")
 }
 
-/// Spawns a task that takes surveys, pausing for `interval` after each one. A separate task keeps the interface
-/// responsive while nodes are slow.
+/// Spawns a task that takes snapshots of the nodes and locks, pausing for `interval` after each one. A separate task keeps the
+/// interface responsive while nodes are slow.
 fn spawn_surveys(surveyor: Arc<Surveyor>, interval: Duration) -> Receiver<Arc<Survey>> {
     let (sender, surveys) = channel(1);
     tokio::spawn(async move {

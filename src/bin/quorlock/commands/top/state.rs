@@ -82,7 +82,7 @@ impl Sort {
 }
 
 impl State {
-    /// Stores a new survey, records its write latencies, and keeps the selection valid.
+    /// Stores a new snapshot of the nodes and locks, records its write latencies, and keeps the selection valid.
     pub(super) fn update(&mut self, survey: Arc<Survey>) {
         for node in survey.nodes.iter() {
             let write_latencies = self.write_latencies.entry(node.node.clone()).or_default();
