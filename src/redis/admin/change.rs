@@ -1,9 +1,9 @@
 //! One node's side of a change of the node set: runs `change.lua`, and decodes its replies.
 //!
-//! The script has three operations. `state` reads the node's Paxos state, and optionally replaces it by
-//! compare-and-set. `export` scans the fencing counters and the completion marks, and `import` stores completion marks.
-//! Each one fails if the node's incarnation has changed, which means that it may have lost its keys. The algorithm is
-//! in `src/change/`.
+//! The script has three operations. `state` reads the node's Paxos state, and optionally replaces it by compare-and-set.
+//! `export` scans the fencing counters and the completion marks (the keys that record that a scheduled job has run), and
+//! `import` stores such marks. Each one fails if the node may have lost its keys meanwhile, which shows in a new ID of its
+//! data (incarnation). The algorithm is in `src/change/`.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -83,8 +83,7 @@ impl ChangeScript {
         })
     }
 
-    /// Reads the node's membership record, which has the node lists that clients have used, and the stored guard
-    /// window.
+    /// Reads the key in which the node stores the node lists that clients have used, and the longest allowed TTL (guard window).
     async fn membership_record(&self) -> Result<Option<MembershipRecord>, Fault> {
         let key = self.key(SET_SUFFIX);
         let stored = self.pipeline.ask_one(resp::command(&["GET", &key])).await?;
@@ -92,8 +91,8 @@ impl ChangeScript {
         record.map_err(|()| fault::unknown_format(&key))
     }
 
-    /// Returns the node lists of the registered clients that still use their configured list, and not one that a change
-    /// has decided.
+    /// Returns the node lists that running clients have announced on this node. Leaves out lists that were agreed in a
+    /// change of the node set, so that only lists from a client's own configuration remain.
     async fn own_lists(&self) -> Result<Vec<Vec<Arc<str>>>, Fault> {
         let command = resp::eval(LISTS, &[self.key(VIEWS_SUFFIX)], &[]);
         let Value::List(entries) = self.pipeline.ask_one(command).await? else {
@@ -109,7 +108,8 @@ impl ChangeScript {
         Ok(own.map(|view| view.addresses()).collect())
     }
 
-    /// Returns one page of fencing counters and completion marks, starting at the `SCAN` cursor `from`.
+    /// Returns one page of fencing counters and of the keys that record finished jobs (completion marks), starting at the
+    /// `SCAN` cursor `from`.
     pub(crate) async fn export(self, incarnation: IncarnationId, from: u64) -> Result<Export, Fault> {
         let pattern = format!("{}*#*", literal(&self.prefix));
         let answer = self
@@ -131,7 +131,8 @@ impl ChangeScript {
         })
     }
 
-    /// Parses a completion mark's key, value and `PTTL`. `None` if the mark is malformed, implausible or expired.
+    /// Parses the name, value and `PTTL` of a key that records a finished job (completion mark). `None` if the mark is
+    /// malformed, expired, or dated implausibly far ahead.
     fn parse_exported_mark(&self, entries: &[Value], now: SystemTime) -> Option<StoredMark> {
         let mark = parse_mark(entries[1].as_str()?).filter(|mark| mark.is_plausible(now))?;
         Some(StoredMark {
@@ -148,7 +149,7 @@ impl ChangeScript {
         })
     }
 
-    /// Stores completion marks that were exported from other nodes.
+    /// Stores the keys that record finished jobs (completion marks), as exported from other nodes.
     pub(crate) async fn import(
         self,
         incarnation: IncarnationId,
@@ -166,7 +167,8 @@ impl ChangeScript {
         self.run(incarnation, "import", arguments).await.map(drop)
     }
 
-    /// Runs one `operation` of the script. Fails with `OtherMemory` unless the node still has this `incarnation`.
+    /// Runs one `operation` of the script. Fails with `OtherMemory` if `incarnation` is not the current ID of the node's
+    /// data, which means that the node may have lost its keys.
     async fn run(
         &self,
         incarnation: IncarnationId,

@@ -48,7 +48,8 @@ pub(crate) async fn inspect(
     )
 }
 
-/// Decodes the reply of `inspect.lua` for `keys`. Completion marks that are implausibly far ahead of `now` are ignored.
+/// Decodes the reply of `inspect.lua` for `keys`. Ignores a record of a finished job (completion mark) if its date is
+/// implausibly far ahead of `now`.
 pub(crate) fn states(keys: &[Arc<str>], answer: Value, now: SystemTime) -> Result<Vec<KeyState>, Fault> {
     let Value::List(entries) = answer else {
         return Err(malformed_reply());
@@ -141,7 +142,8 @@ fn parse_state(key: &str, entries: &[Value], now: SystemTime) -> Option<KeyState
     })
 }
 
-/// Parses a completion mark, stored as `END:LENGTH` of its period in milliseconds. `None` for any other text.
+/// Parses the value that records for which period a scheduled job has run (completion mark): `END:LENGTH` of that period,
+/// in milliseconds. `None` for any other text.
 pub(crate) fn parse_mark(text: &str) -> Option<DoneMark> {
     let (end, length) = text.split_once(':')?;
     Some(DoneMark {
@@ -244,7 +246,7 @@ mod tests {
                     Value::Integer(5),
                     text("17"),
                     Value::Integer(-1),
-                    // A mark in the year 9999 is implausible, and is ignored.
+                    // A job that is recorded as done until the year 9999 is implausible, so that value is ignored.
                     text("253402300799000:1000"),
                 ],
                 KeyState::new(KeyValue::Owner(owner), ms(5), Some(Counter::new(Some(17), None))),

@@ -41,7 +41,7 @@ const SCAN_TIMEOUT_FACTOR: u32 = 12;
 pub struct Registrations {
     /// One entry for each set of addresses. With several in one partition, clients use different nodes, or different names for the same nodes.
     pub lists: Vec<NodeList>,
-    /// Whether two of the lists have different nodes. Clients of the later one get no locks.
+    /// Whether two of the lists have different nodes. The clients of the list that came into use later get no locks.
     pub has_conflict: bool,
     /// Nodes that could not be queried, and why.
     pub faults: Vec<(Arc<str>, Fault)>,
@@ -59,37 +59,38 @@ pub struct NodeList {
     pub partition: usize,
     /// How long the list counts as in use, unless a client confirms it again.
     pub remaining: Duration,
-    /// The queried nodes on which the list is registered.
+    /// The queried nodes on which clients have announced that they use this list.
     pub registered_on: Vec<Arc<str>>,
     /// The clients that use it: executable, host, process id. [`unlisted`](Registrations::unlisted) nodes contribute none.
     pub clients: Vec<Arc<str>>,
-    /// The guard window of each of these clients, in the same order. `None` for a client that is anonymous or of version 0.2.0. That
-    /// version ignores a window that the nodes store.
+    /// The longest TTL that each of these clients allows for (its guard window), in the same order. `None` for a client
+    /// that is anonymous or of version 0.2.0. That version ignores a guard window that is stored on the nodes.
     pub windows: Vec<Option<Duration>>,
 }
 
-/// One registered client: its node list, its description (executable, host and process ID), and its guard window.
+/// One running client: its node list, its description (executable, host and process ID), and the longest TTL that it allows
+/// for (guard window).
 type ClientEntry = (View, String, Option<Duration>);
 
-/// The registrations on one node.
+/// What running clients have announced on one node: their node lists, and their descriptions.
 struct NodeRegistrations {
-    /// Each registered node list, and the time until its registration expires.
+    /// Each node list that clients have announced on this node, and the time until that entry expires.
     lists: Vec<(View, Duration)>,
     clients: Result<Vec<ClientEntry>, Fault>,
 }
 
-/// The registrations of one node list, merged across all nodes.
+/// What all nodes together report about the use of one node list.
 #[derive(Default)]
 struct MergedList {
     remaining: Duration,
     registered_on: BTreeSet<Arc<str>>,
     clients: BTreeMap<Arc<str>, Option<Duration>>,
-    /// The list as each node stores it. A `View` also has the incarnation of each node, but only where the registering
-    /// client had reached that node.
+    /// The list as each node stores it. Besides the addresses, a `View` has the ID of each server's data (incarnation), but
+    /// only for the servers that the announcing client had reached.
     views: Vec<View>,
 }
 
-/// Reads and merges the registrations on the nodes of all partitions.
+/// Reads from all nodes which node lists the running clients have announced, and merges the results for each node set.
 pub(crate) async fn registrations(
     books: &[AddressBook],
     prefix: &str,
@@ -112,7 +113,7 @@ pub(crate) async fn registrations(
     found
 }
 
-/// Merges the registrations on one partition's nodes into `found`.
+/// Merges the node lists that clients have announced on one node set (`partition`) into `found`.
 fn add_partition(
     found: &mut Registrations,
     partition: usize,
@@ -141,8 +142,8 @@ fn add_partition(
             Err(fault) => found.faults.push((name, fault)),
         }
     }
-    // Once a change has decided a node list, the nodes reject all other lists. Their registrations are then no conflict:
-    // they only have yet to expire.
+    // Once the nodes have agreed on a list in a change of the node set, they reject requests under any other list. Entries
+    // for other lists are then no conflict, only leftovers that will expire.
     let is_agreed = lists
         .values()
         .flat_map(|list| &list.views)
@@ -165,9 +166,9 @@ fn add_partition(
     }
 }
 
-/// Returns whether two lists lead to different servers, and do not merely use different addresses for the same ones.
-/// Compares, for each list, the view with the most known incarnations. A list without views, which only a client's
-/// entry mentions, differs from no other.
+/// Returns whether two node lists lead to different servers, and do not merely use different addresses for the same ones.
+/// Each argument has the stored copies of one list; the copy that identifies the most servers by ID is compared. A list
+/// without stored copies, which only a client's description mentions, differs from no other.
 fn have_different_nodes(one: &[View], other: &[View]) -> bool {
     let one = one.iter().max_by_key(|view| view.known());
     let other = other.iter().max_by_key(|view| view.known());
@@ -177,7 +178,7 @@ fn have_different_nodes(one: &[View], other: &[View]) -> bool {
     }
 }
 
-/// Connects to one node, and reads its registrations.
+/// Connects to one node, and reads the node lists and descriptions that running clients have stored there.
 async fn query_node(
     config: &NodeConfig,
     cluster: Option<&Arc<PeerConnections>>,

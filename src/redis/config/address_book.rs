@@ -14,7 +14,7 @@ use crate::options::ConfigError;
 pub(crate) struct AddressBook {
     /// The configured node list.
     pub(crate) own: Vec<NodeConfig>,
-    /// Nodes that the client uses only once a change adds them to the set.
+    /// Nodes that the client uses only after an operator has added them to the node set.
     pub(crate) spare: Vec<NodeConfig>,
     /// Whether the client also connects to added nodes that are in neither list. They get the credentials and settings
     /// of the first node in `own`.
@@ -22,8 +22,8 @@ pub(crate) struct AddressBook {
 }
 
 impl AddressBook {
-    /// Splits a cluster into one address book for each partition, with that partition's hash slots as its nodes. Any other
-    /// node set is a single partition.
+    /// Returns one address book for each independent node set (partition). A cluster may have several, each with three hash
+    /// slots as its nodes. Any other deployment has one.
     ///
     /// Fails if a cluster is combined with other nodes, or if `prefix` would start a hash tag.
     pub(crate) fn partitions(self, prefix: &str) -> Result<Vec<AddressBook>, ConfigError> {
@@ -87,7 +87,7 @@ fn url_error(node: &NodeConfig, reason: &str) -> ConfigError {
     }
 }
 
-/// Returns whether `slots` has all slots of a cluster with this many `partitions`, ordered by partition.
+/// Returns whether `slots` has the hash slots of all the cluster's `partitions` (independent node sets), ordered by partition.
 fn is_complete_and_in_order(slots: &[NodeConfig], partitions: usize) -> bool {
     let expected =
         (0..partitions * SLOTS_IN_A_PARTITION).map(|index| (index / SLOTS_IN_A_PARTITION, partitions));

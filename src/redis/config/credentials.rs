@@ -57,7 +57,7 @@ impl Credentials {
     /// Sets how long these credentials are valid, from when the provider returns them. By default, as long as a connection lives.
     ///
     /// Live connections get new credentials after four fifths of this time, but at least a second. Connections for locks
-    /// authenticate again; connections for announcements are replaced.
+    /// authenticate again; pub/sub connections are replaced.
     pub fn valid_for(mut self, valid_for: Duration) -> Self {
         self.valid_for = Some(valid_for);
         self
@@ -100,7 +100,8 @@ type ProviderResult = Result<Credentials, String>;
 #[derive(Clone)]
 pub struct CredentialsProvider {
     provide: Arc<dyn Fn() -> BoxFuture<'static, ProviderResult> + Send + Sync>,
-    /// Ensures that a suspicious password is logged only once, across all nodes and connections.
+    /// Ensures that the warning about a password that looks mistyped is logged only once, across all nodes and connections.
+    /// The warning does not include the password.
     warning: Arc<Once>,
 }
 

@@ -18,15 +18,15 @@ pub(crate) const SLOTS_IN_A_PARTITION: usize = 3;
 pub(crate) struct Slot {
     pub(crate) number: u16,
     pub(crate) partition: usize,
-    /// The cluster's number of partitions.
+    /// The number of independent node sets (partitions) on the cluster.
     partitions: usize,
     /// The number in the slot's hash tag: the smallest one that makes the tag hash to this slot.
     tag: u32,
 }
 
 impl Slot {
-    /// The metadata slots, which store the partition count on every cluster (G8). On a cluster with one partition, they
-    /// are also its nodes.
+    /// Three fixed hash slots that store how many independent node sets (partitions) the cluster has (G8). On a cluster
+    /// with one partition, they are also its nodes.
     pub(crate) const METADATA: [Slot; SLOTS_IN_A_PARTITION] = [
         Slot::metadata(2_730, 21_418),
         Slot::metadata(8_192, 8_209),
@@ -90,7 +90,7 @@ impl Slot {
         slots
     }
 
-    /// Returns the node's name in messages and registrations.
+    /// Returns the node's name in messages, and in the node list that the client stores on the servers.
     pub(crate) fn name(self) -> Arc<str> {
         format!("slot:{}", self.number).into()
     }
@@ -103,8 +103,8 @@ impl Slot {
 
 /// Returns the start of every hash tag, which names the partition count.
 ///
-/// Two partition counts may use the same slot, but must not share its keys. With its own incarnation record, a new
-/// count has to wait for the restart guard, during which the locks of the old count expire (G8).
+/// Clients with different partition counts may use the same slot, but must not share its keys. Under new keys, a slot looks
+/// like an empty server, and so grants no locks until those taken under the old count have expired (G8).
 fn tag_prefix(partitions: usize) -> String {
     match partitions {
         1 => String::new(),
@@ -112,7 +112,8 @@ fn tag_prefix(partitions: usize) -> String {
     }
 }
 
-/// Returns the partition of a resource: its name's `CLUSTER KEYSLOT`, modulo the number of partitions.
+/// Returns which of the cluster's independent node sets (partitions) stores a resource's lock: the `CLUSTER KEYSLOT` of its
+/// name, modulo the number of partitions.
 pub(crate) fn partition_of(resource: &str, partitions: usize) -> usize {
     match partitions {
         1 => 0,

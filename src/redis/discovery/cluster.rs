@@ -18,7 +18,7 @@ use crate::redis::wire::pool::{Pool, Server};
 use crate::redis::wire::shared_connection::SharedConnection;
 use crate::redis::wire::socket::Connection;
 
-/// One client's connections to a cluster, and its check of the partition count.
+/// One client's connections to a cluster, and its check that all clients use the same number of node sets (partitions).
 pub(crate) struct Cluster {
     pub(crate) peer_connections: Arc<PeerConnections>,
     pub(crate) partition_count: PartitionCount,
@@ -30,8 +30,8 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Creates the shared state, without connecting. Call this within the manager's runtime.
     ///
-    /// A client that `takes_locks` stores its partition count if the cluster has none yet. `timeout` is the client's
-    /// connect timeout.
+    /// A client that `takes_locks` stores its number of node sets (partitions) if the cluster has none yet. `timeout` is
+    /// the client's connect timeout.
     pub(crate) fn new(
         node: &NodeConfig,
         prefix: &str,
@@ -48,7 +48,7 @@ impl Cluster {
         }
     }
 
-    /// Stores the number of partitions, if the cluster has none.
+    /// Stores over how many node sets (partitions) this client spreads its locks, unless the cluster has a number already.
     pub(crate) async fn store_partition_count(self: Arc<Self>) -> Result<(), Fault> {
         run_on(&self.runtime.clone(), async move {
             self.partition_count.store().await
@@ -56,8 +56,8 @@ impl Cluster {
         .await
     }
 
-    /// Fails if clients cannot take locks because of the metadata slots: too few of them are reachable, or they store
-    /// another partition count.
+    /// Checks the three hash slots that store the number of node sets (partitions). Fails if this client could take no
+    /// locks, because too few of these slots are reachable, or they store another number.
     pub(crate) async fn check_metadata_slots(self: Arc<Self>) -> Result<(), Fault> {
         run_on(&self.runtime.clone(), async move {
             self.partition_count.report().await
@@ -65,7 +65,7 @@ impl Cluster {
         .await
     }
 
-    /// Opens a channel in the shared connection to `server`, and authenticates.
+    /// Opens a logical connection (channel) for one hash slot, multiplexed over the shared socket to `server`, and authenticates.
     ///
     /// Opens a new connection first if there is none, or if a reply is overdue on the existing one, which may be dead
     /// (T4).
@@ -88,7 +88,7 @@ impl Cluster {
                 }
                 match old.filter(|old| old.is_open() && Some(old.replies_received()) != replies_before) {
                     Some(old) => old,
-                    // Later channels use the new connection. The old one stays open until its last channel is dropped.
+                    // Hash slots that connect later use the new connection. The old one stays open until its last user drops it.
                     None => {
                         let shared = SharedConnection::new(connection);
                         *entry = Arc::downgrade(&shared);
@@ -98,8 +98,8 @@ impl Cluster {
             }
         };
         drop(entry);
-        // Authenticate again: each channel re-authenticates shortly before the credentials in its own `route` expire,
-        // so the connection must not be using older ones.
+        // Authenticate again: each hash slot on the shared connection re-authenticates shortly before the credentials in
+        // its own `route` expire, so the connection must not be using older ones.
         let mut channel = shared.channel().map_err(fault::as_disconnected)?;
         channel.introduce(&route.config, client_name).await?;
         Ok(channel)

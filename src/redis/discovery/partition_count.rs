@@ -28,20 +28,21 @@ use crate::sys::mutex::lock;
 /// The format version, with which the stored value begins.
 const FORMAT: &str = "1 ";
 
-/// One client's partition count, and the check against the count that the cluster stores.
+/// The number of independent node sets (partitions) over which this client spreads its locks, and the check against the
+/// number that the cluster stores.
 pub(crate) struct PartitionCount {
     /// The count in this client's URL.
     own: usize,
-    /// How long to wait for the last metadata slot before storing the count without it. Clients that start together
-    /// must write to the same slot first, so that only one of them wins.
+    /// How long to wait for the last of the three hash slots that store the count, before writing the count without that
+    /// slot. Clients that start together must write to the same slot first, so that only one of them wins.
     store_grace_period: Duration,
     connections: Arc<PeerConnections>,
-    /// For each metadata slot: its discovery peers, and the key that stores the count.
+    /// For each hash slot that stores the count: the cluster masters to ask for the slot's server, and the count's key.
     slots: [(DiscoveryPeers, String); Slot::METADATA.len()],
     /// Whether this client stores the count if it is missing, and fails until a majority stores it. False for an
     /// observer, which takes no locks.
     must_store: AtomicBool,
-    /// Whether any earlier check found this client's count on a majority of the slots.
+    /// Whether any earlier check found this client's partition count on a majority of the three hash slots that store it.
     was_confirmed: AtomicBool,
     /// The latest check for each `Purpose`.
     last: [CachedCheck; 3],
@@ -53,11 +54,12 @@ type CachedCheck = tokio::sync::Mutex<Option<(LogicalTime, Result<(), Fault>)>>;
 /// What a check is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// Before a node's votes count: a majority of the slots must store this client's count.
+    /// Before a node's votes count: a majority of the three hash slots must store this client's partition count.
     Voting,
-    /// Before an observer reads: passes unless a slot promptly reports another count or an unknown format.
+    /// Before a client that takes no locks reads: passes unless a slot promptly reports another partition count or an
+    /// unknown format.
     Reading,
-    /// For a status report: whether a client with this count could take locks.
+    /// For a status report: whether a client with this partition count could take locks.
     Reporting,
 }
 
@@ -71,13 +73,13 @@ impl Purpose {
 /// One check in progress.
 struct Check {
     purpose: Purpose,
-    /// When the check was requested. Its polls use only answers that were requested later.
+    /// When the check was requested. To find each slot's master, the check uses only answers to queries that were sent later.
     since: LogicalTime,
-    /// When the oldest query of those polls was sent. Callers that arrived before that query share the result.
+    /// When the check's oldest query for a slot's master was sent. Callers that arrived before that query share the result.
     oldest_query: Mutex<Option<LogicalTime>>,
 }
 
-/// What the metadata slots have replied so far. Each slot is identified by its index.
+/// What the three hash slots that store the partition count have replied so far. Each slot is identified by its index.
 #[derive(Default)]
 struct SlotReplies {
     /// The count that each slot stores, if any. Sorted by slot.
@@ -107,21 +109,21 @@ impl PartitionCount {
         }
     }
 
-    /// Stores the count if the cluster has none. For commands that prepare a cluster without taking a lock.
+    /// Stores this client's partition count if the cluster has none. For commands that prepare a cluster without taking a lock.
     pub(crate) async fn store(&self) -> Result<(), Fault> {
         self.must_store.store(true, Relaxed);
         self.confirm().await
     }
 
-    /// Returns each metadata slot with its discovery peers.
+    /// Returns each hash slot that stores the partition count, with the cluster masters to ask for that slot's server.
     pub(crate) fn metadata_slots(&self) -> impl Iterator<Item = (Slot, &DiscoveryPeers)> {
         Slot::METADATA
             .into_iter()
             .zip(self.slots.iter().map(|(peers, _)| peers))
     }
 
-    /// Fails unless a check that begins after this call finds this client's count on a majority of the slots. An
-    /// observer fails only if it finds another count, or an unknown format.
+    /// Fails unless a check that begins after this call finds this client's partition count on a majority of the three hash
+    /// slots that store it. A client that takes no locks fails only if it finds another count, or an unknown format.
     pub(crate) async fn confirm(&self) -> Result<(), Fault> {
         if self.must_store.load(Relaxed) {
             self.shared_check(Purpose::Voting).await
@@ -130,7 +132,7 @@ impl PartitionCount {
         }
     }
 
-    /// Fails if a client with this count could not take locks. Stores nothing.
+    /// Fails if a client with this partition count could not take locks on the cluster. Stores nothing.
     pub(crate) async fn report(&self) -> Result<(), Fault> {
         self.shared_check(Purpose::Reporting).await
     }
@@ -192,8 +194,8 @@ impl PartitionCount {
         judge(self.own, &stored, self.slots.len())
     }
 
-    /// Reads all metadata slots in parallel, until the replies suffice for the purpose of the check, or a deadline
-    /// passes.
+    /// Reads the partition count from its three hash slots in parallel, until the replies suffice for the purpose of the
+    /// check, or a deadline passes.
     async fn read_all(&self, check: &Check, stores_if_missing: bool) -> SlotReplies {
         let mut in_flight: FuturesUnordered<_> = (0..self.slots.len())
             .map(|slot| async move { (slot, self.read(slot, check, stores_if_missing).await) })
@@ -220,8 +222,8 @@ impl PartitionCount {
         replies
     }
 
-    /// Returns the count that a metadata slot stores. With `stores_if_missing`, first stores this client's count if the
-    /// slot has none.
+    /// Returns the partition count that one of the three hash slots stores. With `stores_if_missing`, first stores this
+    /// client's count if the slot has none.
     async fn read(
         &self,
         slot: usize,

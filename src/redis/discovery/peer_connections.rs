@@ -21,20 +21,20 @@ use crate::redis::wire::reusable::{Replies, ReplyTimeouts, ReusableConnection};
 use crate::redis::wire::socket::Connection;
 use crate::sys::mutex::lock;
 
-/// A counter value that orders a client's polls and queries. A poll may use an answer only if the query was sent after
-/// the poll began, so that it never confirms a master from stale answers (G2).
+/// A counter value that orders a client's searches for the current master (polls) and their queries. A poll may use an
+/// answer only if the query was sent after the poll began, so that it never confirms a master from stale answers (G2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LogicalTime(u64);
 
-/// A peer's answer, and when the query was sent.
+/// The answer of a sentinel or cluster master, and when the query was sent.
 type Outcome = Result<(LogicalTime, Arc<Answer>), Fault>;
 
 /// The connections to the sentinels of one group, or to the masters of one cluster.
 pub(crate) struct PeerConnections {
     node: NodeConfig,
     client_name: Arc<str>,
-    /// The peers of earlier polls. Later polls query them, too, so discovery keeps working after the servers in the URL
-    /// are gone.
+    /// The sentinels or cluster masters that earlier searches for the master have found. Later searches query them, too,
+    /// and so keep working after the servers in the URL are gone.
     peers: Mutex<BTreeMap<HostAndPort, Arc<tokio::sync::Mutex<Peer>>>>,
     clock: AtomicU64,
 }
@@ -61,18 +61,18 @@ impl PeerConnections {
         LogicalTime(self.clock.fetch_add(1, SeqCst))
     }
 
-    /// Returns the addresses of the peers from earlier polls.
+    /// Returns the addresses of the sentinels or cluster masters that were found earlier.
     pub(crate) fn addresses(&self) -> Vec<HostAndPort> {
         lock(&self.peers).keys().cloned().collect()
     }
 
-    /// Forgets all peers except those at `addresses`, and closes the connections of the forgotten peers.
+    /// Forgets all sentinels or cluster masters except those at `addresses`, and closes the connections to the forgotten ones.
     pub(crate) fn retain(&self, addresses: &BTreeSet<HostAndPort>) {
         lock(&self.peers).retain(|address, _| addresses.contains(address));
     }
 
-    /// Queries the peer at `to`, unless it has already been queried after `since`. Returns the answer, and when its
-    /// query was sent.
+    /// Asks the sentinel or cluster server at `to` for the master, unless it has already been asked after `since`. Returns
+    /// the answer, and when its query was sent.
     pub(crate) fn ask(
         self: &Arc<Self>,
         to: HostAndPort,
@@ -147,8 +147,8 @@ fn last_reply(mut replies: Replies) -> Result<Result<Value, Fault>, Fault> {
     }
 }
 
-/// Runs `query` in its own task. A poll ends at a majority, and cancelling the slower queries would close their
-/// connections.
+/// Runs `query` in its own task. The search for a master ends as soon as a majority agrees, and cancelling the slower
+/// queries would close their connections.
 fn spawn_with_timeout<T, F>(query: F) -> impl Future<Output = Result<T, Fault>> + use<T, F>
 where
     T: Send + 'static,

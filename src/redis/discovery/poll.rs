@@ -20,24 +20,25 @@ use crate::redis::config::slots::Slot;
 use crate::redis::wire::address::{HostAndPort, shown};
 use crate::sys::mutex::lock;
 
-/// The most addresses that one poll queries, however many the answers list. No real cluster has more masters.
+/// The most addresses that one search for the master queries, however many the answers list. No real cluster has more masters.
 const MAX_PEERS: usize = 1_024;
 
-/// The discovery peers of one node: the sentinels of a group, or the masters of a cluster.
+/// The servers to ask for one node's current master (its peers): the sentinels of a group, or the masters of a cluster.
 pub(crate) struct DiscoveryPeers {
     question: Question,
     /// The addresses in the node's URL.
     seeds: BTreeSet<HostAndPort>,
     connections: Arc<PeerConnections>,
-    /// The result of the last poll that confirmed a master, and the IDs of the peers that it found.
+    /// The last result in which a majority named one master, and the IDs of the sentinels or cluster masters found then.
     last: Mutex<Option<(Count, BTreeSet<Arc<str>>)>>,
 }
 
-/// The answers of one poll.
+/// The answers from one round of asking the sentinels or cluster masters for a node's current master.
 #[derive(Debug)]
 pub(crate) struct Poll {
     question: Question,
-    /// A lower bound for the number of peers, so that peers which have forgotten the others cannot form a majority.
+    /// A lower bound for the number of sentinels or cluster masters, so that a few that have forgotten the others cannot
+    /// form a majority.
     min_peers: usize,
     reports: Vec<PeerReport>,
     /// Whether a cluster server has answered that no master serves the slot.
@@ -49,8 +50,8 @@ pub(crate) struct Poll {
 }
 
 impl DiscoveryPeers {
-    /// Returns the peers of `node`, or `None` for a standalone server. A hash slot uses the connections that its
-    /// `cluster` shares.
+    /// Returns the sentinels or cluster masters to ask for the master of `node`, or `None` for a standalone server. A hash
+    /// slot uses the connections that its `cluster` shares.
     pub(crate) fn of(
         node: &NodeConfig,
         client_name: &str,
@@ -67,7 +68,7 @@ impl DiscoveryPeers {
         ))
     }
 
-    /// Returns the peers that can name the master of a hash slot: all masters of the cluster.
+    /// Returns the servers to ask for the master of a hash slot: all masters of the cluster.
     pub(crate) fn of_slot(
         cluster: &NodeConfig,
         slot: Slot,
@@ -85,19 +86,19 @@ impl DiscoveryPeers {
         }
     }
 
-    /// Runs a poll, and returns the master as soon as a majority names it.
+    /// Asks the sentinels or cluster masters for the node's master, and returns it as soon as a majority names it.
     pub(crate) async fn master(&self) -> Result<Master, Fault> {
         self.poll(false).await.master()
     }
 
-    /// Returns the master that was last confirmed, without a new poll. The result may be stale, so it must not decide
+    /// Returns the master that a majority named last, without asking again. The result may be stale, so it must not decide
     /// whether a vote counts.
     pub(crate) fn last_master(&self) -> Option<Master> {
         lock(&self.last).as_ref().map(|(count, _)| count.master.clone())
     }
 
-    /// Queries all known peers, and the peers that their answers list. Returns as soon as a majority names one master,
-    /// unless `waits_for_all` is set.
+    /// Queries all known sentinels or cluster masters, and the further ones that their answers list. Returns as soon as a
+    /// majority names one master, unless `waits_for_all` is set.
     pub(crate) async fn poll(&self, waits_for_all: bool) -> Poll {
         self.poll_since(self.connections.tick(), waits_for_all).await
     }
@@ -107,9 +108,10 @@ impl DiscoveryPeers {
         let last = lock(&self.last).clone();
         let (last_size, mut previous_ids) =
             last.map(|(count, ids)| (count.reported, ids)).unwrap_or_default();
-        // The peers that are known to belong to this group or cluster.
+        // The IDs of the servers that are known to belong to this Sentinel group or cluster.
         let mut trusted_ids = previous_ids.clone();
-        // Each seed of a group is a sentinel. A cluster's seeds may be replicas, which do not count as peers.
+        // Each address in a Sentinel URL is a sentinel, and counts towards the total. Those in a cluster's URL may be
+        // replicas, which do not count.
         let seed_peers = match self.question {
             Question::Service(_) => self.seeds.len(),
             Question::Slot(_) => 0,
@@ -133,7 +135,8 @@ impl DiscoveryPeers {
         let mut pending_seeds = self.seeds.clone();
         let mut grace_deadline = None;
         loop {
-            // Ignore a discovered peer until a trusted peer lists its ID: its address may belong to another group by now.
+            // Ignore a server that is not in the URL until a known member lists its ID: its address may belong to another
+            // Sentinel group or cluster by now.
             while let Some(index) = uncounted.iter().position(|(address, answer)| {
                 self.seeds.contains(address) || trusted_ids.contains(&answer.id)
             }) {
@@ -178,7 +181,7 @@ impl DiscoveryPeers {
             } else if last_size > 0 || pending_seeds.is_empty() {
                 None
             } else {
-                // Only the first poll waits for the remaining seeds.
+                // Only the first search for the master waits a little longer for the remaining servers in the URL.
                 let deadline = *grace_deadline.get_or_insert(Instant::now() + SEED_GRACE_PERIOD);
                 timeout_at(deadline, in_flight.next()).await.unwrap_or(None)
             };
@@ -192,7 +195,7 @@ impl DiscoveryPeers {
                 Err(fault) => poll.failures.push((address, self.question.explain(fault))),
             }
         }
-        // Forget peers only after a majority has answered: a minority may have an incomplete list.
+        // Forget servers only after a majority has answered: a minority may have an incomplete list of sentinels or masters.
         if let Some(count) = poll.confirmed() {
             self.connections.retain(&addresses);
             *lock(&self.last) = Some((count, ids));
@@ -202,7 +205,7 @@ impl DiscoveryPeers {
 }
 
 impl Poll {
-    /// Counts the answers for the master that most peers name. `None` if no peer named a master.
+    /// Counts the answers for the master that most sentinels or cluster masters name. `None` if no answer named a master.
     pub(crate) fn count(&self) -> Option<Count> {
         Count::of(&self.reports, self.min_peers)
     }
@@ -211,7 +214,7 @@ impl Poll {
         self.count().filter(Count::is_confirmed)
     }
 
-    /// Returns whether two answers list no peer in common, which suggests that the URL mixes two groups.
+    /// Returns whether two answers list no sentinel or master in common, which suggests that the URL mixes two deployments.
     fn has_disjoint_peer_lists(&self) -> bool {
         self.reports
             .iter()
@@ -220,8 +223,9 @@ impl Poll {
 
     /// Returns the confirmed master, or why there is none.
     ///
-    /// If no peer named a master and a peer reported a configuration error, such as a wrong password, returns that
-    /// error. Most other failures become `Disconnected`, with the count and the failure of each peer as its reason.
+    /// If no server named a master and one reported a configuration error, such as a wrong password, returns that error.
+    /// Most other failures become `Disconnected`, with the number of agreeing servers and each server's failure as its
+    /// reason.
     pub(crate) fn master(&self) -> Result<Master, Fault> {
         if let Some(count) = self.confirmed() {
             return Ok(count.master);

@@ -16,7 +16,7 @@ const SENTINEL_RIGHTS: &str =
     "+sentinel|master +sentinel|myid +sentinel|sentinels +sentinel|get-master-addr-by-name on the sentinels";
 const CLUSTER_RIGHTS: &str = "+cluster|slots +cluster|myid";
 
-/// What a poll asks each peer.
+/// What the client asks each sentinel or cluster server, to find a node's current master.
 #[derive(Clone, Debug)]
 pub(crate) enum Question {
     /// Asks a sentinel for the master that it monitors under this name.
@@ -39,7 +39,8 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    /// Returns whether the answering server counts in a poll: a sentinel, or a cluster master with slots.
+    /// Returns whether the answering server counts towards the majority that must name a master: it is a sentinel, or a
+    /// cluster master with slots.
     pub(crate) fn is_peer(&self) -> bool {
         self.peers.contains_key(&self.id)
     }
@@ -54,8 +55,8 @@ impl Answer {
         found.map(|(_, master)| master)
     }
 
-    /// Returns this answer as a vote in the poll. `None` if it names no master, or comes from a server that does not
-    /// count, such as a cluster's replica.
+    /// Returns this answer as a vote on which server is the master. `None` if it names no master, or comes from a server
+    /// that does not count, such as a cluster's replica.
     pub(crate) fn report(&self, question: &Question) -> Option<PeerReport> {
         if !self.is_peer() {
             return None;
@@ -105,8 +106,8 @@ impl Question {
         })
     }
 
-    /// Turns a peer's error into the fault that names the misconfiguration. For example, a sentinel has its own
-    /// credentials, so its authentication error must not look like the master's.
+    /// Turns the error of a sentinel or cluster server into the fault that names the misconfiguration. For example, a
+    /// sentinel has its own credentials, so its authentication error must not look like the master's.
     pub(crate) fn explain(&self, fault: Fault) -> Fault {
         match (self, fault) {
             (Question::Service(_), Fault::Auth { .. }) => Fault::Auth {
@@ -166,7 +167,7 @@ fn parse_sentinel_replies(replies: &[Value]) -> Option<Answer> {
 
 /// Parses an entry of `SENTINEL SENTINELS` into that sentinel's ID and address.
 fn parse_other_sentinel(entry: &Value) -> Option<(Arc<str>, Option<HostAndPort>)> {
-    // A sentinel is listed with port 0 after another sentinel has taken over its address. It still counts as a peer.
+    // A sentinel is listed with port 0 after another sentinel has taken over its address. It still counts towards the group's size.
     let port = entry.field("port")?.parse().ok().filter(|port| *port > 0);
     Some((
         entry.field("runid")?.into(),

@@ -24,15 +24,15 @@ pub(crate) struct Route {
     pub(crate) config: Config,
     /// How long the credentials are valid. `None` if they do not expire.
     pub(crate) valid_for: Option<Duration>,
-    /// The master that a poll confirmed. `None` for a standalone server.
+    /// The master that a majority of the sentinels or cluster masters named. `None` for a standalone server.
     pub(crate) master: Option<Master>,
     /// Whether the node is a hash slot of a cluster.
     pub(crate) is_slot: bool,
 }
 
 impl Route {
-    /// Resolves the node's host name, and chooses one of its addresses. For a Sentinel group or a hash slot, first
-    /// polls `peers` for the current master (G2).
+    /// Resolves the node's host name, and chooses one of its addresses. For a Sentinel group or a hash slot, first asks the
+    /// sentinels or cluster masters (`peers`) for the current master (G2).
     pub(crate) async fn find(
         node: &NodeConfig,
         addresses: &Addresses,
@@ -44,7 +44,7 @@ impl Route {
         }
     }
 
-    /// Returns the route to the master that a poll has confirmed.
+    /// Returns the route to the master that a majority of the sentinels or cluster masters has named.
     pub(crate) async fn to_master(node: &NodeConfig, master: Master) -> Result<Route, Fault> {
         let ip_address = master
             .host

@@ -1,4 +1,5 @@
-//! One heartbeat: registers the client on all connected nodes, and reports to each node's state machine which votes count.
+//! One heartbeat: announces (registers) the client's node list on all connected nodes, and reports to each node's state
+//! machine which votes count.
 //!
 //! The decisions are made in `membership/`. This file does the I/O around them.
 
@@ -31,7 +32,7 @@ const FAIL_OVER_LOG_TARGET: &str = "quorlock::redis::link";
 /// The nodes of one heartbeat, as they were when it began.
 struct Recipients {
     roster: Arc<Roster>,
-    /// The connection of each node in the roster. `None` if the node is not connected.
+    /// The connection of each node, in the order of `roster.nodes`. `None` if the node is not connected.
     links: Vec<Option<Arc<Link>>>,
 }
 
@@ -42,7 +43,8 @@ impl Recipients {
 }
 
 impl Heartbeat {
-    /// Runs one heartbeat. Returns whether it must be repeated soon, because other clients' writes left a node undecided.
+    /// Runs one heartbeat. Returns whether it must be repeated soon, because other clients' concurrent writes kept a node
+    /// from storing this client's node list.
     pub(super) async fn beat(&self, set: &Weak<NodeSet>) -> bool {
         let started = self.uptime.now();
         let roster = self.roster();
@@ -62,11 +64,12 @@ impl Heartbeat {
             membership.begin(started, connected.iter().copied())
         };
         let Some(mut answers) = self.register_everywhere(&recipients, &start, set).await else {
-            // The new roster has triggered the next heartbeat already.
+            // The node set has changed, which has already triggered the next heartbeat.
             lock(&self.membership).abandon(start.was_paused);
             return false;
         };
-        // Store the start of a restart guard before reporting it: a short-lived client may exit as soon as it learns of the guard.
+        // If a node must start to refuse locks (restart guard), store the start time on the node before reporting it. A
+        // short-lived client may exit at the report, and the next client would start the wait anew.
         self.update_records(&recipients, &start.view, &mut answers).await;
         let decisions =
             lock(&self.membership).decide(started, self.uptime.now(), &start.view, &connected, &answers);
@@ -84,8 +87,8 @@ impl Heartbeat {
         must_retry
     }
 
-    /// Reads the other clients' lists on all connected nodes, and registers this client's list unless there is a conflict. Returns the
-    /// nodes' last answers, or `None` if the node set has changed meanwhile.
+    /// Reads the other clients' node lists on all connected nodes, and stores this client's list there unless another
+    /// client uses different nodes. Returns the nodes' last answers, or `None` if the node set has changed meanwhile.
     async fn register_everywhere(
         &self,
         recipients: &Recipients,
@@ -93,7 +96,8 @@ impl Heartbeat {
         set: &Weak<NodeSet>,
     ) -> Option<Vec<HeartbeatAnswer>> {
         let registers = self.rules.participation.registers();
-        // A new client only reads at first, so that a wrong list does not block the clients that already hold locks.
+        // A new client only reads at first. If its node list is wrong, storing that list would block the clients that
+        // already hold locks.
         let mut mode = if start.must_read_first || !registers {
             Mode::Read
         } else {
@@ -117,7 +121,8 @@ impl Heartbeat {
             numbers = answers.iter().map(|answer| answer.number).collect();
             let has_conflict =
                 lock(&self.membership).check_conflicts(self.uptime.now(), &start.view, &answers);
-            // A registration's lifetime depends on the guard window, so a new window requires a new registration.
+            // This client's entry on the nodes lasts as long as the longest allowed TTL (guard window), so the entry must
+            // be written again if that limit has changed.
             let is_window_new = self.adopt_window(&answers);
             let is_complete = !is_window_new && answers.iter().all(|answer| answer.registered.is_final());
             let may_hold_leases = self.may_hold_leases();
@@ -125,7 +130,8 @@ impl Heartbeat {
                 if !may_hold_leases || mode == Mode::Force {
                     break;
                 }
-                // Despite the conflict, other clients must be able to see that this client holds leases (M5).
+                // Store the node list despite the conflict: clients with other lists must see it while this client holds
+                // leases, or they could take the same locks (M5).
                 mode = Mode::Force;
                 continue;
             }
@@ -144,7 +150,8 @@ impl Heartbeat {
         self.uptime.clock.has_leases() && lock(&self.membership).is_admitted_anywhere()
     }
 
-    /// Sends the heartbeat to one node. Returns `None` if the node is not connected, has failed, or was rolled back.
+    /// Sends the heartbeat to one node. Returns `None` if the node is not connected or has failed, or if its data or its
+    /// clock has gone back in time.
     async fn ask(
         &self,
         recipients: &Recipients,
@@ -225,7 +232,7 @@ impl Heartbeat {
         }
     }
 
-    /// Adopts the guard window that the nodes store. Returns whether it has changed.
+    /// Adopts the longest allowed TTL (guard window) that is stored on the nodes. Returns whether it has changed.
     fn adopt_window(&self, answers: &[HeartbeatAnswer]) -> bool {
         let stored = lock(&self.membership).adopt_window(answers);
         let is_new = self.window.set_seen(stored);
@@ -253,7 +260,8 @@ impl Heartbeat {
         }
     }
 
-    /// Brings each node's membership record up to date. If that fails, the next heartbeat tries again.
+    /// Updates the key in which each node stores the node lists that it belongs to, and the TTL limit (membership record).
+    /// If that fails, the next heartbeat tries again.
     async fn update_records(&self, recipients: &Recipients, view: &View, answers: &mut [HeartbeatAnswer]) {
         if self.rules.participation == Participation::Alone {
             return;
@@ -274,7 +282,7 @@ impl Heartbeat {
         }
     }
 
-    /// Writes one membership record by compare-and-set, and leaves the record that is now stored in `answer`.
+    /// Writes one node's record of its node lists and TTL limit by compare-and-set, and leaves the stored value in `answer`.
     async fn update_record(
         &self,
         recipients: &Recipients,
@@ -312,7 +320,8 @@ impl Heartbeat {
         log_guarded(&newly_guarded);
     }
 
-    /// Returns the log entry for a node in its restart guard, but only once for each server process and incarnation.
+    /// Returns the log entry for a node that grants no locks yet because it may have lost some (restart guard). Returns it
+    /// only once for each server process and ID of its data.
     fn newly_guarded(&self, node: &NodeHandle, admission: &Admission) -> Option<Guarded> {
         let link = node.pipeline.link()?;
         let fault = link.guard_fault(&admission.guard, self.rules.guard(self.window.seen()))?;
@@ -324,7 +333,8 @@ impl Heartbeat {
         })
     }
 
-    /// Stores the agreed node list on a node that has missed or lost it. If that fails, the next heartbeat tries again (N5).
+    /// Stores the node list that was agreed in the last change of the node set, if this node has missed or lost it. If that
+    /// fails, the next heartbeat tries again (N5).
     async fn install_view(&self, view: &Arc<AgreedView>, node: &NodeHandle, answer: &HeartbeatAnswer) {
         let expected = answer.registered.acceptor.clone();
         let Some(new) = Acceptor::decode(&expected).and_then(|acceptor| acceptor.install(view)) else {
@@ -349,7 +359,8 @@ enum Update {
     LostRace,
 }
 
-/// Fails unless a new discovery poll still names the server behind `link` as the master. Nodes with a fixed address always pass (G2).
+/// Asks the sentinels or cluster masters again, and fails unless they still name the server behind `link` as the master.
+/// Nodes with a fixed address always pass (G2).
 async fn confirm_master(node: &NodeHandle, link: &Link) -> Result<(), Fault> {
     let Some(master) = node.endpoint.poll_master().await? else {
         return Ok(());
@@ -362,7 +373,7 @@ async fn confirm_master(node: &NodeHandle, link: &Link) -> Result<(), Fault> {
     Err(Fault::server_changed())
 }
 
-/// Returns the agreed node lists that the nodes store.
+/// Returns the results of changes of the node set (the agreed node lists) that the nodes store.
 fn stored_views(answers: &[HeartbeatAnswer]) -> Vec<Arc<AgreedView>> {
     answers
         .iter()
@@ -370,13 +381,14 @@ fn stored_views(answers: &[HeartbeatAnswer]) -> Vec<Arc<AgreedView>> {
         .collect()
 }
 
-/// Returns how long the registration is certain to stay on the node. If it vanishes sooner, the node's data was rolled back.
+/// Returns how long the entry with this client's node list is certain to stay on the node. If it vanishes sooner, the
+/// node's data has gone back to an older state.
 fn guaranteed_lifetime(registration: &Registration, registered: &Registered) -> Duration {
-    // An operator may shorten a registration that belongs to a single client at any time.
+    // An entry that is not shared with other clients may be shortened at any time, for example by an operator.
     if registration.is_own {
         return Duration::ZERO;
     }
-    // Storing a guard window may shorten any registration to that window.
+    // An operator who stores a TTL limit (guard window) on the nodes may shorten any client's entry to that limit.
     match registered
         .node
         .set_record

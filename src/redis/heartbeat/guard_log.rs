@@ -1,14 +1,16 @@
-//! Logs the nodes that a heartbeat has found to be in their restart guard. Nodes with the same cause share one line.
+//! Logs the nodes that grant no locks for a while because they may have lost some (restart guard). Nodes with the same
+//! cause share one line.
 
 use std::sync::Arc;
 
 use crate::node::{Fault, restart_guard_remedy};
 
-/// A node that grants no locks until its restart guard ends.
+/// A node that may have lost locks, and grants none until those have expired (restart guard).
 pub(super) struct Guarded {
     pub(super) node: Arc<str>,
     pub(super) fault: Fault,
-    /// Whether clients have used the node before, so that `quorlock init` would be the wrong advice.
+    /// Whether clients have used the node before. If so, the log must not advise `quorlock init`, which skips the wait on
+    /// new nodes.
     pub(super) was_used: bool,
 }
 
@@ -18,7 +20,7 @@ pub(super) fn log_guarded(guarded: &[Guarded]) {
     }
 }
 
-/// Returns the nodes' names and the text of each line. The text describes the node whose guard ends last.
+/// Returns the nodes' names and the text of each log line. The text describes the node that will refuse locks the longest.
 fn lines(guarded: &[Guarded]) -> Vec<(String, String)> {
     let (restarted, evicted): (Vec<_>, Vec<_>) =
         guarded.iter().partition(|node| node.fault.is_restart_guard());

@@ -12,7 +12,7 @@
 //! | `register.rs` | the commands that a heartbeat sends to one node |
 //! | `operator.rs` | operators' changes to what heartbeats store |
 //! | `handle.rs` | what the heartbeat has of each node |
-//! | `guard_log.rs` | logs nodes that enter the restart guard |
+//! | `guard_log.rs` | logs nodes that refuse locks for a while, for example after a restart |
 
 mod beat;
 mod guard_log;
@@ -58,12 +58,13 @@ pub(super) struct Heartbeat {
     uptime: UptimeClock,
     /// Cancelled when the client shuts down.
     closed: CancellationToken,
-    /// The common origin of the schedules of a cluster's partitions. Simultaneous heartbeats share their discovery polls (G9).
+    /// The common start of the heartbeat schedules of all node sets on one cluster. Simultaneous heartbeats can share their
+    /// queries for the current masters (G9).
     schedule_origin: Option<Instant>,
-    /// Whether this client has changed the guard window itself, so that a warning about that change would be noise.
+    /// Whether this client has itself changed the TTL limit on the nodes (guard window), so that it need not warn about the change.
     has_stored_window: AtomicBool,
     triggered: Notify,
-    /// Held during a heartbeat, so that a heartbeat in progress cannot register the client again after `leave`.
+    /// Held during a heartbeat, so that a heartbeat in progress cannot write the client's entry again after `leave` has deleted it.
     in_progress: tokio::sync::Mutex<()>,
     membership: Mutex<Membership>,
 }
@@ -72,9 +73,10 @@ pub(super) struct Heartbeat {
 #[derive(Default)]
 pub(super) struct Roster {
     pub(super) nodes: Vec<NodeHandle>,
-    /// The node list that the nodes have agreed on in a change. `None` while the client uses its configured list.
+    /// The node list that resulted from the last change of the node set. `None` while the client uses its configured list.
     pub(super) agreed: Option<Arc<AgreedView>>,
-    /// Set if the agreed list has nodes that the client may not connect to. The client then takes no new locks (N13).
+    /// Set if a change of the node set has added nodes that the client may not connect to. The client then takes no new
+    /// locks (N13).
     pub(super) conflict: Option<Arc<ListConflict>>,
 }
 
@@ -109,7 +111,8 @@ impl Heartbeat {
         loop {
             let started = Instant::now();
             let in_progress = self.in_progress.lock().await;
-            // Leases outlive a shutdown, and other clients must see this client's registration while they do.
+            // Leases outlive a shutdown. While they do, keep announcing the node list, so that no client with other nodes
+            // takes the same locks.
             let is_needed = !self.closed.is_cancelled() || clock.has_leases();
             let must_retry = is_needed && self.beat(&set).await;
             drop(in_progress);
@@ -140,12 +143,13 @@ impl Heartbeat {
         self.rules.participation == Participation::Observer
     }
 
-    /// Returns whether the client has a long-lived registration that it should withdraw at shutdown, because no lease needs it.
+    /// Returns whether the client should delete its entry on the nodes at shutdown: the entry is long-lived and not shared,
+    /// and no lease needs it.
     pub(super) fn has_to_leave(&self) -> bool {
         self.rules.registers_alone(self.window.seen()) && !self.uptime.clock.may_have_leases()
     }
 
-    /// Withdraws the client's registration from all nodes. Where that fails, the registration expires.
+    /// Deletes the entry that announces this client's node list from all nodes. Where that fails, the entry expires.
     pub(super) async fn leave(self: Arc<Self>) {
         let _in_progress = self.in_progress.lock().await;
         let roster = self.roster();
@@ -160,7 +164,7 @@ impl Heartbeat {
         lock(&self.roster).clone()
     }
 
-    /// Returns the heartbeat period: how long a heartbeat's decision stays valid.
+    /// Returns the heartbeat period: how long a node's votes count after a successful heartbeat.
     fn period(&self) -> Duration {
         self.rules.heartbeat_period(self.window.seen())
     }
@@ -177,7 +181,8 @@ impl Heartbeat {
             // Random, so that the competing clients do not collide again.
             interval = interval.min(started.elapsed() + Duration::from_millis(fastrand::u64(50..250)));
         }
-        // A node list that waits for its first use needs another heartbeat as soon as that wait is over.
+        // A client with a never-used node list waits a while for nodes that have not replied. Send a heartbeat as soon as
+        // that wait is over, so that locks are not delayed further.
         if let Some(wait) = lock(&self.membership).first_use_in(self.uptime.now())
             && !wait.is_zero()
         {
@@ -186,7 +191,7 @@ impl Heartbeat {
         interval
     }
 
-    /// Spaces two to four heartbeats over a period, so that one heartbeat may fail without votes expiring.
+    /// Spaces heartbeats at a quarter to a half of the time for which one stays valid, so that one may fail without votes expiring.
     fn regular_interval(&self, started: Instant) -> Duration {
         let Some(origin) = self.schedule_origin else {
             return self.period().mul_f64(0.25 + fastrand::f64() / 4.0);

@@ -13,7 +13,7 @@ use crate::protocol::set::restart_guard::Window;
 use crate::protocol::set::view::View;
 
 impl Heartbeat {
-    /// Stores the guard window on one node.
+    /// Stores the longest TTL that clients may use (guard window) on one node.
     pub(crate) async fn store_window(self: Arc<Self>, node: NodeHandle, window: Window) -> Result<(), Fault> {
         node.endpoint.store_partition_count().await?;
         self.has_stored_window.store(true, Relaxed);
@@ -21,7 +21,8 @@ impl Heartbeat {
             .await
     }
 
-    /// Ends a node's restart guard: backdates its records, as if the node had always been in this client's list.
+    /// Lets a new node grant locks at once, without the usual wait after a start (restart guard). Backdates the times
+    /// stored on the node, as if it had always been in this client's list.
     pub(crate) async fn declare_new(self: Arc<Self>, node: NodeHandle) -> Result<(), Fault> {
         node.endpoint.store_partition_count().await?;
         let view = self.own_view();
@@ -30,7 +31,8 @@ impl Heartbeat {
         date_back(&node).await
     }
 
-    /// Reads whether clients used a node before its current restart guard began. Such a node is not new.
+    /// Reads whether clients used a node before it last restarted or otherwise began to refuse locks (restart guard). Such
+    /// a node is not new, and may have lost locks.
     pub(crate) async fn was_used_before_guard(self: Arc<Self>, node: NodeHandle) -> Result<bool, Fault> {
         let link = node.pipeline.connected()?;
         let view = self.own_view();
@@ -39,7 +41,7 @@ impl Heartbeat {
         Ok(seen.updated_record().was_used_before_guard(&seen.record, &view))
     }
 
-    /// Returns the client's node list, with the incarnation that it last saw at each address.
+    /// Returns the client's node list, with the ID of the server data (incarnation) that it last saw at each address.
     fn own_view(&self) -> View {
         let roster = self.roster();
         let nodes = roster.nodes.iter();

@@ -1,5 +1,6 @@
-//! The commands that a heartbeat sends to one node: register this client's view, read the other views, and update the node's
-//! membership record (M4, M8). A view is a node list, with the incarnation at each address. `views.lua` is the server's side.
+//! The commands that a heartbeat sends to one node: store this client's node list, read the other clients' lists, and
+//! update the node's record of the lists that it belongs to (M4, M8). A `View` is a node list with the ID of each server's
+//! data (incarnation). `views.lua` is the server's side.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,41 +27,44 @@ use crate::redis::wire::resp::{self, Value};
 #[derive(Clone)]
 pub(super) struct Registration {
     pub(super) mode: Mode,
-    /// How long the registration stays on the node. It must outlast the client's longest lease.
+    /// How long the entry with the client's node list stays on the node. It must outlast the client's longest lease.
     pub(super) lifetime: Duration,
     /// How long this client may take locks without another heartbeat.
     pub(super) fresh: Duration,
-    /// This client's view, serialised.
+    /// This client's node list with the ID of each server's data, serialised.
     pub(super) view: String,
-    /// The other views that the client has already found to be compatible with its own.
+    /// The other clients' node lists that this client has already checked, and found not to conflict with its own.
     pub(super) compatible: Vec<String>,
-    /// Whether the registration belongs to this client alone, which may then withdraw it. Normally equal views share one.
+    /// Whether the entry on the node belongs to this client alone, which may then delete it. Normally clients with equal
+    /// node lists share one entry.
     pub(super) is_own: bool,
-    /// The client's guard window, for operators to see.
+    /// The longest TTL that the client allows for (guard window). Stored only for operators to see.
     pub(super) window: Duration,
     /// How many locks the client holds.
     pub(super) locks: usize,
-    /// Whether the client has ever held a lock. After a flush, only this tells `quorlock init` that the nodes are not new.
+    /// Whether the client has ever held a lock. After a `FLUSHALL`, only this flag shows `quorlock init` that the empty
+    /// nodes are not new, and may have lost locks.
     pub(super) has_held_lock: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Only read the other views.
+    /// Only read the other clients' node lists.
     Read,
-    /// Register the view, unless the node has a view that is not listed as compatible.
+    /// Store this client's node list, unless the node has another list that the client has not yet found to be compatible.
     Add,
-    /// Register the view in any case, because the client holds leases.
+    /// Store this client's node list even if it conflicts with another, because the client holds leases.
     Force,
 }
 
 /// A node's reply to a heartbeat.
 pub(super) struct Registered {
-    /// Whether the view was registered.
+    /// Whether the node has stored this client's node list.
     pub(super) added: bool,
-    /// Whether the view could not be registered because the server is at its memory limit.
+    /// Whether the client's node list could not be stored because the server is at its memory limit.
     pub(super) is_full: bool,
-    /// When this client had registered before, in milliseconds of the server's clock. Zero if the node has no such registration.
+    /// When this client's previous heartbeat wrote its entry, in milliseconds of the server's clock. Zero if the node has
+    /// no such entry.
     pub(super) registered_at_millis: i64,
     pub(super) node: NodeReading,
     pub(super) others: Vec<OtherView>,
@@ -69,22 +73,22 @@ pub(super) struct Registered {
 }
 
 impl Registered {
-    /// Returns whether another attempt to register would change nothing.
+    /// Returns whether another attempt to store the client's node list would change nothing.
     pub(super) fn is_final(&self) -> bool {
         self.added || self.is_full
     }
 }
 
-/// A view that another client has registered.
+/// A node list that another client has announced on the node.
 pub(super) struct OtherView {
-    /// The view as the node stores it.
+    /// The node list as the node stores it.
     pub(super) text: String,
     pub(super) view: View,
-    /// The time until the registration expires.
+    /// The time until the list's entry on the node expires.
     pub(super) remaining: Duration,
-    /// How long clients may still take locks under this view without another heartbeat.
+    /// How long clients may still take locks with this node list without another heartbeat.
     pub(super) fresh: Duration,
-    /// The description of the client that registered it last.
+    /// The description of the client that announced this list last.
     pub(super) user: String,
 }
 
@@ -103,7 +107,8 @@ impl Registrar {
         }
     }
 
-    /// Sends `INFO` and the registration over `link`. Fails if the server's process or incarnation has changed since the probe.
+    /// Sends `INFO` and the heartbeat script over `link`. Fails if the server's process or the ID of its data (incarnation)
+    /// has changed since the connection was checked.
     pub(super) async fn register(
         &self,
         pipeline: &Pipeline,
@@ -179,12 +184,13 @@ impl Registrar {
         arguments
     }
 
-    /// Withdraws the registrations that belong to this client alone.
+    /// Deletes this client's node list from the node, unless the entry is shared with other clients.
     pub(super) async fn leave(&self, node: &NodeHandle) -> Result<(), Fault> {
         shorten(node, Duration::ZERO, Some(self.id)).await
     }
 
-    /// Replaces the membership record if it still equals `old`. Returns `false` if another client has changed it.
+    /// Replaces the node's record of its node lists and TTL limit (membership record) if that still equals `old`. Returns
+    /// `false` if another client has changed it.
     pub(super) async fn swap(
         &self,
         pipeline: &Pipeline,
@@ -276,7 +282,8 @@ fn malformed_reply() -> Fault {
     }
 }
 
-/// Makes registrations expire within `longest`: all of them, or only those that belong to `owner` alone.
+/// Makes the entries in which clients announce their node lists expire within `longest`: all of them, or only those that
+/// belong to `owner` alone.
 pub(crate) async fn shorten(
     node: &NodeHandle,
     longest: Duration,
@@ -292,14 +299,14 @@ pub(crate) async fn shorten(
     Ok(())
 }
 
-/// Backdates the node's incarnation record, which ends its restart guard.
+/// Backdates the stored start time of the node's data, which ends the wait in which a new node grants no locks (restart guard).
 pub(super) async fn date_back(node: &NodeHandle) -> Result<(), Fault> {
     let link = node.pipeline.connected()?;
     let backdated = link.incarnation().backdated_record().to_string();
     let keys = [format!("{}{RECORD_SUFFIX}", node.endpoint.prefix)];
     let arguments = [link.incarnation().to_string(), backdated.clone()];
     let reply = node.pipeline.ask_one(RECORD.by_text(&keys, &arguments)).await?;
-    // The connection still has the old record, so it must be probed again.
+    // The connection has cached the old start time, so the server must be probed again.
     node.pipeline.report(Event::ServerChanged(link.id));
     match reply {
         Value::List(parts) if parts.first().and_then(Value::as_str) == Some(&backdated) => Ok(()),
@@ -307,11 +314,11 @@ pub(super) async fn date_back(node: &NodeHandle) -> Result<(), Fault> {
     }
 }
 
-/// Reads the description that a client has registered on this node. `None` if that client is not registered.
+/// Reads the description (name, host, PID) that a client's heartbeats store on this node. `None` if there is none.
 pub(crate) async fn client_description(node: &NodeHandle, client: ClientId) -> Result<Option<String>, Fault> {
     let key = client_key(&node.endpoint.prefix, client);
     let stored = node.pipeline.ask_one(resp::command(&["GET", &key])).await?;
-    // The value is `<time of registration> <description> <view>`.
+    // The value is `<time of the heartbeat> <description> <node list>`.
     let description = stored.as_str().and_then(|text| text.split(' ').nth(1));
     Ok(description.map(str::to_owned))
 }

@@ -30,13 +30,13 @@ use crate::sys::changes::ChangeCount;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
 
-/// What the partitions of one client on a Redis Cluster share. Each partition is a node set with its own connector (G9).
+/// What one client's independent node sets (partitions) on a Redis Cluster share. Each has its own connector (G9).
 #[derive(Clone, Default)]
 pub(crate) struct SharedBySlots {
     /// `None` if the nodes are not hash slots of a cluster.
     cluster: Option<Arc<Cluster>>,
     subscribers: Subscribers,
-    /// The common origin of the partitions' heartbeat schedules.
+    /// The common start of the heartbeat schedules of all node sets on the cluster, so that their heartbeats coincide.
     schedule_origin: Option<Instant>,
     warned_of_settings: Arc<Mutex<HashSet<String>>>,
 }
@@ -167,7 +167,8 @@ impl RedisConnector {
 impl Connector for RedisConnector {
     fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Node>> {
         let mut nodes = lock(&self.nodes);
-        // Retire first, because the new list may name the same server by another address.
+        // Disconnect the removed nodes first. The new list may name the same server by another address, which would
+        // otherwise be rejected as a duplicate.
         for node in nodes.iter() {
             if !addresses.contains(node.name()) {
                 node.retire();

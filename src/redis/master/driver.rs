@@ -43,7 +43,7 @@ struct Socket {
 
 /// The reason why the driver woke up.
 enum Wakeup {
-    /// The pipeline or another task has sent an event to the machine.
+    /// The pipeline or another task has sent an event to the node's state machine.
     MachineChanged,
     Timer,
     Broken(Fault),
@@ -93,7 +93,8 @@ impl Driver {
         }
     }
 
-    /// Serves the connection until something else needs the driver. Cancel safe.
+    /// Handles the connection's replies until a timer, a connection attempt, a failure or the state machine needs
+    /// attention. Cancel safe.
     async fn wait(&mut self) -> Wakeup {
         let deadline = match self.pipeline.time_until_timeout() {
             Some(time) if time.is_zero() => return Wakeup::Timer,
@@ -119,7 +120,7 @@ impl Driver {
         // `FuturesUnordered` gives the future its own waker, so it is not polled again for each reply.
         let mut rare_event = FuturesUnordered::from_iter([rare_event]);
         tokio::select! {
-            // Replies first: they may show that a suspect connection is alive.
+            // Replies first: a reply shows that a silent connection is alive, and need not be replaced.
             biased;
             served = if_present(serving) => match served {
                 Ok(()) => Wakeup::MachineChanged,
@@ -129,7 +130,7 @@ impl Driver {
         }
     }
 
-    /// Hands a probed connection to the machine and the pipeline. Returns the part that the driver keeps.
+    /// Hands a checked connection to the state machine and the pipeline. Returns the reading half, which this task keeps.
     fn report_connection(&mut self, opened: Opened, event: fn(Probed) -> Event) -> Socket {
         let mut link = opened.link;
         link.id = ConnectionId(self.latest.as_ref().map_or(0, |latest| latest.id.0) + 1);
@@ -150,7 +151,8 @@ impl Driver {
         }
     }
 
-    /// The pipeline has already done its part of `UseConnection` and `Disconnect`, under the same lock as the machine's transition.
+    /// Carries out one action of the state machine. For `UseConnection` and `Disconnect`, the pipeline has already swapped
+    /// the writing half, atomically with the change of state.
     fn execute(&mut self, action: Action, new_socket: &mut Option<Socket>) {
         match action {
             Action::Connect { may_skip_probe } => self.start_attempt(may_skip_probe),

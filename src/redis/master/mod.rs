@@ -40,7 +40,7 @@ use crate::sys::changes::ChangeCount;
 use driver::Driver;
 use replicas::Replicas;
 
-/// A Redis or Valkey master. Background tasks keep it connected until it is retired or dropped.
+/// A Redis or Valkey master. Background tasks keep it connected until it leaves the node set or is dropped.
 pub(crate) struct RedisNode {
     handle: NodeHandle,
     heartbeat: Arc<Heartbeat>,
@@ -96,7 +96,8 @@ impl RedisNode {
         }
     }
 
-    /// Closes the connections permanently. Dropping is not enough, because leases from before a change may still refer to the node.
+    /// Closes the connections permanently, when the node leaves the node set. Dropping is not enough, because older leases
+    /// may still refer to the node.
     fn retire(&self) {
         self.retired.cancel();
         self.handle.endpoint.forget_server();

@@ -38,12 +38,13 @@ async fn follow_address(endpoint: &Endpoint, pipeline: &Pipeline, link: &Link) -
     let mut logged_fault = None;
     loop {
         let window_changes = endpoint.window.changes().count();
-        // Half a heartbeat period, so that the new server is also connected and probed within one period.
+        // Look the name up twice within the longest time between heartbeats, so that the new server is also connected and
+        // checked within that time.
         let interval = endpoint.heartbeat_period() / 2;
         let addresses = tokio::select! {
             biased;
             addresses = link.addresses(endpoint).moved(link.peer(), interval) => addresses,
-            // The heartbeat period follows the guard window.
+            // The time between heartbeats derives from the stored TTL limit (guard window), so recompute the interval.
             _ = endpoint.window.changes().after(window_changes) => continue,
         };
         let rejected = pipeline.rejected_incarnation();

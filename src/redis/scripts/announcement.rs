@@ -38,7 +38,7 @@ fn letter(kind: ReleaseKind) -> u8 {
     }
 }
 
-/// Appends a sender: its id in 16 hexadecimal digits, and its count of announcements in 8. A slot has 3 decimal digits (ms).
+/// Appends the publishing process: its ID in 16 hexadecimal digits, and its count of published messages in 8.
 fn sender(Sender { id, count }: Sender, to: &mut BytesMut) {
     hexadecimal::<16>(id.0, to);
     hexadecimal::<8>(count.into(), to);
@@ -55,7 +55,7 @@ fn slot_millis(slot: Duration) -> u128 {
     slot.min(LONGEST_SLOT).as_millis()
 }
 
-/// Returns the channel of a lock's announcements. Its name includes the database, because Redis channels are shared by all databases.
+/// Returns the pub/sub channel for a lock's messages. Its name includes the database, because all databases share the channels.
 pub(crate) fn channel(key: &str, database: u8) -> String {
     format!("{key}#free{}", channel_suffix(database))
 }

@@ -12,7 +12,7 @@ use crate::redis::wire::fault;
 use crate::redis::wire::resp::Value;
 use crate::schedule::period::DoneMark;
 
-// The script's status codes. A counter is positive, too, but a request that returns a counter never returns NOTIFIED.
+// The script's status codes. NOTIFIED cannot be mistaken for a fencing counter of 1: no request can return both.
 const NOTIFIED: i64 = 1;
 const DONE: i64 = 0;
 const TOO_LATE: i64 = -1;
@@ -153,7 +153,7 @@ fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
     }
 }
 
-/// Decodes the reason for a refusal by `group.lua`.
+/// Decodes why `group.lua` refused a request on a read-write lock or a semaphore.
 fn barrier(why: &[Value]) -> Option<Barrier> {
     Some(match why {
         [Value::Integer(1)] => Barrier::Readers,

@@ -1,4 +1,4 @@
-//! Encodes a client's description of itself (name, host, PID, version) for its registration on the nodes.
+//! Encodes a client's description of itself (name, host, PID, version), which its heartbeats store on the nodes.
 //!
 //! The format is `name=…&host=…`, percent-encoded so that it contains no spaces.
 
@@ -8,7 +8,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 
 use crate::node::{ClientInfo, LocalClient};
 
-/// The separators: a registration is split at spaces, and a description at `&` and `=`.
+/// The separators: the stored entry is split at spaces, and the description within it at `&` and `=`.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'&').add(b'=');
 /// The description of an anonymous client.
 const ANONYMOUS: &str = "-";
@@ -68,12 +68,12 @@ pub(crate) fn encode(info: Option<&ClientInfo>, locks: usize) -> String {
     )
 }
 
-/// Returns the description's field for the client's guard window.
+/// Returns the description's field for the longest TTL that the client allows for (guard window).
 pub(crate) fn window_field(window: Duration) -> String {
     format!("&window={}", window.as_millis())
 }
 
-/// Returns the guard window in a description. `None` if it has none.
+/// Returns the longest TTL that the described client allows for (guard window). `None` if the description lacks it.
 pub(crate) fn window(encoded: &str) -> Option<Duration> {
     let millis = encoded
         .split('&')

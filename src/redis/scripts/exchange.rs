@@ -35,9 +35,10 @@ pub struct Incarnation(Target, Guard);
 pub type Memory = Incarnation;
 
 impl Incarnation {
-    /// Parses an incarnation record. `None` if the text is not one.
+    /// Parses the stored ID and start time of a server's data (incarnation record). `None` if the text is not one.
     ///
-    /// For `heartbeat_period` after the record was created, the server confirms no request that is subject to the restart guard.
+    /// For `heartbeat_period` after that start time, the server confirms no renewal, unless the request opts out of the
+    /// wait after a restart (restart guard).
     pub fn of(record: &str, heartbeat_period: Duration) -> Option<Incarnation> {
         let record: Record = record.parse().ok()?;
         let guard = Guard {
@@ -52,13 +53,15 @@ impl Incarnation {
         self.0.record.id
     }
 
-    /// Returns the restart guard's fault at `now`, for a client with this guard window. `None` if the node grants locks.
+    /// Returns the error if the node still refuses locks at `now` after its start (restart guard). `window` is the longest
+    /// TTL that the client waits out. `None` if the node grants locks.
     pub fn left_out(&self, window: Option<Duration>, now: i64) -> Option<Fault> {
         let Incarnation(target, guard) = self;
         target.too_early(guard, guard.locks_from(&target.record, window), now)
     }
 
-    /// Returns the record after a restart at `now` that has lost no data. `run_id` names the new process.
+    /// Returns the stored identity of the server's data (incarnation record) after a restart at `now` that has lost no
+    /// data. `run_id` names the new process.
     pub fn record_after_restart(&self, run_id: &str, now: i64) -> Option<String> {
         let process = Process {
             epoch: None,
@@ -73,7 +76,7 @@ impl Incarnation {
     }
 }
 
-/// Returns the record of an incarnation that begins at `since`, in microseconds of the node's clock.
+/// Returns the stored identity (incarnation record) of server data that begins at `since`, in microseconds of the node's clock.
 pub fn record(id: u128, since: i64) -> String {
     let process = Process {
         epoch: None,
@@ -83,12 +86,12 @@ pub fn record(id: u128, since: i64) -> String {
     Record::new(IncarnationId::from(id), since, process, Durability::Full).to_string()
 }
 
-/// Returns the node set that is stored in the lines after an incarnation record's first line. `None` if there is none.
+/// Parses the Paxos state that a node stores for changes of the node set, and returns the agreed node set. `None` if there is none.
 pub fn installed_view(state: &str) -> Option<Arc<AgreedView>> {
     Acceptor::decode(state)?.view
 }
 
-/// Returns the key of the incarnation record.
+/// Returns the key that stores the ID of the server's data (incarnation record).
 pub fn record_key() -> String {
     format!("{PREFIX}{RECORD_SUFFIX}")
 }
@@ -117,7 +120,8 @@ pub fn request(key: &str, owner: OwnerToken, action: Action) -> Request {
     Request::new(key.into(), owner, action)
 }
 
-/// Creates a request for a reader, a permit or a reservation. `share` is in the format that the nodes store.
+/// Creates a request for a read lock, a semaphore's permit, or a waiting writer's reservation. `share` says which, in the
+/// format that the nodes store.
 pub fn request_for_share(key: &str, owner: OwnerToken, action: Action, share: &str) -> Request {
     Request {
         share: Share::read(share),

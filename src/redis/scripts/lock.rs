@@ -32,7 +32,8 @@ pub(crate) enum Dialect {
 
 impl Dialect {
     pub(crate) fn script(self) -> &'static Script {
-        /// Returns the script for calls that declare more keys after the incarnation record. It finds the record by its unique suffix.
+        /// Returns the script for calls that declare further keys. The key with the ID of the server's data is then not the
+        /// last of `KEYS`, so the script finds it by its unique suffix.
         fn declaring() -> String {
             let find_record = "local last = 1 while sub(KEYS[last], -5) ~= '#node' do last = last + 1 end";
             LOCK.replace("local last = #KEYS", find_record)
@@ -61,7 +62,8 @@ pub(crate) struct Target {
     pub(crate) prefix: Arc<str>,
     pub(crate) record_key: Arc<str>,
     pub(crate) dialect: Dialect,
-    /// The start of the incarnation record, followed by the suffix of this database's channels.
+    /// The prefix that the script expects in `record_key`, with the ID of the server's data. It is followed by the suffix
+    /// of this database's pub/sub channels.
     pub(crate) stamp: Arc<str>,
     pub(crate) record: Record,
 }
@@ -77,7 +79,8 @@ impl Target {
         }
     }
 
-    /// Returns the restart guard's fault if the node's clock, `now`, has not reached `earliest`. Both are in microseconds.
+    /// Returns the error for a node that refuses locks after a restart or an eviction (restart guard), if its clock, `now`,
+    /// has not reached `earliest`. Both are in microseconds.
     pub(crate) fn too_early(&self, guard: &Guard, earliest: i64, now: i64) -> Option<Fault> {
         if now >= earliest {
             return None;
@@ -113,7 +116,8 @@ impl Item<'_> {
         )
     }
 
-    /// Returns the other key that the script may touch for this request: a counter, a completion mark or a term. Otherwise the lock's key.
+    /// Returns the other key that the script may touch for this request: the fencing counter, the record of a job's run, or
+    /// the leader's term. Otherwise the lock's key.
     fn second_key(&self) -> String {
         let Request { key, mark_key, .. } = self.request;
         match self.request.action {
@@ -133,15 +137,17 @@ impl Item<'_> {
         matches!(self.request.action, Action::Mark { .. })
     }
 
-    /// For the extension of a detached lease on a server that may have been a replica, and so may have missed the lease's release:
-    /// returns the time by which such a stale key has certainly expired (G6).
+    /// Applies when a lease that was handed to another process (detached) is extended on a server that may have been a
+    /// replica, and so may have missed the lease's release. Returns the time by which such a stale key has certainly
+    /// expired (G6).
     fn handles_from(&self, target: &Target) -> Option<i64> {
         let window = self.request.guard_of_handle?;
         let is_copy = target.record.was_promoted() || target.dialect != Dialect::Standalone;
         is_copy.then(|| after(target.record.began(), self.guard.length(window)))
     }
 
-    /// Returns when the restart guard ends for this request, in microseconds of the node's clock.
+    /// Returns the earliest time at which the node may execute this request, in microseconds of its clock. A node that may
+    /// have lost locks must wait (restart guard).
     pub(super) fn earliest(&self, target: &Target) -> i64 {
         match self.request.action {
             Action::Acquire { guard, .. } => self.guard.locks_from(&target.record, guard),
@@ -154,7 +160,8 @@ impl Item<'_> {
         }
     }
 
-    /// Returns the client's own guard window, if the request sets a key and is subject to the restart guard.
+    /// Returns the longest TTL that the client waits out after a node has lost data (guard window). `None` unless the
+    /// request sets a key and is subject to that wait.
     pub(super) fn guarded(&self) -> Option<Duration> {
         match self.request.action {
             Action::Acquire { guard, .. } => guard,
@@ -323,7 +330,8 @@ fn pack_timed(
     to: &mut BytesMut,
 ) {
     let request = item.request;
-    // An extension finds the owner's entry in a group by itself. The other operations have upper-case forms that name the share.
+    // In a key that readers or permits share, an extension finds the owner's entry by itself. The other operations have
+    // upper-case forms that name the kind of entry (`share`).
     let share = if operation == b'e' { None } else { request.share };
     let letter = if share.is_some() {
         operation.to_ascii_uppercase()
@@ -340,7 +348,8 @@ fn pack_timed(
     numbers(window, to);
 }
 
-/// Encodes the kind of holder that releases the lock, for `has_rival` in `group.lua` (E7). Zero turns the check for a rival off.
+/// Encodes whether a writer, a reader or a permit's holder releases the lock, so that `has_rival` in `group.lua` can detect
+/// a holder that should have been excluded (E7). Zero turns that check off.
 fn kind_of_holder(request: &Request) -> u64 {
     if !request.is_from_owner {
         return 0;
@@ -366,8 +375,8 @@ fn numbers(numbers: impl IntoIterator<Item = u64>, to: &mut BytesMut) {
     }
 }
 
-/// Appends the counter's parameters: the proposed time, the end of the incarnation's first second, and the retention (F5). Returns
-/// the proposed time and the retention.
+/// Appends the fencing counter's parameters: the client's time as its proposed minimum, a second minimum that exceeds any
+/// counter that the server may have lost, and how long the counter is kept (F5). Returns the first and the last of these.
 fn counting(fencing: Fencing, target: &Target, to: &mut BytesMut) -> [u64; 2] {
     let first_second = target.record.min_fencing_counter().clamp(0, MAX_EXACT) as u64;
     let retention = fencing.retention.map_or(0, millis).min(MAX_EXACT) as u64;

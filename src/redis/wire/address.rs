@@ -121,8 +121,8 @@ impl Addresses {
         self.choose(self.find().await?).await
     }
 
-    /// Returns whether the host name still resolves to `peer`. Also `true` if there is no host name, or if the look-up
-    /// fails.
+    /// Returns whether the host name still resolves to the connected address, `peer`. Also `true` if there is no host name,
+    /// or if the look-up fails.
     pub(crate) async fn still_leads_to(&self, peer: Option<SocketAddr>) -> bool {
         match (peer, self.find().await) {
             (Some(peer), Ok(found)) => found.is_empty() || found.contains(&peer),

@@ -19,13 +19,14 @@ use crate::node::Fault;
 use crate::protocol::timeouts::MIN_SILENCE;
 use crate::sys::mutex::lock;
 
-/// A connection that several channels share. It closes when its last channel is dropped.
+/// A socket over which several logical connections (channels) are multiplexed, one for each hash slot. It closes when its
+/// last channel is dropped.
 pub(crate) struct SharedConnection(Mutex<State>);
 
 struct State {
     /// While open: the writer, and a guard that stops the reader task when dropped. Once closed: the reason.
     open: Result<(Writer, DropGuard), Fault>,
-    /// Where to forward the replies of each channel, by channel ID.
+    /// Where to forward the replies for each user of the socket (channel), by channel ID.
     channels: BTreeMap<u64, mpsc::UnboundedSender<Result<Value, Fault>>>,
     next_channel_id: u64,
     /// The batches of commands that await replies, oldest first: the channel ID, and the number of missing replies.
@@ -55,7 +56,7 @@ impl SharedConnection {
         shared
     }
 
-    /// Opens a new channel. Fails if the connection is closed.
+    /// Opens a new logical connection (channel) over the shared socket. Fails if the socket is closed.
     pub(crate) fn channel(self: &Arc<Self>) -> Result<Connection, Fault> {
         let mut state = self.state();
         let (sender, replies) = mpsc::unbounded_channel();
@@ -87,7 +88,7 @@ impl SharedConnection {
         self.state().replies_received
     }
 
-    /// Closes the connection, and fails every channel with `fault`.
+    /// Closes the socket, and fails every logical connection (channel) on it with `fault`.
     fn close(&self, fault: &Fault) {
         self.state().close(fault);
     }
@@ -97,7 +98,7 @@ impl SharedConnection {
     }
 }
 
-/// The reader task: forwards each reply to its channel, until the connection closes.
+/// The reader task: forwards each reply to the logical connection (channel) that sent the command, until the socket closes.
 async fn forward_replies(shared: Weak<SharedConnection>, mut reader: Reader) {
     poll_fn(|cx| {
         let Some(shared) = shared.upgrade() else {
@@ -118,12 +119,12 @@ async fn forward_replies(shared: Weak<SharedConnection>, mut reader: Reader) {
 }
 
 impl State {
-    /// Forwards `reply` to the channel with the oldest unanswered command.
+    /// Forwards `reply` to the sender of the oldest unanswered command.
     fn dispatch(&mut self, reply: Value) -> Result<(), Fault> {
         let (channel, remaining) = self.pending.front_mut().ok_or_else(|| Fault::Protocol {
             detail: "a reply without a request".into(),
         })?;
-        // Discard the reply if its channel has been dropped.
+        // Discard the reply if the logical connection (channel) that sent the command has been dropped.
         if let Some(sender) = self.channels.get(channel) {
             let _ = sender.send(Ok(reply));
         }
@@ -155,7 +156,7 @@ impl State {
     }
 }
 
-/// The sending side of one channel. It keeps the shared connection open.
+/// The sending side of one logical connection (channel) on the shared socket. It keeps that socket open.
 struct ChannelHandle {
     shared: Arc<SharedConnection>,
     id: u64,

@@ -44,12 +44,12 @@ thread_local! {
     pub(crate) static DIAL: std::cell::RefCell<Option<Dial>> = const { std::cell::RefCell::new(None) };
 }
 
-/// The sending side of a channel in a shared connection (`shared_connection.rs`).
+/// The sending side of a logical connection (channel) on a socket that several hash slots share (`shared_connection.rs`).
 pub(crate) trait Channel: Send {
     /// Sends `bytes`, which must hold exactly `commands` complete commands.
     fn send(&self, bytes: &[u8], commands: usize) -> Result<(), Fault>;
 
-    /// Closes the shared connection, and fails all its channels with `fault`.
+    /// Closes the shared socket, and fails all its users with `fault`.
     fn close_for_all(&self, fault: &Fault);
 }
 
@@ -123,8 +123,8 @@ impl Writer {
         self.unsent_commands == 0
     }
 
-    /// If this is a channel, closes its shared connection. After a reply that does not match its request, the other
-    /// channels may be receiving the wrong replies, too.
+    /// If other hash slots share the socket, closes it for all of them. After a reply that does not match its request, they
+    /// may be receiving the wrong replies, too.
     pub(crate) fn close_for_all(&self, fault: &Fault) {
         if let Sink::Channel(channel) = &self.sink {
             channel.close_for_all(fault);
@@ -203,7 +203,7 @@ impl Connection {
         ))
     }
 
-    /// Wraps a channel of a shared connection.
+    /// Wraps a logical connection (channel) on a socket that several hash slots share.
     pub(crate) fn from_channel(
         channel: Box<dyn Channel>,
         replies: UnboundedReceiver<Result<Value, Fault>>,

@@ -43,7 +43,7 @@ pub struct NodeConfig {
     config: Config,
     credentials: Option<CredentialsProvider>,
     sentinel_login: Login,
-    /// The hash slot, if this is one of the nodes into which `nodes` has split a cluster.
+    /// The hash slot that acts as this node. Set only in the configurations that the method `nodes` derives from a cluster's.
     slot: Option<Slot>,
     partitions: usize,
     /// The value of the URL's parameter `restart_guard`, if it has one.
@@ -179,7 +179,7 @@ impl NodeConfig {
     }
 
     /// Replaces the TCP sockets of this thread's connections for locks by streams from `dial(host)`. These nodes offer no
-    /// announcements. For simulations on runtimes with one thread; not covered by semantic versioning.
+    /// pub/sub. For simulations on runtimes with one thread; not covered by semantic versioning.
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn simulate_on_this_thread<S>(dial: impl Fn(&str) -> S + 'static)
@@ -242,7 +242,7 @@ impl NodeConfig {
         Ok(self)
     }
 
-    /// Returns whether the node's URL has `restart_guard=off`. For the CLI.
+    /// Returns whether the node's URL has `restart_guard=off`, so that the node grants locks right after a restart. For the CLI.
     #[doc(hidden)]
     pub fn is_disposable(&self) -> bool {
         self.restart_guard == Some(false)
@@ -306,7 +306,7 @@ impl NodeConfig {
         self.partitions
     }
 
-    /// Returns the number of the partition that this node belongs to.
+    /// Returns the index of the independent node set (partition) that this node belongs to. Always 0 outside a cluster.
     pub(crate) fn partition(&self) -> usize {
         self.slot.map_or(0, |slot| slot.partition)
     }
@@ -355,8 +355,8 @@ impl NodeConfig {
         Ok((self.with_current_tls(config).await?, valid_for))
     }
 
-    /// Returns the configuration for connecting to a sentinel or a cluster server in a poll. A sentinel gets its own
-    /// credentials, and no database.
+    /// Returns the configuration for connecting to a sentinel or a cluster server, to ask it for the current master. A
+    /// sentinel gets its own credentials, and no database.
     pub(crate) async fn for_discovery_peer(
         &self,
         address @ (host, port): &HostAndPort,

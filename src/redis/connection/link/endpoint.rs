@@ -48,7 +48,7 @@ pub(crate) struct Endpoint {
     pub(crate) time: Arc<ServerTime>,
     pub(crate) rules: Rules,
     pub(crate) window: Arc<StoredWindow>,
-    /// The incarnation that the client last saw at this address, and the local time of that, in microseconds.
+    /// The ID of the data (incarnation) that the client last saw at this address, and the local time of that, in microseconds.
     pub(crate) last_used: Mutex<Option<(IncarnationId, i64)>>,
     /// The name that `CLIENT LIST` shows for the connections.
     pub(crate) client_name: Arc<str>,
@@ -69,7 +69,7 @@ impl Endpoint {
         key.clone()
     }
 
-    /// Finds the node's current server, through DNS or discovery.
+    /// Finds the node's current server, through DNS, or by asking the sentinels or the cluster's masters.
     pub(crate) async fn route(&self) -> Result<Route, Fault> {
         let route = Route::find(&self.node, &self.addresses, self.discovery.as_ref());
         self.with_partition_count(route).await
@@ -83,7 +83,8 @@ impl Endpoint {
         }
     }
 
-    /// Awaits a discovery poll. On a cluster, also checks that the stored number of partitions equals this client's (G8).
+    /// Awaits `poll`, a query for the current master. On a cluster, also checks that the stored number of node sets
+    /// (partitions) equals this client's; otherwise two clients could take the same lock on different nodes (G8).
     async fn with_partition_count<T>(
         &self,
         poll: impl Future<Output = Result<T, Fault>>,
@@ -97,7 +98,7 @@ impl Endpoint {
         count.map(|()| found)
     }
 
-    /// Opens a connection for locks. On a cluster, that is a channel within the connection that all slots on the server share.
+    /// Opens a connection for locks. On a cluster, it is multiplexed over one socket that all hash slots on the server share.
     pub(super) async fn dial(&self, route: &Route) -> Result<Connection, Fault> {
         match self.cluster.as_ref().zip(route.shared_server()) {
             Some((cluster, server)) => cluster.open_channel(server, route, &self.client_name).await,
@@ -105,7 +106,7 @@ impl Endpoint {
         }
     }
 
-    /// On a cluster, stores this client's number of partitions, unless a number is stored already.
+    /// On a cluster, stores over how many node sets (partitions) this client spreads its locks, unless a number is stored already.
     pub(crate) async fn store_partition_count(&self) -> Result<(), Fault> {
         match &self.cluster {
             Some(cluster) => cluster.clone().store_partition_count().await,
@@ -117,14 +118,15 @@ impl Endpoint {
         self.rules.heartbeat_period(self.window.seen())
     }
 
-    /// Records that the client has just seen this incarnation at the node's address.
+    /// Records that the client has just seen the data with this ID (incarnation) at the node's address.
     pub(crate) fn record_use(&self, incarnation: IncarnationId) {
         *lock(&self.last_used) = Some((incarnation, self.time.now()));
     }
 
-    /// Returns whether the address has switched back to a former server. That is so if `incarnation` began more than a heartbeat period
-    /// before the client last saw a different one here. The former server has missed locks, and needs a new restart guard. `age` and
-    /// the local time `now` are in microseconds.
+    /// Returns whether the address has switched back to a former server, which has missed locks and must not grant any for
+    /// a while. That is so if the server's data, with the ID `incarnation`, is older than the client's last sight of
+    /// different data here, by more than the longest time between heartbeats. The data's `age` and the local time `now` are
+    /// in microseconds.
     pub(super) fn is_former_server(&self, incarnation: IncarnationId, age: i64, now: i64) -> bool {
         let period = i64::try_from(self.heartbeat_period().as_micros()).unwrap_or(i64::MAX);
         let Some((used, used_at)) = *lock(&self.last_used) else {

@@ -1,7 +1,8 @@
 //! Finds out whether a server still has the data that it had before (M1).
 //!
-//! Each node stores an incarnation record: a random ID, and the server process that the record was written under. If the record is
-//! missing, or the process has changed and may have lost writes, the probe writes a record with a new ID. That starts the restart guard.
+//! Each node stores an incarnation record: a random ID, and the server process that the record was written under. If the
+//! record is missing, or the process has changed and may have lost writes, the client writes a record with a new ID. The
+//! node then grants no locks until any that it has lost have expired (restart guard).
 
 use super::endpoint::Endpoint;
 use super::time::ClockSample;
@@ -18,7 +19,7 @@ use crate::sys::host::random_uuid;
 
 const LOG_TARGET: &str = "quorlock::redis::link::identify";
 
-/// The limit for compare-and-set attempts on the record. Other clients may write it at the same time.
+/// The limit for compare-and-set attempts on the key with the ID of the server's data. Other clients may write it at the same time.
 const MAX_ATTEMPTS: u32 = 8;
 
 pub(super) struct Identity {
@@ -28,7 +29,8 @@ pub(super) struct Identity {
     pub(super) clock_sample: ClockSample,
 }
 
-/// Reads the server's incarnation record, and replaces it if it is missing, outdated or `rejected`.
+/// Reads the key with the random ID of the server's data (incarnation record). Writes a new ID if the key is missing, if
+/// the server may have lost data since, or if the ID is `rejected`.
 pub(super) async fn identify(
     connection: &mut Connection,
     endpoint: &Endpoint,
@@ -92,21 +94,22 @@ pub(super) async fn identify(
     ))
 }
 
-/// Returns `false` if the record's start time would give the node a wrong restart guard.
+/// Returns `false` if the stored start time of the server's data cannot tell how long the node must refuse locks: the data
+/// is a copy of another node's, belongs to a server that was out of use, or is dated in the future.
 fn is_trustworthy(record: &Record, endpoint: &Endpoint, process: &Process, clock: ClockSample) -> bool {
     let is_copy_of_other_node = endpoint
         .run_ids
         .is_taken(endpoint.number, &process.run_id, record.id);
     let age = clock.server_time.saturating_sub(record.began());
     let is_former_server = endpoint.is_former_server(record.id, age, clock.received);
-    // A guard that starts in the future could last arbitrarily long.
+    // A node refuses locks for a fixed time after its data began. With a start in the future, that could last arbitrarily long.
     let is_from_future = record.is_dated_after(clock.server_time);
     !is_copy_of_other_node && !is_former_server && !is_from_future
 }
 
 /// The reply of `record.lua`.
 struct Stored {
-    /// The incarnation record. Empty if the server has none.
+    /// The stored ID and start time of the server's data (incarnation record). Empty if the server has none.
     text: String,
     clock: ClockSample,
 }
@@ -127,7 +130,8 @@ fn record_key(endpoint: &Endpoint) -> String {
     format!("{}{RECORD_SUFFIX}", endpoint.prefix)
 }
 
-/// Reads the record. With `arguments`, first replaces the record if it still equals the first argument.
+/// Reads the key with the ID of the server's data. With `arguments`, first replaces its value if that still equals the
+/// first argument.
 async fn read_or_swap(
     connection: &mut Connection,
     endpoint: &Endpoint,

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `endpoint.rs` | how to reach the node, and what all its connections share |
 //! | `identify.rs` | finds out whether the server still has the data that it had before |
-//! | `window.rs` | the guard window that the nodes store |
+//! | `window.rs` | the longest allowed TTL (guard window), as stored on the nodes |
 //! | `time.rs` | estimates the server's clock |
 
 pub(crate) mod endpoint;
@@ -45,11 +45,11 @@ const LOG_TARGET: &str = "quorlock::redis::link";
 /// The facts about one connection and its server.
 #[derive(Clone)]
 pub(crate) struct Link {
-    /// Assigned by the driver when it puts the connection to use.
+    /// Assigned by the node's I/O task when it puts the connection to use.
     pub(crate) id: ConnectionId,
     /// The IP address that the server's host name resolved to. `None` if the URL has no host name.
     peer: Option<SocketAddr>,
-    /// For a Sentinel group or a slot: the master that discovery named, and the resolver of that master's host name.
+    /// For a Sentinel group or a hash slot: the master that the sentinels or the cluster named, and the resolver of its host name.
     discovered: Option<Arc<(Master, Addresses)>>,
     /// Whether the server accepts `EVALSHA` for the lock script.
     has_script: bool,
@@ -59,7 +59,7 @@ pub(crate) struct Link {
     warnings: Vec<String>,
 }
 
-/// A connection that has passed the probe, and is not in use yet.
+/// A connection whose server has passed the checks of role, version and permissions (the probe), and that is not in use yet.
 pub(crate) struct Opened {
     pub(crate) link: Link,
     pub(crate) reader: Reader,
@@ -95,8 +95,9 @@ impl Opened {
 impl Link {
     /// Finds the node's server, connects, and probes. Dropping the future closes the socket.
     ///
-    /// If the server process is still that of `previous`, the probe ends after `INFO`. So requests get through even where a proxy closes
-    /// connections within milliseconds. If the server has the incarnation `rejected`, the probe replaces that incarnation.
+    /// If `INFO` shows the same server process as for `previous`, the other checks are skipped. So requests get through
+    /// even where a proxy closes connections within milliseconds. If the ID of the server's data is `rejected`, the server
+    /// gets a new ID, as if it had lost its keys.
     pub(crate) async fn open(
         endpoint: &Endpoint,
         previous: Option<&Link>,
@@ -111,7 +112,7 @@ impl Link {
         .await
     }
 
-    /// Connects to one of these addresses, and probes.
+    /// Connects to one of these addresses, and checks that the server may vote.
     pub(crate) async fn open_at(
         endpoint: &Endpoint,
         addresses: Vec<SocketAddr>,
@@ -135,7 +136,8 @@ impl Link {
         let info = connection.ask(resp::command(&["INFO"])).await?;
         let info = Info::read(info.as_str().unwrap_or_default());
         let (link, clock_sample) = match previous {
-            // A flush goes unnoticed here, but each request checks the incarnation on the server (M1).
+            // A `FLUSHALL` goes unnoticed here. That is safe, because it also deletes the stored ID of the server's data,
+            // which the lock script checks before each vote (M1).
             Some(previous)
                 if previous.is_same_process(&info) && previous.master() == route.master.as_ref() =>
             {
@@ -159,7 +161,7 @@ impl Link {
         })
     }
 
-    /// Checks that the server may vote, and identifies its incarnation (R1, R2).
+    /// Checks that the server may vote, and reads or creates the random ID of its data, the incarnation (R1, R2).
     async fn probe(
         connection: &mut Connection,
         info: &Info,
@@ -186,7 +188,8 @@ impl Link {
         }
         let permissions = check_permissions(connection, endpoint, &target).await?;
         let eviction = settings::eviction(info);
-        // The restart guard makes the other findings safe. They are not logged, because a job may connect every minute.
+        // Log only the risk that records of finished jobs are evicted. Other data loss is safe for locks, because the node
+        // then grants none for a while. It is not logged, because a job may connect every minute.
         if let Some(finding) = &eviction
             && settings::may_evict_marks(info)
         {
@@ -229,7 +232,8 @@ impl Link {
         self.peer
     }
 
-    /// Returns the master that discovery named when this connection was opened. `None` for a node with a fixed address.
+    /// Returns the master that the sentinels or the cluster named when this connection was opened. `None` for a node with a
+    /// fixed address.
     pub(crate) fn master(&self) -> Option<&Master> {
         self.discovered.as_deref().map(|(master, _)| master)
     }
@@ -242,7 +246,7 @@ impl Link {
         }
     }
 
-    /// Returns the server's incarnation record, as the probe has read it.
+    /// Returns the ID and the start time of the server's data (incarnation record), as read when the server was probed.
     pub(crate) fn incarnation(&self) -> &Record {
         &self.target.record
     }
@@ -261,9 +265,11 @@ impl Link {
         probe::is_still(info, &self.process)
     }
 
-    /// Returns the restart guard's fault, or `None` if the guard is over or the server's clock is unknown.
+    /// Returns the error for a node that must not grant locks yet, because it may have lost some (restart guard). `None` if
+    /// that wait is over, or the server's clock is unknown.
     pub(crate) fn guard_fault(&self, guard: &Guard, own_window: Option<Duration>) -> Option<Fault> {
-        // Use the lower bound of the server's time: a caller that has waited for the guard may make only one attempt.
+        // Use the lower bound of the server's time, so that the wait is never reported as over too early: a caller may make
+        // only one attempt afterwards.
         let now = self.time.earliest()?;
         self.target
             .too_early(guard, guard.locks_from(self.incarnation(), own_window), now)

@@ -93,7 +93,8 @@ impl ServerTime {
         });
     }
 
-    /// Discards the estimate, and starts from this sample. Another server's different clock is not a jump.
+    /// Discards the estimate, and starts from this sample. For a switch to another server, whose different clock must not
+    /// be taken for a jump.
     pub(crate) fn reset(&self, sample: ClockSample) {
         *self.estimated() = Some(NodeClock::new(sample.sent, sample.received, sample.server_time));
     }
@@ -119,7 +120,7 @@ impl ServerTime {
             return;
         }
         tracing::warn!(target: LOG_TARGET, node = &*self.node, ?by, "clock was put forward: keys on this node expire earlier than planned");
-        // Saturating, because leases rely on this sum never falling.
+        // Saturating: a lease subtracts the growth of this sum from its validity, so the sum must never wrap around.
         let _ = self.jumped_forward.fetch_update(Relaxed, Relaxed, |sum| {
             Some(sum.saturating_add(jump.unsigned_abs()))
         });

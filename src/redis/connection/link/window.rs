@@ -1,4 +1,5 @@
-//! The guard window that an operator has stored on the nodes: the longest TTL, and the length of the restart guard (M8).
+//! The guard window that an operator has stored on the nodes: the longest TTL that clients may use, and so the time for
+//! which a restarted node must grant no locks (M8).
 //!
 //! Only the heartbeat writes it. The nodes' tasks and the lock requests read it.
 
@@ -14,7 +15,8 @@ pub(crate) struct StoredWindow {
     changes: ChangeCount,
 }
 
-/// Both values are `None` while no node stores a window. They differ only during a heartbeat.
+/// The longest allowed TTL (guard window), as last read and as applied to requests. Both are `None` while no node stores
+/// one. They differ only during a heartbeat.
 #[derive(Default)]
 struct Values {
     seen: Option<Window>,
@@ -22,17 +24,19 @@ struct Values {
 }
 
 impl StoredWindow {
-    /// Returns the window that a heartbeat has read last. The heartbeat period follows from it.
+    /// Returns the longest allowed TTL (guard window) that a heartbeat has last read from the nodes. The time between
+    /// heartbeats follows from it.
     pub(crate) fn seen(&self) -> Option<Window> {
         lock(&self.values).seen
     }
 
-    /// Returns the window that limits the TTL of requests. It changes only after the client has registered under the new window.
+    /// Returns the TTL limit (guard window) that applies to requests. It changes only at the end of a heartbeat, after the
+    /// client has renewed its entries on the nodes with a lifetime that suits the new limit.
     pub(crate) fn admitted(&self) -> Option<Window> {
         lock(&self.values).admitted
     }
 
-    /// Records the window that a heartbeat has read. Returns whether it has changed.
+    /// Records the TTL limit (guard window) that a heartbeat has read from the nodes. Returns whether it has changed.
     pub(crate) fn set_seen(&self, window: Option<Window>) -> bool {
         let previous = std::mem::replace(&mut lock(&self.values).seen, window);
         if previous != window {
@@ -41,7 +45,7 @@ impl StoredWindow {
         previous != window
     }
 
-    /// Applies the window that was seen last to requests. Called at the end of a heartbeat.
+    /// Applies the TTL limit that was read last to requests. Called at the end of a heartbeat.
     pub(crate) fn admit(&self) {
         let mut values = lock(&self.values);
         values.admitted = values.seen;

@@ -33,7 +33,8 @@ impl PendingRequest {
 
     pub(super) fn answer(self, answer: Answer) {
         let answer = match (answer, self.rejection) {
-            // An expired admission cuts the deadline short, which causes `TooLate`. The real cause tells whether a retry can help.
+            // The deadline is cut short when the node's last heartbeat expires, which causes `TooLate`. Report the real
+            // cause instead, because it shows whether a retry can help.
             (Ok(Reply::Extended) | Err(Fault::TooLate), Some(fault)) => Err(*fault),
             (answer, _) => answer,
         };

@@ -22,7 +22,7 @@ struct Failed {
 }
 
 impl Pipeline {
-    /// Passes an event to the state machine. The driver carries out the resulting actions.
+    /// Passes an event to the node's state machine. The node's I/O task (the driver) carries out the resulting actions.
     pub(crate) fn report(&self, event: Event) {
         self.transition(event, None);
     }
@@ -32,7 +32,8 @@ impl Pipeline {
         self.transition(event, Some((link, writer)));
     }
 
-    /// Changes the machine and the socket under one lock, so that no request meets a new connection under an old admission.
+    /// Updates the state machine and the socket under one mutex. Otherwise a request could go to a new server while the
+    /// state still says that the old server's votes count.
     fn transition(&self, event: Event, mut new_socket: Option<(Arc<Link>, Writer)>) {
         let mut failed = Failed::default();
         let mut closed = None;
@@ -88,7 +89,7 @@ impl Pipeline {
         }
     }
 
-    /// Returns the actions that the driver has not carried out yet.
+    /// Returns the state machine's actions that the node's I/O task has not carried out yet.
     pub(crate) fn take_actions(&self) -> Vec<Action> {
         let mut state = self.state();
         state.needs_driver = false;
@@ -110,22 +111,24 @@ impl Pipeline {
         self.epoch.load(SeqCst)
     }
 
-    /// Returns the incarnation behind the latest connection, even if that connection is closed.
+    /// Returns the ID of the server's data (incarnation) as seen on the latest connection, even if that connection is closed.
     pub(crate) fn incarnation(&self) -> Option<IncarnationId> {
         self.state().node.incarnation()
     }
 
-    /// Returns the incarnation that the next probe must replace, because it was rolled back.
+    /// Returns the ID of server data (incarnation) that has gone back to an older state, and so may lack locks. The next
+    /// connection must give the server a new ID.
     pub(crate) fn rejected_incarnation(&self) -> Option<IncarnationId> {
         self.state().node.rejected_incarnation()
     }
 
-    /// Returns whether the node only lacks a new connection or a fresh heartbeat.
+    /// Returns whether the node's votes will count again as soon as it has reconnected, or has answered a heartbeat.
     pub(crate) fn is_recovering(&self) -> bool {
         self.state().node.is_recovering(self.time.uptime(Instant::now()))
     }
 
-    /// Fails if the last heartbeat found data in an unknown format. Such data might say that locks are held on other nodes.
+    /// Fails if the last heartbeat found data in an unknown format. That data might describe a change to other nodes, and
+    /// then this node's keys would not show who holds a lock.
     pub(crate) fn check_readable(&self) -> Result<(), Fault> {
         match &self.state().node.admission().unreadable {
             Some(fault) => Err(fault.clone()),
@@ -148,7 +151,7 @@ impl Pipeline {
         state.link().cloned().ok_or_else(|| state.offline_fault())
     }
 
-    /// Waits until the node's state is known: its first connection has been admitted, or has failed.
+    /// Waits until the node's state is known: its first connection has passed a heartbeat, or has failed.
     pub(crate) async fn wait_for_first_status(&self) {
         let mut seen = self.health_changes.count();
         while self.status() == NodeState::Connecting {
@@ -162,8 +165,8 @@ impl Pipeline {
         self.time.estimate()
     }
 
-    /// Returns why a connected node would reject an acquire, as far as that is known without sending one. `own_window` is the
-    /// client's guard window, or `None` if its restart guard is off.
+    /// Returns why a connected node would reject an acquire, as far as that is known without sending one. `own_window` is
+    /// the longest TTL that this client waits out after a node's restart, or `None` if it does not wait.
     pub(crate) fn left_out(&self, own_window: Option<Duration>) -> Option<Fault> {
         let state = self.state();
         state.link()?;

@@ -50,7 +50,8 @@ pub(crate) struct Pipeline {
     state: Mutex<State>,
     /// Rises whenever the order of requests is lost. Written only while `state` is locked.
     generation: AtomicU64,
-    /// A copy of the machine's epoch, so that counting a vote needs no lock. Written only while `state` is locked.
+    /// A copy of the state machine's counter that rises when earlier votes become void, so that counting a vote needs no
+    /// mutex. Written only while `state` is locked.
     epoch: AtomicU64,
     /// Signals to the waiters of the whole node set that this node's health may have changed.
     health_changes: Arc<ChangeCount>,
@@ -89,7 +90,8 @@ impl Pipeline {
             rejection = admission.rejects(vote, uptime);
             server_timeout = admission.limit_timeout(vote, timeout, uptime);
         }
-        // A rejected renewal is still sent, to keep the key alive. Only its confirmation is discarded.
+        // An acquire whose vote would not count fails here. Such a renewal is still sent, to keep the key alive, and only
+        // its confirmation is discarded.
         if let (Action::Acquire { guard, .. }, Some(fault)) = (request.action, &rejection) {
             return ready(Err(state.prefer_guard_fault(fault.clone(), guard))).boxed();
         }
@@ -177,7 +179,7 @@ impl Pipeline {
     }
 }
 
-/// Returns the vote that a request asks for, or `None` if the request needs no admission.
+/// Returns the kind of vote that a request asks for. `None` for requests that need no recent heartbeat, such as releases.
 fn vote_of(action: &Action) -> Option<Vote> {
     match *action {
         Action::Acquire { ttl, guard, .. } => Some(Vote::Grant {

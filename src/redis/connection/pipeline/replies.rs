@@ -19,7 +19,7 @@ use crate::redis::scripts::lock::Dialect;
 use crate::redis::wire::resp::Value;
 use crate::redis::wire::socket::Reader;
 
-/// What the driver's task must do next.
+/// What the node's I/O task must do next.
 enum Work {
     SendQueued,
     /// The state machine has new actions, or a new timeout.
@@ -27,7 +27,8 @@ enum Work {
 }
 
 impl Pipeline {
-    /// Serves the connection until the state machine needs the driver. Fails if the connection breaks. Cancel safe.
+    /// Reads replies and sends queued requests, until the node's state machine has new actions or a new timeout. Fails if
+    /// the connection breaks. Cancel safe.
     pub(crate) async fn serve(&self, link: &Arc<Link>, reader: &mut Reader) -> Result<(), Fault> {
         let mut silence_timer = pin!(sleep_until(Instant::now()));
         self.state().silence_deadline = None;

@@ -24,7 +24,7 @@ const MAX_CALLS_IN_FLIGHT: usize = 2;
 
 pub(super) struct State {
     pub(super) node: NodeMachine,
-    /// Present exactly while the machine is connected.
+    /// The current connection and its writing half. Present exactly while the state machine is in a connected state.
     pub(super) socket: Option<(Arc<Link>, Writer)>,
     /// A failed write, kept until the driver's task sees it.
     pub(super) write_error: Option<Fault>,
@@ -41,11 +41,11 @@ pub(super) struct State {
     /// When the driver's timer for overdue replies fires. `None` if that timer is not armed.
     pub(super) silence_deadline: Option<Instant>,
 
-    /// Wakes the driver's task.
+    /// Wakes the node's I/O task (the driver).
     pub(super) driver: Waker,
-    /// The machine's actions that the driver has not carried out yet.
+    /// The state machine's actions that the node's I/O task has not carried out yet.
     pub(super) actions: Vec<Action>,
-    /// Whether the machine has changed since the driver last took its actions and read its timeout.
+    /// Whether the state machine has changed since the node's I/O task last took its actions and read its timeout.
     pub(super) needs_driver: bool,
 }
 
@@ -67,7 +67,7 @@ impl State {
         }
     }
 
-    /// Wakes the driver, so that it carries out these actions and reads the machine's timeout again.
+    /// Wakes the node's I/O task, so that it carries out these actions and reads the state machine's timeout again.
     pub(super) fn call_driver(&mut self, actions: Vec<Action>) {
         self.actions.extend(actions);
         self.needs_driver = true;
@@ -90,13 +90,14 @@ impl State {
             .unwrap_or_else(connection_ended)
     }
 
-    /// Returns the restart guard's fault, if the guard still keeps the node from granting locks.
+    /// Returns an error if the node must not grant locks yet, because it may have lost some (restart guard).
     pub(super) fn guard_fault(&self, own_window: Option<Duration>) -> Option<Fault> {
         self.link()?.guard_fault(&self.node.admission().guard, own_window)
     }
 
-    /// Replaces a fault about the client's registration by the restart guard's fault, which lasts longer and explains more. A client
-    /// may deliberately stay unregistered during the guard.
+    /// If `fault` only says that the client's node list is not announced or not yet usable, and the node also refuses locks
+    /// after a restart (restart guard), returns the latter error. It lasts longer, and may be the reason why the client has
+    /// not announced its list.
     pub(super) fn prefer_guard_fault(&self, fault: Fault, own_window: Option<Duration>) -> Fault {
         let knows_guard = self.node.admission().fresh_until.is_some();
         if knows_guard && matches!(fault, Fault::Unregistered | Fault::Unsettled { .. }) {

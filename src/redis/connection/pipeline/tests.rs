@@ -14,7 +14,8 @@ use crate::testing::testbed::Testbed;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A resent acquire may arrive after its own deletion, so a deletion that finds no key proves nothing (A6).
+/// A resent acquire may reach the server after the release that should undo it. The generation must change, so that callers
+/// do not take that release's "no such key" as proof that no key is left (A6).
 #[tokio::test]
 async fn resent_acquire_changes_the_generation() {
     let testbed = Testbed::start(1).await.unwrap();

@@ -63,8 +63,8 @@ pub(crate) fn eviction_policy(info: &Info) -> Option<&str> {
         .filter(|policy| *policy != "noeviction")
 }
 
-/// Returns whether the server can evict even keys without an expiry. That includes the backup copies of completion
-/// marks.
+/// Returns whether the server can evict even keys without an expiry. It could then lose both copies of the record that a
+/// scheduled job has run (completion mark), and the job would run again.
 pub(crate) fn may_evict_marks(info: &Info) -> bool {
     eviction_policy(info).is_some_and(|policy| !policy.starts_with("volatile-"))
 }

@@ -40,7 +40,7 @@ const FAILURES_BEFORE_WARNING: u32 = 6;
 const CANNOT_SUBSCRIBE: &str =
     "cannot subscribe to releases, so waiters poll, and a broken lock is noticed with the next renewal";
 
-/// A handle that adds listeners to one node's announcements.
+/// A handle that adds listeners for one node's pub/sub messages about releases and waiters (announcements).
 #[derive(Clone, Debug)]
 pub(crate) struct Announcements {
     orders: mpsc::UnboundedSender<Order>,
@@ -177,7 +177,7 @@ struct Session {
     answer_timeout: Duration,
 }
 
-/// The channels of one subscription, and whether the server has confirmed it.
+/// Resolves to the pub/sub channels of one `SUBSCRIBE`, and whether the server has confirmed it.
 type Confirmation = BoxFuture<'static, (Vec<Subscription>, Result<(), Fault>)>;
 
 impl Session {
@@ -248,7 +248,7 @@ impl Session {
                 order = inbox.recv() => {
                     let mut to_subscribe = Vec::new();
                     let mut order = Some(order?);
-                    // Combine all waiting orders into one `SUBSCRIBE`.
+                    // Combine all queued requests for new listeners into one `SUBSCRIBE`.
                     while let Some(next) = order {
                         match listeners.apply(next) {
                             Some(Change::Subscribe(name)) => to_subscribe.push(name),

@@ -89,7 +89,8 @@ pub(crate) fn settings(timeout: Duration) -> ConnectionConfig {
     }
 }
 
-/// Converts fred's error into a fault. A lost connection becomes `Disconnected`, which promises that no lock was set: fred sets none.
+/// Converts fred's error into a fault. A lost connection becomes `Disconnected`, which means that no lock key can have been
+/// set. That holds because lock requests never go through fred.
 pub(crate) fn refusal(error: &Error) -> Fault {
     match error.kind() {
         ErrorKind::Timeout => Fault::disconnected("no answer for too long"),

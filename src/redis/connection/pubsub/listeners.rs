@@ -36,13 +36,13 @@ struct Channel {
     listeners: Vec<(u64, Listener)>,
 }
 
-/// The command that the server needs after an order.
+/// The command to send to the server after a listener was added or removed.
 pub(super) enum Change {
     Subscribe(Subscription),
     Unsubscribe(Arc<str>),
 }
 
-/// A channel's name and generation.
+/// A pub/sub channel's name, and a number that distinguishes this subscription from earlier ones to the same channel.
 pub(super) type Subscription = (Arc<str>, u64);
 
 impl Listeners {

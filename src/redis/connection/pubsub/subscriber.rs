@@ -21,10 +21,10 @@ use crate::redis::wire::pool::Pool;
 /// missed some. It is small because fred allocates this capacity for each of its nine broadcast channels.
 const MAX_UNREAD_MESSAGES: usize = 128;
 
-/// A client's connections for announcements on a cluster.
+/// A client's pub/sub connections on a cluster, one for each server.
 pub(crate) type Subscribers = Arc<Pool<Subscriber>>;
 
-/// A connection for announcements. It is closed when its last user drops it.
+/// A pub/sub connection, which receives the messages about releases and waiters. It is closed when its last user drops it.
 pub(crate) struct Subscriber {
     pub(super) client: Client,
     /// When the connection is replaced because its credentials expire. `None` if they do not.

@@ -27,22 +27,25 @@ use crate::redis::scripts::client_info;
 
 const LOG_TARGET: &str = "quorlock::redis::heartbeat::decide";
 
-/// An admission is valid for this share of a heartbeat period. The rest allows for clocks that run at different rates.
+/// A node's votes count for this share of the heartbeat period (the longest time between heartbeats) after a successful
+/// heartbeat. The rest allows for clocks that run at different rates.
 const FRESH_PERCENT: u32 = 98;
 
 /// What the client remembers about its node set from one heartbeat to the next.
 pub(super) struct Membership {
     rules: Rules,
-    /// The guard window that the nodes stored when they were last read.
+    /// The longest allowed TTL (guard window) that the nodes stored when they were last read.
     window: Option<Window>,
     members: Vec<Member>,
-    /// The node list that the nodes have agreed on in a change. `None` while the client uses its configured list.
+    /// The node list that resulted from the last change of the node set. `None` while the client uses its configured list.
     agreed: Option<Arc<AgreedView>>,
-    /// The other clients' views that do not conflict with this client's, as the nodes store them.
+    /// The other clients' node lists that name the same nodes as this client's, in their stored form.
     compatible: BTreeSet<String>,
-    /// The conflicting registration that expires last. It counts until then, even if later heartbeats miss the node that has it.
+    /// Of the other clients' lists with different nodes, the one whose entry expires last. It blocks new locks until then,
+    /// even if later heartbeats cannot reach the node that stores it.
     conflict: Option<Conflict>,
-    /// From when this client may be the first to use its node list. `None` before any node has replied, and during a conflict.
+    /// From when this client may take locks with a node list that no client has used before. `None` before any node has
+    /// replied, and while another client uses different nodes.
     first_use_at: Option<Uptime>,
     /// Whether the last heartbeat came after `first_use_at`.
     may_be_first_user: bool,
@@ -59,27 +62,28 @@ struct Conflict {
 #[derive(Default)]
 struct Member {
     address: Arc<str>,
-    /// The incarnation that the client's view names for this node.
+    /// The ID of the server's data (incarnation) that this client announces for this node in its heartbeats.
     seen: Option<IncarnationId>,
-    /// The incarnation that all nodes know this client to use.
+    /// The ID of the server data (incarnation) whose votes count. Set once this client has announced that ID on all voting nodes.
     admitted: Option<IncarnationId>,
     last_reply: Option<Uptime>,
     dispute: Option<Dispute>,
     last_registration: Option<LastRegistration>,
 }
 
-/// Other clients use, or have used, a different incarnation at this node's address (M4).
+/// Other clients use, or have used, a different server or different data (another incarnation) at this node's address.
+/// Counting votes of both could give a lock two holders (M4).
 #[derive(Clone, Copy)]
 struct Dispute {
-    /// The incarnation that this client sees there.
+    /// The ID of the server data that this client sees at the address.
     incarnation: IncarnationId,
-    /// Until when a lease on the other incarnation may be valid.
+    /// Until when a lease that the other server at this address granted may be valid.
     replaced_until: Uptime,
-    /// Until when other clients may take new locks on the other incarnation.
+    /// Until when other clients may take new locks on the other server at this address.
     in_use_until: Uptime,
 }
 
-/// When this client last registered on an incarnation, and when that registration expires, both by the server's clock.
+/// When this client last stored its node list on a server, and when that entry expires, both by the server's clock.
 #[derive(Clone, Copy)]
 struct LastRegistration {
     incarnation: IncarnationId,
@@ -89,24 +93,25 @@ struct LastRegistration {
 
 /// One node's reply to a heartbeat.
 pub(super) struct HeartbeatAnswer {
-    /// The node's index in the roster.
+    /// The node's index in the client's current node list.
     pub(super) number: usize,
     pub(super) incarnation: IncarnationId,
     pub(super) registered: Registered,
 }
 
 pub(super) struct HeartbeatStart {
-    /// The view to register.
+    /// The node list to announce on the nodes, with the ID of each server's data.
     pub(super) view: View,
-    /// Whether to read the other views before registering, because the client is new or in a conflict.
+    /// Whether to read the other clients' node lists before announcing this one, because the client is new or has found a
+    /// list with different nodes.
     pub(super) must_read_first: bool,
-    /// Whether the previous heartbeat began more than a period ago, which means that this process was paused.
+    /// Whether the previous heartbeat began longer ago than heartbeats may be apart, which means that this process was paused.
     pub(super) was_paused: bool,
 }
 
 pub(super) enum Decision {
     Admit(IncarnationId, Admission),
-    /// The server is at its memory limit, and cannot store the client's first registration.
+    /// The server is at its memory limit, and cannot store the client's node list for the first time, so its votes do not count.
     OutOfMemory,
 }
 
@@ -147,21 +152,22 @@ impl Membership {
             };
             self.members.push(member);
         }
-        // An agreed list supersedes the configured one, and so also its conflicts.
+        // A list from a change of the node set supersedes the configured list, so a conflict found for that one is dropped.
         if agreed.is_some() {
             self.conflict = None;
         }
         self.agreed = agreed;
     }
 
-    /// Begins a heartbeat. `connected` has the index and the incarnation of each connected node.
+    /// Begins a heartbeat. `connected` has each connected node's index, and the ID of its data (incarnation).
     pub(super) fn begin(
         &mut self,
         now: Uptime,
         connected: impl Iterator<Item = (usize, IncarnationId)>,
     ) -> HeartbeatStart {
         let period = self.period();
-        // Stop naming the incarnation of an unreachable node. Otherwise this client would dispute its successor for other clients.
+        // Stop announcing the data ID (incarnation) of an unreachable node. If another server has taken over its address,
+        // the stale ID would keep other clients from counting that server's votes.
         for member in &mut self.members {
             if member.has_expired(now, period) {
                 member.seen = None;
@@ -204,7 +210,7 @@ impl Membership {
         self.compatible.iter().cloned().collect()
     }
 
-    /// Adopts the strictest guard window that the nodes store, and returns it. If all nodes have lost it, keeps the previous one.
+    /// Adopts and returns the strictest TTL limit (guard window) that the nodes store. If all have lost it, keeps the previous one.
     pub(super) fn adopt_window(&mut self, answers: &[HeartbeatAnswer]) -> Option<Window> {
         let stored = answers
             .iter()
@@ -213,7 +219,8 @@ impl Membership {
         self.window
     }
 
-    /// Returns for each answer the membership record that its node should store, and that node's restart guard (M2, M8).
+    /// Returns for each answer what its node should store about its node lists (membership record), and the times that
+    /// decide how long the node must refuse locks, its restart guard (M2, M8).
     pub(super) fn records_and_guards(
         &self,
         view: &View,
@@ -235,7 +242,8 @@ impl Membership {
                 set_is_in_use,
                 guard: self.rules.window(self.window) + self.period(),
             });
-            // Restore a lost guard window only within one node set. An observer's list may mix nodes of two sets.
+            // Copy the TTL limit (guard window) to a node that lacks it only if all nodes are known to form one node set.
+            // The list of a client that only observes may mix nodes of two sets.
             if (registers && self.conflict.is_none()) || view.is_agreed {
                 record.window = record.window.or(self.window);
             }
@@ -250,8 +258,9 @@ impl Membership {
         results
     }
 
-    /// Returns whether so many nodes have just joined from another node list that their restart guards prevent any quorum. The client
-    /// then delays its registration, which would only block the clients of that other list.
+    /// Returns whether so many nodes have just come from another node list, and so must refuse locks for a while, that no
+    /// quorum is possible. The client then delays announcing its own list, which would only block the clients of that other
+    /// list.
     pub(super) fn waits_for_joining_nodes(&self, view: &View, answers: &[HeartbeatAnswer]) -> bool {
         let Some(window) = self.rules.guard(self.window) else {
             return false;
@@ -267,7 +276,8 @@ impl Membership {
         joining > 0 && (joining == answers.len() || total - joining < quorum(total))
     }
 
-    /// Compares the other clients' views with this client's. Returns whether a conflict is in effect, new or from an earlier heartbeat.
+    /// Compares the other clients' node lists with this client's. Returns whether a list with different nodes is in use, as
+    /// found now or by an earlier heartbeat.
     pub(super) fn check_conflicts(&mut self, now: Uptime, view: &View, answers: &[HeartbeatAnswer]) -> bool {
         let found = self.find_conflict(now, view, answers);
         let earlier = self.conflict.take().filter(|conflict| now < conflict.until);
@@ -291,7 +301,8 @@ impl Membership {
         self.conflict.is_some()
     }
 
-    /// Returns the conflicting registration that expires last, and collects all other views in `compatible`.
+    /// Of the other clients' lists with different nodes, returns the one whose entry expires last. Collects the harmless
+    /// lists in `compatible`.
     fn find_conflict(&mut self, now: Uptime, view: &View, answers: &[HeartbeatAnswer]) -> Option<Conflict> {
         self.compatible.clear();
         let mut latest: Option<Conflict> = None;
@@ -317,12 +328,13 @@ impl Membership {
         latest
     }
 
-    /// A node list that was never used must first wait for its silent nodes, because these might know of a conflict (M8).
+    /// Sets when this client may take locks with a node list that was never used. It first waits for the nodes that have
+    /// not replied, because these might show that another client uses different nodes (M8).
     fn schedule_first_use(&mut self, now: Uptime, replies: usize) {
         if self.conflict.is_some() {
             self.first_use_at = None;
         } else if replies > 0 {
-            // An agreed list has no conflicts to wait for.
+            // A list that was agreed in a change of the node set cannot conflict with another, so it needs no wait.
             let needs_no_wait = replies == self.members.len() || self.agreed.is_some();
             let at = if needs_no_wait { now } else { now + FIRST_USE_DELAY };
             self.first_use_at = Some(self.first_use_at.map_or(at, |earlier| earlier.min(at)));
@@ -330,7 +342,8 @@ impl Membership {
         self.may_be_first_user = self.first_use_at.is_some_and(|at| at <= now);
     }
 
-    /// Returns the time until this client may be the first to use its node list. `None` if the client is not waiting for that.
+    /// Returns the time until this client may take locks with a node list that was never used. `None` if it is not waiting
+    /// for that.
     pub(super) fn first_use_in(&self, now: Uptime) -> Option<Duration> {
         if self.may_be_first_user {
             return None;
@@ -338,7 +351,8 @@ impl Membership {
         self.first_use_at.map(|at| at.since(now))
     }
 
-    /// Decides about the nodes that have replied. The heartbeat began at `started`, and went to the nodes in `connected`.
+    /// Decides for each node that has replied whether its votes count. The heartbeat began at `started`, and went to the
+    /// nodes in `connected`.
     pub(super) fn decide(
         &mut self,
         started: Uptime,
@@ -357,7 +371,8 @@ impl Membership {
         let should_be_registered =
             registers && conflict.is_none() && !self.waits_for_joining_nodes(view, answers);
         let period = self.period();
-        // One period more, so that the wait does not end before the next heartbeat has decided again.
+        // Add the longest time between heartbeats, so that the wait for a never-used node list cannot end before the next
+        // heartbeat has checked for conflicts again.
         let settles_at = match self.first_use_in(now) {
             Some(wait) if registers => Some(now + wait + period),
             _ => None,
@@ -368,7 +383,8 @@ impl Membership {
             let registered = &answer.registered;
             let incarnation = answer.incarnation;
             let member = &mut self.members[answer.number];
-            // Another client registered at the same time, so this registration was not stored. The old admission stays.
+            // Another client wrote at the same time, so this client's node list was not stored. The previous heartbeat's
+            // decision about the node stays in effect.
             if should_be_registered && !registered.is_final() {
                 continue;
             }
@@ -376,7 +392,8 @@ impl Membership {
                 decisions.push((answer.number, Decision::OutOfMemory));
                 continue;
             }
-            // A new incarnation votes only once every voting node stores a view that names it, so that other clients can see it (M6).
+            // A new or restarted server votes only once this client has announced the server's data ID (incarnation) on
+            // every voting node, so that other clients can see which server it uses (M6).
             if conflict.is_none() && has_all_replies && (registered.added || !registers) {
                 member.admitted = Some(incarnation);
             }
@@ -392,7 +409,7 @@ impl Membership {
             let admission = Admission {
                 is_registered,
                 awaits_other_nodes: !self.rules.is_guarded && !has_all_replies && !is_registered,
-                // Counted from the start of the heartbeat, because its discovery polls may be that old.
+                // Counted from the start of the heartbeat, because the check that this server is still the master may be that old.
                 fresh_until: Some(started + period * FRESH_PERCENT / 100),
                 conflict: conflict.clone(),
                 unreadable: None,
@@ -415,8 +432,9 @@ impl Membership {
         })
     }
 
-    /// Returns `false` if the node has lost this client's previous registration before its expiry, which reveals a rollback of the
-    /// node's data. Also remembers the new registration, which must last for `lifetime`.
+    /// Returns `false` if the entry that this client's previous heartbeat wrote is missing or older, although it has not
+    /// expired. The node's data has then gone back to an older state, and may lack locks. Also remembers the new entry,
+    /// which must last for `lifetime`.
     pub(super) fn has_kept_registration(
         &mut self,
         number: usize,
@@ -426,7 +444,8 @@ impl Membership {
     ) -> bool {
         let member = &mut self.members[number];
         let now_millis = registered.node.now / 1_000;
-        // A registration may also have been evicted. That is no rollback, and evictions start a restart guard of their own.
+        // If the server has evicted keys, a missing entry does not show that its data went back in time. Evictions are
+        // handled separately: they also make the node refuse locks for a while.
         let has_evicted = registered.node.evictions.is_some_and(|evictions| evictions > 0);
         let was_lost = member.last_registration.is_some_and(|last| {
             last.incarnation == incarnation
@@ -452,7 +471,8 @@ impl Member {
             .is_none_or(|last_reply| now.since(last_reply) > period)
     }
 
-    /// Records a dispute. An earlier dispute about the same incarnation is never shortened.
+    /// Records that other clients use another server at this node's address, which keeps the votes of the server with the
+    /// data ID `incarnation` from counting. Never shortens an earlier such period for the same ID.
     fn record_dispute(&mut self, incarnation: IncarnationId, replaced_until: Uptime, in_use_until: Uptime) {
         let mut dispute = Dispute {
             incarnation,
@@ -473,7 +493,8 @@ fn other_views(answers: &[HeartbeatAnswer]) -> impl Iterator<Item = &OtherView> 
     answers.iter().flat_map(|answer| &answer.registered.others)
 }
 
-/// Returns the other views of the same nodes, each with the addresses for which it names a different incarnation.
+/// Returns the other clients' lists of the same nodes, each with the addresses at which that client sees different server
+/// data (another incarnation) than this client.
 fn disputing_views<'a>(view: &View, answers: &'a [HeartbeatAnswer]) -> Vec<(&'a OtherView, Vec<Arc<str>>)> {
     other_views(answers)
         .filter_map(|other| match view.compare(&other.view) {

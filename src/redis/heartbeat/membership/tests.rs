@@ -5,7 +5,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const PERIOD: Duration = Duration::from_secs(5);
 const ADDRESSES: [&str; 3] = ["a", "b", "c"];
 
-/// A client of the nodes a, b and c, which have the incarnations 0, 1 and 2.
+/// A client of the nodes a, b and c, whose data has the IDs (incarnations) 0, 1 and 2.
 struct Client {
     membership: Membership,
     now: Uptime,
@@ -43,7 +43,7 @@ impl Client {
         client
     }
 
-    /// Runs a heartbeat in which all nodes are connected and these answer. Returns their admissions.
+    /// Runs a heartbeat in which all nodes are connected, but only `answers` arrive. Returns whether each node's votes count.
     fn beat(&mut self, answers: impl IntoIterator<Item = HeartbeatAnswer>) -> Vec<(usize, Admission)> {
         let mut answers = Vec::from_iter(answers);
         let mut connected: Vec<(usize, IncarnationId)> =
@@ -75,7 +75,8 @@ impl Client {
         self.beat([answer]).pop().map(|(_, admission)| admission)
     }
 
-    /// Asserts that the rejection lasts until the list's end, ten seconds later, while only this node answers.
+    /// Asserts that the node's grants are rejected for the reason `why` until the other client's node list expires, ten
+    /// seconds later. Only this node answers meanwhile.
     fn assert_rejected_until_list_expires(&mut self, number: usize, why: &str) {
         for _ in 0..3 {
             let silent = self.beat_after(3 * SECOND, answer(number)).unwrap();
@@ -90,7 +91,7 @@ fn incarnation(number: usize) -> IncarnationId {
     IncarnationId::from(number as u128)
 }
 
-/// Returns the answer of a node that has taken this client's registration.
+/// Returns the answer of a node that has stored this client's node list.
 fn answer(number: usize) -> HeartbeatAnswer {
     HeartbeatAnswer {
         number,
@@ -114,7 +115,7 @@ fn answer(number: usize) -> HeartbeatAnswer {
     }
 }
 
-/// Adds another list to the answer, in use for ten seconds more.
+/// Adds another client's node list to the answer. That entry expires in ten seconds.
 fn beside(mut answer: HeartbeatAnswer, list: &[(usize, &str)]) -> HeartbeatAnswer {
     let node = |(id, address): &(usize, &str)| (Some(incarnation(*id)), Arc::from(*address));
     let view = View::new(list.iter().map(node));
@@ -164,7 +165,7 @@ fn dispute_ends_with_its_incarnation() {
     let other = [(7, "a"), (1, "b"), (2, "c")];
     client.now = client.now + SECOND;
     client.beat([answer(0), beside(answer(1), &other)]);
-    // The node has the other incarnation now, and the other list is gone.
+    // Node a now has the data ID that the other client saw there, and the other client's list is gone.
     let replaced = |number| HeartbeatAnswer {
         incarnation: if number == 0 {
             incarnation(7)
@@ -215,7 +216,7 @@ fn new_incarnation_waits_for_all_voting_nodes() {
     client.now = client.now + SECOND;
     let one_silent = client.beat([new(), answer(1)]);
     assert_eq!(rejection(&one_silent[0].1, client.now), Some("unregistered"));
-    // After more than a period, the silent node has no votes that count.
+    // Once the silent node has missed heartbeats for too long, its votes do not count, so its reply is not needed.
     client.now = client.now + PERIOD;
     let still_silent = client.beat([new(), answer(1)]);
     assert_eq!(rejection(&still_silent[0].1, client.now), None);
@@ -249,10 +250,10 @@ fn lost_registration_reveals_a_rollback() {
     };
     assert!(remembers(0, 0, 1_000));
     assert!(remembers(0, 1_000, 2_000));
-    // The data was rolled back to before the last registration.
+    // The node reports an older entry than the one written last, so its data has gone back in time.
     assert!(!remembers(0, 1_000, 3_000));
-    // The registration of 3 s has expired by then.
+    // The entry that was written at 3 s has expired by 13 s, so it may be missing.
     assert!(remembers(0, 0, 13_000));
-    // Nothing was registered on another incarnation.
+    // A server with another data ID (incarnation) never had this client's entry.
     assert!(remembers(7, 0, 14_000));
 }

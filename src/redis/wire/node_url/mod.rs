@@ -82,7 +82,8 @@ fn parse(text: &str) -> Result<NodeUrl, String> {
     })
 }
 
-/// Removes the parameter `restart_guard`, which is valid with every scheme, and returns its value.
+/// Removes the parameter `restart_guard` (whether a restarted node waits before it grants locks), and returns its value.
+/// The parameter is valid with every scheme.
 fn take_restart_guard(url: &mut Url) -> Result<Option<bool>, String> {
     // Split the raw query, so that the other parameters keep their exact bytes: decoding turns '+' into a space, which
     // is wrong for a sentinel's password.
