@@ -138,7 +138,7 @@ impl fmt::Display for LossReason {
             }
             LossReason::Gone(votes) => write!(
                 f,
-                "its key is gone from too many nodes (deleted, evicted, or lost in a restart): {votes}"
+                "its key is gone from too many nodes (expired, deleted, evicted, or lost in a restart): {votes}"
             ),
             LossReason::Suspended { slept } => {
                 write!(

@@ -30,7 +30,8 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     /// * **Lateness.** The node rejects an acquire that it would execute later than `budget` from now.
     /// * A node that is known to be unreachable fails at once, with [`Fault::Disconnected`] or a more specific fault.
     ///
-    /// Called within a tokio runtime.
+    /// Called within a tokio runtime. A renewal calls it while the lease is locked, so it must return promptly, and must not use the
+    /// lease or its handles. The returned future has no such limits.
     fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>>;
 
     /// Holds requests back until the returned value is dropped, and then sends them together. `None` if the node cannot batch.

@@ -241,7 +241,7 @@ fn judge_slot(DiscoveryFacts { count, failures }: &DiscoveryFacts, server: &Serv
         findings.push(Finding::warning(
             "too_few_shards",
             seen,
-            "use three shards or more; with one, give --acknowledged-by",
+            "use three shards or more; with a single shard, pass --acknowledged-by 1, so that each lock waits for a replica",
         ));
     }
     if server.needs_full_coverage {

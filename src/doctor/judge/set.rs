@@ -213,7 +213,7 @@ fn locks_without_expiry(facts: &SetFacts) -> Vec<Finding> {
         findings.push(Finding::warning("lock_without_expiry", seen, advice));
     }
     if facts.without_expiry.is_partial {
-        let advice = "`quorlock locks --leaked` looks at all of them";
+        let advice = "run `quorlock locks --leaked`, which checks every lock for a key that never expires";
         findings.push(Finding::unknown("some locks", "there are too many", advice));
     }
     findings.extend(unchecked(

@@ -54,6 +54,13 @@ impl PendingDelete {
     }
 }
 
+impl Drop for PendingDelete {
+    /// A deletion that is never sent, for example because its key has expired, must not hold the next waiter back.
+    fn drop(&mut self) {
+        self.unblock_waiter();
+    }
+}
+
 /// Describes the requests that may still set a key, to decide whether a deletion was executed after all of them.
 #[derive(Clone, Copy)]
 pub(super) struct DeleteHorizon {
@@ -122,5 +129,42 @@ impl UnconfirmedGuard {
 impl Drop for UnconfirmedGuard {
     fn drop(&mut self) {
         lock(&self.unconfirmed).remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+    use super::*;
+    use crate::node::{Operation, ReleaseNotice};
+
+    #[derive(Default)]
+    struct Waiters(AtomicBool);
+
+    impl ReleaseObserver for Waiters {
+        fn notice(&self) -> ReleaseNotice {
+            unreachable!()
+        }
+
+        fn freed(&self) {
+            self.0.store(true, Relaxed);
+        }
+
+        fn notified(&self) {}
+    }
+
+    #[test]
+    fn discarded_deletion_unblocks_the_waiter() {
+        let waiters = Arc::new(Waiters::default());
+        drop(PendingDelete {
+            request: Arc::new(Operation::CheckIncarnation.into_request("job".into())),
+            in_flight: None,
+            latch: Some(FreedLatch::new(waiters.clone(), 1)),
+            observer: None,
+            expired_at: Instant::now(),
+            horizon: DeleteHorizon::now(),
+        });
+        assert!(waiters.0.load(Relaxed));
     }
 }

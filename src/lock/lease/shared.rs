@@ -260,10 +260,11 @@ impl SharedLease {
     /// Marks the lease as lost and reports the loss, unless the lease has ended already.
     pub(super) fn lose(&self, reason: LossReason) {
         let span = self.span();
-        if !self.lock().lose(reason.clone()) {
+        let mut state = self.lock();
+        if !state.lose(reason.clone()) {
             return;
         }
-        self.announce_end();
+        self.announce_end(state);
         let (resource, kind, held_ms) = (&*self.resource, reason.kind(), self.held_ms());
         metrics::lost(self.label, kind);
         span.in_scope(|| tracing::warn!(target: LOG_TARGET, resource, reason = kind, held_ms, cause = %reason, "lease lost"));
@@ -284,14 +285,19 @@ impl SharedLease {
     /// Ends the lease on behalf of its owner, and returns the guard that owns its keys (claim). Dropping the claim deletes them.
     pub(super) fn give_up(&self) -> GivenUp<Box<Claim>> {
         self.expire_if_due();
-        let given_up = self.lock().give_up();
+        let mut state = self.lock();
+        let given_up = state.give_up();
         if matches!(given_up, GivenUp::Held(_)) {
-            self.announce_end();
+            self.announce_end(state);
         }
         given_up
     }
 
-    fn announce_end(&self) {
+    /// Unlocks the state of a lease that has just ended, and then wakes its waiters and updates the metrics.
+    fn announce_end(&self, mut state: MutexGuard<'_, State>) {
+        let counters = state.take_counters();
+        drop(state);
+        drop(counters);
         self.changes.add();
         metrics::hold_ended(self.label, self.now().since(self.started));
     }

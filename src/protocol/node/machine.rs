@@ -13,10 +13,12 @@
 //! BackingOff <---------------+  connection broken or hung, or the server has changed
 //! ```
 //!
+//! `Stopped` can follow any phase, and is final.
+//!
 //! Being connected is not enough to vote. A server that restarts, or a replica that is promoted, may lack locks that are still held.
-//! So each server's data carries an *incarnation*, a random ID that changes whenever keys may have been lost. A node votes only while
-//! a recent heartbeat has *admitted* its incarnation: the heartbeat registers the client on the nodes, and checks that no other client
-//! relies on different servers.
+//! So each server stores an *incarnation*, a random ID that changes whenever its keys may have been lost. A node votes only while a
+//! recent heartbeat has *admitted* its incarnation. The heartbeat stores the client's node list on the servers, and checks that no other
+//! client sees a different incarnation at the same address. An admission lasts one *heartbeat period*, 5 s by default.
 //!
 //! # A fail-over, step by step
 //!
@@ -28,14 +30,18 @@
 //!    * a majority names the new master ([`Event::MasterChanged`]);
 //!    * the client is partitioned from the majority, together with the old master. Heartbeats fail ([`Event::HeartbeatFailed`]), and
 //!      the admission expires. So the old master stops voting within one heartbeat period, although it still accepts writes.
-//! 3. In each case the machine ends in `disconnect`. Requests fail fast, and the other nodes decide without this one.
-//! 4. After a back-off, [`Action::Connect`] looks up the master that a majority names, connects, and probes it. Attempts fail until
-//!    there is such a majority. The probe finds a promoted server, and gives it a new incarnation (G3).
+//! 3. The machine ends in `disconnect`: requests fail fast, and the other nodes decide without this one. Only a hung connection may skip
+//!    this step, if its replacement reaches the new master first.
+//! 4. [`Action::Connect`] looks up the master that a majority names, connects, and probes it. Attempts fail, with a back-off, until there
+//!    is such a majority. The replicated incarnation names the old master's `run_id`, so the probe writes a new incarnation (G3).
 //! 5. `use_connection` sees the new incarnation. It discards the old admission, and raises [`NodeMachine::epoch`], which voids the old
 //!    master's votes in attempts that are still being counted (M7). It then asks for a heartbeat.
-//! 6. That heartbeat admits the new incarnation, and the node is up. The admission carries the restart guard: the new master may have
-//!    missed locks, so it grants no new ones until the longest TTL plus one heartbeat period has passed. By then, every lock of the old
-//!    master has expired. Renewals of held leases count sooner, after one heartbeat period (M2).
+//! 6. That heartbeat admits the new incarnation, and the node is up. The admission carries the *restart guard*, which the lock script
+//!    enforces by the server's clock: no new locks for one heartbeat period plus the longest allowed TTL, 35 s by default. By then, every
+//!    client has left the old master, and every lock that it granted has expired (M2).
+//! 7. Renewals count sooner, after one heartbeat period. They are safe because no other client can get the lock during the guard.
+//!
+//! Marks such as (G2) name the rules in `docs/design/`.
 
 use super::admission::Admission;
 use super::event::{Action, ConnectionId, Event, Notice, Probed};
@@ -471,11 +477,11 @@ impl NodeMachine {
     /// Records that the probe results of a connection are outdated (R1).
     fn mark_stale(&mut self, id: ConnectionId, fault: Fault) {
         match &mut self.phase {
-            Phase::Connected(connection) if connection.probed.id == id => {
-                // A migrating slot is the more helpful explanation, so a later event does not replace it.
-                if connection.stale != Some(Fault::slot_moving()) {
-                    connection.stale = Some(fault);
-                }
+            // A migrating slot is the more helpful explanation, so a later event does not replace it.
+            Phase::Connected(connection)
+                if connection.probed.id == id && connection.stale != Some(Fault::slot_moving()) =>
+            {
+                connection.stale = Some(fault);
             }
             Phase::Connecting(offline) | Phase::BackingOff(offline, _)
                 if offline.reusable_probe == Some(id) =>

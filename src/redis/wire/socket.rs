@@ -350,7 +350,7 @@ async fn start_tls_if_configured(config: &Config, _: &Server, stream: TcpStream)
     // Another crate may have enabled fred's TLS, so `config` can ask for TLS although this build cannot provide it.
     // Fail rather than send a password in plain text.
     if config.uses_tls() {
-        return Err(Fault::disconnected(super::node_url::NEEDS_TLS.into()));
+        return Err(Fault::disconnected(super::node_url::NEEDS_TLS));
     }
     Ok(Box::new(stream))
 }

@@ -176,7 +176,7 @@ impl Testbed {
         }
         for server in servers {
             if let Err(error) = server.end() {
-                tracing::warn!(target: LOG_TARGET, %error, "a testbed server could not be ended properly");
+                tracing::warn!(target: LOG_TARGET, %error, "a testbed server could not be stopped, and may still be running");
             }
         }
         self.background = None; // stops the proxies, and any server that is still starting

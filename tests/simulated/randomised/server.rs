@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorlock::simulation::lock_script::{self, Announcement, Exchange, Incarnation as Target};
 use quorlock::simulation::{Action, OwnerToken, Reply};
 
-use crate::node_model::{self, Keyspace, Snapshot, change};
+use crate::node_model::{self, Keyspace, Snapshot, change, owners};
 use crate::randomised::connections::{Answer, Call, Probe};
 use crate::randomised::incarnation::{Continuity, Durability, IncarnationId, Process, Record};
 use crate::randomised::plan::Plan;
@@ -298,15 +298,4 @@ impl Server {
             self.kept.pop_front();
         }
     }
-}
-
-/// Returns the owner of a lock's key, or the owners of its group's entries that have not expired at `micros`.
-fn owners(value: &str, micros: i64) -> impl Iterator<Item = OwnerToken> {
-    value.split(' ').filter_map(move |entry| {
-        let (owner, rest) = entry.split_at_checked(36)?;
-        let expires = rest
-            .rsplit_once(':')
-            .and_then(|(_, millis)| millis.parse::<i64>().ok());
-        OwnerToken::from_value(owner).filter(|_| expires.is_none_or(|expires| expires >= micros / 1_000))
-    })
 }

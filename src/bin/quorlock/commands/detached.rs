@@ -178,7 +178,9 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
     })?;
     let validity = lease.remaining();
     if lease.detach().is_none() {
-        return Err(lease_lost("the lease ended before it was extended"));
+        return Err(lease_lost(
+            "the lease expired or was lost before it could be extended: stop the work, and acquire the lock again",
+        ));
     }
     let printed = out::print(
         report,

@@ -122,7 +122,10 @@ impl Keys {
     /// The lease may have been released, and a promoted replica may have missed that release. The request carries the longest TTL
     /// in use (guard window): a newly promoted server confirms no attach for that long, by when a stale key has expired (G6).
     pub(crate) fn extend_detached(&mut self, settings: &LockSettings) -> Round {
-        self.send_extension(settings, settings.node_budget, settings.guard)
+        let round = self.send_extension(settings, settings.node_budget, settings.guard);
+        // The lease's minimum hold counts from this request, so the keys must use the same origin.
+        self.started = round.started;
+        round
     }
 
     fn send_extension(

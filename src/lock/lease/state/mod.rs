@@ -45,6 +45,8 @@ pub(super) trait NodeView: Clone {
 /// No method drops a `K`, because that sends requests. The keys are returned to the caller, who drops them after unlocking.
 pub(super) struct LeaseState<K, V> {
     phase: Phase<K>,
+    /// Taken out when the lease ends.
+    counters: Option<HeldCounters>,
     /// The number of `Lease` values that own the lock. It exceeds 1 if a scope acquires the same resource again (S1).
     owners: usize,
     settings: LockSettings,
@@ -72,7 +74,6 @@ pub(super) struct LeaseState<K, V> {
 enum Phase<K> {
     Held {
         keys: K,
-        _counters: HeldCounters,
     },
     /// The remaining keys stay until the owner gives the lease up. They keep the next holder out while the work is stopping (E6).
     Lost {
@@ -140,10 +141,8 @@ impl<K, V: NodeView> LeaseState<K, V> {
     ) -> Self {
         let deadline = started + settings.first_validity();
         LeaseState {
-            phase: Phase::Held {
-                keys,
-                _counters: counters,
-            },
+            phase: Phase::Held { keys },
+            counters: Some(counters),
             owners: 1,
             settings,
             started,
@@ -287,7 +286,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
     /// passed.
     pub(super) fn keys_if_held(&mut self, now: Moment) -> Option<&mut K> {
         match &mut self.phase {
-            Phase::Held { keys, .. } if now < self.deadline => Some(keys),
+            Phase::Held { keys } if now < self.deadline => Some(keys),
             _ => None,
         }
     }
@@ -401,7 +400,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
     /// Returns the keys of a held or lost lease, unless they have been taken.
     pub(super) fn keys(&self) -> Option<&K> {
         match &self.phase {
-            Phase::Held { keys, .. } => Some(keys),
+            Phase::Held { keys } => Some(keys),
             Phase::Lost { keys, .. } => keys.as_ref(),
             Phase::Released => None,
         }
@@ -427,6 +426,15 @@ impl<K, V: NodeView> LeaseState<K, V> {
         self.take_lost_keys().map_or(GivenUp::NoKeys, GivenUp::Lost)
     }
 
+    /// Takes the counters once the lease has ended. Dropping them calls the user's metrics recorder, so the caller unlocks first.
+    pub(super) fn take_counters(&mut self) -> Option<HeldCounters> {
+        if self.has_ended() {
+            self.counters.take()
+        } else {
+            None
+        }
+    }
+
     /// Takes the remaining keys of a lost lease.
     pub(super) fn take_lost_keys(&mut self) -> Option<K> {
         match &mut self.phase {
@@ -438,7 +446,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
     /// Goes from `Held` to `Released`, and returns the keys. In any other phase, changes nothing.
     fn end_hold(&mut self) -> Option<K> {
         match mem::replace(&mut self.phase, Phase::Released) {
-            Phase::Held { keys, .. } => Some(keys),
+            Phase::Held { keys } => Some(keys),
             ended => {
                 self.phase = ended;
                 None

@@ -152,8 +152,11 @@ fn held_until_deadline() {
 #[test]
 fn release_returns_keys_once() {
     let mut lease = Fixture::new();
-    assert_eq!(lease.clock.leases(), 1);
+    assert!(lease.state.take_counters().is_none());
     assert_eq!(lease.state.give_up(), GivenUp::Held(KEYS));
+    // The counters must not be dropped while the caller holds the mutex.
+    assert_eq!(lease.clock.leases(), 1);
+    drop(lease.state.take_counters());
     assert_eq!(lease.clock.leases(), 0);
     assert_eq!(lease.state.give_up(), GivenUp::NoKeys);
     assert!(lease.state.has_ended());
@@ -169,6 +172,8 @@ fn release_returns_keys_once() {
 fn loss_keeps_keys_until_given_up() {
     let mut lease = Fixture::new();
     assert!(lease.state.lose(EXPIRED));
+    assert_eq!(lease.clock.leases(), 1);
+    drop(lease.state.take_counters());
     assert_eq!(lease.clock.leases(), 0);
     assert!(!lease.state.lose(LossReason::MaxHold));
     assert_eq!(lease.state.keys(), Some(&KEYS));

@@ -101,7 +101,7 @@ pub enum Fault {
     /// The server at this address was restarted, flushed or replaced, and another client may still rely on its previous
     /// data. Until that client's registration on the nodes expires, this node neither grants nor renews locks.
     #[error("another client may rely on what was stored here before the server was restarted, emptied or swapped for \
-         another server: the node grants no locks for another {} at least{}", seconds(*remaining), long_wait_advice(*remaining))]
+         another server: the node grants no locks for another {} at least (restart guard){}", seconds(*remaining), long_wait_advice(*remaining))]
     Replaced {
         /// The time until the other client's registration ends, unless it is renewed.
         remaining: Duration,

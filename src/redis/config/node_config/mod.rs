@@ -380,7 +380,7 @@ impl NodeConfig {
         if let Some(options) = self.tls.clone() {
             let read = on_a_thread(move || options.connector()).await;
             let connector = read.and_then(|read| read.map_err(|error| error.to_string()));
-            let connector = connector.map_err(|reason| Fault::disconnected(reason))?;
+            let connector = connector.map_err(Fault::disconnected)?;
             config.tls = Some(connector.into());
         }
         if let (Some(name), ServerConfig::Centralized { server }) = (&self.server_name, &mut config.server) {

@@ -93,7 +93,7 @@ fn take_restart_guard(url: &mut Url) -> Result<Option<bool>, String> {
     for parameter in query.split('&') {
         // After a second '?', the parameter would silently become part of the previous value, which may be a password.
         if parameter.contains("?restart_guard=") {
-            return Err("it has a second '?'; write &restart_guard= behind another parameter".into());
+            return Err("it has a second '?'; write &restart_guard= after another parameter".into());
         }
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         if name != "restart_guard" {
