@@ -56,7 +56,7 @@ pub enum Error {
     /// A lease was not extended.
     #[error(transparent)]
     Extend(ExtendError),
-    /// A detached lease was not attached.
+    /// A lease that was handed over by its handle (a detached lease) could not be resumed.
     #[error(transparent)]
     Attach(AttachError),
     /// The nodes could not report or record whether scheduled work is done.
@@ -77,10 +77,10 @@ pub enum Error {
     /// A string is not a valid handle of a detached lease.
     #[error(transparent)]
     NotAHandle(#[from] NotAHandle),
-    /// The nodes could not be declared new, so their restart guard was not ended.
+    /// The nodes could not be declared new, so they still wait as after a restart before they grant locks.
     #[error(transparent)]
     Init(#[from] InitError),
-    /// The guard window was not stored.
+    /// The limit on all clients' TTLs (guard window) was not stored on the nodes.
     #[error(transparent)]
     Window(#[from] WindowError),
     /// The set of nodes was not changed.

@@ -22,31 +22,34 @@ use crate::sys::timer::{sleep_until, timeout};
 /// since the read.
 const MAX_SWAP_ATTEMPTS: u32 = 4;
 
-/// The proposer's settings for the restart guard, and its timeout.
+/// The proposer's timeout, and its settings for how long a restarted node grants no locks (restart guard).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Times {
-    /// The proposer's own guard window plus the heartbeat period.
+    /// The longest TTL that the proposer's settings allow (guard window), plus the time in which every client notices a
+    /// restart (heartbeat period).
     pub(crate) window: Duration,
-    /// Whether the user has set the guard window. A default window yields to the one that the nodes store.
+    /// Whether the user has set the longest allowed TTL (guard window). If not, a value stored on the nodes takes
+    /// precedence.
     pub(crate) is_window_set: bool,
-    /// Whether the restart guard is on.
+    /// Whether a restarted node must wait until the locks that it may have lost have expired (restart guard).
     pub(crate) is_guarded: bool,
     /// The timeout for one request to a node, and also for the retries of a failed step.
     pub(crate) timeout: Duration,
 }
 
-/// The connections to the nodes of a change, and the latest view found on them.
+/// The connections to the nodes of a change, and the latest version of the node list (view) found on them.
 pub(crate) struct Acceptors {
-    /// The latest view that is known to be decided.
+    /// The latest version of the node list that the nodes are known to have agreed on.
     pub(super) view: Arc<AgreedView>,
     pub(super) times: Times,
     pub(super) prefix: Arc<str>,
-    /// Whether the user has asked for force. [`Survey::may_force`] is whether force takes effect.
+    /// Whether the user has asked to go on without a quorum (force). [`Survey::may_force`] is whether that takes
+    /// effect.
     pub(super) is_forced: bool,
-    /// The configured node list, as a view of version 0.
+    /// The node list from the proposer's configuration, which counts as version 0.
     own_list: Arc<AgreedView>,
-    /// Every address that the proposer has connected to. Removed nodes stay connected, so that the new view can be
-    /// installed on them, too.
+    /// Every address that the proposer has connected to. Removed nodes stay connected, so that the new node list can be
+    /// stored on them, too.
     addresses: Vec<Arc<str>>,
     nodes: Vec<Arc<dyn Node>>,
     connector: Arc<dyn Connector>,
@@ -75,7 +78,7 @@ impl Acceptors {
         }
     }
 
-    /// Connects to the nodes of the current view and to `others`. Returns all their addresses, sorted and without
+    /// Connects to the nodes of the current node list and to `others`. Returns all their addresses, sorted and without
     /// duplicates.
     fn connect_with(&mut self, others: &[Arc<str>]) -> Vec<Arc<str>> {
         let mut addresses = [&self.view.addresses(), others].concat();
@@ -90,8 +93,8 @@ impl Acceptors {
         addresses
     }
 
-    /// Reads the nodes of the current view, and the `candidates` for joining. If they store a later view of this node
-    /// set, adopts that view and reads again.
+    /// Reads the current nodes, and the `candidates` for joining. If they store a later version of this set's node list
+    /// (view), adopts that version and reads again.
     pub(super) async fn survey(&mut self, candidates: &[Arc<str>]) -> Survey {
         loop {
             let in_view = self.view.addresses();
@@ -117,7 +120,7 @@ impl Acceptors {
         self.update(self.addresses.clone(), |_| None).await
     }
 
-    /// Adopts a decided view, and installs it on its nodes and on the nodes of the previous view (N5).
+    /// Adopts a newly agreed node list (view), and stores it on its own nodes and on those of the previous list (N5).
     ///
     /// With force, it also overwrites the view on a node that has been removed from another node set (N14). And it
     /// updates the nodes that were removed from this set earlier, which would otherwise redirect clients to the lost
@@ -141,8 +144,8 @@ impl Acceptors {
         .await
     }
 
-    /// Returns whether force takes effect. It does not while the proposer lacks the URL of a node in the view, because
-    /// that node may be alive.
+    /// Returns whether a step may go on without a quorum, as the user has asked (force). It may not while the proposer
+    /// lacks the URL of a listed node, because that node may be alive.
     pub(super) fn may_force(&self) -> bool {
         self.is_forced && self.has_all_urls()
     }
@@ -165,8 +168,8 @@ impl Acceptors {
             .flatten()
             .filter_map(|snapshot| snapshot.agreement.window);
         let stored = stored.reduce(Window::strictest);
-        // Clients register their windows on the nodes, but the nodes may have lost a holder's registration. The stored
-        // window bounds all leases even then.
+        // Each client announces its longest TTL on the nodes, but the nodes may have lost that entry. The TTL limit
+        // that is stored for all clients (guard window) bounds every lease even then.
         let stored_bound = stored.map(|stored| stored.longest + heartbeat_period(stored.longest));
         let own_bound = (self.times.is_window_set || stored.is_none()).then_some(self.times.window);
         Survey {
@@ -202,7 +205,7 @@ impl Acceptors {
         Ok(snapshot)
     }
 
-    /// Returns a node's state, after applying `swap` if there is one.
+    /// Returns a node's state, after applying the compare-and-set `swap` if there is one.
     async fn read(&self, address: &Arc<str>, swap: Option<Swap>) -> Result<NodeSnapshot, Fault> {
         let agreement = self
             .with_timeout(self.node(address)?.admin().agreement(swap))

@@ -12,7 +12,7 @@ use crate::protocol::quorum::quorum;
 use crate::protocol::set::acceptor::{Acceptor, possibly_decided};
 use crate::protocol::set::agreed_view::AgreedView;
 
-/// Runs one ballot, and returns the decided successor of the surveyed view. That is `proposal`, unless an earlier
+/// Runs one Paxos ballot, and returns the next version of the node list (view). That is `proposal`, unless an earlier
 /// proposal may have been decided, which Paxos must then adopt.
 pub(super) async fn decide(
     acceptors: &Acceptors,
@@ -37,7 +37,7 @@ pub(super) async fn decide(
         return Err(ChangeError::OtherChange(next));
     }
 
-    // Phase 2: have the view accepted.
+    // Paxos phase 2: ask the nodes to accept the next node list.
     let accepts = acceptors
         .update(view.members(), |snapshot| {
             snapshot.acceptor.accept(view, ballot, &next)

@@ -23,7 +23,8 @@ pub enum ChangeError {
         /// The nodes that did not take part, and why.
         faults: Vec<(Arc<str>, Fault)>,
     },
-    /// A node that is to be added or pinned does not answer, or may not vote.
+    /// A node does not answer, or may not vote. It was to be added, or to be pinned (excluded from the set if it loses
+    /// its data).
     #[error("{node} cannot be made a member: {fault}")]
     Unavailable {
         /// The node's address.
@@ -38,7 +39,7 @@ pub enum ChangeError {
     OtherSet {
         /// The node's address.
         node: Arc<str>,
-        /// The view that it stores.
+        /// The other set's node list, which the node still stores.
         view: Arc<AgreedView>,
     },
     /// Running clients use this node with a node list that differs from the current members.
@@ -59,8 +60,8 @@ pub enum ChangeError {
     /// Concurrent proposers kept pre-empting this one with higher ballots.
     #[error("other processes are changing the set at the same time: stop them, and try again")]
     Outbid,
-    /// A node has a fencing counter or a completion mark in a format that this version can neither copy nor safely
-    /// overwrite.
+    /// A node has a fencing counter, or a key that records a finished scheduled job (completion mark), in a format that
+    /// this version can neither copy nor safely overwrite.
     #[error("the change was not finished, because of {node}: {fault}")]
     UnknownFormat {
         /// The node's address.
@@ -68,8 +69,8 @@ pub enum ChangeError {
         /// A [`Fault::UnknownFormat`].
         fault: Fault,
     },
-    /// A node answers, but its completion marks cannot be read. A forced step stops, because the node may have their
-    /// last copy.
+    /// A node answers, but its records of finished scheduled jobs (completion marks) cannot be read. A forced step
+    /// stops, because the node may have their last copy, and the jobs could run again.
     #[error(
         "the marks of {node} cannot be copied: {fault}; fix that, or stop the node to go on without them"
     )]

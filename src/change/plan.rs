@@ -18,17 +18,18 @@ use crate::protocol::set::agreed_view::{AgreedView, List, Member};
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Plan {
-    /// The present view, and the state of the old and the new nodes.
+    /// The present node list, and the state of the old and the new nodes.
     pub survey: Survey,
     /// The addresses of the new list.
     pub target: Vec<Arc<str>>,
-    /// Whether the new list is [pinned](AgreedView::is_pinned).
+    /// Whether the new list is [pinned](AgreedView::is_pinned): a node that loses its data then stays out until it is
+    /// added again.
     pub is_pinned: bool,
-    /// How long until the restart guard lets the change begin.
+    /// How long until the change can begin, because new or restarted nodes grant no locks at first (restart guard).
     pub guard_wait: Duration,
     /// How long an added node may still have keys from its last time in the set. This wait overlaps `guard_wait`.
     pub leftover_wait: Duration,
-    /// How long the change then waits for earlier leases.
+    /// How long the change waits, once it has begun, for earlier leases to expire or be renewed on the new nodes.
     pub lease_wait: Duration,
     /// Whether the change goes on without a quorum of the old nodes, by [force](super::Proposer::force).
     pub needs_force: bool,
@@ -81,7 +82,7 @@ impl Plan {
             survey.past_restart_guard(&member.address)
         })?;
         plan.guard_wait = added_wait.max(target_wait).max(members_wait);
-        // A replacement waits for leases twice: to abandon the stuck change, and to finish the new one.
+        // Replacing a stuck change waits for leases twice: to abandon that change, and to finish the new one.
         if plan.replaces_change {
             plan.lease_wait *= 2;
         }
@@ -92,7 +93,8 @@ impl Plan {
     pub fn is_done(&self) -> bool {
         let survey = &self.survey;
         let view = &survey.view;
-        // A pinned list with the same addresses still needs a change to admit a new incarnation.
+        // A pinned list excludes a node that has lost its data, and so has a new data ID (incarnation). Admitting that
+        // node again takes a change, even if the addresses stay the same.
         let has_same_incarnations = !self.is_pinned
             || self
                 .new_list()
@@ -113,17 +115,18 @@ impl Plan {
         snapshot.is_ok_and(|snapshot| snapshot.foreign_view(&self.survey.view).is_some())
     }
 
-    /// Returns whether the surveyed view is the joint view of this change.
+    /// Returns whether this change is already under way: the nodes store both the old and the new list.
     pub(super) fn has_begun(&self) -> bool {
         self.survey.view.target.is_some() && !self.replaces_change
     }
 
-    /// Returns whether the view has the planned list, or is changing to it.
+    /// Returns whether the node set that `view` describes has the planned nodes, or is changing to them.
     pub(super) fn is_destination_of(&self, view: &AgreedView) -> bool {
         view.destination().has_addresses(&self.target) && view.destination().is_pinned == self.is_pinned
     }
 
-    /// Returns the joint view that begins the change.
+    /// Returns the state that begins the change (joint view), in which a lock needs a quorum of both the old and the
+    /// new nodes.
     pub(super) fn joint_view(&self) -> AgreedView {
         let view = &self.survey.view;
         let members = if view.is_pinned() {
@@ -138,8 +141,8 @@ impl Plan {
         self.list(&self.target, self.is_pinned)
     }
 
-    /// Builds a list of `addresses` with the current incarnation of each node. An unreachable node keeps the
-    /// incarnation that the current view lists.
+    /// Builds a list of `addresses`, each with the random ID of the server's present data (incarnation). An unreachable
+    /// node keeps the ID that was recorded for it before.
     fn list(&self, addresses: &[Arc<str>], is_pinned: bool) -> List {
         List {
             nodes: addresses.iter().map(|address| self.member(address)).collect(),
@@ -159,8 +162,8 @@ impl Plan {
         }
     }
 
-    /// Checks that every added node is reachable, and that no client uses a node with another node list. Returns the
-    /// longest remaining restart guard among the added nodes.
+    /// Checks that every added node is reachable, and that no client uses a node with another node list. Returns how
+    /// long until all added nodes may grant locks, which a new node does not at first (restart guard).
     fn check_nodes(&self) -> Result<Duration, ChangeError> {
         let view = &self.survey.view;
         let mut wait = Duration::ZERO;
@@ -179,7 +182,8 @@ impl Plan {
             if is_added && let Err(Fault::OtherView(view)) = self.survey.available(&node) {
                 return Err(ChangeError::OtherSet { node, view });
             }
-            // Registrations of other lists matter only on a node without a view. A node with a view rejects those clients.
+            // Clients that announce another node list matter only on a node that stores no agreed list (view) yet. A
+            // node that stores an agreed list rejects their requests.
             let mut lists = snapshot.agreement.own_lists.into_iter();
             if snapshot.acceptor.view.is_none()
                 && let Some(list) = lists.find(|list| !view.members.has_addresses(list))
@@ -194,8 +198,8 @@ impl Plan {
     }
 }
 
-/// Returns how long until the restart guard lets a quorum of `list` pass the check `qualifies`. Fails if waiting does
-/// not help.
+/// Returns how long until a quorum of `list` passes the check `qualifies`, which a recently restarted node fails for a
+/// while (restart guard). Fails if waiting does not help.
 fn quorum_wait<'a>(
     list: &List,
     qualifies: impl Fn(&Member) -> Result<&'a NodeSnapshot, Fault>,

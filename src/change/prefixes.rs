@@ -13,7 +13,8 @@ use super::survey::Survey;
 use crate::node::Fault;
 use crate::options::RECORD_SUFFIX;
 
-/// Returns the other prefixes that have an incarnation record on a reachable node, and the nodes whose search failed.
+/// Returns the other key prefixes that clients have used on a reachable node, and the nodes whose search failed. Each
+/// such prefix has a `#node` key.
 ///
 /// This also searches the nodes that stay in the set: a node that is being removed may be dead, and the remaining nodes
 /// have the same prefixes.

@@ -24,8 +24,8 @@ use super::{ballot, prefixes, transfer};
 use crate::options::check_addresses;
 use crate::protocol::set::agreed_view::{AgreedView, List};
 
-/// Waits for leases and for the restart guard are stretched by this factor, because the clocks of the nodes may run
-/// slower than the local clock.
+/// Waits for leases to expire, and for restarted nodes to grant locks again, are stretched by this factor, because the
+/// clocks of the nodes may run slower than the local clock.
 const CLOCK_DRIFT_FACTOR: f64 = 1.02;
 
 /// Changes the set of nodes. Returned by [`RedlockBuilder::proposer`](crate::RedlockBuilder::proposer).
@@ -36,7 +36,8 @@ const CLOCK_DRIFT_FACTOR: f64 = 1.02;
 /// Each call may be dropped, and the process may be killed. Locks go on, and any proposer can finish or undo the change.
 pub struct Proposer {
     acceptors: Acceptors,
-    /// Whether the new list is pinned. `None` keeps the setting of the old list.
+    /// Whether a node of the new list stays excluded after it loses its data (pinned). `None` keeps the setting of the
+    /// old list.
     pins_new_list: Option<bool>,
     on_step: Box<dyn Fn(Step) + Send + Sync>,
 }
@@ -47,12 +48,12 @@ pub struct Proposer {
 pub enum Step {
     /// The proposer waits this long, until old keys have expired on nodes that join again.
     WaitsForLeftovers(Duration),
-    /// The proposer waits this long, until nodes are past their restart guard.
+    /// The proposer waits this long, until new or restarted nodes may grant locks (restart guard).
     WaitsForGuard(Duration),
-    /// This view was decided.
+    /// The nodes have agreed on this version of the node list.
     Decided(Arc<AgreedView>),
-    /// The proposer reads the old nodes' fencing counters, and copies the completion marks of scheduled work to the new
-    /// nodes.
+    /// The proposer reads the old nodes' fencing counters, and copies the keys that record finished scheduled jobs
+    /// (completion marks) to the new nodes.
     Transfers,
     /// The proposer waits this long, until each earlier lease has ended or is on the new nodes.
     WaitsForLeases(Duration),
@@ -67,7 +68,8 @@ impl Proposer {
         }
     }
 
-    /// Sets whether the new list is [pinned](AgreedView::is_pinned). Default: as the old list.
+    /// Sets whether the new list is [pinned](AgreedView::is_pinned), so that a node that loses its data stays out until
+    /// it is added again. Default: as the old list.
     #[must_use]
     pub fn pin(mut self, on: bool) -> Self {
         self.pins_new_list = Some(on);
@@ -78,9 +80,10 @@ impl Proposer {
     /// A forced change also replaces one that is stuck, and takes nodes that have left another set. Off by default.
     /// [`Survey::way_out`] tells which step is needed.
     ///
-    /// **Only for nodes that are lost for good**, old or new. If they still serve a client, or return with their data, a lock can
-    /// have two holders. Tokens rise only if the remaining nodes' clocks are not behind those of the lost ones. Completion marks
-    /// are copied from every node that answers; marks that only the lost nodes had are gone.
+    /// **Only for nodes that are lost for good**, old or new. If they still serve a client, or return with their data,
+    /// a lock can have two holders. Tokens rise only if the remaining nodes' clocks are not behind those of the lost
+    /// ones. The records of finished scheduled jobs (completion marks) are copied from every node that answers; marks
+    /// that only the lost nodes had are gone.
     #[must_use]
     pub fn force(mut self, on: bool) -> Self {
         self.acceptors.is_forced = on;
@@ -94,13 +97,14 @@ impl Proposer {
         self
     }
 
-    /// Reads the latest view, and the state of its nodes. Creates a node's incarnation record if there is none.
+    /// Reads the latest node list, and the state of its nodes. On a node that has none yet, stores the random ID by
+    /// which clients detect a loss of data.
     pub async fn survey(&mut self) -> Survey {
         self.acceptors.survey(&[]).await
     }
 
-    /// Checks a change to the nodes with these [addresses](crate::NodeConfig::name). Changes nothing, but starts the restart guard
-    /// of new nodes.
+    /// Checks a change to the nodes with these [addresses](crate::NodeConfig::name). Changes nothing, but starts the
+    /// wait that new nodes need before they grant locks (restart guard).
     ///
     /// # Errors
     /// [`ChangeError`] if the change cannot begin. A change to the same nodes that is under way is no error.
@@ -121,7 +125,7 @@ impl Proposer {
         Ok(plan)
     }
 
-    /// Begins the change, unless it has begun, and finishes it. Returns the new view.
+    /// Begins the change, unless it has begun, and finishes it. Returns the new node list.
     ///
     /// # Errors
     /// Those of [`begin`](Self::begin) and [`finish`](Self::finish).
@@ -130,13 +134,14 @@ impl Proposer {
         self.finish_from(view).await
     }
 
-    /// Begins the change, unless it has begun. Returns the joint view, or the final view if the change is finished.
+    /// Begins the change, unless it has begun. Returns the view with both the old and the new nodes, or with only the
+    /// new nodes if the change is finished.
     ///
     /// # Errors
     /// Those of [`plan`](Self::plan). [`ChangeError::OtherChange`] if another change was decided since the plan was made.
     pub async fn begin(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
-        // Use the plan's estimate instead of measuring again. A client with an outdated node list may keep renewing its
-        // registration on an added node, and the wait would never end.
+        // Use the plan's estimate instead of measuring again. A client with an outdated node list may keep announcing
+        // on an added node that it may hold leases there, and the wait would never end.
         let remaining = plan.leftover_wait.saturating_sub(plan.made_at.elapsed());
         if !remaining.is_zero() {
             (self.on_step)(Step::WaitsForLeftovers(remaining));
@@ -154,8 +159,9 @@ impl Proposer {
         }
     }
 
-    /// Finishes the change that is under way, if any. Waits for earlier leases in full, even if another proposer has waited already.
-    /// Returns the latest view, which is joint if the next change has begun since.
+    /// Finishes the change that is under way, if any. Waits for earlier leases in full, even if another proposer has
+    /// waited already. Returns the latest view, which has both an old and a new node list if the next change has begun
+    /// since.
     ///
     /// # Errors
     /// [`ChangeError::NoQuorum`], [`ChangeError::ClocksBehind`]; [`ChangeError::OtherChange`] if the change is undone meanwhile.
@@ -164,10 +170,11 @@ impl Proposer {
         self.finish_from(view).await
     }
 
-    /// Returns to the old nodes at once, if a change is under way. Needs none of the new nodes. Returns the view afterwards.
+    /// Returns to the old nodes at once, if a change is under way. Needs none of the new nodes. Returns the resulting
+    /// node list.
     ///
-    /// With [force](Self::force), it first copies the completion marks back and waits for leases, because the change may
-    /// already have been finished on the lost nodes.
+    /// With [force](Self::force), it first copies the records of finished scheduled jobs back and waits for leases,
+    /// because the change may already have been finished on the lost nodes.
     ///
     /// # Errors
     /// [`ChangeError::NoQuorum`]; [`ChangeError::OtherChange`] if the finish was proposed before.
@@ -181,8 +188,8 @@ impl Proposer {
         self.end(&view, &view.members, floor).await
     }
 
-    /// Returns the view that a finish or an undo starts from: the latest one. If a begin was proposed but not
-    /// completed, completes it first.
+    /// Returns the latest version of the node list, from which a finish or an undo starts. If the beginning of a change
+    /// was proposed but not completed, completes it first.
     async fn view_to_end(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.survey().await.view;
         match view.target {
@@ -191,8 +198,8 @@ impl Proposer {
         }
     }
 
-    /// Waits for the restart guard, and then proposes the joint view. Does nothing if the view has changed since `plan`
-    /// was made; the caller checks which change has won.
+    /// Waits until new or restarted nodes may grant locks, and then proposes to begin the change. Does nothing if the
+    /// stored node list has changed since `plan` was made; the caller checks which change has won.
     async fn try_begin(&mut self, plan: &Plan) -> Result<(), ChangeError> {
         loop {
             let survey = self.acceptors.survey(&plan.target).await;
@@ -213,12 +220,12 @@ impl Proposer {
         }
     }
 
-    /// Proposes the joint view of `plan`.
+    /// Proposes to begin the change of `plan`, after which a lock needs a quorum of both the old and the new nodes.
     async fn decide_begin(&mut self, plan: &Plan) -> Result<(), ChangeError> {
         let before = &plan.survey.view;
         let mut joint = plan.joint_view();
-        // The target of the replaced change appears in no later view. So this is the last chance to copy its completion
-        // marks, and to wait for its leases.
+        // The new nodes of the stuck change, which this one replaces, appear in no later node list. So this is the last
+        // chance to copy their records of finished scheduled jobs, and to wait for their leases.
         if plan.replaces_change {
             joint.floor = self.transfer_and_wait(before, joint.destination()).await?;
             if self.survey().await.view.id != before.id {
@@ -233,10 +240,10 @@ impl Proposer {
         self.end(&joint, joint.destination(), floor).await
     }
 
-    /// Copies the completion marks to `list`, and waits until all leases from before the `joint` view have ended. Does
-    /// neither if that change has ended already.
+    /// Copies the records of finished scheduled jobs to the nodes of `list`, and waits until all leases from before the
+    /// change `joint` began have ended. Does neither if that change has ended already.
     ///
-    /// Returns the floor for the next view: a lower bound for its fencing tokens.
+    /// Returns a lower bound for all fencing tokens after the change (floor).
     async fn transfer_and_wait(&mut self, joint: &Arc<AgreedView>, list: &List) -> Result<u64, ChangeError> {
         let mut retry_deadline = None;
         let mut floor = joint.floor;
@@ -245,8 +252,8 @@ impl Proposer {
                 (self.on_step)(Step::Transfers);
             }
             let survey = self.acceptors.install(joint.clone()).await;
-            // A node with the joint view rejects requests under earlier views, so their leases cannot be renewed from
-            // here on.
+            // A node that stores the change rejects requests made under earlier node lists, so from here on no lease
+            // can be renewed on the old nodes alone.
             let installed_at = Instant::now();
             match transfer::transfer(&self.acceptors, &survey, list).await {
                 Err(error) => self.back_off(error, &mut retry_deadline).await?,
@@ -265,16 +272,16 @@ impl Proposer {
         Ok(floor)
     }
 
-    /// Ends the change of `joint` by deciding `list`: its target for a finish, or its members for an undo. Fails if the
-    /// change has ended with the other list.
+    /// Ends the change `joint` by having the nodes agree on `list`: the new nodes for a finish, or the old ones for an
+    /// undo. Fails if the change has ended with the other list.
     async fn end(
         &mut self,
         joint: &AgreedView,
         list: &List,
         floor: u64,
     ) -> Result<Arc<AgreedView>, ChangeError> {
-        // No change is under way. Return without another survey, which might find a change that has just begun, and
-        // report its joint view as the result.
+        // No change is under way. Return without reading the nodes again, which might find a change that has just
+        // begun, and report that unfinished change as the result.
         if joint.target.is_none() {
             return Ok(joint.clone().into());
         }
@@ -283,7 +290,8 @@ impl Proposer {
             self.back_off(error, &mut retry_deadline).await?;
         }
         let view = self.complete_pending_step().await?;
-        // Two pinned lists can have the same addresses and differ only in their incarnations, so compare them in full.
+        // A pinned list also fixes the ID of each server's data (incarnation). Two such lists can differ in those IDs
+        // alone, so compare them in full.
         let is_reached = if view.is_pinned() || list.is_pinned {
             view.members == *list
         } else {
@@ -308,8 +316,8 @@ impl Proposer {
             .await
     }
 
-    /// Completes any step that a proposer left unfinished. Returns the latest view, once a quorum of its members stores
-    /// it.
+    /// Completes any step that a proposer left unfinished. Returns the latest version of the node list, once a quorum
+    /// of its members stores it.
     async fn complete_pending_step(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let mut retry_deadline = None;
         while let Err(error) = self.try_complete_pending_step().await {
@@ -334,12 +342,13 @@ impl Proposer {
         Ok(())
     }
 
-    /// Decides the successor of the current view, and installs it.
+    /// Decides the next version of the node list, and stores it on the nodes.
     async fn decide(&mut self, proposal: Arc<AgreedView>) -> Result<(), ChangeError> {
         let survey = self.acceptors.install(self.acceptors.view.clone()).await;
         let next = if survey.needs_force() {
-            // Force: no ballot is possible. The lost nodes may have decided the next version already, so skip that
-            // version. The forced view then supersedes theirs on any node that has it.
+            // Too many nodes are lost for a Paxos ballot, and the user has asked to go on by force. The lost nodes may
+            // have decided the next version of the node list already, so skip that version. The forced list then
+            // supersedes theirs on any node that has it.
             let floor = survey.proposed().map_or(0, |proposed| proposed.floor);
             proposal
                 .next(
@@ -351,9 +360,9 @@ impl Proposer {
                 .into()
         } else {
             if let Some(finish) = survey.proposed_finish() {
-                // An earlier proposer has proposed a finish, and Paxos obliges this ballot to adopt it. Copy the
-                // completion marks again, because the new nodes may have lost them since. A failed copy is ignored, as
-                // it cannot change the outcome.
+                // An earlier proposer has proposed to finish the change, and Paxos obliges this ballot to adopt that.
+                // Copy the records of finished scheduled jobs again, because the new nodes may have lost them since. A
+                // failed copy is ignored, as it cannot change the outcome.
                 let _ = transfer::transfer(&self.acceptors, &survey, &finish.members).await;
             }
             ballot::decide(&self.acceptors, &survey, proposal).await?

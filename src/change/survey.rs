@@ -22,14 +22,14 @@ use crate::protocol::set::restart_guard::Window;
 pub(super) struct NodeSnapshot {
     pub(super) address: Arc<str>,
     /// The node's reply: its incarnation (a random ID that changes whenever the server may have lost its keys), its
-    /// clock and its registrations.
+    /// clock, and the node lists that clients have announced on it.
     pub(super) agreement: Agreement,
     /// The node's Paxos state, decoded from `agreement.state`.
     pub(super) acceptor: Acceptor,
 }
 
 impl NodeSnapshot {
-    /// Returns the view that this node stores, if that view belongs to another node set than `own_view`.
+    /// Returns the node list that this node stores, if that list belongs to another node set than `own_view`.
     pub(super) fn foreign_view(&self, own_view: &AgreedView) -> Option<&Arc<AgreedView>> {
         self.acceptor
             .view
@@ -37,8 +37,8 @@ impl NodeSnapshot {
             .filter(|stored| !stored.is_of_same_set(own_view))
     }
 
-    /// Returns whether this node has been removed from another node set: it stores a view of that set, and the view
-    /// lists neither its address nor its incarnation.
+    /// Returns whether this node has been removed from another node set: it stores a node list of that set, and the
+    /// list has neither its address nor the ID of its data (incarnation).
     pub(super) fn has_left_foreign_set(&self, own_view: &AgreedView) -> bool {
         self.foreign_view(own_view).is_some_and(|stored| {
             let mut listed = stored.members.nodes.iter().chain(&stored.destination().nodes);
@@ -54,16 +54,18 @@ impl NodeSnapshot {
 pub struct Survey {
     pub(super) view: Arc<AgreedView>,
     pub(super) snapshots: BTreeMap<Arc<str>, Result<NodeSnapshot, Fault>>,
-    /// The longest possible lease according to the settings: the guard window plus the heartbeat period.
+    /// The longest possible lease according to the settings: the longest allowed TTL (guard window), plus the time in
+    /// which every client notices a restart (heartbeat period).
     pub(super) window: Duration,
-    /// Whether the proposer has the restart guard on.
+    /// Whether the proposer waits for a restarted node until the locks that the node may have lost have expired
+    /// (restart guard).
     pub(super) is_guarded: bool,
-    /// The guard window that the nodes store, if any (M8).
+    /// The limit on all clients' TTLs (guard window) that the nodes store, if any (M8).
     pub(super) stored_window: Option<Window>,
-    /// Whether the proposer is allowed to connect to every node of the view.
+    /// Whether the proposer is allowed to connect to every node of the stored node list.
     pub(super) has_all_urls: bool,
-    /// Whether the user has asked for force, and `has_all_urls` holds. A node that the proposer cannot even try may be
-    /// alive, so force has no effect then (N15).
+    /// Whether the user has asked to go on without a quorum (force), and `has_all_urls` holds. A node that the proposer
+    /// cannot even try may be alive, so force has no effect then (N15).
     pub(super) may_force: bool,
 }
 
@@ -73,20 +75,20 @@ pub struct Survey {
 pub struct SurveyedNode {
     /// The node's address.
     pub address: Arc<str>,
-    /// The version of the view that it stores; 0 if it stores none. `None` if it did not answer.
+    /// The version of the node list that the node stores; 0 if it stores none. `None` if it did not answer.
     pub version: Option<u64>,
     /// Why the node grants no locks. `None` if nothing is known to prevent that.
     pub fault: Option<Fault>,
 }
 
 impl Survey {
-    /// Returns the latest view that was found.
+    /// Returns the latest version of the node list that was found.
     pub fn view(&self) -> &Arc<AgreedView> {
         &self.view
     }
 
-    /// Returns a view that was proposed, and may have been decided: the next step of any change completes it. `None` if the
-    /// answers show none.
+    /// Returns a node list that was proposed, and may have been decided: the next step of any change completes it.
+    /// `None` if the answers show none.
     pub fn proposed(&self) -> Option<Arc<AgreedView>> {
         let deciders = self
             .view
@@ -111,7 +113,7 @@ impl Survey {
     }
 
     fn describe(&self, address: &Arc<str>) -> SurveyedNode {
-        // A pinned view excludes a node whose incarnation differs from the listed one.
+        // A pinned node list excludes a node that has lost its data since it was listed.
         let excluded = match self.view.destination().find(address) {
             Some(member) if self.view.is_pinned() => self.same_incarnation(member).err(),
             _ => None,
@@ -147,8 +149,8 @@ impl Survey {
         }
     }
 
-    /// Returns an upper bound for the remaining time of every lease on these nodes: the guard window plus the heartbeat
-    /// period, or longer if a client has registered a longer window.
+    /// Returns an upper bound for the remaining time of every lease on these nodes. It follows from the configured TTL
+    /// limit (guard window), or from a longer limit that a client has announced on the nodes.
     pub(super) fn longest_lease(&self) -> Duration {
         let registered = self
             .snapshots
@@ -158,8 +160,8 @@ impl Survey {
         registered.fold(self.window, Duration::max).min(2 * MAX_TTL)
     }
 
-    /// Returns how long the surveyed nodes outside the view may still have lock keys from an earlier membership.
-    /// Releases are not sent to such nodes, so their keys stay until they expire (N9).
+    /// Returns how long the surveyed nodes outside the current node list may still have lock keys from an earlier
+    /// membership. Releases are not sent to such nodes, so their keys stay until they expire (N9).
     pub(super) fn longest_leftover(&self) -> Duration {
         let in_view = self.view.addresses();
         let outside = self
@@ -182,7 +184,8 @@ impl Survey {
         }
     }
 
-    /// Returns a member's snapshot, if the node still has the incarnation that the view lists, and so has lost no data.
+    /// Returns a member's snapshot, if the random ID of the node's data (incarnation) is still the listed one, which
+    /// shows that the node has lost no data.
     pub(super) fn same_incarnation(&self, member: &Member) -> Result<&NodeSnapshot, Fault> {
         let snapshot = self.available(&member.address)?;
         if member.incarnation != Some(snapshot.agreement.memory) {
@@ -191,7 +194,8 @@ impl Survey {
         Ok(snapshot)
     }
 
-    /// Returns a member's snapshot, if the node votes on locks under `list`, or will once its restart guard has ended.
+    /// Returns a member's snapshot, if the node votes on locks under `list`, or will once its wait after a restart is
+    /// over.
     pub(super) fn voter(&self, list: &List, member: &Member) -> Result<&NodeSnapshot, Fault> {
         if list.is_pinned {
             self.same_incarnation(member)
@@ -200,18 +204,19 @@ impl Survey {
         }
     }
 
-    /// Returns whether a quorum of `list` can vote on locks, at the latest after the restart guard.
+    /// Returns whether a quorum of `list` can vote on locks, now or once the restarted nodes have waited long enough.
     pub(super) fn has_voter_quorum(&self, list: &List) -> bool {
         quorum_of(list, |member| self.voter(list, member)).is_ok()
     }
 
-    /// Returns a member's snapshot, if the node may act as a Paxos acceptor for the next view.
+    /// Returns a member's snapshot, if the node may act as a Paxos acceptor for the next version of the node list.
     ///
-    /// A node that has lost its data may have forgotten a promise. So during a change, and in a pinned view, only the
-    /// listed incarnation qualifies. Otherwise the node qualifies after the restart guard.
+    /// A node that has lost its data may have forgotten a promise. So during a change, and in a pinned list, a node
+    /// qualifies only if it has lost no data since it was listed. Otherwise it qualifies as soon as it may grant locks
+    /// again.
     pub(super) fn decider(&self, member: &Member) -> Result<&NodeSnapshot, Fault> {
-        // The node stores a view of another set, or a different view with the same version. The current view cannot
-        // replace either, so the node would never make a promise.
+        // The node stores the node list of another set, or a different list with the same version. The current list
+        // cannot replace either, so the node would never make a Paxos promise.
         if let Some(stored) = &self.snapshot(&member.address)?.acceptor.view
             && (!stored.is_of_same_set(&self.view)
                 || (stored.version() == self.view.version() && stored.id != self.view.id))
@@ -225,7 +230,7 @@ impl Survey {
         }
     }
 
-    /// Returns `snapshot` if its node stores the current view.
+    /// Returns `snapshot` if its node stores the current version of the node list.
     pub(super) fn installed<'a>(&self, snapshot: &'a NodeSnapshot) -> Result<&'a NodeSnapshot, Fault> {
         if snapshot.acceptor.stores(&self.view) {
             return Ok(snapshot);
@@ -234,8 +239,8 @@ impl Survey {
         Err(stored.map_or(Fault::OtherMemory, Fault::OtherView))
     }
 
-    /// Returns the snapshots of the members that store the current view and may decide the next one. Fails unless they
-    /// are a quorum.
+    /// Returns the snapshots of the members that store the current node list and may vote on the next one. Fails unless
+    /// they are a quorum.
     pub(super) fn deciders(&self) -> Result<Vec<&NodeSnapshot>, ChangeError> {
         quorum_of(&self.view.members, |member| self.installed(self.decider(member)?))
     }
@@ -253,8 +258,8 @@ impl Survey {
     }
 }
 
-/// Returns how long the restart guard still excludes a node; zero if the node qualifies already. Any fault that waiting
-/// does not resolve is passed on.
+/// Returns how long a restarted node must still wait before it grants locks; zero if the node qualifies already. Any
+/// fault that waiting does not resolve is passed on.
 pub(super) fn remaining_guard(outcome: Result<&NodeSnapshot, Fault>) -> Result<Duration, Fault> {
     match outcome {
         Ok(_) => Ok(Duration::ZERO),

@@ -22,11 +22,11 @@ use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::List;
 use crate::protocol::set::restart_guard::Window;
 
-/// The batch size for writing completion marks to a node.
+/// How many records of finished scheduled jobs (completion marks) are written to a node in one request.
 const MARKS_PER_REQUEST: usize = 200;
 
-/// Copies the completion marks to a quorum of `list`, and returns the floor for fencing tokens. `survey` must show a
-/// joint view.
+/// Copies the records of finished scheduled jobs (completion marks) to a quorum of `list`, and returns a lower bound
+/// for future fencing tokens. `survey` must show a change that is under way.
 pub(super) async fn transfer(
     acceptors: &Acceptors,
     survey: &Survey,
@@ -52,7 +52,8 @@ pub(super) async fn transfer(
     for (node, export) in exports {
         match export {
             Ok((_, found)) => marks.extend(found),
-            // A forced step cannot rely on a quorum, so this node may have the last copy of a mark.
+            // A forced step cannot rely on a quorum, so this node may have the last record that some scheduled job has
+            // run.
             Err(fault) if survey.may_force => return Err(ChangeError::MarksUnread { node, fault }),
             Err(_) => {}
         }
@@ -72,9 +73,10 @@ pub(super) async fn transfer(
     let mut clocks = require_quorum(list, imports)?;
     clocks.sort_unstable_by(|one, other| other.cmp(one));
     let floor_ahead_by = Duration::from_micros(floor.saturating_sub(clocks[quorum(list.nodes.len()) - 1]));
-    // A counter that expires restarts from its node's clock, so the new clocks must have reached the floor when the
-    // change finishes. They were read before the transfer, and advance during it and during the wait for leases. One
-    // second is tolerated, because any counter may start that far ahead of its clock.
+    // A fencing counter that expires restarts from its node's clock. So the new nodes' clocks must have reached the old
+    // counters (`floor`) when the change finishes, or tokens could repeat. The clocks were read before the transfer,
+    // and advance during it and during the wait for leases. One second is tolerated, because any counter may start that
+    // far ahead of its clock.
     let catch_up_time = survey.longest_lease().max(started.elapsed());
     if floor_ahead_by > catch_up_time + Duration::from_secs(1) && !survey.may_force {
         Err(ChangeError::ClocksBehind { by: floor_ahead_by })
@@ -83,13 +85,13 @@ pub(super) async fn transfer(
     }
 }
 
-/// A node's largest fencing counter, and its completion marks.
+/// A node's largest fencing counter, and its records of finished scheduled jobs (completion marks).
 type Exported = Result<(u64, Vec<StoredMark>), Fault>;
 
-/// Returns whether to copy completion marks from this node. Normally only members are sources. With force, so are the
-/// target and the nodes that were removed from this set.
+/// Returns whether to copy the records of finished scheduled jobs from this node. Normally only the old nodes are
+/// sources. With force, so are the new nodes and those that were removed from this set.
 ///
-/// The node's incarnation does not matter: a mark that has survived a loss of data is still true.
+/// It does not matter whether the node has lost data: a record that has survived is still true.
 fn is_source(survey: &Survey, snapshot: &NodeSnapshot) -> bool {
     let view = &survey.view;
     if snapshot.foreign_view(view).is_some() {
@@ -102,9 +104,9 @@ fn is_source(survey: &Survey, snapshot: &NodeSnapshot) -> bool {
         && (snapshot.acceptor.view.is_some() || view.destination().find(&snapshot.address).is_some())
 }
 
-/// Returns the floor for fencing tokens: the largest counter on a quorum of the members that have installed the joint
-/// view, and so grant no more tokens under earlier views. If force is needed, returns the largest counter on any
-/// reachable node.
+/// Returns a lower bound for future fencing tokens: the largest counter on a quorum of the old nodes that store the
+/// change, and so grant no more tokens under earlier node lists. If the change is forced for lack of a quorum, returns
+/// the largest counter on any reachable node.
 fn floor(survey: &Survey, exports: &BTreeMap<Arc<str>, Exported>) -> Result<u64, ChangeError> {
     if survey.needs_force() {
         return Ok(exports
@@ -125,7 +127,7 @@ fn floor(survey: &Survey, exports: &BTreeMap<Arc<str>, Exported>) -> Result<u64,
 }
 
 /// Fails if any node reported data in an unknown format. A quorum of other nodes cannot compensate: the unreadable key
-/// may be the only mark that records a completed job.
+/// may be the only record that a scheduled job has run.
 fn require_known_formats<'a, T: 'a>(
     outcomes: impl IntoIterator<Item = (&'a Arc<str>, &'a Result<T, Fault>)>,
 ) -> Result<(), ChangeError> {
@@ -140,7 +142,7 @@ fn require_known_formats<'a, T: 'a>(
     Ok(())
 }
 
-/// Scans one node for its largest fencing counter and its completion marks.
+/// Scans one node for its largest fencing counter, and for the keys that record finished scheduled jobs.
 async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
     let state = &snapshot.agreement;
     let node = acceptors.node(&snapshot.address)?;
@@ -172,7 +174,7 @@ async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
     Ok((floor, marks))
 }
 
-/// Keeps only the latest mark for each key.
+/// Keeps only the latest record of a scheduled job's completion (mark) for each Redis key.
 fn latest_per_key(mut marks: Vec<StoredMark>) -> Vec<StoredMark> {
     marks.sort_unstable_by_key(|stored| (stored.mark.end_ms, stored.ttl));
     let by_key: BTreeMap<Arc<str>, _> = marks
@@ -182,8 +184,8 @@ fn latest_per_key(mut marks: Vec<StoredMark>) -> Vec<StoredMark> {
     by_key.into_values().collect()
 }
 
-/// Writes the completion marks and the guard window to a node. Returns the node's clock at the time of the survey, in
-/// microseconds.
+/// Writes the records of finished scheduled jobs, and the limit on TTLs (guard window), to a node. Returns the node's
+/// clock at the time of the survey, in microseconds.
 async fn import(
     acceptors: &Acceptors,
     snapshot: Result<&NodeSnapshot, Fault>,

@@ -22,9 +22,10 @@ pub enum WayOut {
     ForcedFinish,
     /// A forced undo: only the old nodes answer, and they cannot decide an undo.
     ForcedUndo,
-    /// A forced change to nodes that answer: no list of the view has a quorum.
+    /// A forced change to nodes that answer: neither the current node list nor the new one, if any, has a quorum.
     ForcedChange,
-    /// Survey again, with all nodes of the view: this proposer may not connect to some, so they are not known to be lost.
+    /// Survey again, with the URLs of all listed nodes: this proposer may not connect to some, so they are not known to
+    /// be lost.
     AskAllNodes,
 }
 
@@ -42,12 +43,14 @@ impl Survey {
         })
     }
 
-    /// Returns whether the next view must be installed by force, without a Paxos ballot.
+    /// Returns whether the next node list must be stored without a Paxos ballot: too many nodes are lost, and the user
+    /// allows it.
     pub(super) fn needs_force(&self) -> bool {
         self.may_force && self.is_stuck()
     }
 
-    /// Returns the view that finishes the current change, if a proposer has proposed it and it may have been decided.
+    /// Returns the node list that finishes the current change, if a proposer has proposed it and it may have been
+    /// decided.
     pub(super) fn proposed_finish(&self) -> Option<Arc<AgreedView>> {
         self.proposed()
             .filter(|next| self.view.target.is_some() && next.members != self.view.members)

@@ -36,8 +36,8 @@ pub enum AcquireError {
         /// The nodes' answers to the last attempt.
         votes: Votes,
     },
-    /// Too few nodes voted, because of an outage or the [restart guard](crate::RedlockBuilder::restart_guard). The lock
-    /// may be free or held. This is never reported as `Held`.
+    /// Too few nodes voted, because of an outage, or because new or restarted nodes grant no locks yet (the [restart
+    /// guard](crate::RedlockBuilder::restart_guard)). The lock may be free or held. This is never reported as `Held`.
     #[error("{resource:?} was not locked, because too few nodes voted ({}){}: {votes}", describe_attempts(*.attempts, *.waited), restart_guard_advice(.votes))]
     NoQuorum {
         /// The requested resource.
@@ -206,7 +206,8 @@ fn describe_attempts(attempts: u32, waited: Duration) -> String {
     format!("{attempts} attempt{plural} in {}", short(waited))
 }
 
-/// Returns advice to append to the message if the restart guard, rather than an outage, prevents a quorum.
+/// Returns advice to append to the message if the quorum is missing because new or restarted nodes grant no locks yet
+/// (restart guard), and not because of an outage.
 fn restart_guard_advice(votes: &Votes) -> String {
     if votes.out_of_reach() || !votes.any_fault(Fault::is_restart_guard) {
         return String::new();

@@ -33,7 +33,7 @@ pub enum ExtendError {
     InAsyncCode,
 }
 
-/// A detached lease was not attached.
+/// A lease that was handed over by its handle (a detached lease) could not be resumed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AttachError {

@@ -11,7 +11,8 @@ use super::suffixes::reserved_for;
 use crate::protocol::group::MAX_PERMITS;
 use crate::protocol::set::restart_guard::heartbeat_period;
 
-/// Describes the downside of a guard window of this length, for the messages that advise raising the window.
+/// Describes the downside of allowing TTLs of this length (guard window), for the messages that advise raising that
+/// limit.
 fn cost_of_window(window: Duration) -> String {
     let guard = window.saturating_add(heartbeat_period(window));
     format!("With that window, a node grants no locks for {guard:?} after each restart")
@@ -75,7 +76,8 @@ pub enum ConfigError {
         /// The given value.
         ttl: Duration,
     },
-    /// The TTL is longer than both the manager's guard window and its default TTL.
+    /// The TTL is longer than the manager's default TTL and its guard window, the time for which a restarted node
+    /// grants no locks. A node that has lost the lock could grant it again while it is still held.
     #[error(
         "a TTL of {ttl:?} is longer than the guard window of {window:?} (how long a restarted node waits before it \
          grants locks), so a restarted node could give the lock to a second holder: let the watchdog renew the lease, \
@@ -85,10 +87,10 @@ pub enum ConfigError {
     TtlBeyondGuard {
         /// The given value.
         ttl: Duration,
-        /// The guard window, widened to the manager's default TTL.
+        /// The longest allowed TTL: the guard window, or the manager's default TTL if that is longer.
         window: Duration,
     },
-    /// The TTL is longer than the guard window that the nodes store.
+    /// The TTL is longer than the limit that the nodes store for all clients (guard window).
     #[error(
         "a TTL of {ttl:?} is longer than the set's guard window of {window:?} (how long a restarted node waits before \
          it grants locks): use a shorter TTL, which is renewed while the holder lives, or raise the window (quorlock \
@@ -99,10 +101,11 @@ pub enum ConfigError {
     TtlBeyondSet {
         /// The given value.
         ttl: Duration,
-        /// The stored window.
+        /// The longest allowed TTL, as stored on the nodes.
         window: Duration,
     },
-    /// The guard window has shortened a request's TTL, and the call would rely on the longer one.
+    /// A request's TTL was shortened to the longest that clients may use (guard window), but the call relies on the
+    /// full TTL.
     #[error(
         "{relying} relies on the TTL of {ttl:?}, which was shortened to {window:?}, because no TTL may exceed the \
          guard window (how long a restarted node waits before it grants locks): set a window of {ttl:?} for all \
@@ -126,7 +129,7 @@ pub enum ConfigError {
     ExpectedHold {
         /// The given value.
         hold: Duration,
-        /// The longest TTL that the guard window and the counter retention allow.
+        /// The longest allowed TTL. It is limited by the guard window, and by how long fencing counters are kept.
         ttl: Duration,
     },
     /// The allowance for clock drift is at least as long as the TTL, so a lease would never be valid.
@@ -170,7 +173,7 @@ pub enum ConfigError {
         /// The given value.
         length: Duration,
     },
-    /// The counter retention is out of bounds.
+    /// The time for which fencing counters are kept (counter retention) is out of bounds.
     #[error(
         "a counter retention of {retention:?} is out of bounds: keep fencing counters for at least {least:?} (ten \
          times the TTL, or 5 s if that is more), and at most 3,650 days, or for ever"
@@ -181,7 +184,7 @@ pub enum ConfigError {
         /// The shortest retention: ten TTLs, or 5 s if that is more.
         least: Duration,
     },
-    /// The restart guard's window is out of bounds.
+    /// The guard window, which limits TTLs and sets how long a restarted node grants no locks, is out of bounds.
     #[error(
         "a guard window of {window:?} is out of bounds: use at most 365 days, even if the restart guard is off"
     )]
@@ -197,7 +200,7 @@ pub enum ConfigError {
         /// The given value.
         timeout: Duration,
     },
-    /// The acknowledgement by replicas is out of bounds.
+    /// The number of replicas that must acknowledge a write, or the time to wait for them, is out of bounds.
     #[error(
         "acknowledged_by({replicas}, {within:?}) is out of bounds: use one replica or more, and a timeout of 1 ms to \
          an hour"

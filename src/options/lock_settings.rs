@@ -12,7 +12,7 @@ use crate::sys::metrics::Label;
 pub(crate) struct LockSettings {
     /// The TTL that is set on the nodes, in whole milliseconds.
     pub(crate) ttl: Duration,
-    /// The longer TTL that the request asked for, if the guard window has shortened it.
+    /// The TTL that the request asked for, if it was shortened to the longest allowed TTL (guard window).
     pub(crate) requested_ttl: Option<Duration>,
     /// The TTL minus the allowance for clock drift. A lease's deadline is this long after the start of the attempt that
     /// acquired or renewed it (A5).
@@ -53,8 +53,8 @@ impl LockSettings {
         }
     }
 
-    /// Fails if the TTL was shortened to the guard window. `relying` names the feature that needs the full TTL, for the
-    /// error message.
+    /// Fails if the TTL was shortened to the longest allowed TTL (guard window). `relying` names the feature that needs
+    /// the full TTL, for the error message.
     pub(crate) fn check_full_ttl(&self, relying: &'static str) -> Result<(), ConfigError> {
         match self.requested_ttl {
             Some(ttl) => Err(ConfigError::ShortenedTtl {

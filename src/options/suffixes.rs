@@ -5,13 +5,14 @@ pub(crate) const COUNTER_SUFFIX: &str = "#fence";
 /// Follows the key prefix to name a node's incarnation record, whose random ID changes whenever the node may have lost
 /// its keys.
 pub(crate) const RECORD_SUFFIX: &str = "#node";
-/// Follows the key prefix to name the key in which clients register their node lists.
+/// Follows the key prefix to name the key in which clients announce their node lists, so that conflicting lists are
+/// detected.
 pub(crate) const VIEWS_SUFFIX: &str = "#views";
-/// Follows the key prefix to name a node's membership record: its node lists, evictions and guard window. The suffix
-/// ends in `#views`, which older versions reserve, so that they do not list the key as a lock.
+/// Follows the key prefix to name the key that records which node lists a node has joined, its evictions, and the TTL
+/// limit. The suffix ends in `#views`, which older versions reserve, so that they do not list the key as a lock.
 pub(crate) const SET_SUFFIX: &str = "#set#views";
-/// Suffix of the keys that store a cluster's number of partitions. It follows the key prefix and the hash tag of a
-/// metadata slot.
+/// Suffix of the keys that store over how many independent node sets (partitions) a cluster's locks are spread. It
+/// follows the key prefix and a hash tag, which selects one of a few fixed hash slots.
 pub(crate) const PARTITIONS_SUFFIX: &str = "#partitions#views";
 /// Suffix of the key with a client's description: its name, host and process ID.
 pub(crate) const CLIENT_SUFFIX: &str = "#client";

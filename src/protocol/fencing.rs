@@ -27,7 +27,7 @@ pub(crate) enum CertifyStep {
     /// Wait for more replies.
     Wait,
     /// Raise the counters of the [lagging nodes](Certification::behind) to this token. A node raises its counter only
-    /// while it holds the attempt's key. Nodes that grant later must be raised too, until the next ruling.
+    /// while it holds the attempt's key. Nodes that grant later must be raised too, until `rule` returns another step.
     Raise(FencingToken),
     /// Return this token to the caller: a quorum of nodes has confirmed it.
     Issue(FencingToken),

@@ -13,9 +13,10 @@ pub(crate) const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(5);
 pub(crate) const MAX_RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// Longest delay for a server that accepts connections and closes them early. Short, because such a server can still grant locks.
 pub(crate) const MAX_RECONNECT_DELAY_AFTER_DROP: Duration = Duration::from_millis(20);
-/// First delay for a server that passes the probe and then hangs. Long, because each such connection makes requests time out.
+/// First reconnect delay for a server that passes the initial checks and then hangs. Long, because each such connection
+/// makes requests time out.
 pub(crate) const MIN_RECONNECT_DELAY_AFTER_HANG: Duration = Duration::from_millis(250);
-/// Longest delay for a server that keeps hanging after the probe.
+/// Longest reconnect delay for a server that keeps hanging after it has passed the initial checks.
 pub(crate) const MAX_RECONNECT_DELAY_AFTER_HANG: Duration = Duration::from_secs(2);
 /// A connection that has lasted this long counts as stable. Only then is the recovery logged, so a flapping node logs one outage.
 pub(crate) const STABLE_CONNECTION_AGE: Duration = Duration::from_millis(500);
@@ -26,17 +27,18 @@ pub(crate) const STABLE_CONNECTION_AGE: Duration = Duration::from_millis(500);
 pub(crate) const MIN_SILENCE: Duration = Duration::from_millis(50);
 /// A connection is suspect after this long without a reply at the latest: a second connection is cheap, and a lease cannot wait.
 pub(crate) const MAX_SILENCE: Duration = Duration::from_millis(500);
-/// How long a suspect connection stays in use while a replacement is opened. Afterwards the node is down, and requests fail fast.
+/// How long a connection that has stopped replying stays in use while a replacement is opened. Afterwards the node is
+/// down, and requests fail fast.
 pub(crate) const REPLACEMENT_TIMEOUT: Duration = Duration::from_millis(500);
 
 // Heartbeats (M3, M8).
 
 /// How long the first heartbeat waits for the other nodes once one has connected, so that one heartbeat usually covers all nodes.
 pub(crate) const FIRST_HEARTBEAT_DELAY: Duration = Duration::from_millis(100);
-/// Lower bound of a heartbeat's timeout, so that distant nodes can reply even under a short heartbeat period.
+/// Lower bound of a heartbeat's timeout, so that distant nodes can reply even if heartbeats are frequent.
 pub(crate) const MIN_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long the first client of a node list waits for silent nodes, which may know of a conflicting list. It exceeds the longest
-/// reconnect delay, so every reachable node is connected by then.
+/// How long the first client of a node list waits for nodes that have not replied, which may report another client's
+/// conflicting list. It exceeds the longest reconnect delay, so every reachable node is connected by then.
 pub(crate) const FIRST_USE_DELAY: Duration = Duration::from_millis(2_500);
 
 // Waiting until the nodes grant locks.
@@ -45,14 +47,15 @@ pub(crate) const FIRST_USE_DELAY: Duration = Duration::from_millis(2_500);
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long `Redlock::ready` waits for a reconnecting node before it estimates the wait without that node. Covers a quick reconnect.
 pub(crate) const RECONNECT_GRACE: Duration = Duration::from_millis(50);
-/// How long a node that has just connected may take to register the client: the longest heartbeat period.
+/// How long a node that has just connected may take to store the client's node list, which its votes need in order to
+/// count. This is the longest time between two heartbeats.
 pub(crate) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the state of user-implemented nodes is read during a wait. Unlike Redis nodes, they cannot signal a change.
 pub(crate) const CUSTOM_NODE_REFRESH: Duration = Duration::from_millis(50);
 
-// The connection for release announcements (T5).
+// The pub/sub connection on which waiters learn that a lock was released (T5).
 
-/// How long the connection stays open without listeners, so that consecutive waits do not reconnect.
+/// How long the pub/sub connection stays open without listeners, so that consecutive waits for a lock do not reconnect.
 pub(crate) const PUBSUB_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// First delay before reconnecting. Longer than for locks, because waiters retry on their own meanwhile.
 pub(crate) const MIN_PUBSUB_RECONNECT_DELAY: Duration = Duration::from_millis(50);
@@ -80,15 +83,17 @@ pub(crate) const TCP_KEEPALIVE: Duration = Duration::from_secs(10);
 
 // Asking sentinels or cluster masters for the master (G1, G8).
 
-/// Timeout for one query to a peer, including connecting. Two queries in a row fit into the default connect timeout.
+/// Timeout for one query to a sentinel or cluster master, including connecting. Two queries in a row fit into the
+/// default connect timeout.
 pub(crate) const DISCOVERY_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a query over an existing connection. It leaves half of the query timeout for a retry on a new connection.
 pub(crate) const DISCOVERY_REUSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Grace period for the remaining seeds once the first poll has a majority. If the URL mixes sentinels of two groups,
-/// their late answers reveal that mistake.
+/// How long to wait for the remaining servers in the URL (seeds), once a majority has first agreed on the master. If
+/// the URL mixes sentinels of two groups, their late answers reveal that mistake.
 pub(crate) const SEED_GRACE_PERIOD: Duration = Duration::from_millis(250);
-/// Grace period for the remaining metadata slots once enough have answered. A late reply may still change the verdict.
+/// How long to wait for the remaining hash slots that store a cluster's partition count, once enough have answered. A
+/// late reply may still reveal a different count.
 pub(crate) const METADATA_GRACE_PERIOD: Duration = Duration::from_millis(100);
-/// Timeout for reading the metadata slots for a status report. It is shorter than the two seconds for which such a
-/// report waits for a node.
+/// Timeout for reading a cluster's stored partition count for a status report. It is shorter than the two seconds for
+/// which such a report waits for a node.
 pub(crate) const METADATA_REPORT_TIMEOUT: Duration = Duration::from_millis(1_500);

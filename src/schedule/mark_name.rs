@@ -11,11 +11,13 @@ use super::period::{self, DoneMark};
 
 const PERIOD: &str = "period";
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
-/// The characters that are percent-encoded in a mark's name. Encoding `#` prevents a name from addressing another
-/// lock's key. `%` is left alone, because names from a listing are already encoded.
+/// The characters that are percent-encoded in the name of a scheduled job's completion record (mark). Encoding `#`
+/// prevents a name from addressing another lock's key. `%` is left alone, because names from a listing are already
+/// encoded.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'#');
 
-/// Converts a mark's name to the part of its Redis key between the lock's key and the final `#done`.
+/// Converts the name of a scheduled job's completion record (mark) to the part of its Redis key between the lock's key
+/// and the final `#done`.
 pub(crate) fn to_infix(name: &str) -> String {
     if name == PERIOD {
         return String::new();
@@ -23,7 +25,8 @@ pub(crate) fn to_infix(name: &str) -> String {
     format!("#{}#done", utf8_percent_encode(name, ESCAPED))
 }
 
-/// Converts the middle part of a mark's Redis key back to the mark's name. The inverse of [`to_infix`].
+/// Converts the middle part of a completion record's Redis key back to the name that operators see. The inverse of
+/// [`to_infix`].
 pub(crate) fn from_infix(infix: &str) -> Option<&str> {
     if infix.is_empty() {
         return Some(PERIOD);
@@ -31,8 +34,8 @@ pub(crate) fn from_infix(infix: &str) -> Option<&str> {
     infix.strip_prefix('#')?.strip_suffix("#done")
 }
 
-/// Decodes a stored completion mark for display. Returns the scheduler's key or the period that the mark refers to, and
-/// how far the work has got. `None` if the name is not of a known kind.
+/// Decodes the stored record of a scheduled job's run (completion mark) for display. Returns the scheduler's key or the
+/// period that the mark refers to, and how far the work has got. `None` if the name is not of a known kind.
 pub(crate) fn describe(name: &str, mark: DoneMark) -> Option<(String, Progress)> {
     if name == PERIOD {
         return Some((time(mark.end_ms.checked_sub(mark.length_ms)?)?, Progress::Done));

@@ -12,11 +12,11 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::period::{DoneMark, MAX_PERIOD, MIN_PERIOD, Period};
 
-/// The completion marks of consecutive periods rotate through this many keys. This bounds the number of keys per job,
-/// however long the marks live.
+/// The records of a job's runs (completion marks) in consecutive periods rotate through this many keys. This bounds the
+/// number of keys per job, however long the records live.
 pub(super) const SLOTS: u64 = 8;
-/// A completion mark is stored as `occurrence number * STEPS + progress`, where the progress is the number of attempts
-/// begun, or [`DONE`].
+/// The record of a run (completion mark) is stored as `occurrence number * STEPS + progress`, where the progress is the
+/// number of attempts begun, or [`DONE`].
 const STEPS: u64 = 1_000;
 const DONE: u64 = STEPS - 1;
 /// The characters that are percent-encoded in a scheduler's key, so that different pairs of lock name and key never
@@ -35,8 +35,8 @@ pub struct Occurrence {
     label: Arc<str>,
     /// The start (inclusive) and end (exclusive) of the period. `None` for a named occurrence.
     span: Option<(SystemTime, SystemTime)>,
-    /// Set for a period of fixed length. Its completion is recorded in the period's own mark (L5), and `key` only
-    /// counts the attempts.
+    /// Set for a period of fixed length. Its completion is recorded in a separate key, which holds the last finished
+    /// period (L5), and `key` only counts the attempts.
     pub(crate) period: Option<Period>,
     pub(crate) key: Arc<MarkKey>,
     /// The kind of period, as spelled in `key`: `day` or `3600s`, for example. `None` for a named occurrence.
@@ -45,21 +45,21 @@ pub struct Occurrence {
     pub(super) number: u64,
     /// For a calendar period: the number and start time of this period and of its neighbours, in this host's time zone.
     pub(super) nearby: Vec<(u64, SystemTime)>,
-    /// The TTL of the completion mark.
+    /// The TTL of the key that records this run's attempts and completion.
     pub(crate) life: Duration,
     /// The maximum number of attempts across all processes. `None` if there is no limit.
     pub(crate) attempts: Option<NonZeroU8>,
 }
 
-/// Identifies the Redis key of an occurrence's completion mark.
+/// Identifies the Redis key that records the attempts and completion of one scheduled run (completion mark).
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct MarkKey {
     /// The part of the Redis key between the lock's key and the final `#done`. It also ends with `#done`, which lock
-    /// names must not, so it cannot collide with another lock's mark.
+    /// names must not, so it cannot collide with another lock's keys.
     pub(crate) infix: String,
 }
 
-/// How far the work of an occurrence has got, as recorded in its completion mark.
+/// How far one run of a scheduled job has got, as recorded on the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Progress {
     /// The work is not done, and this many attempts have begun.
@@ -148,8 +148,9 @@ pub enum Doubt {
 }
 
 impl Occurrence {
-    /// Returns the occurrence that a scheduler calls `key`, such as its scheduled time or the number of a pipeline. No clock plays
-    /// a part. Nodes keep its mark for `remember`; after that, the same key counts as new.
+    /// Returns the occurrence that a scheduler calls `key`, such as its scheduled time or the number of a pipeline. No
+    /// clock plays a part. Nodes keep the record that it has run for `remember`; after that, the same key counts as
+    /// new.
     ///
     /// # Errors
     /// [`OccurrenceError`] if the key is empty, has more than 200 bytes, has control characters or blanks around it, or looks like a
@@ -195,8 +196,8 @@ impl Occurrence {
             kind: Some(kind.into()),
             number,
             nearby: Vec::new(),
-            // Two period lengths keep the completion mark until the end of the next period, even if it is set at the
-            // very start of this one.
+            // Two period lengths keep the record that the job has run until the end of the next period, even if it is
+            // set at the very start of this one.
             life: 2 * span.1.duration_since(span.0).unwrap_or_default().max(MIN_PERIOD),
             attempts: None,
         }
@@ -253,8 +254,8 @@ impl Occurrence {
         MAX_BOUNDARY_MARGIN.min(self.life / 40)
     }
 
-    /// Encodes `progress` as a completion mark. The encoding reuses the fields of a fixed period's mark, so that every
-    /// release copies it when the node set is changed.
+    /// Encodes `progress` as the value that the nodes store (completion mark). It reuses the format for periods of
+    /// fixed length, so that every version of quorlock copies the value when the node set is changed.
     pub(crate) fn mark(&self, progress: Progress) -> DoneMark {
         let step = match progress {
             Progress::Attempts(attempts) => attempts.into(),
@@ -266,8 +267,8 @@ impl Occurrence {
         }
     }
 
-    /// Decodes this occurrence's progress from a stored completion mark. A missing mark, or one left in the same key by
-    /// another period, counts as zero attempts.
+    /// Decodes this run's progress from the value that the nodes store (completion mark). A missing value, or one left
+    /// in the same key by another period, counts as zero attempts.
     pub(crate) fn progress(&self, mark: Option<DoneMark>) -> Progress {
         match mark.map(split_progress) {
             Some((number, progress)) if number == self.number => progress,
@@ -291,7 +292,7 @@ fn key_problem(key: &str) -> Option<&'static str> {
     }
 }
 
-/// Decodes a completion mark into the occurrence's number and its progress.
+/// Decodes the stored record of a run (completion mark) into the occurrence's number and its progress.
 pub(super) fn split_progress(mark: DoneMark) -> (u64, Progress) {
     let progress = match mark.end_ms % STEPS {
         DONE => Progress::Done,

@@ -10,10 +10,11 @@ use super::fault::{Fault, ListConflict};
 use super::uptime::Uptime;
 use crate::protocol::set::restart_guard::Guard;
 
-/// What a request needs from a node's admission. Releases and reads need nothing.
+/// The kind of vote that a request needs from a node. Releases and reads need none, and are always allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Vote {
-    /// The grant of a new lock. `is_guarded` is false if the client has turned the restart guard off.
+    /// The grant of a new lock. `is_guarded` is false if the client has turned off the wait after a node's restart
+    /// (restart guard).
     Grant { ttl: Duration, is_guarded: bool },
     /// The confirmation of a renewal.
     Renewal { ttl: Duration, is_guarded: bool },
@@ -21,28 +22,36 @@ pub(crate) enum Vote {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Admission {
-    /// Whether the client has registered a node list that names this node's incarnation.
+    /// Whether the client has announced its node list on the servers, with the present ID of this node's data
+    /// (incarnation).
     pub(crate) is_registered: bool,
-    /// Whether the registration only lacks the replies of other connected nodes, so that a caller may wait for it.
+    /// Whether announcing the node list only lacks the replies of other connected nodes, so that a caller may wait for
+    /// it.
     pub(crate) awaits_other_nodes: bool,
-    /// When this decision expires. Other clients rely on no vote being counted later.
+    /// When the node's votes stop counting, unless another heartbeat succeeds. Other clients rely on this limit: it
+    /// bounds how long this client can overlook a restart.
     pub(crate) fresh_until: Option<Uptime>,
-    /// Set while another client has registered an incompatible node list.
+    /// Set while another client has announced a different node list, with which both clients could hold the same lock.
     pub(crate) conflict: Option<Arc<ListConflict>>,
-    /// Set if the last heartbeat found data in an unknown format, which might describe such a list.
+    /// Set if the last heartbeat found data in an unknown format, which might hide another client's conflicting node
+    /// list.
     pub(crate) unreadable: Option<Fault>,
-    /// The inputs of the restart guard. Each request carries them to the server, which enforces the guard by its own clock.
+    /// Determines how long the node grants no locks after it may have lost keys (restart guard). Each request carries
+    /// the end of that wait to the server, which enforces it by its own clock.
     pub(crate) guard: Arc<Guard>,
-    /// Until when a node list that was never used waits for its silent nodes, which might know of a conflict (M8).
+    /// Until when a node list that no client has used before gets no locks, because its nodes that have not replied yet
+    /// might report another client's conflicting list (M8).
     pub(crate) settles_at: Option<Uptime>,
-    /// Until when another client may hold a lease on the server that this node had before.
+    /// Until when another client may hold a lease that relies on this node's previous server or data. The node's grants
+    /// do not count until then.
     pub(crate) replaced_until: Option<Uptime>,
-    /// Until when another client may take new locks on the server that this node had before.
+    /// Until when another client may take new locks on this node's previous server or data. The node's renewals do not
+    /// count until then.
     pub(crate) in_use_until: Option<Uptime>,
 }
 
 impl Admission {
-    /// Returns the admission of an incarnation that no heartbeat has seen yet. No vote counts under it.
+    /// Returns the state of a node whose present data no heartbeat has checked yet. None of its votes counts.
     pub(crate) fn pending() -> Admission {
         Admission {
             is_registered: false,
@@ -60,7 +69,7 @@ impl Admission {
     /// Returns why this vote would not count, or `None` if it would.
     pub(crate) fn rejects(&self, vote: Vote, now: Uptime) -> Option<Fault> {
         let (Vote::Grant { ttl, is_guarded } | Vote::Renewal { ttl, is_guarded }) = vote;
-        // The caller chose its TTL before the client learned of this guard window.
+        // The caller chose its TTL before the client read the nodes' limit on TTLs (guard window).
         if let Some(window) = self.guard.window
             && ttl > window.shortest
         {
@@ -75,7 +84,8 @@ impl Admission {
         }
     }
 
-    /// Returns why the node may grant no lock, apart from the restart guard, or `None` if it may.
+    /// Returns why the node may grant no lock, or `None` if it may. The wait after a restart is not checked here,
+    /// because the server enforces it.
     pub(crate) fn rejects_grants(&self, is_guarded: bool, now: Uptime) -> Option<Fault> {
         if let Some(conflict) = &self.conflict {
             return Some(Fault::OtherNodes(conflict.clone()));
@@ -103,7 +113,8 @@ impl Admission {
         self.unreadable.clone().unwrap_or(Fault::Unregistered)
     }
 
-    /// Returns whether the admission has expired, and a successful heartbeat would restore it.
+    /// Returns whether the last heartbeat is too old for the node's votes to count, and a successful one would fix
+    /// that.
     pub(crate) fn needs_heartbeat(&self, now: Uptime) -> bool {
         self.is_registered && self.unreadable.is_none() && self.has_expired(now)
     }
@@ -112,7 +123,8 @@ impl Admission {
         self.fresh_until.is_none_or(|until| until <= now)
     }
 
-    /// Shortens a request's timeout, so that the server does not vote after this admission has expired.
+    /// Shortens a request's timeout, so that the server does not vote once the last heartbeat is too old for the vote
+    /// to count.
     pub(crate) fn limit_timeout(&self, vote: Vote, timeout: Duration, now: Uptime) -> Duration {
         let is_exempt = matches!(
             vote,
@@ -127,7 +139,8 @@ impl Admission {
         }
     }
 
-    /// Returns whether votes that were cast under `before` must be discarded, because this admission has a new reason against them.
+    /// Returns whether votes that were cast under `before` must be discarded, because the node has since evicted keys,
+    /// or its grants or renewals have stopped counting.
     pub(crate) fn voids_votes_of(&self, before: &Admission, now: Uptime) -> bool {
         let stops_grants =
             self.rejects_grants(true, now).is_some() && before.rejects_grants(true, now).is_none();
@@ -205,7 +218,8 @@ mod tests {
         let window = SECOND / 2;
         let unknown = Fault::UnknownFormat { key: "key".into() };
         let replaced = Fault::Replaced { remaining: SECOND };
-        // Each case: the admission, its fault, and whether that hits a guarded and an unguarded grant, and the same two renewals.
+        // Each case: the node's state, its fault, and whether that rejects a grant with the restart guard on and off,
+        // and likewise a renewal.
         let cases = [
             (registered(), Fault::Unregistered, [false; 4]),
             (

@@ -24,7 +24,7 @@ pub(crate) enum Event {
     Connected(Probed),
     /// The attempt that [`Action::Connect`] started has failed.
     ConnectFailed(Fault),
-    /// The node's host name resolves to a new address, and a connection to that address has passed the probe.
+    /// The node's host name resolves to a new address, and the server there has passed the initial checks (probe).
     AddressChanged(Probed),
     /// Reading from or writing to the current connection has failed.
     ConnectionBroken(Fault),
@@ -39,15 +39,17 @@ pub(crate) enum Event {
     MasterChanged(ConnectionId),
     /// A cluster has redirected a request: the node's hash slot is migrating to another master.
     SlotMoved(ConnectionId),
-    /// A reply shows that the server's role, permissions or data have changed since the probe.
+    /// A reply shows that the server's role, permissions or data have changed since they were checked on connecting.
     ServerChanged(ConnectionId),
-    /// This incarnation's data or clock has gone back in time, so it may have lost locks without getting a new ID.
+    /// The data or the clock of the server with this data ID (incarnation) has gone back in time. It may have lost
+    /// locks, although the ID, which normally reveals that, is unchanged.
     RolledBack(IncarnationId),
-    /// A heartbeat has decided which votes of this incarnation count.
+    /// A heartbeat has decided which votes count from the server with this data ID (incarnation).
     HeartbeatSucceeded(IncarnationId, Admission),
     /// A heartbeat over this connection has failed or timed out.
     HeartbeatFailed(ConnectionId, Fault),
-    /// The server has replied to a heartbeat, but could not store the client's registration.
+    /// The server has replied to a heartbeat, but could not store the entry in which the client announces its node
+    /// list.
     RegistrationFailed(Fault),
     /// The time that `next_timeout` returned has come.
     Timeout,
@@ -55,19 +57,21 @@ pub(crate) enum Event {
     Stopped(Fault),
 }
 
-/// Something that the driver must do.
+/// An I/O action that the state machine asks its caller (the driver) to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Find the node's server, connect to it, and probe it. The current connection, if any, stays in use meanwhile.
+    /// Find the node's server, connect to it, and check its version, role and permissions (probe). The current
+    /// connection, if any, stays in use meanwhile.
     Connect {
-        /// Whether the last connection's probe results may be reused if the server process is the same.
+        /// Whether the last connection's checks of the server (probe) may be reused if the server process is the same.
         may_skip_probe: bool,
     },
     /// Abort the connection attempt in progress.
     CancelConnect,
-    /// Send all further requests over the connection that has just been probed. Requests in flight on the old one fail.
+    /// Send all further requests over the newly opened and checked connection. Requests in flight on the old one fail.
     UseConnection {
-        /// Whether queued requests may still be sent. They may not if they were checked against another incarnation.
+        /// Whether queued requests may still be sent. They may not if the ID of the server's data (incarnation) has
+        /// changed since they were approved, because the server may have lost locks.
         keeps_queue: bool,
     },
     /// Close the current connection, if any, and fail all requests with this fault.

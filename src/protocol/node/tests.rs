@@ -17,7 +17,7 @@ const FULL_PROBE: Action = Action::Connect {
 };
 const SHORT_PROBE: Action = Action::Connect { may_skip_probe: true };
 
-/// A machine, with the clock and the connection IDs that a driver would keep.
+/// A node's state machine, with the clock and the connection IDs that the I/O code would keep.
 #[derive(Clone)]
 struct Node {
     machine: NodeMachine,
@@ -48,7 +48,7 @@ impl Node {
         }
     }
 
-    /// Returns a node that is connected to incarnation 1, has replied, and votes.
+    /// Returns a node that is connected to a server with data ID (incarnation) 1, has replied, and votes.
     fn voting(has_discovery: bool) -> Node {
         let mut node = Node::new(has_discovery);
         node.connect(1);
@@ -138,7 +138,7 @@ fn fail_over_voids_votes_and_needs_a_new_admission() {
     assert_eq!(node.expire(), [FULL_PROBE]);
     assert_eq!(node.connect(2)[0], Action::UseConnection { keeps_queue: false });
     assert_eq!(node.machine.epoch(), epoch + 1);
-    // A late heartbeat of the old master must not admit the new one.
+    // A late heartbeat reply from the old master must not make the new master's votes count.
     node.admit(1);
     assert!(!node.votes() && node.is_recovering());
     node.admit(2);
@@ -259,7 +259,7 @@ fn slow_server_keeps_its_connection() {
         [Action::CancelConnect]
     );
     assert!(!node.machine.is_suspect());
-    // The next replacement waits for the end of the first one's period.
+    // The next attempt to replace the connection waits until the first attempt's timeout has passed.
     assert_eq!(node.send(Event::ReplyOverdue), []);
     assert_eq!(node.timer(), Some(REPLACEMENT_TIMEOUT));
     assert_eq!(node.expire(), [FULL_PROBE]);
@@ -373,7 +373,8 @@ fn rolled_back_incarnation_is_never_kept() {
     assert_eq!(node.machine.rejected_incarnation(), Some(incarnation(1)));
     node.expire();
     assert_eq!(node.expire(), [FULL_PROBE]);
-    // The probe began before the rollback was known.
+    // This connection's checks began before the client noticed that the server's data went back in time, so they are
+    // outdated.
     node.connect(1);
     assert!(!node.votes());
     assert_eq!(node.timer(), Some(Duration::ZERO));
@@ -439,12 +440,13 @@ fn stopped_node_ignores_events() {
     assert!(!node.is_recovering() && node.timer().is_none());
 }
 
-/// What a driver knows from the actions alone.
+/// The state of the connections, as the I/O code can derive it from the machine's actions alone.
 #[derive(Clone, Copy)]
 struct Sockets {
     is_connecting: bool,
     is_connected: bool,
-    /// The incarnation that a heartbeat has admitted, if no connection to another one came after it.
+    /// The server data ID (incarnation) whose votes a heartbeat has allowed, unless a later connection found another
+    /// ID.
     admitted: Option<u128>,
 }
 

@@ -33,14 +33,13 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Returns whether `view` is the node's current view. A node without a stored view is at the initial one, version
-    /// 0.
+    /// Returns whether the node stores this version of the node list (view). A node that stores none is at version 0.
     pub(crate) fn stores(&self, view: &AgreedView) -> bool {
         self.view.as_ref().map(|stored| stored.id).unwrap_or_default() == view.id
     }
 
-    /// Returns the state after storing a decided view, which resets the promise and the accepted proposal. `None`
-    /// unless `view` supersedes the stored view.
+    /// Returns the state after storing an agreed node list (view), which resets the Paxos promise and the accepted
+    /// proposal. `None` unless `view` supersedes the stored list.
     pub(crate) fn install(&self, view: &Arc<AgreedView>) -> Option<Acceptor> {
         let is_newer = self
             .view
@@ -55,8 +54,8 @@ impl Acceptor {
         })
     }
 
-    /// Paxos phase 1: returns the state after promising `ballot` for the successor of `view`. `None` if the node stores
-    /// another view, or has promised a higher ballot.
+    /// Paxos phase 1: returns the state after promising `ballot` for the node list that follows `view`. `None` if the
+    /// node stores another list than `view`, or has promised a higher ballot.
     pub(crate) fn promise(&self, view: &AgreedView, ballot: Ballot) -> Option<Acceptor> {
         let may_promise = self.stores(view) && ballot >= self.promised;
         if !may_promise {
@@ -68,8 +67,8 @@ impl Acceptor {
         })
     }
 
-    /// Paxos phase 2: returns the state after accepting `next` as the successor of `view`. `None` if the node stores
-    /// another view, or has promised a higher ballot.
+    /// Paxos phase 2: returns the state after accepting `next` as the node list that follows `view`. `None` if the node
+    /// stores another list than `view`, or has promised a higher ballot.
     pub(crate) fn accept(
         &self,
         view: &AgreedView,
@@ -82,8 +81,8 @@ impl Acceptor {
         })
     }
 
-    /// Serialises the state as lines that are appended to the node's incarnation record. The current view must come
-    /// last, because the Lua lock script reads its ID from the end of the value.
+    /// Serialises the state as lines that are appended to the value of the node's `#node` key. The current node list
+    /// must come last, because the Lua lock script reads the list's ID from the end of the value.
     pub(crate) fn encode(&self) -> String {
         let accepted = self
             .accepted
@@ -116,7 +115,7 @@ impl Acceptor {
     }
 }
 
-/// Parses an accepted proposal: a ballot and a view, separated by a space.
+/// Parses an accepted Paxos proposal: a ballot and a node list, separated by a space.
 fn decode_proposal(text: &str) -> Option<(Ballot, Arc<AgreedView>)> {
     let (ballot, view) = text.split_once(' ')?;
     Some((Ballot(ballot.parse().ok()?), AgreedView::decode(view)?.into()))

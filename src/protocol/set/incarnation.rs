@@ -9,15 +9,15 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The format version at the start of every incarnation record.
+/// The format version at the start of the stored value that identifies a server's data (incarnation record).
 const FORMAT: &str = "1";
-/// Timestamps in an incarnation record are padded with zeros to this width.
+/// Timestamps in the stored record are padded with zeros to this width.
 const TIME_DIGITS: usize = 16;
-/// Just over one second, in microseconds. A new incarnation starts its fencing counters this far ahead of its clock, so
-/// that they exceed any counter that was lost (F5).
+/// Just over one second, in microseconds. A server that may have lost its data starts its fencing counters this far
+/// ahead of its clock, so that they exceed any counter that was lost (F5).
 const COUNTER_LEAD: i64 = 1_000_001;
-/// How far a record's timestamp may be ahead of the node's clock before the clock counts as having jumped backward, in
-/// microseconds.
+/// How far a timestamp that is stored on a node may be ahead of the node's clock before the clock counts as having
+/// jumped backward, in microseconds.
 const CLOCK_TOLERANCE: i64 = 1_000_000;
 /// The placeholder in a serialised record for "no former master" and for "not durable".
 const NONE: &str = "-";
@@ -26,10 +26,11 @@ const DURABLE: &str = "+";
 const EPOCH: char = '/';
 /// The serialised value of a missing `resumed` timestamp.
 const NOT_RESUMED: i64 = 0;
-/// The earliest `resumed` timestamp that can be serialised. An incarnation that began at time zero gets this one when
-/// the server restarts, so both values mean "time zero".
+/// The earliest `resumed` timestamp that can be serialised, because 0 means that there is none. A record that is dated
+/// 0 gets this one when the server restarts, so both values mean "time zero".
 const TIME_ZERO_RESUMED: i64 = NOT_RESUMED + 1;
-/// The timestamp of a backdated record: the earliest one that does not mean "time zero".
+/// The date that `quorlock init` gives a new server's data, so that the node need not wait before it grants locks. It
+/// is later than "time zero", which would also waive the wait for every node list that the node joins later.
 const BACKDATED: i64 = TIME_ZERO_RESUMED + 1;
 
 /// The random ID of an incarnation, which changes whenever a server may have lost its keys. 128 bits, written as 32
@@ -92,33 +93,37 @@ pub(crate) enum Durability {
     Unknown,
 }
 
-/// The incarnation record that a node stores: its incarnation ID, and the server process to which the ID belongs.
+/// The record by which clients detect that a server has lost data: a random ID (incarnation), and the server process to
+/// which the ID belongs. It is stored on that server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) id: IncarnationId,
     /// When the record was created, or taken over by the current process after a restart, in microseconds of the node's
-    /// clock. Clients of version 0.2.0 count the restart guard from this time, and never update it.
+    /// clock. Clients of version 0.2.0 count the node's wait before it grants locks from this time, and never update
+    /// it.
     since: i64,
-    /// A second timestamp, set once the server has restarted with all its data. This version stores the incarnation's
-    /// start here, and the restart in `since`. Version 0.2.0 does the reverse, so readers take the minimum or the
-    /// maximum of the two.
+    /// A second timestamp, set once the server has restarted with all its data. This version stores the creation of the
+    /// ID here, and the restart in `since`. Version 0.2.0 does the reverse, so readers take the minimum or the maximum
+    /// of the two.
     resumed: Option<i64>,
     /// Whether the server's persistence settings guarantee that a restart loses no acknowledged write.
     durable: bool,
     process: Process,
 }
 
-/// The result of comparing a running server with the incarnation record stored on it.
+/// Whether a server may have lost data, judged by comparing the running process with the one that its stored record
+/// names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Continuity {
     /// The server has lost no data, and the record is up to date.
     Same,
-    /// The server has lost no data, but details such as its durability have changed. Store this updated record.
+    /// The server has lost no data, but details such as its persistence settings have changed. Store this updated
+    /// record.
     Renamed(Record),
-    /// The server has restarted with all its data, and keeps its incarnation ID. Store this record with the current
-    /// time.
+    /// The server has restarted with all its data, and keeps the ID of that data (incarnation). Store this record with
+    /// the current time.
     Resumed(Record),
-    /// The server may have lost data. Store a record with a new incarnation ID.
+    /// The server may have lost data. Store a record with a new random ID (incarnation), so that all clients notice.
     New,
 }
 
@@ -133,13 +138,13 @@ impl Record {
         }
     }
 
-    /// Compares this record with the server on which it is stored, and decides whether the server keeps its incarnation
-    /// ID.
+    /// Compares this record with the server on which it is stored, and decides whether the server may have lost data,
+    /// and so needs a new random ID (incarnation).
     pub(crate) fn judge(&self, process: &Process, durability: Durability) -> Continuity {
         let restarted = self.process.run_id != process.run_id;
         let stays = if restarted {
-            // The ID survives a restart only if both processes write everything to disk, and the new one is not a promoted
-            // replica.
+            // A restart loses no data only if both processes write everything to disk, and the new one is not a
+            // promoted replica.
             self.durable && durability == Durability::Full && process.former_master.is_none()
         } else {
             // A new `master_replid2` shows that the process has been a replica in the meantime, so its data came from
@@ -151,8 +156,8 @@ impl Record {
         if !stays || epoch != self.process.epoch {
             return Continuity::New;
         }
-        // The durable flag can be cleared but never set again, because earlier writes may not be on disk. Only a new
-        // incarnation record can mark the server as durable.
+        // The flag that every write is on disk (`durable`) can be cleared but never set again, because earlier writes
+        // may not be on disk. Only a record with a new ID can set it.
         let durable = self.durable && durability != Durability::Partial;
         let updated = Record {
             durable,
@@ -174,8 +179,8 @@ impl Record {
         }
     }
 
-    /// Returns the prefix of a serialised record: the format version and the incarnation ID. Each request carries this
-    /// prefix, and the server's script compares it with the stored record.
+    /// Returns the prefix of a serialised record: the format version and the ID of the server's data. Each request
+    /// carries this prefix, and the server's script compares it with the stored record to detect a loss of data.
     pub(crate) fn stamp(id: IncarnationId) -> String {
         format!("{FORMAT} {id}")
     }
@@ -199,8 +204,8 @@ impl Record {
         )
     }
 
-    /// Returns the record backdated to 1970, so that the restart guard for this incarnation has already expired. A node
-    /// list that the node joins later still gets its own guard.
+    /// Returns the record backdated to 1970, so that the node's wait after its start (restart guard) is already over.
+    /// The node still has to wait if it joins another node list later.
     pub(crate) fn backdated_record(&self) -> Record {
         Record {
             since: BACKDATED,
@@ -214,7 +219,7 @@ impl Record {
         self.process.former_master.is_some() || self.process.epoch.is_some_and(|epoch| epoch > 0)
     }
 
-    /// Returns when the incarnation ID was created, in microseconds of the node's clock.
+    /// Returns when the random ID of the server's data (incarnation) was created, in microseconds of the node's clock.
     pub(crate) fn began(&self) -> i64 {
         match self.resumed {
             None => self.since,
@@ -232,20 +237,21 @@ impl Record {
         self.resumed.is_some() || self.process.former_master.is_some()
     }
 
-    /// Returns whether the incarnation is dated at time zero. The writer of such a record asserts that the node has
-    /// missed no lock of any node list, so the node needs no restart guard for joining one.
+    /// Returns whether the record is dated at the very start of 1970. The writer of such a record asserts that the node
+    /// has missed no lock of any node list, so the node may grant locks as soon as it joins one.
     pub(crate) fn began_at_time_zero(&self) -> bool {
         self.began() <= TIME_ZERO_RESUMED
     }
 
     /// Returns whether the record's timestamp is later than `now`, in microseconds of the node's clock. If so, the
-    /// clock has jumped backward, and a restart guard that counts from the record could last indefinitely.
+    /// clock has jumped backward, and the node's wait before it grants locks, which counts from that timestamp, could
+    /// last indefinitely.
     pub(crate) fn is_dated_after(&self, now: i64) -> bool {
         self.began_or_resumed() > now.saturating_add(CLOCK_TOLERANCE)
     }
 
-    /// Returns the lowest value for this incarnation's fencing counters: one second after the record's timestamp.
-    /// Counters that the server has lost may have been that far ahead of its clock (F5).
+    /// Returns the lowest value for the server's fencing counters: one second after the record's timestamp. Counters
+    /// that the server has lost may have been that far ahead of its clock (F5).
     pub(crate) fn min_fencing_counter(&self) -> i64 {
         self.since.saturating_add(COUNTER_LEAD)
     }

@@ -5,7 +5,8 @@
 
 use crate::protocol::quorum::quorum;
 
-/// The result of comparing a client's partition count with the counts stored in the cluster's metadata slots.
+/// The result of checking over how many node sets (partitions) a client spreads its locks, against the number that the
+/// cluster stores in a few fixed hash slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PartitionCheck {
     /// A majority of the slots stores the client's partition count.
@@ -18,8 +19,8 @@ pub(crate) enum PartitionCheck {
     Unknown,
 }
 
-/// Compares the client's partition count `own` with the replies received so far from the `slots` metadata slots. A
-/// reply is `None` if its slot stores no count.
+/// Compares `own`, the number of node sets (partitions) over which the client spreads its locks, with the replies so
+/// far from the `slots` hash slots that store that number. A reply is `None` if its slot stores no number.
 pub(crate) fn judge(own: usize, answers: &[Option<usize>], slots: usize) -> PartitionCheck {
     let matching = answers.iter().filter(|stored| **stored == Some(own)).count();
     if matching >= quorum(slots) {

@@ -35,20 +35,20 @@ pub(crate) struct PeerReport {
     pub(crate) master: Master,
     /// A sentinel's `quorum` setting: how many sentinels must consider the master down before a fail-over starts.
     pub(crate) quorum: usize,
-    /// The IDs of the other sentinels or cluster masters that this peer lists.
+    /// The IDs of the other sentinels or cluster masters that this server lists.
     pub(crate) others: Vec<Arc<str>>,
 }
 
 /// The result of asking all sentinels, or all cluster masters, which server is the master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Count {
-    /// The master and epoch that the most peers reported.
+    /// The master and epoch that the most sentinels or cluster masters reported.
     pub(crate) master: Master,
-    /// How many distinct peers reported that master.
+    /// How many distinct sentinels or cluster masters reported that master.
     pub(crate) agreeing: usize,
-    /// How many distinct peers the replies list, including unreachable ones.
+    /// How many distinct sentinels or cluster masters the replies list, including unreachable ones.
     pub(crate) reported: usize,
-    /// The assumed total number of peers: `reported`, or the caller's minimum if that is larger.
+    /// The assumed total number of sentinels or cluster masters: `reported`, or the caller's minimum if that is larger.
     pub(crate) size: usize,
     /// The smallest and the largest Sentinel `quorum` setting among the replies.
     pub(crate) smallest_quorum: usize,
@@ -56,8 +56,8 @@ pub(crate) struct Count {
 }
 
 impl Count {
-    /// Counts the replies received so far, or returns `None` if there are none. The total number of peers is assumed to
-    /// be at least `least`, even if the replies list fewer.
+    /// Counts the replies received so far, or returns `None` if there are none. The total number of sentinels or
+    /// cluster masters is assumed to be at least `least`, even if the replies list fewer.
     pub(crate) fn of(reports: &[PeerReport], least: usize) -> Option<Count> {
         let ids = reports
             .iter()
@@ -85,7 +85,7 @@ impl Count {
         quorum(self.size)
     }
 
-    /// Returns how many peers must report the same master before the client uses it.
+    /// Returns how many sentinels or cluster masters must report the same master before the client uses it.
     ///
     /// After `SENTINEL RESET`, a sentinel lists only a part of its group, so a majority of the listed sentinels may be
     /// a minority of all. The `quorum` setting survives the reset, so it serves as a lower bound.
@@ -98,7 +98,8 @@ impl Count {
     }
 }
 
-/// Returns how many peers report this master. Counts distinct IDs, because one peer may be reachable at two addresses.
+/// Returns how many sentinels or cluster masters report this master. Counts distinct IDs, because one server may be
+/// reachable at two addresses.
 fn count_agreeing(reports: &[PeerReport], master: &Master) -> usize {
     let ids: BTreeSet<_> = reports
         .iter()

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use super::incarnation::Record;
 
-/// The timestamp of an event that has not happened, or that needs no restart guard. It is earlier than any real time, so
-/// it has no effect when the latest of several events is taken. Membership records store this value.
+/// The timestamp of an event that has not happened, or after which a node need not wait before it grants locks. It is
+/// earlier than any real time, so it has no effect when the latest of several events is taken. The nodes store this
+/// value, too.
 pub(crate) const NEVER: i64 = 0;
 /// The "earliest allowed time" of a request that the node may execute at any time. For this value, the lock script also
 /// skips its check for evictions.
@@ -21,12 +22,12 @@ const UNRESTRICTED: i64 = 0;
 /// last heartbeat.
 const UNLESS_EVICTED: i64 = 1;
 
-/// The upper bound on every client's heartbeat period, whatever its guard window is.
+/// The longest time that any client may leave between two heartbeats to a node, whatever its settings are.
 pub(crate) const MAX_HEARTBEAT_PERIOD: Duration = Duration::from_secs(5);
 const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(500);
 
-/// Returns the heartbeat period for a guard window: the longest allowed time between two heartbeats to a node. It is a
-/// sixth of the window, but between 0.5 s and 5 s.
+/// Returns the longest allowed time between two heartbeats to a node. It is a sixth of the longest allowed TTL
+/// (`window`), but between 0.5 s and 5 s.
 pub(crate) fn heartbeat_period(window: Duration) -> Duration {
     (window / 6).clamp(MIN_HEARTBEAT_PERIOD, MAX_HEARTBEAT_PERIOD)
 }
@@ -43,7 +44,8 @@ pub struct Window {
 }
 
 impl Window {
-    /// Combines two windows into the one that is safe for both: the lower TTL limit and the longer restart guard.
+    /// Combines two windows into the one that is safe for both: the lower TTL limit and the longer wait after a
+    /// restart.
     pub(crate) fn strictest(self, other: Window) -> Window {
         Window {
             shortest: self.shortest.min(other.shortest),
@@ -61,12 +63,12 @@ impl From<Duration> for Window {
     }
 }
 
-/// The inputs to one node's restart guard, as found by the last heartbeat. Together with the node's incarnation record,
-/// they determine from when the node may vote.
+/// What the last heartbeat found about locks that a node may lack. Together with the time of the node's last restart,
+/// this determines from when the node may vote (restart guard).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Guard {
     pub(crate) heartbeat_period: Duration,
-    /// The guard window that is stored on the nodes, if any.
+    /// The TTL limit, and the wait after a restart, that are stored on the nodes, if any.
     pub(crate) window: Option<Window>,
     /// When the node joined the client's node list (M8). [`NEVER`] if the node has missed no lock of that list.
     pub(crate) joined: i64,
@@ -82,21 +84,21 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Returns when the restart guard started: the last time that the node restarted, joined the node list, or evicted
-    /// keys. The node may lack any lock granted before then.
+    /// Returns when the node's wait before granting locks (restart guard) started: the last time that the node
+    /// restarted, joined the node list, or evicted keys. The node may lack any lock granted before then.
     pub(crate) fn started_at(&self, record: &Record) -> i64 {
         record.began_or_resumed().max(self.joined).max(self.evicted)
     }
 
-    /// Returns how long the restart guard lasts: the longer of the client's guard window `own` and the stored window,
-    /// plus one heartbeat period.
+    /// Returns how long a node that may have lost locks grants none: the longer of the client's TTL limit `own` and the
+    /// wait that the nodes store, plus one heartbeat period, within which every client notices the loss.
     pub(crate) fn length(&self, own: Duration) -> Duration {
         let window = self.window.map_or(own, |stored| stored.longest.max(own));
         window.saturating_add(self.heartbeat_period)
     }
 
-    /// Returns the time from which the node may grant locks. `own` is the client's guard window, or `None` if the
-    /// client has disabled the restart guard.
+    /// Returns the time from which the node may grant locks. `own` is the client's TTL limit (guard window), or `None`
+    /// if the client has turned off the wait after a restart.
     pub(crate) fn locks_from(&self, record: &Record, own: Option<Duration>) -> i64 {
         match own {
             Some(own) => after(self.started_at(record), self.length(own)),
@@ -104,8 +106,8 @@ impl Guard {
         }
     }
 
-    /// Returns the time from which the node's vote counts for renewals: one heartbeat period after its incarnation
-    /// began or joined the node list. By then, no client counts votes of the previous incarnation.
+    /// Returns the time from which the node's vote counts for renewals: one heartbeat period after it lost its data or
+    /// joined the node list. By then, every client has either noticed that, or stopped counting the node's votes.
     pub(crate) fn renewals_from(&self, record: &Record) -> i64 {
         after(record.began().max(self.joined), self.heartbeat_period)
     }
@@ -113,8 +115,9 @@ impl Guard {
     /// Returns the time from which the node accepts a repair, which sets a held lock's key again on a node that lacks
     /// it.
     ///
-    /// A node keeps its incarnation ID through a durable restart or an eviction, but may have lost a key that a running
-    /// acquire still counts as a vote. So repairs wait for one heartbeat period after such an event.
+    /// A restart with the data on disk, or an eviction, does not change the ID by which clients detect data loss
+    /// (incarnation). But the node may have lost a key that a running acquire still counts as a vote. So repairs wait
+    /// for one heartbeat period after such an event.
     pub(crate) fn repairs_from(&self, record: &Record) -> i64 {
         let has_restarted = record.began_or_resumed() > record.began();
         let restarted_at = if has_restarted {
@@ -132,7 +135,8 @@ impl Guard {
         }
     }
 
-    /// Returns whether the restart guard was started by an eviction, and not by a restart or by joining the node list.
+    /// Returns whether the node's wait before granting locks was started by an eviction, and not by a restart or by
+    /// joining the node list.
     pub(crate) fn is_for_eviction(&self, record: &Record) -> bool {
         self.evicted > record.began_or_resumed() && self.evicted >= self.joined
     }

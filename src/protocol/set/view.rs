@@ -15,13 +15,13 @@ use super::incarnation::IncarnationId;
 
 /// The characters that are percent-encoded when an address is serialised.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'@');
-/// Serialised in place of the incarnation ID of a node that the client has never reached.
+/// Serialised in place of the ID of a server's data (incarnation), if the client has never reached that server.
 const UNKNOWN: &str = "?";
 /// Marks a serialised node list that was decided by a change of the node set, and not taken from the client's
 /// configuration.
 const AGREED: &str = "agreed ";
 
-/// The nodes that one client uses: each node's address, and its incarnation ID if known.
+/// The nodes that one client uses: each node's address, and the random ID of its data (incarnation) if known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct View {
     members: Vec<ViewNode>,
@@ -43,8 +43,8 @@ struct ViewNode {
 pub(crate) enum Difference {
     /// Nothing shows that the clients use different nodes.
     SameNodes {
-        /// The addresses at which the two clients see different incarnations, for example because the server lost its
-        /// data.
+        /// The addresses at which the two clients see different IDs of the server's data (incarnations), for example
+        /// because the server lost its data.
         replaced: Vec<Arc<str>>,
     },
     /// The clients use different nodes, so their quorums need not overlap.
@@ -70,7 +70,7 @@ impl View {
         addresses
     }
 
-    /// Returns whether the view has this incarnation at this address.
+    /// Returns whether the list has a node with this address and this ID of its data.
     pub(crate) fn has(&self, id: IncarnationId, address: &str) -> bool {
         self.members
             .iter()
@@ -122,7 +122,7 @@ impl View {
         }
     }
 
-    /// Returns the nodes whose incarnation ID is unknown, or does not appear in `other`.
+    /// Returns the nodes whose data ID (incarnation) is unknown, or does not appear in `other`.
     fn without(&self, other: &View) -> Vec<&ViewNode> {
         let ids: HashSet<IncarnationId> = other.members.iter().filter_map(|member| member.id).collect();
         self.members
@@ -167,7 +167,7 @@ impl FromStr for View {
     }
 }
 
-/// Parses one node of a serialised view: `id@address`.
+/// Parses one node of a serialised node list: `id@address`.
 fn parse_node(text: &str) -> Result<(Option<IncarnationId>, Arc<str>), ()> {
     let (id, address) = text.split_once('@').ok_or(())?;
     let id = match id {
@@ -182,7 +182,7 @@ fn parse_node(text: &str) -> Result<(Option<IncarnationId>, Arc<str>), ()> {
 mod tests {
     use super::*;
 
-    /// Reads `1@a` (incarnation 1 at address a) and `?@a` (a node that was never reached).
+    /// Reads `1@a` (the server with data ID 1 at address a) and `?@a` (a node that was never reached).
     fn view(text: &str) -> View {
         View::new(text.split(' ').map(|member| {
             let (id, address) = member.split_once('@').unwrap();
@@ -191,7 +191,7 @@ mod tests {
         }))
     }
 
-    /// Returns the addresses at which the incarnations differ, or `None` if the lists have different nodes.
+    /// Returns the addresses at which the servers' data IDs differ, or `None` if the lists have different nodes.
     fn compared(ours: &str, theirs: &str) -> Option<Vec<String>> {
         match view(ours).compare(&view(theirs)) {
             Difference::OtherNodes => None,
@@ -206,7 +206,7 @@ mod tests {
         let same = |replaced: &[&str]| Some(replaced.iter().map(|&address| address.to_owned()).collect());
         let cases = [
             ("1@a 2@b 3@c", "3@c 1@a 2@b", same(&[])),
-            // The same incarnations at different or swapped addresses.
+            // The same servers at different or swapped addresses.
             ("1@a 2@b 3@c", "1@x 2@y 3@z", same(&[])),
             ("1@a 2@b 3@c", "2@a 1@b 3@c", same(&[])),
             // A node that lost its data.

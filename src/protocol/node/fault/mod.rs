@@ -18,12 +18,12 @@ use duration::seconds;
 pub use list_conflict::ListConflict;
 pub use unfit::Unfit;
 
-/// Advice for a node in the restart guard that may be new. A flushed server looks the same as a new one, so only the
-/// user can decide which advice applies.
+/// Advice for a node that grants no locks yet (restart guard), and may be new. A flushed server looks the same as a new
+/// one, so only the user can decide which advice applies.
 const ADVICE_IF_NEW: &str = "after a restart, a flush or a fail-over, wait; on new servers, run `quorlock init`; for development \
                                  and tests, add ?restart_guard=off to each URL";
-/// Advice for a node in the restart guard that clients have used before. `quorlock init` would be unsafe, because the
-/// locks of those clients may still be held.
+/// Advice for a node that grants no locks yet (restart guard), and that clients have used before. Skipping the wait
+/// with `quorlock init` would be unsafe, because the locks of those clients may still be held.
 const ADVICE_IF_USED: &str = "wait, because earlier locks may still be held; for development and tests, add ?restart_guard=off \
                                   to each URL";
 
@@ -86,12 +86,12 @@ pub enum Fault {
         /// The time until all forgotten locks have expired, unless the node evicts again.
         remaining: Duration,
     },
-    /// The TTL is longer than the guard window that the nodes store, so the lock could outlive the wait that follows a
-    /// restart. The vote does not count.
+    /// The TTL is longer than the limit that the nodes store (guard window). A restarted node waits only about that
+    /// long, so it could grant the lock again while it is still held. The vote does not count.
     #[error("the set's guard window is {} (how long a restarted node waits before it grants locks), and no TTL may be \
          longer: use a shorter TTL, or raise the window with `quorlock window`", seconds(*window))]
     BeyondWindow {
-        /// The window.
+        /// The longest allowed TTL.
         window: Duration,
     },
     /// The node was flushed, replaced or rolled back since this client last checked it. The node did not execute the
@@ -99,11 +99,13 @@ pub enum Fault {
     #[error("was flushed or replaced, so it may have lost locks")]
     OtherMemory,
     /// The server at this address was restarted, flushed or replaced, and another client may still rely on its previous
-    /// data. Until that client's registration on the nodes expires, this node neither grants nor renews locks.
+    /// data. Until the entry in which that client announces its nodes expires, this node neither grants nor renews
+    /// locks.
     #[error("another client may rely on what was stored here before the server was restarted, emptied or swapped for \
          another server: the node grants no locks for another {} at least (restart guard){}", seconds(*remaining), long_wait_advice(*remaining))]
     Replaced {
-        /// The time until the other client's registration ends, unless it is renewed.
+        /// The time until the entry in which the other client announces its nodes expires, unless that client renews
+        /// it.
         remaining: Duration,
     },
     /// No client has used this list of nodes before, and some of its nodes have not answered yet. They may report a
@@ -272,7 +274,8 @@ impl Fault {
         )
     }
 
-    /// Returns whether the server's role, permissions or data have changed since the connection was probed (R1, M1).
+    /// Returns whether the server's role, permissions or data have changed since they were checked on connecting (R1,
+    /// M1).
     pub(crate) fn shows_changed_server(&self) -> bool {
         matches!(
             self,
@@ -345,8 +348,8 @@ impl Fault {
         matches!(self, Fault::Restarted { .. } | Fault::Replaced { .. })
     }
 
-    /// Returns what to do about a node in the restart guard, as a clause to follow the fault's message. `None` for other faults, and
-    /// for [`Evicted`](Self::Evicted), whose message has its own advice.
+    /// Returns what to do about a new or restarted node that grants no locks yet, as a clause to follow the fault's
+    /// message. `None` for other faults, and for [`Evicted`](Self::Evicted), whose message has its own advice.
     #[doc(hidden)]
     pub fn guard_advice(&self) -> Option<&'static str> {
         match self {
@@ -384,13 +387,13 @@ impl Fault {
     }
 }
 
-/// Returns the advice for nodes in the restart guard. `was_used` is true if a client has used any of those nodes
-/// before, which rules out `quorlock init`.
+/// Returns the advice for new or restarted nodes that grant no locks yet. `was_used` is true if a client has used any
+/// of those nodes before. Its locks may still be held, so skipping the wait with `quorlock init` would be unsafe.
 pub(crate) fn restart_guard_remedy(was_used: bool) -> &'static str {
     if was_used { ADVICE_IF_USED } else { ADVICE_IF_NEW }
 }
 
-/// Returns extra advice if the other client's registration lasts for more than five minutes. Its lifetime follows that
+/// Returns extra advice if another client blocks the node for more than five minutes. That time follows from the other
 /// client's TTL, which may have been set by mistake.
 fn long_wait_advice(remaining: Duration) -> &'static str {
     if remaining > Duration::from_secs(300) {
