@@ -11,6 +11,7 @@ use super::{RedlockBuilder, typed};
 use crate::options::ConfigError;
 use crate::redis::{CredentialsProvider, NodeConfig};
 
+#[cfg(feature = "tls")]
 const LOG_TARGET: &str = "quorlock::manager::builder::environment";
 
 const NODES: &str = "QUORLOCK_NODES";
