@@ -186,8 +186,8 @@ impl ScheduledRun {
 fn fixed_period(now: SystemTime, length: Duration, report: &Report) -> Result<Period, Failure> {
     let shown = humantime::format_duration(length);
     let seconds = length.as_secs();
-    let is_whole_years = seconds > 0 && seconds % SECONDS_PER_YEAR == 0;
-    let is_whole_months = seconds > 0 && seconds % SECONDS_PER_MONTH == 0;
+    let is_whole_years = seconds > 0 && seconds.is_multiple_of(SECONDS_PER_YEAR);
+    let is_whole_months = seconds > 0 && seconds.is_multiple_of(SECONDS_PER_MONTH);
     let advice = if is_whole_years {
         ". For the years of the calendar, use --once-per year"
     } else if is_whole_months {
