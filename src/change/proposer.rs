@@ -240,8 +240,9 @@ impl Proposer {
         self.end(&joint, joint.destination(), floor).await
     }
 
-    /// Copies the records of finished scheduled jobs to the nodes of `list`, and waits until all leases from before the
-    /// change `joint` began have ended. Does neither if that change has ended already.
+    /// Copies the records of finished scheduled jobs to the nodes of `list`, and waits until all leases from before a membership
+    /// change have ended. Does neither if the change has ended already. `joint` is the configuration during the change, in which a
+    /// lock needs a quorum of both the old and the new nodes, as in Raft's joint consensus.
     ///
     /// Returns a lower bound for all fencing tokens after the change (floor).
     async fn transfer_and_wait(&mut self, joint: &Arc<AgreedView>, list: &List) -> Result<u64, ChangeError> {

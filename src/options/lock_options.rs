@@ -42,7 +42,8 @@ pub(crate) struct LockOptions {
     pub(crate) expected_hold: Option<Duration>,
     /// The TTL derived from recent hold times. It replaces `ttl`, unless `expected_hold` yields a longer TTL.
     pub(crate) learned_ttl: Option<Duration>,
-    /// Whether `learned_ttl` is filled in from the manager's statistics before each acquire.
+    /// Whether the TTL is computed before each acquire from how long this client has recently held the lock. The result goes into
+    /// `learned_ttl`.
     pub(crate) uses_history: bool,
     /// The timeout of each request to a node. `None` means a tenth of the TTL.
     pub(crate) node_budget: Option<Duration>,

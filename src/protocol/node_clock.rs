@@ -137,8 +137,8 @@ impl Interval {
         }
     }
 
-    /// Returns an upper bound on how far the clock offset has jumped since this interval. `None` if drift explains the
-    /// sample.
+    /// Returns an upper bound on how far the offset between the node's clock and the client's has jumped. `self` is the range of
+    /// offsets known so far, and `sample` is a newer measurement. `None` if ordinary drift explains the difference.
     fn jump_to(&self, sample: &Interval) -> Option<i64> {
         let slack = drift(sample.at.saturating_sub(self.at)).saturating_add(MIN_JUMP_MICROS);
         let has_jumped_forward = sample.low > self.high.saturating_add(slack);

@@ -118,8 +118,8 @@ pub enum Doubt {
     NearTheEnd,
     /// This host's clock differs so much from the nodes' clocks that they put the run's start in different periods.
     #[error(
-        "this host's clock is {} {} the nodes' clocks, which are in another period. A period may be skipped as a \
-         result: synchronise the clocks",
+        "this host's clock is {} {} the nodes' clocks, which are already or still in another period of the job's schedule. A \
+         period may be skipped as a result: synchronise the clocks",
         humantime::format_duration(*by), if *is_ahead { "ahead of" } else { "behind" }
     )]
     Clock {
@@ -221,9 +221,11 @@ impl Occurrence {
         self.span.map(|(_, end)| end)
     }
 
-    /// Returns [`Doubt::NearTheEnd`] if `started` is within two minutes of the period's end, and in its last twentieth. Warn of it if
-    /// the work is already done: this start may be early for the next period, or a late start for the previous one may have done the
-    /// work.
+    /// Returns [`Doubt::NearTheEnd`] if a job that runs once per period starts (`started`) within two minutes of the period's end, and
+    /// in its last twentieth.
+    ///
+    /// Show the doubt as a warning if the job is skipped because it has already run in this period. The skip may be a mistake: a daily
+    /// job that starts at 23:59:58 was probably meant for the next day.
     pub fn near_the_end(&self, started: SystemTime) -> Option<Doubt> {
         let left = self.end()?.duration_since(started).unwrap_or_default();
         (left <= self.margin()).then_some(Doubt::NearTheEnd)
@@ -313,8 +315,8 @@ impl From<Period> for Occurrence {
     }
 }
 
-/// Writes the scheduler's key, a calendar period such as `2027-03-14`, `2027-W10`, `2027-03` or `2027`, or the start of
-/// a period of fixed length.
+/// Writes the label of this run of a scheduled job, in one of three forms: the text given to [`Occurrence::named`]; a calendar period
+/// such as `2027-03-14`, `2027-W10`, `2027-03` or `2027`; or the start of a period of fixed length.
 impl fmt::Display for Occurrence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.label)

@@ -23,7 +23,9 @@ pub enum WindowError {
     },
     /// A node failed. Until the call is repeated, clients may limit TTLs to the shorter of the old and new windows, and exclude
     /// restarted nodes for the longer one.
-    #[error("the window must stand on all nodes, but {node}: {fault}. Try again when all nodes answer")]
+    #[error(
+        "the guard window must be stored on all nodes, but {node}: {fault}. Try again when all nodes answer"
+    )]
     #[non_exhaustive]
     Unavailable {
         /// The node's name.
@@ -32,7 +34,7 @@ pub enum WindowError {
         fault: Fault,
     },
     /// Clients have used these nodes only in node lists of another length, so this list may be incomplete. Nothing was changed.
-    #[error("the window must stand on all nodes, but clients use another list: [{}]", list.join(", "))]
+    #[error("the guard window must be stored on all nodes, but clients use another list: [{}]", list.join(", "))]
     #[non_exhaustive]
     OtherList {
         /// The addresses in the latest such list.

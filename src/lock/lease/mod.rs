@@ -283,8 +283,9 @@ impl LeaseHandle {
     /// Waits until the lease is lost: at the deadline at the latest, also if no node answers. Earlier if a quorum of nodes denies
     /// a renewal or an extension. Never returns if the lease is released or dropped first.
     ///
-    /// A lease with a watchdog and a TTL above three seconds listens for a [break](crate::Redlock::break_lock), from a second
-    /// after the acquire. Any other lease notices a break only when it is next renewed or extended.
+    /// An operator can [delete the lock by force](crate::Redlock::break_lock). A lease that renews itself, has a TTL above three
+    /// seconds and is at least a second old hears of that at once, by pub/sub. Any other lease finds out when it next tries to
+    /// prolong its keys.
     ///
     /// ```no_run
     /// # async fn work() {}

@@ -250,7 +250,8 @@ impl Heartbeat {
         if shortest != longest {
             tracing::warn!(
                 target: LOG_TARGET,
-                "the set's guard window is being changed between {shortest:?} and {longest:?}: if that lasts, store it again (quorlock window)"
+                "the nodes store different guard windows (the longest allowed TTL), from {shortest:?} to {longest:?}. That is normal \
+                 while the window is being changed. If it lasts, run `quorlock window` again with the value that you want"
             );
         } else if self.rules.is_window_set && own != longest {
             tracing::warn!(

@@ -33,8 +33,8 @@ pub(crate) fn words(name: &str, state: &ElectionState) -> String {
         }
         ElectionState::Vacant => format!("{name} has no leader"),
         _ => format!(
-            "the leader of {name} is unknown: too many nodes are unreachable or temporarily excluded, or its term cannot be read; \
-             `quorlock status` and `quorlock show` say why"
+            "the leader of {name} is unknown: too many nodes are unreachable or may have just lost data, or the leader's term number \
+             (its fencing token) cannot be read; `quorlock status` and `quorlock show` say why"
         ),
     }
 }

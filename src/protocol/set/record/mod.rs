@@ -78,7 +78,8 @@ pub(crate) struct HeartbeatSender<'a> {
     /// Whether a change of the node set has admitted this server with its present data. The change has ensured that the
     /// node lacks no lock (N6).
     pub(crate) is_named: bool,
-    /// Whether any of the client's nodes [has been serving clients](NodeReading::is_in_use).
+    /// Whether locks may already be held on this set of nodes, as opposed to a first deployment: some client began to use one of the
+    /// nodes [more than a moment ago](NodeReading::is_in_use).
     pub(crate) set_is_in_use: bool,
     /// For how long, by this client's settings, a restarted node grants no locks (restart guard).
     pub(crate) guard: Duration,
