@@ -23,8 +23,8 @@ pub enum ChangeError {
         /// The nodes that did not take part, and why.
         faults: Vec<(Arc<str>, Fault)>,
     },
-    /// A node does not answer, or may not vote. It was to be added, or to be pinned (excluded from the set if it loses
-    /// its data).
+    /// A node does not answer, or is not allowed to vote. The change was to add the node, or to pin it: to tie its membership
+    /// to its present data, so that it stops being a member if it loses that data.
     #[error("{node} cannot be made a member: {fault}")]
     Unavailable {
         /// The node's address.

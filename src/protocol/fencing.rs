@@ -53,8 +53,8 @@ impl Certification {
         }
     }
 
-    /// Records the counter that a node reported while it held this attempt's key, in reply to the acquire or to a raise
-    /// (F1, F3).
+    /// Records the counter that a node reported while it held this attempt's key, in reply to the acquire or to a later
+    /// request to raise the counter (rules F1 and F3 in `docs/design/`).
     pub(crate) fn counted(&mut self, node: usize, counter: FencingToken) {
         self.seen[node] = match self.seen[node] {
             Seen::Nothing => Seen::Counter(counter),

@@ -211,12 +211,14 @@ impl Occurrence {
         self
     }
 
-    /// Returns the first moment of its period. `None` for a named occurrence.
+    /// Returns the start of the period, such as a day, in which the job is to run once. `None` if the run has a
+    /// [name](Occurrence::named) instead of a period.
     pub fn start(&self) -> Option<SystemTime> {
         self.span.map(|(start, _)| start)
     }
 
-    /// Returns the first moment after its period. `None` for a named occurrence.
+    /// Returns the first moment after the period in which the job is to run once. `None` if the run has a
+    /// [name](Occurrence::named) instead of a period.
     pub fn end(&self) -> Option<SystemTime> {
         self.span.map(|(_, end)| end)
     }

@@ -155,7 +155,7 @@ async fn sign_in_records(
     })
 }
 
-/// Returns evidence of use from the keys that match `pattern`.
+/// Scans the keys that match `pattern`, and describes the first one which shows that a client has taken locks on this node.
 async fn sign_in_keys(node: &dyn Node, pattern: &str) -> Result<Option<String>, Fault> {
     let mut next = Some(0);
     while let Some(from) = next {

@@ -45,8 +45,8 @@ pub(crate) struct Admission {
     /// Until when another client may hold a lease that relies on this node's previous server or data. The node's grants
     /// do not count until then.
     pub(crate) replaced_until: Option<Uptime>,
-    /// Until when another client may take new locks on this node's previous server or data. The node's renewals do not
-    /// count until then.
+    /// After a fail-over or another replacement of the server, other clients may still take new locks on the old server until
+    /// this time. Renewals on the new server do not count until then.
     pub(crate) in_use_until: Option<Uptime>,
 }
 

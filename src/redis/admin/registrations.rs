@@ -90,7 +90,8 @@ struct MergedList {
     views: Vec<View>,
 }
 
-/// Reads from all nodes which node lists the running clients have announced, and merges the results for each node set.
+/// Reads which node addresses the running clients are configured with, as each client has stored them on the nodes. `books` has
+/// one entry for each independent quorum of nodes, and the replies of one quorum are merged.
 pub(crate) async fn registrations(
     books: &[AddressBook],
     prefix: &str,

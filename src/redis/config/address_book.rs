@@ -48,7 +48,7 @@ impl AddressBook {
         if slots.len() != 1 && !is_complete_and_in_order(&slots, cluster.partitions()) {
             return Err(url_error(
                 cluster,
-                "these are only some of a cluster's slots: give the cluster's own configuration",
+                "these are only some of a cluster's slots: pass the `NodeConfig` of the whole cluster, not some of its `nodes()`",
             ));
         }
         let books = slots.chunks(SLOTS_IN_A_PARTITION).map(|own| AddressBook {

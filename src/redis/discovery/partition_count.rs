@@ -194,8 +194,8 @@ impl PartitionCount {
         judge(self.own, &stored, self.slots.len())
     }
 
-    /// Reads the partition count from its three hash slots in parallel, until the replies suffice for the purpose of the
-    /// check, or a deadline passes.
+    /// Reads among how many independent quorums (partitions) the cluster's locks are divided. Three hash slots each store a copy
+    /// of that number. They are read in parallel, until `check.purpose` needs no more replies, or a deadline passes.
     async fn read_all(&self, check: &Check, stores_if_missing: bool) -> SlotReplies {
         let mut in_flight: FuturesUnordered<_> = (0..self.slots.len())
             .map(|slot| async move { (slot, self.read(slot, check, stores_if_missing).await) })

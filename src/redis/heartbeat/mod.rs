@@ -75,8 +75,8 @@ pub(super) struct Roster {
     pub(super) nodes: Vec<NodeHandle>,
     /// The node list that resulted from the last change of the node set. `None` while the client uses its configured list.
     pub(super) agreed: Option<Arc<AgreedView>>,
-    /// Set if a change of the node set has added nodes that the client may not connect to. The client then takes no new
-    /// locks (N13).
+    /// Set if a change of the node set has added nodes that the client's settings forbid it to connect to. The client
+    /// then takes no new locks (rule N13 in `docs/design/`).
     pub(super) conflict: Option<Arc<ListConflict>>,
 }
 

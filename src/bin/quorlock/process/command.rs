@@ -111,7 +111,9 @@ fn spawn_failure(program: &OsStr, error: &io::Error) -> Failure {
                 "it has Windows line endings (CRLF); convert them to LF".to_owned()
             }
             Some(interpreter) if Path::new(&interpreter).exists() => {
-                format!("its interpreter {interpreter} needs a file that is missing")
+                format!(
+                    "its interpreter {interpreter} needs a file that is missing, such as a loader or a library"
+                )
             }
             Some(interpreter) => format!("its interpreter {interpreter} is missing"),
             None => "its loader or a library is missing".to_owned(),

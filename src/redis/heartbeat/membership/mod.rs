@@ -258,9 +258,9 @@ impl Membership {
         results
     }
 
-    /// Returns whether so many nodes have just come from another node list, and so must refuse locks for a while, that no
-    /// quorum is possible. The client then delays announcing its own list, which would only block the clients of that other
-    /// list.
+    /// Returns whether no quorum is possible yet, because too many nodes were until recently used by clients with a different
+    /// list of nodes, and must refuse locks for a while. This client then delays storing its own list on the nodes: clients
+    /// that find a conflicting list take no locks, so the other clients would be stopped for no gain.
     pub(super) fn waits_for_joining_nodes(&self, view: &View, answers: &[HeartbeatAnswer]) -> bool {
         let Some(window) = self.rules.guard(self.window) else {
             return false;
