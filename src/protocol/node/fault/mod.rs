@@ -8,6 +8,8 @@
 
 mod duration;
 mod list_conflict;
+#[cfg(test)]
+mod tests;
 mod unfit;
 
 use std::sync::Arc;

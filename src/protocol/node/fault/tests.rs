@@ -1,0 +1,95 @@
+use super::*;
+use crate::protocol::set::agreed_view::tests::{initial, joint};
+
+const WAIT: Duration = Duration::from_secs(7);
+
+fn restarted() -> Fault {
+    Fault::Restarted {
+        ago: Duration::from_secs(1),
+        remaining: WAIT,
+    }
+}
+
+/// The conflict of a client that is configured with the nodes `b` and `c`.
+fn conflict_with(view: AgreedView) -> Arc<ListConflict> {
+    ListConflict::with_agreed(&["b".into(), "c".into()], &Arc::new(view))
+}
+
+#[test]
+fn faults_that_end_by_waiting_report_the_wait() {
+    let waiting = [
+        restarted(),
+        Fault::Evicted { remaining: WAIT },
+        Fault::Replaced { remaining: WAIT },
+        Fault::Unsettled { remaining: WAIT },
+    ];
+    for fault in waiting {
+        assert_eq!(fault.gives_locks_in(), Some(WAIT), "{fault:?}");
+        assert!(fault.is_temporary(), "{fault:?}");
+    }
+    assert!(Fault::OwnLeftover.is_temporary());
+    assert_eq!(Fault::OutOfMemory.gives_locks_in(), None);
+    assert!(!Fault::OutOfMemory.is_temporary());
+}
+
+#[test]
+fn init_is_advised_only_for_nodes_that_may_be_new() {
+    let replaced = Fault::Replaced { remaining: WAIT };
+    let evicted = Fault::Evicted { remaining: WAIT };
+    assert!(restarted().is_restart_guard() && replaced.is_restart_guard());
+    assert!(!evicted.is_restart_guard());
+    assert_eq!(restarted().guard_advice(), Some(restart_guard_remedy(false)));
+    assert_eq!(replaced.guard_advice(), Some(restart_guard_remedy(true)));
+    assert_eq!(evicted.guard_advice(), None);
+    assert!(restart_guard_remedy(false).contains("quorlock init"));
+    assert!(!restart_guard_remedy(true).contains("quorlock init"));
+}
+
+#[test]
+fn forcing_the_window_is_advised_only_above_five_minutes() {
+    let message = |seconds| {
+        Fault::Replaced {
+            remaining: Duration::from_secs(seconds),
+        }
+        .to_string()
+    };
+    assert!(message(300).ends_with("(restart guard)"));
+    assert!(message(301).contains("quorlock window --force"));
+}
+
+#[test]
+fn only_a_request_that_was_sent_may_have_executed() {
+    let unsent = Fault::disconnected("refused");
+    let lost = Fault::ConnectionLost {
+        reason: "reset".into(),
+    };
+    let unanswered = Fault::Timeout { after: WAIT };
+    assert!(unsent.is_connection_closed() && !unsent.may_have_executed());
+    assert!(lost.is_connection_closed() && lost.may_have_executed());
+    assert!(!unanswered.is_connection_closed() && unanswered.may_have_executed());
+}
+
+#[test]
+fn kinds_keep_their_released_names() {
+    assert_eq!(restarted().kind(), "restart_guard");
+    assert_eq!(Fault::not_connected_yet().kind(), "not_connected");
+}
+
+#[test]
+fn conflict_is_temporary_only_during_a_change_to_the_clients_nodes() {
+    let ending = conflict_with(joint("a|b", "b|c"));
+    assert!(ending.to_string().contains("Wait until that change is finished"));
+    assert!(Fault::OtherNodes(ending).is_temporary());
+
+    for view in [initial("a|b"), joint("a|b", "b|d")] {
+        let lasting = conflict_with(view);
+        assert!(lasting.to_string().contains("Configure this client"));
+        assert!(!Fault::OtherNodes(lasting).is_temporary());
+    }
+}
+
+#[test]
+fn replica_may_become_usable_but_sentinel_may_not() {
+    assert!(Unfit::Replica.is_passing());
+    assert!(!Unfit::Sentinel.is_passing());
+}
