@@ -44,6 +44,8 @@ pub struct Request {
     pub(crate) is_from_owner: bool,
     /// Whether a reader may acquire the lock although a waiting writer has reserved it to keep new readers out (B7).
     pub(crate) overtakes: bool,
+    /// Whether the fencing counter is a cell of the node's table, as by default. If not, it is a key of the lock's own (F7).
+    pub(crate) counts_in_table: bool,
 }
 
 impl Request {
@@ -62,6 +64,7 @@ impl Request {
             share: None,
             is_from_owner: false,
             overtakes: false,
+            counts_in_table: false,
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio_util::bytes::BytesMut;
 
 use super::lock::{self, Item, Target};
+use super::table::{Cell, table_key};
 use super::{announcement, answer};
 pub use crate::node::announcement::Announcement;
 use crate::node::{Action, Fault, OwnerToken, Reply, Request};
@@ -128,6 +129,19 @@ pub fn request_for_share(key: &str, owner: OwnerToken, action: Action, share: &s
         overtakes: matches!(action, Action::Heal { .. }),
         ..request(key, owner, action)
     }
+}
+
+/// Returns the request as a client sends it that counts in the table of fencing counters.
+pub fn counting_in_table(request: Request) -> Request {
+    Request {
+        counts_in_table: true,
+        ..request
+    }
+}
+
+/// Returns the key of the table of fencing counters, and the offset of this lock's cell for `BITFIELD` with the type `u53`.
+pub fn cell_of(key: &str) -> (String, u64) {
+    (table_key(PREFIX), Cell::of(PREFIX, key).bit_offset())
 }
 
 /// Keys or arguments of a call.

@@ -8,6 +8,7 @@ use tokio_util::bytes::{BufMut, BytesMut};
 
 use super::announcement::{self, channel_suffix};
 use super::marks::{backup_key, backup_number};
+use super::table::{Cell, table_key};
 use super::{LOCK, Script};
 use crate::node::{Action, Fault, Fencing, Request};
 use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
@@ -61,6 +62,9 @@ impl Dialect {
 pub(crate) struct Target {
     pub(crate) prefix: Arc<str>,
     pub(crate) record_key: Arc<str>,
+    pub(crate) table_key: Arc<str>,
+    /// Whether the user may run `BITFIELD` on the table of fencing counters. If not, each lock counts in a key of its own (F7).
+    pub(crate) has_table: bool,
     pub(crate) dialect: Dialect,
     /// The prefix that the script expects in `record_key`, with the ID of the server's data. It is followed by the suffix
     /// of this database's pub/sub channels.
@@ -74,6 +78,8 @@ impl Target {
             prefix: prefix.into(),
             dialect: Dialect::Standalone,
             record_key: format!("{prefix}{RECORD_SUFFIX}").into(),
+            table_key: table_key(prefix).into(),
+            has_table: true,
             stamp: format!("{}{}", Record::stamp(record.id), channel_suffix(database)).into(),
             record,
         }
@@ -121,9 +127,7 @@ impl Item<'_> {
     fn second_key(&self) -> String {
         let Request { key, mark_key, .. } = self.request;
         match self.request.action {
-            Action::Acquire { fencing: Some(_), .. }
-            | Action::Heal { fencing: Some(_), .. }
-            | Action::Raise { .. } => format!("{key}{COUNTER_SUFFIX}"),
+            _ if self.uses_counter() => format!("{key}{COUNTER_SUFFIX}"),
             Action::Mark { .. } => format!(
                 "{key}{}{DONE_SUFFIX}",
                 mark_key.as_ref().map_or("", |mark| &mark.infix)
@@ -131,6 +135,15 @@ impl Item<'_> {
             Action::Proclaim { .. } => format!("{key}{TERM_SUFFIX}"),
             _ => key.to_string(),
         }
+    }
+
+    fn uses_counter(&self) -> bool {
+        matches!(
+            self.request.action,
+            Action::Acquire { fencing: Some(_), .. }
+                | Action::Heal { fencing: Some(_), .. }
+                | Action::Raise { .. }
+        )
     }
 
     fn is_for_mark(&self) -> bool {
@@ -181,7 +194,10 @@ pub(crate) fn encode<'a>(
     let keys = items.len() + 1;
     // Only a cluster needs the other keys that the script touches to be declared.
     let declaring = items.clone().filter(|_| target.dialect != Dialect::Standalone);
-    let declared = declaring.clone().count() + declaring.clone().filter(Item::is_for_mark).count();
+    let declares_table = declaring.clone().any(|item| item.uses_counter());
+    let declared = declaring.clone().count()
+        + declaring.clone().filter(Item::is_for_mark).count()
+        + usize::from(declares_table);
     // A call names one version of the node set. Use the oldest, so that an outdated request cannot pass as a current one (N2).
     let voting = items.clone().filter(|item| !item.request.is_deletion());
     let view = voting
@@ -212,6 +228,9 @@ pub(crate) fn encode<'a>(
         resp::word(item.request.key.as_bytes(), to);
     }
     resp::word(target.record_key.as_bytes(), to);
+    if declares_table {
+        resp::word(target.table_key.as_bytes(), to);
+    }
     for item in declaring {
         let second_key = item.second_key();
         resp::word(second_key.as_bytes(), to);
@@ -248,17 +267,14 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             ..
         } => {
             pack_timed(item, target, &owner, b'a', ttl, above_floor, to);
-            for number in counting(fencing, target, to) {
-                resp::digits(number, to);
-                to.put_u8(0);
-            }
+            counting(fencing, request, target, to);
         }
         Action::Heal {
             ttl,
             fencing: Some((fencing, token)),
         } => {
             pack_timed(item, target, &owner, b'm', ttl, token.get().max(above_floor), to);
-            counting(fencing, target, to);
+            counting(fencing, request, target, to);
         }
         Action::Extend { ttl, .. } => pack_timed(
             item,
@@ -272,6 +288,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         Action::Raise { token } => {
             head(b'f', &owner, to);
             end_of_text(token.get(), to);
+            place_of_counter(request, target, to);
         }
         Action::Release { notice, .. } => {
             let keep = item.request.action.keeps_for();
@@ -376,12 +393,19 @@ fn numbers(numbers: impl IntoIterator<Item = u64>, to: &mut BytesMut) {
 }
 
 /// Appends the fencing counter's parameters: the client's time as its proposed minimum, a second minimum that exceeds any
-/// counter that the server may have lost, and how long the counter is kept (F5). Returns the first and the last of these.
-fn counting(fencing: Fencing, target: &Target, to: &mut BytesMut) -> [u64; 2] {
+/// counter that the server may have lost, and how long the counter is kept (F5).
+fn counting(fencing: Fencing, request: &Request, target: &Target, to: &mut BytesMut) {
     let first_second = target.record.min_fencing_counter().clamp(0, MAX_EXACT) as u64;
     let retention = fencing.retention.map_or(0, millis).min(MAX_EXACT) as u64;
     numbers([fencing.seed.get(), first_second, retention], to);
-    [fencing.seed.get(), retention]
+    place_of_counter(request, target, to);
+}
+
+/// Appends the lock's cell in the table of counters, and whether the request counts in that cell (F7).
+fn place_of_counter(request: &Request, target: &Target, to: &mut BytesMut) {
+    let cell = Cell::of(&target.prefix, &request.key);
+    let counts_in_table = request.counts_in_table && target.has_table;
+    numbers([cell.number().into(), counts_in_table.into()], to);
 }
 
 pub(crate) fn millis(ttl: Duration) -> i64 {

@@ -1,6 +1,6 @@
 //! All Lua scripts, and the encoding of their arguments and replies. Each script documents its keys and arguments in its first lines.
 //!
-//! The *lock script* is `short.lua`, `group.lua`, `marks.lua` and `lock.lua`, concatenated. The constants below describe the others.
+//! The *lock script* is `short.lua`, `group.lua`, `counter.lua`, `marks.lua` and `lock.lua`, concatenated. The constants below describe the others.
 //! `docs/design/README.md` says what a change to a script may touch.
 //!
 //! | file | job |
@@ -11,6 +11,7 @@
 //! | `exchange.rs` | exposes these three to simulated nodes |
 //! | `client_info.rs` | encodes a client's description of itself |
 //! | `marks.rs` | chooses the backup key of a completion mark |
+//! | `table.rs` | chooses a lock's cell in the table of fencing counters |
 //! | `script.rs` | strips a script's comments, and computes its SHA-1 |
 
 pub(crate) mod announcement;
@@ -21,6 +22,7 @@ pub mod exchange;
 pub(crate) mod lock;
 pub(crate) mod marks;
 mod script;
+pub(crate) mod table;
 
 pub(crate) use script::Script;
 
@@ -28,6 +30,7 @@ pub(crate) use script::Script;
 pub(crate) const LOCK: &str = concat!(
     include_str!("short.lua"),
     include_str!("group.lua"),
+    include_str!("counter.lua"),
     include_str!("marks.lua"),
     include_str!("lock.lua")
 );
