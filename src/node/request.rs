@@ -68,6 +68,16 @@ impl Request {
         }
     }
 
+    /// Returns the deletion of this owner's key, without an announcement.
+    pub(crate) fn silent_deletion(&self, keep_until: Option<Instant>) -> Request {
+        let action = Action::Release {
+            counter: None,
+            notice: None,
+            keep_until,
+        };
+        Request::new(self.key.clone(), self.owner, action)
+    }
+
     /// Returns whether this is a deletion, which a node executes even if the node set has changed or the node has lost data.
     pub(crate) fn is_deletion(&self) -> bool {
         matches!(self.action, Action::Release { .. })

@@ -161,7 +161,7 @@ impl Item<'_> {
 
     /// Returns the earliest time at which the node may execute this request, in microseconds of its clock. A node that may
     /// have lost locks must wait (restart guard).
-    pub(super) fn earliest(&self, target: &Target) -> i64 {
+    pub(crate) fn earliest(&self, target: &Target) -> i64 {
         match self.request.action {
             Action::Acquire { guard, .. } => self.guard.locks_from(&target.record, guard),
             Action::Extend { guarded: true, .. } => {
@@ -175,7 +175,7 @@ impl Item<'_> {
 
     /// Returns the longest TTL that the client waits out after a node has lost data (guard window). `None` unless the
     /// request sets a key and is subject to that wait.
-    pub(super) fn guarded(&self) -> Option<Duration> {
+    pub(crate) fn guarded(&self) -> Option<Duration> {
         match self.request.action {
             Action::Acquire { guard, .. } => guard,
             Action::Heal { .. } => Some(Duration::ZERO),

@@ -8,7 +8,6 @@
 //! | `lock.rs` | encodes requests for the lock script |
 //! | `answer.rs` | decodes its replies |
 //! | `announcement.rs` | encodes and decodes the messages that it publishes |
-//! | `exchange.rs` | exposes these three to simulated nodes |
 //! | `client_info.rs` | encodes a client's description of itself |
 //! | `marks.rs` | chooses the backup key of a completion mark |
 //! | `table.rs` | chooses a lock's cell in the table of fencing counters |
@@ -17,8 +16,6 @@
 pub(crate) mod announcement;
 pub(crate) mod answer;
 pub(crate) mod client_info;
-#[cfg(feature = "simulation")]
-pub mod exchange;
 pub(crate) mod lock;
 pub(crate) mod marks;
 mod script;

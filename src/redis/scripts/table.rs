@@ -8,7 +8,7 @@ pub(crate) const CELLS: usize = 4_096;
 pub(crate) const CELL_TYPE: &str = "u53";
 
 /// One counter of the table. Many locks share it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Cell(u16);
 
 impl Cell {

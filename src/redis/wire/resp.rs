@@ -112,7 +112,22 @@ pub(crate) fn head(words: usize, to: &mut BytesMut) {
 /// Appends one word of a command, as a bulk string.
 #[inline]
 pub(crate) fn word(bytes: &[u8], to: &mut BytesMut) {
-    match u8::try_from(bytes.len()) {
+    word_head(bytes.len(), to);
+    to.extend_from_slice(bytes);
+    to.extend_from_slice(b"\r\n");
+}
+
+/// Appends one word that consists of two parts.
+pub(crate) fn joined_word(first: &[u8], second: &[u8], to: &mut BytesMut) {
+    word_head(first.len() + second.len(), to);
+    to.extend_from_slice(first);
+    to.extend_from_slice(second);
+    to.extend_from_slice(b"\r\n");
+}
+
+#[inline]
+fn word_head(length: usize, to: &mut BytesMut) {
+    match u8::try_from(length) {
         // Each append has a fixed cost, so write the header of a short word in a single append.
         Ok(length @ ..10) => to.extend_from_slice(&[b'$', b'0' + length, b'\r', b'\n']),
         Ok(length @ ..100) => {
@@ -120,12 +135,10 @@ pub(crate) fn word(bytes: &[u8], to: &mut BytesMut) {
         }
         _ => {
             to.extend_from_slice(b"$");
-            digits(bytes.len() as u64, to);
+            digits(length as u64, to);
             to.extend_from_slice(b"\r\n");
         }
     }
-    to.extend_from_slice(bytes);
-    to.extend_from_slice(b"\r\n");
 }
 
 /// Appends a decimal number as one word.

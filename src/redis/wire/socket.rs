@@ -54,7 +54,11 @@ pub(crate) trait Channel: Send {
 }
 
 /// The receiving half of a connection.
-pub(crate) struct Reader(Source);
+pub(crate) struct Reader {
+    source: Source,
+    /// Replies that were read, while the rest of their call is still missing.
+    received: Vec<Value>,
+}
 
 enum Source {
     Socket(FramedRead<ReadHalf<BoxSocket>, ReplyDecoder>),
@@ -101,7 +105,7 @@ impl From<io::Error> for ReadError {
 impl Reader {
     /// Polls for the next reply. After an `Err`, the connection is unusable.
     pub(crate) fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<Value, Fault>> {
-        let reply = match &mut self.0 {
+        let reply = match &mut self.source {
             Source::Socket(frames) => {
                 ready!(Pin::new(frames).poll_next(cx)).map(|reply| reply.map_err(|ReadError(fault)| fault))
             }
@@ -109,12 +113,26 @@ impl Reader {
         };
         Poll::Ready(reply.unwrap_or_else(|| Err(closed())))
     }
+
+    /// Reads replies until [`received`](Self::received) has `count` of them. After an `Err`, the connection is unusable.
+    pub(crate) fn poll_received(&mut self, count: usize, cx: &mut Context<'_>) -> Poll<Result<(), Fault>> {
+        while self.received.len() < count {
+            let reply = ready!(self.poll_reply(cx))?;
+            self.received.push(reply);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns the replies that `poll_received` has read. The caller removes those that it has handled.
+    pub(crate) fn received(&mut self) -> &mut Vec<Value> {
+        &mut self.received
+    }
 }
 
 impl Writer {
-    /// Returns the write buffer, to which the caller must append exactly one command. The next flush sends it.
-    pub(crate) fn next_command(&mut self) -> &mut BytesMut {
-        self.unsent_commands += 1;
+    /// Returns the write buffer, to which the caller must append exactly `count` commands. The next flush sends them.
+    pub(crate) fn next_commands(&mut self, count: usize) -> &mut BytesMut {
+        self.unsent_commands += count;
         &mut self.unsent
     }
 
@@ -213,7 +231,10 @@ impl Connection {
 
     fn new(source: Source, sink: Sink) -> Connection {
         Connection {
-            reader: Reader(source),
+            reader: Reader {
+                source,
+                received: Vec::new(),
+            },
             writer: Writer {
                 sink,
                 unsent: BytesMut::new(),
@@ -265,7 +286,7 @@ impl Connection {
     pub(crate) async fn exchange(&mut self, commands: Vec<BytesMut>) -> Result<Vec<Value>, Fault> {
         let mut replies = Vec::with_capacity(commands.len());
         for command in &commands {
-            self.writer.next_command().extend_from_slice(command);
+            self.writer.next_commands(1).extend_from_slice(command);
         }
         poll_fn(|cx| {
             while replies.len() < commands.len() {

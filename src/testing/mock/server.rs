@@ -10,7 +10,7 @@ pub use super::keyspace::{Effects, Keyspace, Resp, Snapshot, Trouble};
 pub use super::lua::Runner;
 use crate::node::{Fault, KeyState, MarkPage};
 use crate::redis::admin::{inspection, marks};
-use crate::redis::scripts::exchange::{self, Exchange, Incarnation, Replies, Value};
+use crate::redis::exchange::{self, Exchange, Incarnation, Plain, Replies, Value};
 use crate::redis::scripts::{DELETE_MARK, INSPECT, LIST_MARKS, LOCK};
 
 thread_local! {
@@ -30,6 +30,24 @@ pub fn run(
 ) -> Result<Replies, Fault> {
     let (keys, args) = exchange::arguments(incarnation, exchanges);
     exchange::read(call(&LOCKING, keyspace, &keys, &args)?, incarnation, exchanges)
+}
+
+/// Executes a request as a connection has it executed: as plain commands if that is possible, and otherwise in the lock script.
+pub fn serve(
+    keyspace: &mut Keyspace,
+    incarnation: &Incarnation,
+    exchange: &Exchange,
+) -> Result<Replies, Fault> {
+    let now = keyspace.now;
+    match exchange::try_plain(incarnation, exchange, now, |command| {
+        value(keyspace.execute(&command))
+    })? {
+        Plain::Granted(reply, time) => Ok((vec![Ok(reply)], time)),
+        Plain::Script(exchanges) => {
+            let (mut replies, time) = run(keyspace, incarnation, &exchanges)?;
+            Ok((replies.split_off(exchanges.len() - 1), time))
+        }
+    }
 }
 
 /// Reads the state of locks.

@@ -141,9 +141,16 @@ impl ServerTime {
 
     /// Returns a lower bound of the server's current time, or `None` before the first reply.
     pub(crate) fn earliest(&self) -> Option<i64> {
-        let now = self.micros_at(Instant::now());
+        self.earliest_with_error(Instant::now()).map(|(time, _)| time)
+    }
+
+    /// Returns a lower bound of the server's time at `now`, and the estimate's error, which is about one round trip.
+    pub(crate) fn earliest_with_error(&self, now: Instant) -> Option<(i64, Duration)> {
+        let now = self.micros_at(now);
         let clock = (*self.estimated())?;
-        Some(clock.latest(now).saturating_sub(clock.uncertainty(now)))
+        let error = clock.uncertainty(now);
+        let earliest = clock.latest(now).saturating_sub(error);
+        Some((earliest, Duration::from_micros(u64::try_from(error).unwrap_or(0))))
     }
 
     /// Returns the server time after which a request that is made `now` with this timeout must be rejected (A9).
