@@ -15,7 +15,7 @@ use crate::protocol::node::fault::Fault;
 use crate::sys::mutex::lock;
 
 /// A request, and the nodes' answers to it.
-pub struct Broadcast {
+pub(crate) struct Broadcast {
     pub(crate) request: Request,
     /// When the caller made the request.
     pub(crate) made: Instant,

@@ -1,7 +1,7 @@
 //! Agrees on a fencing token after a quorum has granted the lock (F2, F3).
 //!
-//! Each node increments its own counter with a grant. A token is *certified* once a quorum of nodes has had that value as its counter while
-//! holding this attempt's key. Any later quorum overlaps with that one, so later tokens are larger.
+//! Each node increments its own counter with a grant. A token is *certified* once a quorum of nodes has granted that value, or was raised to
+//! it while holding this attempt's key. Any later quorum overlaps with that one, so later tokens are larger.
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
@@ -54,6 +54,17 @@ pub(super) async fn certify(
                     }
                     target = Some(token);
                     timer.set(claim.round.sleep_until(until.min(Instant::now() + timeout)));
+                }
+                let is_unfit = |node: &usize| settings.counts_in_table && claim.round.was_sent_twice(*node);
+                let unfit = certification.behind(token).find(is_unfit);
+                if let Some(node) = unfit {
+                    // The first copy of the acquire may set the key again after another attempt has certified this token there. A cell
+                    // that is at least the token would then prove nothing (F3).
+                    certification.exclude(node);
+                    let reason =
+                        "the acquire was resent, so this node cannot confirm a higher fencing token".into();
+                    raised.push((node, Err(Fault::ConnectionLost { reason })));
+                    continue;
                 }
                 for node in certification.behind(token) {
                     if asked[node] == target {
