@@ -54,7 +54,12 @@ pub fn serve(
 pub fn inspect(keyspace: &mut Keyspace, keys: &[Arc<str>]) -> Result<Vec<KeyState>, Fault> {
     let names: Vec<_> = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
     let now = UNIX_EPOCH + Duration::from_micros(u64::try_from(keyspace.now).unwrap_or(0));
-    inspection::states(keys, call(&INSPECTING, keyspace, &names, &[])?, now)
+    // The lock script's table follows the prefix of its record, whatever the locks' prefix is.
+    let record = exchange::record_key();
+    let prefix = record.trim_end_matches(crate::options::RECORD_SUFFIX);
+    let args = inspection::arguments(prefix, keys);
+    let args: Vec<_> = args.into_iter().map(String::into_bytes).collect();
+    inspection::states(prefix, keys, call(&INSPECTING, keyspace, &names, &args)?, now)
 }
 
 /// Lists the keys that record which scheduled jobs have run (completion marks) under the lock with this key.

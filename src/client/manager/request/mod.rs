@@ -162,11 +162,14 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Sets how long each node keeps a resource's fencing counter after its last grant. Default 24 hours, or ten TTLs
-    /// if that is longer; at least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it forever: one small key for each
-    /// resource that was ever locked.
+    /// Gives the resource a fencing counter in a key of its own, and sets how long each node keeps that key after its last grant: at
+    /// least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it forever: one small key for each resource that was ever locked.
     ///
-    /// After a counter has expired, the next token comes from the nodes' clocks. Tokens then rise only if those clocks agree to within
+    /// By default, resources share a table of counters that never expires, which is faster and leaves no key behind. Set a retention if
+    /// clients of 0.2.1 or earlier lock the same resource, and the order of tokens must not depend on clocks. A Redis user without the
+    /// right `+bitfield` always counts in keys, by default for 24 hours, or ten TTLs if that is longer.
+    ///
+    /// After a counter key has expired, the next token comes from the nodes' clocks. Tokens then rise only if those clocks agree to within
     /// this time.
     pub fn counter_retention(mut self, retention: Duration) -> Self {
         self.options.retention = Some(retention);
