@@ -70,7 +70,7 @@ pub struct Counter {
     pub value: Option<u64>,
     /// How long until the resource's counter key expires. `None` if it has no expiry, or there is no such key.
     pub remaining: Option<Duration>,
-    /// Whether the value is that of the shared cell. Other resources may have raised it, even if this one was never locked.
+    /// Whether the value is that of the shared cell. Other resources and refused acquires raise it, too.
     pub is_shared: bool,
     /// Whether the resource has a counter key.
     pub(crate) has_key: bool,
