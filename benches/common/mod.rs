@@ -6,14 +6,20 @@ pub(crate) mod report;
 pub(crate) mod stats;
 
 use std::error::Error;
+use std::time::Duration;
 
 use quorlock::{Lease, RedlockBuilder, ReleaseOutcome};
 
-/// Does what `quorlock init` does. That takes five seconds, so the nodes' first second, in which grants create counter keys (F5, F7), is
-/// over, too.
+/// Does what `quorlock init` does, and outlasts the nodes' first second, in which grants create counter keys (F5, F7).
 pub(crate) async fn init(builder: RedlockBuilder) -> Result<(), Box<dyn Error>> {
     let redlock = builder.connect().await?;
-    redlock.declare_new().await?;
+    if redlock.ready_in() == Some(Duration::ZERO) {
+        // Nodes that sync each write have no restart guard.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    } else {
+        // Takes five seconds.
+        redlock.declare_new().await?;
+    }
     redlock.shutdown().await;
     Ok(())
 }

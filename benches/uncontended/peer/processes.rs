@@ -70,7 +70,6 @@ pub(super) async fn measure(
     // A process answers once it has connected, so that later turns begin together.
     turn(&mut processes, Peer::Rslock, Duration::ZERO).await?;
     for peer in (0..plan.rounds).flat_map(Peer::turns) {
-        let sets = servers::calls(testbed, "set").await?;
         let pttls = servers::calls(testbed, "pttl").await?;
         let record = turn(&mut processes, peer, plan.window).await?;
         column.add_failures(peer, &record.failures);
@@ -78,13 +77,10 @@ pub(super) async fn measure(
         column.add(&name, peer, record.pairs_per_second);
         if let Peer::Quorlock = peer {
             let acquires = record.all_pairs as f64;
-            // An acquire is one SET on a node, and a repeated one is two. Counter keys are also written with SET.
-            let repeated = servers::calls(testbed, "set").await? - sets - acquires;
             // Only the script calls PTTL, once for each grant or raise.
             let scripted = servers::calls(testbed, "pttl").await? - pttls;
             for (name, count) in [
                 ("second rounds", record.second_rounds as f64),
-                ("a node's repeats by the script, at most", repeated),
                 ("a node's grants and raises by the script", scripted),
             ] {
                 column.add(
