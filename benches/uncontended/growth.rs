@@ -12,7 +12,6 @@ use tokio::time::sleep;
 use crate::all_contenders::{FLOOR, QUORLOCK};
 use crate::common::report::Report;
 use crate::contender::{Contender, Quorlock};
-use crate::distance::Distances;
 use crate::floor::Floor;
 use crate::measure::one_by_one;
 use crate::servers::{self, addresses, in_memory, urls};
@@ -29,8 +28,7 @@ pub(crate) async fn spread(rounds: usize, pairs: usize, report: &mut Report) -> 
         let (near, far) = (Duration::from_micros(500), Duration::from_millis(25));
         [near, far, near, far, near]
     };
-    let testbed = servers::start(in_memory()).await?;
-    let distances = Distances::to(&addresses(&testbed))?;
+    let (testbed, distances) = servers::start_distant(in_memory()).await?;
     let (floor, quorlock) = connect(&distances.addresses).await?;
     distances.set(&ONE_WAY);
     let mut all = [FLOOR, QUORLOCK].map(Series::new);

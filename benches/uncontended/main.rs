@@ -28,7 +28,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use all_contenders::{AllContenders, FLOOR, RSLOCK};
 use common::report::{self, RSLOCK_VERSION, Report};
-use distance::{Distances, ONE_WAY};
+use distance::ONE_WAY;
 use plan::{Arguments, Plan};
 use servers::{addresses, in_memory};
 
@@ -130,8 +130,7 @@ async fn on_disk(plan: &Plan, report: &mut Report) -> Outcome<()> {
 
 /// Measures with a delay of half a millisecond each way.
 async fn over_a_network(plan: &Plan, report: &mut Report) -> Outcome<()> {
-    let testbed = servers::start(in_memory()).await?;
-    let distances = Distances::to(&addresses(&testbed))?;
+    let (testbed, distances) = servers::start_distant(in_memory()).await?;
     let all_contenders = AllContenders::connect(&distances.addresses).await?;
     distances.set(&[ONE_WAY; 5]);
     let latency = all_contenders.latency(plan.fsync_rounds, plan.fsync_pairs).await;

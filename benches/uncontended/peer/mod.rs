@@ -103,7 +103,9 @@ fn masters(server: &Path) -> TestbedBuilder {
 }
 
 async fn column(builder: TestbedBuilder, multi_thread: bool, plan: &Plan) -> Outcome<Column> {
-    let testbed = servers::start(builder).await?;
+    // At the same time, because each waits five seconds.
+    let (testbed, (distant, distances)) =
+        tokio::try_join!(servers::start(builder.clone()), servers::start_distant(builder))?;
     let name = format!(
         "{}, {}",
         servers::version(&testbed).await?,
@@ -112,7 +114,8 @@ async fn column(builder: TestbedBuilder, multi_thread: bool, plan: &Plan) -> Out
     eprintln!("peer: {name}");
     let mut column = Column::new(name);
     on_loopback(&testbed, plan, &mut column).await?;
-    over_a_network(&testbed, plan, &mut column).await?;
+    over_a_network(&distances, plan, &mut column).await?;
+    distant.shutdown().await;
     processes::measure(&testbed, multi_thread, plan, &mut column).await?;
     testbed.shutdown().await;
     Ok(column)
@@ -154,8 +157,7 @@ async fn on_loopback(testbed: &Testbed, plan: &Plan, column: &mut Column) -> Out
     Ok(())
 }
 
-async fn over_a_network(testbed: &Testbed, plan: &Plan, column: &mut Column) -> Outcome<()> {
-    let distances = Distances::to(&servers::addresses(testbed))?;
+async fn over_a_network(distances: &Distances, plan: &Plan, column: &mut Column) -> Outcome<()> {
     distances.set(&[ONE_WAY; 5]);
     let clients = Clients::connect(&distances.addresses).await?;
     for peer in (0..plan.rounds).flat_map(Peer::turns) {
