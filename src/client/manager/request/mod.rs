@@ -17,7 +17,7 @@ use super::inner::Inner;
 use super::partitions::Partition;
 use crate::lock::acquire::Acquire;
 use crate::lock::acquire::reentry::ScopeLeases;
-use crate::lock::waiting::Retry;
+use crate::lock::waiting::{QueueId, Retry};
 use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
 
 /// A request for the lock of [`One`] resource, or for those of [`Several`]. Its settings override the manager's.
@@ -223,6 +223,7 @@ impl<R> LockRequest<R> {
             queues: partition.queues.clone(),
             clients: partition.clients.clone(),
             resource: resource.clone(),
+            queue_id: QueueId::new(&key, &settings),
             key,
             settings,
             retry: Retry::new(self.options.wait, self.options.backoff, settings.ttl),
