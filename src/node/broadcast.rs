@@ -1,10 +1,12 @@
 //! One request that goes to several nodes, with a place for each node's answer.
 //!
-//! It does the work of one oneshot channel and one copy of the request for each node, in a single allocation. A node holds a
+//! It does the work of one oneshot channel and one copy of the request for each node. A node holds a
 //! [`Responder`], and the caller a [`PendingAnswer`].
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicPtr};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -21,31 +23,46 @@ pub(crate) struct Broadcast {
     pub(crate) made: Instant,
     /// How long after `made` the caller waits for an answer.
     pub(crate) timeout: Duration,
-    state: Mutex<State>,
-}
-
-type Callback = Box<dyn FnOnce() + Send>;
-
-struct State {
+    /// The request's bytes. The first node encodes them, and the others copy them.
+    pub(crate) encoded: OnceLock<Encoded>,
     /// One for each node, by the node's number.
-    slots: Vec<Slot>,
-    on_end: Option<Callback>,
+    slots: Box<[Slot]>,
+    /// Identifies the first waker in `waiters`, or is null. A task polls each node's answer in turn, and this saves it the mutex.
+    registered: AtomicPtr<()>,
+    waiters: Mutex<Waiters>,
 }
 
-enum Slot {
-    /// Nobody waits for this node: it was not asked, its answer was taken, or the caller has given up.
-    Closed,
-    Waiting(Option<Waker>),
-    Answered(Answer),
+/// Bytes in up to three parts, which go to different places of a batch.
+#[derive(Debug)]
+pub(crate) struct Encoded {
+    pub(crate) bytes: Vec<u8>,
+    /// Where the first and the second part end.
+    pub(crate) ends: [usize; 2],
 }
 
-impl State {
-    /// Returns whether a node has failed, or all have answered.
-    fn has_ended(&self) -> bool {
-        self.slots
-            .iter()
-            .any(|slot| matches!(slot, Slot::Answered(Err(_))))
-            || !self.slots.iter().any(|slot| matches!(slot, Slot::Waiting(_)))
+#[derive(Default)]
+struct Slot {
+    /// Whether the node was asked, and the caller has not given up.
+    is_wanted: AtomicBool,
+    answer: OnceLock<Answer>,
+}
+
+/// Whom to notify of an answer. Every answer wakes all tasks, of which there is seldom more than one.
+#[derive(Default)]
+struct Waiters {
+    first: Option<Waker>,
+    others: Vec<Waker>,
+    on_end: Option<Box<dyn FnOnce() + Send>>,
+}
+
+impl Encoded {
+    pub(crate) fn parts(&self) -> [&[u8]; 3] {
+        let [first, second] = self.ends;
+        [
+            &self.bytes[..first],
+            &self.bytes[first..second],
+            &self.bytes[second..],
+        ]
     }
 }
 
@@ -56,54 +73,77 @@ impl Broadcast {
             request,
             made,
             timeout,
-            state: Mutex::new(State {
-                slots: (0..nodes).map(|_| Slot::Closed).collect(),
-                on_end: None,
-            }),
+            encoded: OnceLock::new(),
+            slots: (0..nodes).map(|_| Slot::default()).collect(),
+            registered: AtomicPtr::default(),
+            waiters: Mutex::default(),
         })
     }
 
     /// Returns both ends of the way by which this node answers. Call it once for each node.
     pub(crate) fn channel(self: &Arc<Self>, node: usize) -> (Responder, PendingAnswer) {
-        lock(&self.state).slots[node] = Slot::Waiting(None);
+        self.slots[node].is_wanted.store(true, Relaxed);
         let end = || End {
             broadcast: self.clone(),
             node,
-            is_open: true,
         };
         (Responder(end()), PendingAnswer(end()))
     }
 
-    /// Runs `callback` as soon as a node fails, or the last node answers. It runs in the answering node's task, or here if that has
-    /// happened already. So it must not block.
+    /// Runs `callback` as soon as a node fails, or the last node answers; only nodes with a [`PendingAnswer`] count. It runs in the
+    /// answering node's task, or here if that has happened already. So it must not block.
     pub(crate) fn on_end(&self, callback: impl FnOnce() + Send + 'static) {
-        let mut state = lock(&self.state);
-        if state.has_ended() {
-            drop(state);
+        let mut waiters = lock(&self.waiters);
+        if self.has_ended() {
+            drop(waiters);
             callback();
         } else {
-            debug_assert!(state.on_end.is_none(), "a broadcast has one callback");
-            state.on_end = Some(Box::new(callback));
+            debug_assert!(waiters.on_end.is_none(), "a broadcast has one callback");
+            waiters.on_end = Some(Box::new(callback));
         }
     }
 
+    fn has_ended(&self) -> bool {
+        let wanted = self.slots.iter().filter(|slot| slot.is_wanted.load(Acquire));
+        let mut answers = wanted.map(|slot| slot.answer.get());
+        answers.clone().any(|answer| matches!(answer, Some(Err(_)))) || answers.all(|answer| answer.is_some())
+    }
+
     fn answer(&self, node: usize, answer: Answer) {
-        let mut state = lock(&self.state);
-        let Slot::Waiting(waker) = &mut state.slots[node] else {
+        let slot = &self.slots[node];
+        if !slot.is_wanted.load(Acquire) || slot.answer.set(answer).is_err() {
             return;
-        };
-        let waker = waker.take();
-        state.slots[node] = Slot::Answered(answer);
-        let mut callback = None;
-        if state.on_end.is_some() && state.has_ended() {
-            callback = state.on_end.take();
         }
-        drop(state);
-        if let Some(waker) = waker {
+        let mut waiters = lock(&self.waiters);
+        self.registered.store(std::ptr::null_mut(), Release);
+        let (first, others) = (waiters.first.take(), std::mem::take(&mut waiters.others));
+        let callback = waiters.on_end.take_if(|_| self.has_ended());
+        drop(waiters);
+        for waker in first.into_iter().chain(others) {
             waker.wake();
         }
         if let Some(callback) = callback {
             callback();
+        }
+    }
+
+    /// Makes sure that the next answer wakes `waker`.
+    fn register(&self, waker: &Waker) {
+        let id = waker.data().cast_mut();
+        if !id.is_null() && self.registered.load(Acquire) == id || waker.will_wake(Waker::noop()) {
+            return;
+        }
+        let mut waiters = lock(&self.waiters);
+        if waiters.first.is_none() {
+            waiters.first = Some(waker.clone());
+            self.registered.store(id, Release);
+        } else if !waiters
+            .first
+            .iter()
+            .chain(&waiters.others)
+            .any(|known| known.will_wake(waker))
+        {
+            waiters.others.push(waker.clone());
         }
     }
 }
@@ -111,8 +151,12 @@ impl Broadcast {
 struct End {
     broadcast: Arc<Broadcast>,
     node: usize,
-    /// Cleared once the answer has passed this end.
-    is_open: bool,
+}
+
+impl End {
+    fn slot(&self) -> &Slot {
+        &self.broadcast.slots[self.node]
+    }
 }
 
 /// A node's duty to answer a request. Dropping it answers that the connection has ended.
@@ -127,18 +171,17 @@ impl Responder {
 
     /// Returns whether the caller has dropped its [`PendingAnswer`].
     pub(crate) fn is_abandoned(&self) -> bool {
-        matches!(lock(&self.0.broadcast.state).slots[self.0.node], Slot::Closed)
+        !self.0.slot().is_wanted.load(Acquire)
     }
 
-    pub(crate) fn answer(mut self, answer: Answer) {
-        self.0.is_open = false;
+    pub(crate) fn answer(self, answer: Answer) {
         self.0.broadcast.answer(self.0.node, answer);
     }
 }
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        if self.0.is_open && !self.is_abandoned() {
+        if self.0.slot().answer.get().is_none() && !self.is_abandoned() {
             let reason = "the connection has ended".into();
             self.0
                 .broadcast
@@ -153,43 +196,25 @@ pub(crate) struct PendingAnswer(End);
 impl Future for PendingAnswer {
     type Output = Answer;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Answer> {
-        let End {
-            broadcast,
-            node,
-            is_open,
-        } = &mut self.0;
-        let slot = &mut lock(&broadcast.state).slots[*node];
-        if let Slot::Waiting(waker) = slot {
-            if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
-                *waker = Some(cx.waker().clone());
-            }
-            return Poll::Pending;
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Answer> {
+        let answer = &self.0.slot().answer;
+        if answer.get().is_none() {
+            self.0.broadcast.register(cx.waker());
         }
-        *is_open = false;
-        match std::mem::replace(slot, Slot::Closed) {
-            Slot::Answered(answer) => Poll::Ready(answer),
-            // The answer was taken before.
-            Slot::Closed | Slot::Waiting(_) => Poll::Pending,
-        }
+        // Read again, because the answer may have arrived just before the waker was registered.
+        answer.get().cloned().map_or(Poll::Pending, Poll::Ready)
     }
 }
 
 impl Drop for PendingAnswer {
     fn drop(&mut self) {
-        if self.0.is_open {
-            // The waker is dropped after the mutex is released, because it may own a task.
-            let _slot = std::mem::replace(
-                &mut lock(&self.0.broadcast.state).slots[self.0.node],
-                Slot::Closed,
-            );
-        }
+        self.0.slot().is_wanted.store(false, Release);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+    use std::sync::atomic::AtomicUsize;
 
     use futures_util::future::FutureExt;
 

@@ -39,7 +39,7 @@ pub(crate) use announcement::{
     Announcement, ControlMessage, LONGEST_SLOT, ReleaseKind, ReleaseNotice, ReleaseSink, Sender, Successor,
     Turn, WaitNotice, WaiterId,
 };
-pub(crate) use broadcast::{Broadcast, PendingAnswer, Responder};
+pub(crate) use broadcast::{Broadcast, Encoded, PendingAnswer, Responder};
 pub(crate) use client::LocalClient;
 pub use client::{ClientId, ClientInfo, Holder};
 pub(crate) use inspection::MarkPage;

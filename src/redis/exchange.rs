@@ -2,7 +2,7 @@
 //!
 //! Not part of the public interface.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio_util::bytes::BytesMut;
@@ -12,7 +12,7 @@ use super::scripts::lock::{self, Item, Target};
 use super::scripts::table::{Cell, table_key};
 use super::scripts::{announcement, answer};
 pub use crate::node::announcement::Announcement;
-use crate::node::{Action, Fault, OwnerToken, Reply, Request};
+use crate::node::{Action, Encoded, Fault, OwnerToken, Reply, Request};
 use crate::options::RECORD_SUFFIX;
 use crate::protocol::group::Share;
 use crate::protocol::set::acceptor::Acceptor;
@@ -108,11 +108,12 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    fn item<'a>(&'a self, incarnation: &'a Incarnation) -> Item<'a> {
+    fn item<'a>(&'a self, incarnation: &'a Incarnation, encoded: &'a OnceLock<Encoded>) -> Item<'a> {
         Item {
             request: &self.request,
             latest: self.latest,
             guard: &incarnation.1,
+            encoded,
         }
     }
 }
@@ -151,11 +152,13 @@ pub type Words = Vec<Vec<u8>>;
 /// Encodes requests as the script's `KEYS` and `ARGV`.
 pub fn arguments(incarnation: &Incarnation, exchanges: &[Exchange]) -> (Words, Words) {
     let mut call = BytesMut::new();
+    let encoded: Vec<_> = exchanges.iter().map(|_| OnceLock::new()).collect();
+    let items = exchanges.iter().zip(&encoded);
     // Pass an empty digest, so that the script's text is not copied.
     lock::encode(
         Some(""),
         &incarnation.0,
-        exchanges.iter().map(|exchange| exchange.item(incarnation)),
+        items.map(|(exchange, encoded)| exchange.item(incarnation, encoded)),
         &mut call,
     );
     let mut keys = commands(&call).pop().unwrap_or_default().split_off(3);
@@ -197,7 +200,8 @@ pub fn try_plain(
     now: i64,
     execute: impl FnMut(Words) -> Value,
 ) -> Result<Plain, Fault> {
-    let (target, item) = (&incarnation.0, exchange.item(incarnation));
+    let encoded = OnceLock::new();
+    let (target, item) = (&incarnation.0, exchange.item(incarnation, &encoded));
     if !plain::is_suitable(&item, target, now) {
         return Ok(Plain::Script(vec![exchange.clone()]));
     }
@@ -225,10 +229,13 @@ pub type Replies = (Vec<Result<Reply, Fault>>, Option<i64>);
 ///
 /// [`Fault::Protocol`] if the answer is malformed.
 pub fn read(answer: Value, incarnation: &Incarnation, exchanges: &[Exchange]) -> Result<Replies, Fault> {
+    let unused = OnceLock::new();
     let answer = answer::read(
         answer,
         &incarnation.0,
-        exchanges.iter().map(|exchange| exchange.item(incarnation)),
+        exchanges
+            .iter()
+            .map(|exchange| exchange.item(incarnation, &unused)),
     )?;
     Ok((answer.replies, answer.node_time))
 }

@@ -27,16 +27,30 @@ pub(super) async fn certify(
     claim: &mut PendingClaim,
     settings: &LockSettings,
 ) -> (Option<FencingToken>, Votes) {
-    let timeout = settings.node_budget;
     let acquire = &claim.round;
-    let until = acquire.started + settings.validity;
-    let nodes = acquire.answers().len();
     let mut certification = Certification::new(acquire.nodes().lists());
     for (node, answer) in acquire.answers().enumerate() {
         if let Some(answer) = answer {
             record_answer(&mut certification, node, answer);
         }
     }
+    if let CertifyStep::Issue(token) = certification.rule() {
+        return (Some(token), acquire.votes());
+    }
+    // Boxed, because a second round is rare, and every attempt's future would have to make room for it.
+    Box::pin(raise_lagging(claim, settings, certification)).await
+}
+
+/// Raises the counters that are behind, and takes the answers of slow nodes, until a token is certified or none can be.
+async fn raise_lagging(
+    claim: &mut PendingClaim,
+    settings: &LockSettings,
+    mut certification: Certification,
+) -> (Option<FencingToken>, Votes) {
+    let timeout = settings.node_budget;
+    let acquire = &claim.round;
+    let until = acquire.started + settings.validity;
+    let nodes = acquire.answers().len();
     let mut asked: Vec<Option<FencingToken>> = vec![None; nodes];
     let mut raises = FuturesUnordered::new();
     let mut raised: Vec<(usize, Answer)> = Vec::new();

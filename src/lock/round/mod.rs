@@ -49,8 +49,8 @@ pub(crate) struct Round {
     pub(crate) timeout: Duration,
     context: Context,
     answers: Vec<Option<Answer>>,
-    /// For each node, whether the request was resent because its connection broke (A8).
-    was_resent: Vec<bool>,
+    /// The nodes to which the request was resent because its connection broke (A8).
+    resent_to: Vec<usize>,
     /// The nodes that refused because of readers, a waiting writer or a semaphore, with the reason.
     barriers: Vec<(usize, Barrier)>,
     tally: Tallies,
@@ -107,7 +107,7 @@ impl Round {
             timeout,
             context: context.clone(),
             answers: vec![None; nodes.len()],
-            was_resent: vec![false; nodes.len()],
+            resent_to: Vec::new(),
             barriers: Vec::new(),
             tally: Tallies::new(nodes.lists()),
             deferred: None,
@@ -188,7 +188,9 @@ impl Round {
     fn accept(&mut self, call: &Outstanding, answer: Answer) -> usize {
         let number = call.node_number;
         self.nodes.mark_responsive(number);
-        self.was_resent[number] |= call.first_fault.is_some();
+        if call.first_fault.is_some() {
+            self.resent_to.push(number);
+        }
         self.barriers
             .extend(call.barrier.map(|barrier| (number, barrier)));
         self.record(number, answer);
@@ -205,7 +207,7 @@ impl Round {
 
     /// Returns whether the request was resent to this node (A8). If so, the first copy may still be executed after the reply.
     pub(crate) fn was_sent_twice(&self, number: usize) -> bool {
-        self.was_resent[number]
+        self.resent_to.contains(&number)
             || self
                 .outstanding
                 .iter()
@@ -309,7 +311,9 @@ impl Round {
     /// Drops the unanswered requests, but remembers which of them were resent, because the clean-up needs to know.
     pub(crate) fn abandon(&mut self) {
         for call in self.outstanding.drain(..) {
-            self.was_resent[call.node_number] |= call.first_fault.is_some();
+            if call.first_fault.is_some() {
+                self.resent_to.push(call.node_number);
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! Judges the replies to a batch of plain acquires. It checks afterwards what `lock.lua` checks beforehand (A10).
 
-use super::{expected_evictions, has_counter, parameters};
+use super::{commands, expected_evictions, has_counter, parameters};
 use crate::node::{Fault, Reply};
 use crate::protocol::token::FencingToken;
 use crate::redis::scripts::lock::{Item, Target};
@@ -110,7 +110,7 @@ fn grant(
         return None;
     };
     // If the key was deleted before the cell moved, another attempt may have certified the same token (F1).
-    let is_still_ours = *owner == item.request.owner.text();
+    let is_still_ours = owner == commands::owner(item, target);
     let is_current_view = node.view.is_none_or(|view| view == item.request.view.0);
     let has_evicted = expected_evictions(item).is_some_and(|expected| node.evictions != Some(expected));
     let is_in_time = (item.earliest(target)..=item.latest).contains(&node.time);

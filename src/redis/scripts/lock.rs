@@ -1,7 +1,7 @@
 //! Encodes a batch of requests as one call of the lock script. The top of `lock.lua` describes the format.
 
 use std::fmt::Write;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio_util::bytes::{BufMut, BytesMut};
@@ -10,7 +10,7 @@ use super::announcement::{self, channel_suffix};
 use super::marks::{backup_key, backup_number};
 use super::table::{Cell, table_key};
 use super::{LOCK, Script};
-use crate::node::{Action, Fault, Fencing, Request};
+use crate::node::{Action, Encoded, Fault, Fencing, Request};
 use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
 use crate::protocol::group::Share;
 use crate::protocol::set::incarnation::Record;
@@ -111,6 +111,8 @@ pub(crate) struct Item<'a> {
     /// The request's deadline, in microseconds of the node's clock. After it, the script neither sets nor extends the key (A9).
     pub(crate) latest: i64,
     pub(crate) guard: &'a Guard,
+    /// The request's bytes, if another node has encoded them. Only for an acquire as plain commands, and for a release.
+    pub(crate) encoded: &'a OnceLock<Encoded>,
 }
 
 impl Item<'_> {
@@ -239,7 +241,12 @@ pub(crate) fn encode<'a>(
         }
     }
     for item in items {
-        resp::word_with(|to| pack(&item, target, to), to);
+        if matches!(item.request.action, Action::Release { keep_until: None, .. }) {
+            // Such a release has the same bytes for every node.
+            to.extend_from_slice(&item.encoded.get_or_init(|| encode_alone(&item, target)).bytes);
+        } else {
+            resp::word_with(|to| pack(&item, target, to), to);
+        }
     }
     resp::word(target.stamp.as_bytes(), to);
     if has_view {
@@ -248,6 +255,15 @@ pub(crate) fn encode<'a>(
     }
     if let Some(evictions) = evictions {
         resp::number_word(evictions, to);
+    }
+}
+
+fn encode_alone(item: &Item<'_>, target: &Target) -> Encoded {
+    let mut bytes = BytesMut::with_capacity(128);
+    resp::word_with(|to| pack(item, target, to), &mut bytes);
+    Encoded {
+        ends: [bytes.len(); 2],
+        bytes: bytes.into(),
     }
 }
 

@@ -23,7 +23,7 @@ use tokio_util::bytes::{Buf, BytesMut};
 use tokio_util::codec::{Decoder, FramedRead};
 
 use super::fault;
-use super::resp::{self, Value};
+use super::resp::{self, SpareStrings, Value};
 use crate::node::Fault;
 use crate::protocol::timeouts::TCP_KEEPALIVE;
 
@@ -78,14 +78,15 @@ enum Sink {
     Channel(Box<dyn Channel>),
 }
 
-struct ReplyDecoder;
+#[derive(Default)]
+struct ReplyDecoder(SpareStrings);
 
 impl Decoder for ReplyDecoder {
     type Item = Value;
     type Error = ReadError;
 
     fn decode(&mut self, bytes: &mut BytesMut) -> Result<Option<Value>, ReadError> {
-        let decoded = resp::decode(bytes).map_err(ReadError)?;
+        let decoded = resp::decode_reusing(bytes, &mut self.0).map_err(ReadError)?;
         Ok(decoded.map(|(value, length)| {
             bytes.advance(length);
             value
@@ -123,9 +124,19 @@ impl Reader {
         Poll::Ready(Ok(()))
     }
 
-    /// Returns the replies that `poll_received` has read. The caller removes those that it has handled.
+    /// Returns the replies that `poll_received` has read.
     pub(crate) fn received(&mut self) -> &mut Vec<Value> {
         &mut self.received
+    }
+
+    /// Empties the list of received replies, and keeps their memory for the next ones.
+    pub(crate) fn discard_received(&mut self) {
+        if let Source::Socket(frames) = &mut self.source {
+            for reply in self.received.drain(..) {
+                frames.decoder_mut().0.keep(reply);
+            }
+        }
+        self.received.clear();
     }
 }
 
@@ -216,7 +227,7 @@ impl Connection {
         let socket = connect(config, peer).await.map_err(fault::as_disconnected)?;
         let (read, write) = tokio::io::split(socket);
         Ok(Connection::new(
-            Source::Socket(FramedRead::new(read, ReplyDecoder)),
+            Source::Socket(FramedRead::new(read, ReplyDecoder::default())),
             Sink::Socket(write),
         ))
     }

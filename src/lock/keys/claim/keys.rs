@@ -161,7 +161,9 @@ impl Keys {
     pub(super) fn repair_request(&self, settings: &LockSettings) -> Request {
         self.request(Action::Heal {
             ttl: settings.ttl,
-            fencing: self.token.map(|token| (self.fencing(settings), token)),
+            fencing: self
+                .token
+                .map(|token| (self.fencing(settings, Instant::now()), token)),
         })
     }
 
@@ -176,9 +178,9 @@ impl Keys {
     }
 
     /// Returns the parameters with which a node updates its fencing counter.
-    pub(super) fn fencing(&self, settings: &LockSettings) -> Fencing {
+    pub(super) fn fencing(&self, settings: &LockSettings, now: Instant) -> Fencing {
         Fencing {
-            seed: self.nodes.time(),
+            seed: self.nodes.time_at(now),
             retention: settings.retention,
         }
     }

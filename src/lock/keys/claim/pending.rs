@@ -41,7 +41,7 @@ impl PendingClaim {
         let keys = Keys::on(nodes, context, cleanup, key, owner, settings, round.started);
         let action = Action::Acquire {
             ttl: settings.ttl,
-            fencing: settings.fencing.then(|| keys.fencing(settings)),
+            fencing: settings.fencing.then(|| keys.fencing(settings, round.started)),
             guard: settings.guard,
         };
         // The guard that deletes the keys is created before anything is sent, so that it cleans up if a user's `Node::call` panics.

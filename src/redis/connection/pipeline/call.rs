@@ -17,7 +17,8 @@ pub(super) struct PendingRequest {
     pub(super) responder: Responder,
     /// The request must not count after this time, in microseconds of the server's clock (A9).
     pub(super) deadline: i64,
-    pub(super) guard: Arc<Guard>,
+    /// `None` for a deletion, which does not depend on the restart guard.
+    pub(super) guard: Option<Arc<Guard>>,
     /// For a renewal: why this node's confirmation will not count. Boxed, because requests are moved often.
     pub(super) rejection: Option<Box<Fault>>,
     pub(super) route: Route,
@@ -49,7 +50,8 @@ impl PendingRequest {
         Item {
             request: self.request(),
             latest: self.deadline,
-            guard: &self.guard,
+            guard: self.guard.as_deref().unwrap_or(&Guard::NONE),
+            encoded: &self.responder.broadcast().encoded,
         }
     }
 

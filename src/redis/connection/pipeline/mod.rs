@@ -85,6 +85,7 @@ impl Pipeline {
         let admission = state.node.admission();
         let mut rejection = None;
         let mut deadline = 0;
+        let mut guard = None;
         if !broadcast.request.is_deletion() {
             let uptime = self.time.uptime(broadcast.made);
             let mut timeout = broadcast.timeout;
@@ -93,13 +94,14 @@ impl Pipeline {
                 timeout = admission.limit_timeout(vote, timeout, uptime);
             }
             deadline = self.time.deadline(uptime, timeout);
+            guard = Some(admission.guard.clone());
         }
         let mut route = Route::Script;
-        if let Action::Acquire { guard, .. } = action {
+        if let Action::Acquire { guard: window, .. } = action {
             // An acquire whose vote would not count fails here. Such a renewal is still sent, to keep the key alive, and only
             // its confirmation is discarded.
             if let Some(fault) = rejection {
-                let fault = state.prefer_guard_fault(fault, *guard);
+                let fault = state.prefer_guard_fault(fault, *window);
                 drop(state);
                 return responder.answer(Err(fault));
             }
@@ -110,7 +112,7 @@ impl Pipeline {
         }
         let request = PendingRequest {
             deadline,
-            guard: admission.guard.clone(),
+            guard,
             rejection: rejection.map(Box::new),
             route,
             responder,

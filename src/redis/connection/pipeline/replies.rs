@@ -16,7 +16,7 @@ use crate::redis::scripts::lock::Dialect;
 use crate::redis::wire::resp::Value;
 
 impl Pipeline {
-    /// Hands all `replies` to the oldest call in flight, and leaves the list empty. Fails if they cannot belong to that call.
+    /// Hands all `replies` to the oldest call in flight. Fails if they cannot belong to that call.
     pub(super) fn dispatch(&self, link: &Arc<Link>, replies: &mut Vec<Value>) -> Result<(), Fault> {
         let now = Instant::now();
         let oldest = {
@@ -49,9 +49,7 @@ impl Pipeline {
             }
             Sent::Plain(requests) => {
                 self.meter.answered(now - oldest.sent);
-                let finished = self.finish_plain(link, requests, replies, oldest.sent_uptime);
-                replies.clear();
-                finished
+                self.finish_plain(link, requests, replies, oldest.sent_uptime)
             }
             Sent::Command(caller) => {
                 // The caller may have given up.
@@ -234,7 +232,7 @@ fn undo(acquire: &PendingRequest, now: Instant) -> PendingRequest {
     PendingRequest {
         responder,
         deadline: 0,
-        guard: acquire.guard.clone(),
+        guard: None,
         rejection: None,
         route: Route::Undo,
     }

@@ -58,6 +58,7 @@ impl Pipeline {
                 Poll::Pending => break,
             }
             self.dispatch(link, reader.received())?;
+            reader.discard_received();
         }
         let mut state = self.state();
         if !state.driver.will_wake(cx.waker()) {

@@ -4,7 +4,7 @@
 //! confirming renewals, and makes sure that the key's deletion follows the `SET` even over a connection that was abandoned.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -149,7 +149,8 @@ fn write_deletion(socket: &AbandonedSocket, request: &Request) {
     let item = Item {
         request,
         latest: 0,
-        guard: &Guard::default(),
+        guard: &Guard::NONE,
+        encoded: &OnceLock::new(),
     };
     lock::encode(
         link.digest(),
