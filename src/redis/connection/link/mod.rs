@@ -303,7 +303,7 @@ async fn check_permissions(
         empty_call(target, Some(script.digest())),
         // `EVAL` is required: the other scripts use it, and so does the lock script after a `SCRIPT FLUSH`.
         resp::eval("return 0", &[], &[]),
-        resp::command(&["BITFIELD", &target.table_key, "GET", CELL_TYPE, "0"]),
+        resp::command(&["BITFIELD", &target.table_key, "GET", CELL_TYPE, "11"]),
     ];
     let mut replies = connection.ask_all(commands).await?.into_iter();
     let may_publish = matches!(replies.next(), Some(Ok(_)));

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `mod.rs` | accepts requests |
 //! | `send.rs` | writes a batch, as a script call and plain commands |
+//! | `scripted_cells.rs` | the locks that go straight to the script |
 //! | `serve.rs` | the driver's loop: reads replies, sends the queue, and notices silence |
 //! | `replies.rs` | hands each reply to its caller, or repeats the request |
 //! | `unchecked.rs` | keys that plain commands have set without a vote that counts |
@@ -21,6 +22,7 @@ mod batch;
 mod call;
 mod machine;
 mod replies;
+mod scripted_cells;
 mod send;
 mod serve;
 mod state;

@@ -1,41 +1,17 @@
 //! Writes a batch of requests: one script call, followed by the acquires that can do without the script (T2, A10).
 
-use std::collections::BTreeMap;
-
 use tokio::time::Instant;
 
 use super::Pipeline;
 use super::call::{InFlight, PendingRequest, Route, Sent, items};
 use super::state::{MIN_PRUNE_LENGTH, State};
-use crate::protocol::timeouts::SCRIPT_PREFERENCE;
 use crate::redis::plain;
-use crate::redis::scripts::lock::{self, Target};
-use crate::redis::scripts::table::Cell;
+use crate::redis::scripts::lock;
 
 /// The maximum number of requests in one batch. It keeps a script call well below a millisecond of the server's time.
 const MAX_BATCH_SIZE: usize = 128;
 /// An acquire goes without the script only if its timeout covers this many round trips: its own, the script's, and a margin.
 const MIN_ROUND_TRIPS: u32 = 4;
-
-/// The cells whose locks have recently needed the script, each with the time until which its acquires go there directly. Cells stand in
-/// for the locks' names, so that the size is bounded.
-#[derive(Default)]
-pub(super) struct ScriptedCells(BTreeMap<Cell, Instant>);
-
-impl ScriptedCells {
-    pub(super) fn insert(&mut self, target: &Target, key: &str, now: Instant) {
-        self.0
-            .insert(Cell::of(&target.prefix, key), now + SCRIPT_PREFERENCE);
-    }
-
-    fn contains(&self, target: &Target, key: &str) -> bool {
-        !self.0.is_empty() && self.0.contains_key(&Cell::of(&target.prefix, key))
-    }
-
-    pub(super) fn forget_expired(&mut self, now: Instant) {
-        self.0.retain(|_, until| now < *until);
-    }
-}
 
 impl Pipeline {
     /// Sends the oldest queued requests as one batch, and skips those whose callers have given up.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
 
 use super::call::{InFlight, PendingRequest, Sent, connection_ended};
-use super::send::ScriptedCells;
+use super::scripted_cells::ScriptedCells;
 use super::unchecked::UncheckedKeys;
 use crate::node::Fault;
 use crate::protocol::node::event::Action;
