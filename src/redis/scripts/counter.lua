@@ -53,12 +53,12 @@ local function count(key, is_grant, least, proposed, first_second, retention, ce
   local counter, step = key .. COUNTER, is_grant and 1 or 0
   local left = try('PTTL', counter)
   if failed(left) then return left.err end
-  -- INCRBY fails on a value that is not an integer, and leaves it unchanged.
-  local stored = left == -2 and 0 or try('INCRBY', counter, '0')
+  -- INCR and INCRBY fail on a value that is not an integer, and leave it unchanged.
+  local stored = left == -2 and step or is_grant and try('INCR', counter) or try('INCRBY', counter, '0')
   if failed(stored) then return counter_error(counter, stored) end
   -- Clients reject a counter that is ten years ahead. Neither copy it nor renew its expiry, or their attempts would keep it for ever.
-  if stored + step - time >= TEN_YEARS then return stored + step end
-  least = math.max(stored + step, time, least)
+  if stored - time >= TEN_YEARS then return stored end
+  least = math.max(stored, time, least)
 
   local value = in_table > 0 and advance_cell(cell, step, least)
   if value then

@@ -305,10 +305,8 @@ async fn a_second_round_survives_scripts_being_flushed() {
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
         // One node is a minute ahead of the others from here on, and all forget.
         let ahead = &testbed.nodes()[round % 3];
-        ahead
-            .command(&["INCRBY", "quorlock:job#fence", "60000000"])
-            .await
-            .unwrap();
+        let cell = common::cells::get(ahead, "job").await;
+        common::cells::set(ahead, "job", cell + 60_000_000).await;
         for node in testbed.nodes() {
             node.command(&["SCRIPT", "FLUSH"]).await.unwrap();
         }
