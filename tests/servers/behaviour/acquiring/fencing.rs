@@ -262,7 +262,7 @@ async fn acquire_is_one_call_per_node_from_first_use(world: &World) {
         made
     })
     .await;
-    assert_eq!(made, vec![['a']; 3 * world.live().len()]);
+    assert_eq!(made, vec![['P']; 3 * world.live().len()]);
 }
 
 async fn multi_lock_is_one_call_per_node(world: &World) {
