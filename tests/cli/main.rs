@@ -4,7 +4,6 @@
 
 mod bench;
 mod changing;
-mod counters;
 mod doctor;
 mod holding;
 mod input;

@@ -51,11 +51,11 @@ const LOCK: Rows = &[
 ];
 
 const REDIS: Rows = &[
-    &["master", "exchange"],
+    &["master"],
     &["heartbeat"],
     &["admin"],
     &["connection"],
-    &["discovery", "plain"],
+    &["discovery"],
     &["scripts", "config"],
     &["wire"],
 ];

@@ -25,9 +25,7 @@ pub(crate) use deployment::deployment;
 pub(crate) use facts::{
     ClockOffset, DiscoveryFacts, ListsInUse, LocksWithoutExpiry, NodeFacts, ServerFacts, SetFacts,
 };
-pub(crate) use rights::{
-    CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS, SELECT, TABLE_KEY,
-};
+pub(crate) use rights::{CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS, SELECT};
 
 use crate::redis::connection::probe::finding::Finding;
 

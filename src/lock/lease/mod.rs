@@ -46,7 +46,6 @@ use crate::options::{ConfigError, LockSettings};
 use crate::protocol::group::Kind;
 use crate::protocol::token::{FencingToken, ReadToken};
 pub use detached::{DetachedLease, NotAHandle};
-use release::Left;
 use renew::renew;
 use shared::SharedLease;
 
@@ -74,7 +73,7 @@ impl Lease {
     /// Returns the first owner of a new lease, and starts its watchdog.
     pub(crate) fn start(shared: Arc<SharedLease>) -> Lease {
         if shared.lock().settings().watchdog {
-            watchdog::start(&shared);
+            watchdog::spawn(&shared);
         }
         Lease {
             handle: LeaseHandle { shared },
@@ -101,10 +100,14 @@ impl Lease {
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
     pub async fn release(mut self) -> ReleaseOutcome {
-        match self.leave() {
-            Left::AsLastOwner => self.handle.release().await,
-            Left::OtherOwners { was_held: true } => ReleaseOutcome::StillHeld,
-            Left::OtherOwners { was_held: false } | Left::Earlier => ReleaseOutcome::AlreadyGone,
+        // Read before leaving: afterwards, another owner may release the lock at any time.
+        let was_held = self.is_held();
+        if self.leave() {
+            self.handle.release().await
+        } else if was_held {
+            ReleaseOutcome::StillHeld
+        } else {
+            ReleaseOutcome::AlreadyGone
         }
     }
 

@@ -91,7 +91,8 @@ enum Seen {
 }
 
 impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
-    pub(crate) fn new(ticket: &'a Ticket<T>, context: &'a Context, nodes: Nodes) -> Self {
+    pub(crate) fn new(ticket: &'a Ticket<T>, context: &'a Context) -> Self {
+        let nodes = context.nodes();
         FrontWaiter {
             ticket,
             context,
@@ -107,7 +108,7 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
     /// Called before each attempt.
     pub(crate) fn attempt_starts(&mut self) {
         if self.context.set.version() != self.nodes.version() {
-            *self = FrontWaiter::new(self.ticket, self.context, self.context.nodes());
+            *self = FrontWaiter::new(self.ticket, self.context);
         }
         self.subscriptions = match self.releases() {
             Some(releases) => {

@@ -12,7 +12,7 @@ use crate::protocol::group::Kind;
 use crate::sys::mutex::lock;
 
 use super::offers::Terms;
-use super::queue::LocalLease;
+use super::queue::{LocalLease, Queue};
 use super::registry::{QueueId, QueueRef, Queues};
 
 /// A task of this process that holds a lock.
@@ -23,8 +23,7 @@ struct LocalHolder<T: Send + 'static> {
 
 /// The place in the queue for a holder's lease.
 pub(crate) struct HolderSlot<T> {
-    /// `None` for an entry in a group.
-    queue_ref: Option<QueueRef<T>>,
+    queue: Weak<Queue<T>>,
     id: u64,
 }
 
@@ -49,7 +48,7 @@ impl<T: Send + 'static> Queues<T> {
         }
         // An entry does not keep the queue's waiters from asking.
         let mut slot = HolderSlot {
-            queue_ref: None,
+            queue: Weak::new(),
             id: 0,
         };
         match kind {
@@ -61,8 +60,7 @@ impl<T: Send + 'static> Queues<T> {
                     state.next += 1;
                     state.next
                 };
-                slot.queue_ref = Some(queue_ref.clone());
-                slot.id = id;
+                (slot.queue, slot.id) = (Arc::downgrade(queue), id);
                 (Arc::new(LocalHolder { queue_ref, id }), slot)
             }
         }
@@ -83,8 +81,8 @@ impl<T: Send + 'static> Queues<T> {
 
 impl<T> HolderSlot<T> {
     pub(crate) fn set_lease(self, lease: Weak<dyn LocalLease>) {
-        if let Some(queue_ref) = &self.queue_ref {
-            let mut state = lock(&queue_ref.queue.state);
+        if let Some(queue) = self.queue.upgrade() {
+            let mut state = lock(&queue.state);
             // There is hardly ever a second lease.
             state.leases.reserve_exact(1);
             state.leases.push((self.id, lease));

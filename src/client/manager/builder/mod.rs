@@ -327,8 +327,7 @@ impl RedlockBuilder {
         self
     }
 
-    /// Sets the default [`counter_retention`](crate::LockRequest::counter_retention), which gives each resource a counter key of its
-    /// own instead of a place in the shared table of counters.
+    /// Sets the default [`counter_retention`](crate::LockRequest::counter_retention), instead of 24 hours or ten TTLs.
     pub fn counter_retention(mut self, retention: Duration) -> Self {
         self.defaults.retention = Some(retention);
         self

@@ -32,7 +32,7 @@ fn counter_error_undoes_the_grant() {
         ),
         (
             "forbidden",
-            |script| script.keyspace.trouble = Trouble::Forbidden("PTTL"),
+            |script| script.keyspace.trouble = Trouble::Forbidden("INCR"),
             Fault::NoPermission { needs: "" },
         ),
     ];
