@@ -5,7 +5,24 @@ pub(crate) mod charts;
 pub(crate) mod report;
 pub(crate) mod stats;
 
-use quorlock::{Lease, ReleaseOutcome};
+use std::error::Error;
+use std::time::Duration;
+
+use quorlock::{Lease, RedlockBuilder, ReleaseOutcome};
+
+/// Does what `quorlock init` does, and outlasts the nodes' first second, in which grants create counter keys (F5, F7).
+pub(crate) async fn init(builder: RedlockBuilder) -> Result<(), Box<dyn Error>> {
+    let redlock = builder.connect().await?;
+    if redlock.ready_in() == Some(Duration::ZERO) {
+        // Nodes that sync each write have no restart guard.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    } else {
+        // Takes five seconds.
+        redlock.declare_new().await?;
+    }
+    redlock.shutdown().await;
+    Ok(())
+}
 
 pub(crate) async fn release(lease: Lease) -> Result<(), String> {
     match lease.release().await {

@@ -1,52 +1,73 @@
-//! The commands that the Redis servers executed, by their own statistics.
+//! Counts the commands that the Redis servers execute.
+//!
+//! quorlock both sends `SET`, `MGET` and `TIME` and calls them in its script, and `INFO commandstats` adds the two up. Only `MONITOR`
+//! shows a command's origin. It slows the servers, so the timed rounds run without it.
 
-use std::collections::BTreeMap;
-use std::error::Error;
+use quorlock::testbed::{TestNode, Testbed};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::net::TcpStream;
 
-use quorlock::testbed::Testbed;
+use crate::bench::Outcome;
 
-/// Commands that only scripts call, except for `SET`, which some contenders send.
-const IN_SCRIPTS: [&str; 10] = [
-    "del", "get", "incr", "incrby", "mget", "pexpire", "pttl", "publish", "set", "time",
-];
-/// Commands of the benchmark itself.
-const OURS: [&str; 5] = ["info", "ping", "hello", "client|kill", "client|id"];
+/// Commands that serve connections and no lock. The benchmark sends them, too.
+const IGNORED: [&str; 4] = ["info", "ping", "hello", "client"];
+/// The command that marks the end of the count.
+const END: &str = "echo";
 
-/// The calls of each command so far, of all servers together.
-pub(crate) struct Commands(BTreeMap<String, u64>);
+/// The numbers of commands, of all servers together.
+#[derive(Default)]
+pub(crate) struct Commands {
+    /// By clients.
+    pub(crate) sent: u64,
+    /// Inside scripts or not.
+    pub(crate) executed: u64,
+}
 
-impl Commands {
-    pub(crate) async fn so_far(testbed: Option<&Testbed>) -> Result<Commands, Box<dyn Error>> {
-        let mut all = BTreeMap::new();
-        for node in testbed.into_iter().flat_map(Testbed::nodes) {
-            let stats = node.command(&["INFO", "commandstats"]).await?;
-            let lines = stats.as_str().ok_or("no statistics")?.lines();
-            for (name, figures) in lines.filter_map(|line| line.strip_prefix("cmdstat_")?.split_once(':')) {
-                let calls = figures
-                    .strip_prefix("calls=")
-                    .and_then(|rest| rest.split(',').next());
-                *all.entry(name.to_owned()).or_default() += calls.ok_or("no calls")?.parse::<u64>()?;
+/// A connection to each server. The servers buffer the lines until [`Monitor::stop`] reads them.
+pub(crate) struct Monitor<'a> {
+    nodes: &'a [TestNode],
+    feeds: Vec<Lines<BufReader<TcpStream>>>,
+}
+
+impl Monitor<'_> {
+    pub(crate) async fn start(testbed: &Testbed) -> Outcome<Monitor<'_>> {
+        let nodes = testbed.nodes();
+        let mut feeds = Vec::new();
+        for node in nodes {
+            let mut stream = TcpStream::connect(node.direct_addr()).await?;
+            stream.write_all(b"MONITOR\r\n").await?;
+            let mut feed = BufReader::new(stream).lines();
+            match feed.next_line().await? {
+                Some(reply) if reply == "+OK" => feeds.push(feed),
+                reply => return Err(format!("MONITOR failed: {reply:?}").into()),
             }
         }
-        Ok(Commands(all))
+        Ok(Monitor { nodes, feeds })
     }
 
-    /// Returns how many commands clients have sent since then: scripts, and commands that scripts do not call.
-    pub(crate) fn sent_since(&self, before: &Commands, sends_set: bool) -> u64 {
-        self.since(before, |name| {
-            let in_script = IN_SCRIPTS.contains(&name) && !(sends_set && name == "set");
-            !in_script && !OURS.contains(&name)
-        })
-    }
-
-    /// Returns how many commands were executed, inside scripts or not.
-    pub(crate) fn executed_since(&self, before: &Commands) -> u64 {
-        self.since(before, |name| !OURS.contains(&name))
-    }
-
-    fn since(&self, before: &Commands, counts: impl Fn(&str) -> bool) -> u64 {
-        let counted = self.0.iter().filter(|(name, _)| counts(name));
-        let more = counted.map(|(name, calls)| calls - before.0.get(name).unwrap_or(&0));
-        more.sum()
+    pub(crate) async fn stop(self) -> Outcome<Commands> {
+        for node in self.nodes {
+            node.command(&[END, ""]).await?;
+        }
+        let mut commands = Commands::default();
+        for mut feed in self.feeds {
+            loop {
+                // Such as: +1700000000.000000 [0 lua] "GET" "key"
+                let line = feed
+                    .next_line()
+                    .await?
+                    .ok_or("a server has closed MONITOR's connection")?;
+                let (origin, words) = line.split_once("] \"").ok_or("no command in MONITOR's line")?;
+                let name = words.split('"').next().unwrap_or_default().to_ascii_lowercase();
+                if name == END {
+                    break;
+                }
+                if !IGNORED.contains(&name.as_str()) {
+                    commands.executed += 1;
+                    commands.sent += u64::from(!origin.ends_with(" lua"));
+                }
+            }
+        }
+        Ok(commands)
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 use quorlock::testbed::Testbed;
 
 use crate::bench::Outcome;
-use crate::commands::Commands;
+use crate::commands::Monitor;
 use crate::common::report::Report;
 use crate::contender::ContenderKind;
 use crate::plan::{Plan, World};
@@ -34,8 +34,8 @@ impl Turns {
         })
     }
 
-    /// Measures without contention, then with it. Commands of the Redis servers are counted if `counted` is given.
-    pub(crate) async fn compete(&mut self, plan: &Plan, counted: Option<&Testbed>) -> Outcome<Figures> {
+    /// Measures without contention, then with it.
+    pub(crate) async fn compete(&mut self, plan: &Plan) -> Outcome<Figures> {
         let alone = Order {
             waiters: 1,
             at_most: plan.alone,
@@ -43,20 +43,26 @@ impl Turns {
         };
         let alone = Uncontended::of(&self.work(&[alone]).await?);
 
-        let counted = counted.filter(|_| self.who.is_redis());
-        let before = Commands::so_far(counted).await?;
         let order = self.order(plan.hold, plan.warm_up + plan.window);
         let window = (order.start + nanos(plan.warm_up), order.until);
         let record = self.work(&vec![order; self.world.processes]).await?;
-        let after = Commands::so_far(counted).await?;
+        Ok(Figures::new(&record, &alone, window, self.world.workers()))
+    }
 
-        let mut figures = Figures::new(&record, &alone, window, self.world.workers());
-        if counted.is_some() {
-            let each = |commands: u64| commands as f64 / record.grants.len() as f64;
-            figures.sent = each(after.sent_since(&before, self.who.sends_set()));
-            figures.executed = each(after.executed_since(&before));
-        }
-        Ok(figures)
+    /// Adds the Redis servers' commands per grant, from a turn that is not timed.
+    pub(crate) async fn count_commands(
+        &mut self,
+        plan: &Plan,
+        testbed: &Testbed,
+        figures: &mut Figures,
+    ) -> Outcome<()> {
+        let monitor = Monitor::start(testbed).await?;
+        let order = self.order(plan.hold, plan.window);
+        let grants = self.work(&vec![order; self.world.processes]).await?.grants.len() as f64;
+        let commands = monitor.stop().await?;
+        figures.sent = commands.sent as f64 / grants;
+        figures.executed = commands.executed as f64 / grants;
+        Ok(())
     }
 
     pub(crate) fn check(&self, title: &str, report: &mut Report) {

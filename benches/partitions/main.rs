@@ -10,6 +10,7 @@ mod servers;
 use std::time::Duration;
 
 use common::report::Report;
+use futures_util::future::try_join_all;
 use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{Redlock, RedlockBuilder};
 
@@ -59,7 +60,6 @@ impl Case {
 fn builder(url: &str) -> RedlockBuilder {
     Redlock::builder()
         .url(url)
-        .restart_guard(false)
         .connect_timeout(Duration::from_secs(60))
 }
 
@@ -90,6 +90,7 @@ async fn main() -> Outcome {
         let cluster = builder.arg("cluster-node-timeout", "600000").start().await?;
         bench.cases.push(Case { cluster, partitions });
     }
+    try_join_all(bench.cases.iter().map(|case| common::init(builder(&case.url())))).await?;
     let mut report = Report::default();
     report.note_load("load average before");
     servers::cpu(&bench, &mut report).await?;

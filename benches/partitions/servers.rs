@@ -1,4 +1,4 @@
-//! The servers' processor time for a lock, and their memory for a counter.
+//! The servers' processor time for a lock, and the keys that locks leave behind.
 
 use std::time::Instant;
 
@@ -12,7 +12,7 @@ use crate::{Bench, Case, Outcome, builder};
 
 /// The load grows with the cluster, as its users' does.
 const TASKS_FOR_A_SHARD: usize = 64;
-/// How many names the counters' memory is measured with, for each round.
+/// How many names are locked before the keys are counted, for each round.
 const NAMES: usize = 20_000;
 
 pub(crate) async fn cpu(bench: &Bench, report: &mut Report) -> Outcome {
@@ -61,10 +61,12 @@ async fn round(bench: &Bench, case: &Case) -> Outcome<Sample> {
     let redlock = builder(&case.url()).connect().await?;
     let reads = case.info("total_reads_processed").await?;
     let (before, started) = (seconds(case).await?, Instant::now());
+    // Every name is new, also in later rounds.
+    let round = fastrand::u32(..);
     let task = async |task: usize| {
         let mut pairs = 0_u32;
         while started.elapsed() < bench.round_length {
-            pair(&redlock, &format!("order:{task}:{}", pairs % 16)).await?;
+            pair(&redlock, &format!("order:{round:x}:{task}:{pairs}")).await?;
             pairs += 1;
         }
         Outcome::Ok(pairs)
@@ -106,7 +108,6 @@ async fn seconds(case: &Case) -> Outcome<Vec<f64>> {
 pub(crate) async fn counters(bench: &Bench, report: &mut Report) -> Outcome {
     let (case, names) = (&bench.cases[0], NAMES * bench.rounds);
     let redlock = builder(&case.url()).connect().await?;
-    let before = case.info("used_memory").await?[0];
     let task = async |task: usize| {
         for name in (task..names).step_by(TASKS_FOR_A_SHARD) {
             pair(&redlock, &format!("order:{name:014}")).await?;
@@ -114,9 +115,11 @@ pub(crate) async fn counters(bench: &Bench, report: &mut Report) -> Outcome {
         Outcome::Ok(())
     };
     try_join_all((0..TASKS_FOR_A_SHARD).map(task)).await?;
-    let mut row = Row::new("a name of 20 bytes");
-    let bytes = (case.info("used_memory").await?[0] - before) / names as f64;
-    row.show("bytes on each of its three slots", "bytes", bytes, 0);
-    report.table("memory of a counter", "counter", vec![row]);
+    // This cluster has one slot on each server.
+    let keys = case.servers()[0].command(&["DBSIZE"]).await?;
+    let keys = keys.as_int().ok_or("no number of keys")?;
+    let mut row = Row::new(format!("over {names}"));
+    row.show("keys in a slot", "keys", keys as f64, 0);
+    report.table("what released locks leave behind", "names", vec![row]);
     Ok(())
 }

@@ -6,128 +6,52 @@ use std::time::{Duration, Instant};
 use quorlock::testbed::Testbed;
 use tokio::time::sleep;
 
+use crate::Outcome;
 use crate::common::report::Report;
-use crate::contender::{self, KnownResources, Quorlock, Rslock};
+use crate::contender::{self, Quorlock, Rslock};
 use crate::floor::Floor;
-use crate::measure::{one_by_one, side_by_side};
-use crate::mux::Mux;
+use crate::measure::{one_by_one, pause, side_by_side};
 use crate::plan::Plan;
-use crate::server::server_time;
-use crate::tables::{Other, Series};
-use crate::wire::Requests;
-use crate::{Outcome, UP_FOR, urls};
+use crate::servers::urls;
+use crate::tables::Series;
 
-pub(crate) const FLOOR: &str = "floor: blocking sockets";
-pub(crate) const SCRIPTED_FLOOR: &str = "floor with quorlock's requests";
-pub(crate) const UNFENCED_FLOOR: &str = "floor with those of fencing off";
-pub(crate) const MUX: &str = "mux: minimal multiplexer";
-pub(crate) const SCRIPTED_MUX: &str = "mux with quorlock's requests";
-pub(crate) const UNFENCED_MUX: &str = "mux with those of fencing off";
+pub(crate) const FLOOR: &str = "floor";
 pub(crate) const RSLOCK: &str = "rslock";
-pub(crate) const SCRIPTED: &str = "quorlock";
-pub(crate) const PLAIN: &str = "quorlock, fencing off";
-pub(crate) const WATCHED: &str = "quorlock, watchdog on";
-pub(crate) const FIRST_USE: &str = "quorlock, first use of a name";
-
-/// Contenders whose latencies only explain those of others.
-pub(crate) const IN_JSON_ONLY: &[&str] = &[UNFENCED_FLOOR, MUX, SCRIPTED_MUX, UNFENCED_MUX];
-
-/// The bases of latencies. What exceeds "same requests" is not caused by the servers.
-pub(crate) const FLOORS: &[Other] = &[
-    ("floor", |_| FLOOR),
-    ("rslock", |_| RSLOCK),
-    ("same requests", |name| match name {
-        SCRIPTED | WATCHED | FIRST_USE | SCRIPTED_FLOOR | SCRIPTED_MUX => SCRIPTED_FLOOR,
-        PLAIN | UNFENCED_FLOOR | UNFENCED_MUX => UNFENCED_FLOOR,
-        _ => FLOOR,
-    }),
-    ("fencing off", |name| match name {
-        SCRIPTED | FIRST_USE | PLAIN => PLAIN,
-        _ => "",
-    }),
-];
-
-/// The bases of throughputs.
-pub(crate) const MUXES: &[Other] = &[
-    ("mux", |_| MUX),
-    ("rslock", |_| RSLOCK),
-    ("same requests", |name| match name {
-        SCRIPTED | WATCHED | SCRIPTED_MUX => SCRIPTED_MUX,
-        PLAIN | UNFENCED_MUX => UNFENCED_MUX,
-        _ => MUX,
-    }),
-];
+pub(crate) const QUORLOCK: &str = "quorlock";
+const UNFENCED: &str = "quorlock, fencing off";
 
 /// All contenders, each with its own connections.
 pub(crate) struct AllContenders {
     floor: Floor,
-    scripted_floor: KnownResources<Floor>,
-    unfenced_floor: Floor,
-    mux: Mux,
-    scripted_mux: KnownResources<Mux>,
-    unfenced_mux: Mux,
     rslock: Rslock,
-    scripted: KnownResources<Quorlock>,
-    plain: Quorlock,
-    watched: KnownResources<Quorlock>,
-    first_use: Quorlock,
+    quorlock: Quorlock,
+    unfenced: Quorlock,
 }
 
 impl AllContenders {
     pub(crate) async fn connect(addresses: &[SocketAddr]) -> Outcome<AllContenders> {
-        sleep(UP_FOR).await;
         let urls = urls(addresses);
-        let mux = async |requests| Mux::connect(addresses, requests).await;
-        let quorlock =
-            async |fencing, watchdog| Quorlock::connect(&urls, fencing, watchdog, contender::TTL).await;
         let all_contenders = AllContenders {
-            floor: Floor::connect(addresses, Requests::Plain)?,
-            scripted_floor: KnownResources::new(Floor::connect(addresses, Requests::Scripted)?).await?,
-            unfenced_floor: Floor::connect(addresses, Requests::Unfenced)?,
-            mux: mux(Requests::Plain).await?,
-            scripted_mux: KnownResources::new(mux(Requests::Scripted).await?).await?,
-            unfenced_mux: mux(Requests::Unfenced).await?,
+            floor: Floor::connect(addresses)?,
             rslock: Rslock::new(&urls),
-            scripted: KnownResources::new(quorlock(true, false).await?).await?,
-            plain: quorlock(false, false).await?,
-            watched: KnownResources::new(quorlock(true, true).await?).await?,
-            first_use: quorlock(true, false).await?,
+            quorlock: Quorlock::connect(Quorlock::defaults(&urls)).await?,
+            unfenced: Quorlock::connect(Quorlock::defaults(&urls).fencing(false)).await?,
         };
         all_contenders.latency(1, 50).await; // warms up
         Ok(all_contenders)
     }
 
     pub(crate) async fn latency(&self, rounds: usize, pairs: usize) -> Vec<Series> {
-        let mut all = [
-            FLOOR,
-            SCRIPTED_FLOOR,
-            UNFENCED_FLOOR,
-            MUX,
-            SCRIPTED_MUX,
-            UNFENCED_MUX,
-            RSLOCK,
-            SCRIPTED,
-            PLAIN,
-            WATCHED,
-            FIRST_USE,
-        ]
-        .map(Series::new);
+        let mut all = [FLOOR, RSLOCK, QUORLOCK, UNFENCED].map(Series::new);
         for round in 0..rounds {
             eprintln!("latency: round {} of {rounds}", round + 1);
             for series in &mut all {
                 let limit = Duration::from_secs(5);
                 series.rounds.push(match series.name {
                     FLOOR => one_by_one(&self.floor, pairs, limit).await,
-                    SCRIPTED_FLOOR => one_by_one(&self.scripted_floor, pairs, limit).await,
-                    UNFENCED_FLOOR => one_by_one(&self.unfenced_floor, pairs, limit).await,
-                    MUX => one_by_one(&self.mux, pairs, limit).await,
-                    SCRIPTED_MUX => one_by_one(&self.scripted_mux, pairs, limit).await,
-                    UNFENCED_MUX => one_by_one(&self.unfenced_mux, pairs, limit).await,
                     RSLOCK => one_by_one(&self.rslock, pairs, limit).await,
-                    PLAIN => one_by_one(&self.plain, pairs, limit).await,
-                    WATCHED => one_by_one(&self.watched, pairs, limit).await,
-                    FIRST_USE => one_by_one(&self.first_use, pairs, limit).await,
-                    _ => one_by_one(&self.scripted, pairs, limit).await,
+                    UNFENCED => one_by_one(&self.unfenced, pairs, limit).await,
+                    _ => one_by_one(&self.quorlock, pairs, limit).await,
                 });
                 pause().await;
             }
@@ -136,49 +60,19 @@ impl AllContenders {
     }
 
     pub(crate) async fn throughput(&self, tasks: usize, rounds: usize, window: Duration) -> Vec<Series> {
-        let mut all = [MUX, SCRIPTED_MUX, UNFENCED_MUX, RSLOCK, SCRIPTED, PLAIN, WATCHED].map(Series::new);
+        let mut all = [RSLOCK, QUORLOCK, UNFENCED].map(Series::new);
         for round in 0..rounds {
             eprintln!("{tasks} tasks: round {} of {rounds}", round + 1);
             for series in &mut all {
                 series.rounds.push(match series.name {
-                    MUX => side_by_side(&self.mux, tasks, window).await,
-                    SCRIPTED_MUX => side_by_side(&self.scripted_mux, tasks, window).await,
-                    UNFENCED_MUX => side_by_side(&self.unfenced_mux, tasks, window).await,
                     RSLOCK => side_by_side(&self.rslock, tasks, window).await,
-                    PLAIN => side_by_side(&self.plain, tasks, window).await,
-                    WATCHED => side_by_side(&self.watched, tasks, window).await,
-                    _ => side_by_side(&self.scripted, tasks, window).await,
+                    UNFENCED => side_by_side(&self.unfenced, tasks, window).await,
+                    _ => side_by_side(&self.quorlock, tasks, window).await,
                 });
                 pause().await;
             }
         }
         all.into()
-    }
-
-    pub(crate) async fn server_times(
-        &self,
-        testbed: &Testbed,
-        pairs: usize,
-        report: &mut Report,
-    ) -> Outcome<()> {
-        let all = [
-            (FLOOR, server_time(&self.floor, testbed, pairs, true).await?),
-            (
-                SCRIPTED_FLOOR,
-                server_time(&self.scripted_floor, testbed, pairs, false).await?,
-            ),
-            (PLAIN, server_time(&self.plain, testbed, pairs, false).await?),
-            (
-                SCRIPTED,
-                server_time(&self.scripted, testbed, pairs, false).await?,
-            ),
-            (
-                FIRST_USE,
-                server_time(&self.first_use, testbed, pairs, false).await?,
-            ),
-        ];
-        report.server_times("time that a lock costs each server", &all);
-        Ok(())
     }
 
     /// Measures with nodes that are stopped, and so do not answer.
@@ -206,7 +100,7 @@ impl AllContenders {
                 let now = (2 * down).saturating_sub(1);
                 quorlock[now]
                     .rounds
-                    .push(one_by_one(&self.scripted, pairs, plan.stop_window).await);
+                    .push(one_by_one(&self.quorlock, pairs, plan.stop_window).await);
                 pause().await;
                 floor[now]
                     .rounds
@@ -221,7 +115,7 @@ impl AllContenders {
                     sleep(plan.stopped_for.saturating_sub(since.elapsed())).await;
                     quorlock[now + 1]
                         .rounds
-                        .push(one_by_one(&self.scripted, pairs, plan.stop_window).await);
+                        .push(one_by_one(&self.quorlock, pairs, plan.stop_window).await);
                     pause().await;
                     floor[now + 1]
                         .rounds
@@ -244,15 +138,7 @@ impl AllContenders {
     /// Waits until all contenders have all nodes again, and clean-ups have ended.
     async fn recovered(&self) -> Outcome<()> {
         let started = Instant::now();
-        while [
-            self.scripted.contender(),
-            &self.plain,
-            self.watched.contender(),
-            &self.first_use,
-        ]
-        .iter()
-        .any(|contender| contender.up() < 5)
-        {
+        while self.quorlock.up() < 5 || self.unfenced.up() < 5 {
             if started.elapsed() > Duration::from_secs(10) {
                 return Err("the nodes were resumed, but not all are up again after 10 s".into());
             }
@@ -266,9 +152,4 @@ impl AllContenders {
         contender::Contender::settle(&self.floor).await?;
         Ok(())
     }
-}
-
-/// Lets late answers to one contender end before the next one's turn.
-async fn pause() {
-    sleep(Duration::from_millis(20)).await;
 }

@@ -18,7 +18,7 @@ const LINES: [Line; 4] = [
 pub(crate) fn draw(folder: &Path, nodes: &[Step], held: &[Step]) -> Drawn {
     std::fs::create_dir_all(folder)?;
     let file = folder.join("growth.svg");
-    let title = "An acquire and a release that nobody else wants (median of the rounds' medians; floor: the same requests)";
+    let title = "An acquire and a release that nobody else wants (median of the rounds' medians; floor: plain Redlock on raw sockets)";
     let (root, left) = canvas(&file, title, &LINES.map(|(name, _)| name.to_owned()))?;
     let all = nodes.iter().chain(held);
     let top = all.flat_map(|step| LINES.map(|(_, value)| value(step)));

@@ -1,13 +1,12 @@
-use std::error::Error;
-use std::sync::Arc;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
 use quorlock::node::NodeState;
-use quorlock::{Lease, Redlock};
+use quorlock::{Lease, Redlock, RedlockBuilder};
 use rslock::{Lock, LockManager};
 
+use crate::Outcome;
 use crate::common::release;
 
 /// The TTL of all contenders: nothing expires, and quorlock's node budget (a tenth) is short enough to be visible.
@@ -29,10 +28,11 @@ pub(crate) trait Contender: Clone + Send + Sync + 'static {
     }
 }
 
-/// Returns a name, and so a key, that no operation had before.
+/// Returns a name, and so a key, that no operation of any process had before.
 pub(crate) fn fresh_name() -> String {
     static LAST: AtomicU64 = AtomicU64::new(0);
-    format!("bench-{:012}", LAST.fetch_add(1, Relaxed))
+    static PROCESS: LazyLock<u32> = LazyLock::new(std::process::id);
+    format!("bench-{:06x}{:07x}", *PROCESS, LAST.fetch_add(1, Relaxed))
 }
 
 #[derive(Clone)]
@@ -62,77 +62,17 @@ impl Contender for Rslock {
     }
 }
 
-/// The number of resources that are locked again and again.
-const KNOWN: u64 = 4_096;
-
-fn known_name(number: u64) -> String {
-    format!("bench-{number:04}")
-}
-
-/// A contender on resources that all nodes know, as in steady use. For a new one, nodes start a counter.
-#[derive(Clone)]
-pub(crate) struct KnownResources<C> {
-    contender: C,
-    next: Arc<AtomicU64>,
-}
-
-impl<C: Contender> KnownResources<C> {
-    /// Locks all resources once, so that the nodes know them.
-    pub(crate) async fn new(contender: C) -> Result<Self, Failure> {
-        const AT_A_TIME: usize = 64;
-        let lock_once = async |number| {
-            let held = contender.acquire(known_name(number)).await?;
-            contender.settle().await?;
-            contender.release(held).await?;
-            contender.settle().await
-        };
-        let once = stream::iter(0..KNOWN).map(lock_once).buffer_unordered(AT_A_TIME);
-        once.try_collect::<()>().await?;
-        let next = Arc::default();
-        Ok(KnownResources { contender, next })
-    }
-
-    pub(crate) fn contender(&self) -> &C {
-        &self.contender
-    }
-}
-
-impl<C: Contender> Contender for KnownResources<C> {
-    type Held = C::Held;
-
-    async fn acquire(&self, _: String) -> Result<C::Held, Failure> {
-        let number = self.next.fetch_add(1, Relaxed) % KNOWN;
-        self.contender.acquire(known_name(number)).await
-    }
-
-    async fn release(&self, held: C::Held) -> Result<(), Failure> {
-        self.contender.release(held).await
-    }
-
-    async fn settle(&self) -> Result<(), Failure> {
-        self.contender.settle().await
-    }
-}
-
 #[derive(Clone)]
 pub(crate) struct Quorlock(Redlock);
 
 impl Quorlock {
-    pub(crate) async fn connect(
-        urls: &[String],
-        fencing: bool,
-        watchdog: bool,
-        ttl: Duration,
-    ) -> Result<Self, Box<dyn Error>> {
-        let redlock = Redlock::builder()
-            .urls(urls)
-            .ttl(ttl)
-            .fencing(fencing)
-            .watchdog(watchdog)
-            .restart_guard(false)
-            .connect()
-            .await?;
-        Ok(Quorlock(redlock))
+    /// Returns the defaults, except for the TTL: fencing tokens, the watchdog and the restart guard are on.
+    pub(crate) fn defaults(urls: &[String]) -> RedlockBuilder {
+        Redlock::builder().urls(urls).ttl(TTL)
+    }
+
+    pub(crate) async fn connect(builder: RedlockBuilder) -> Outcome<Self> {
+        Ok(Quorlock(builder.connect().await?))
     }
 
     /// Returns how many nodes are up, as this client sees them.

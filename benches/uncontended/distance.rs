@@ -9,6 +9,9 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+/// The delay each way of a network with a round trip of 1 ms.
+pub(crate) const ONE_WAY: Duration = Duration::from_micros(500);
+
 /// Addresses at which servers are reached over a distance. They exist as long as this process.
 pub(crate) struct Distances {
     pub(crate) addresses: Vec<SocketAddr>,

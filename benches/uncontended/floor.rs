@@ -1,6 +1,6 @@
 //! The raw floor: five blocking sockets, without runtime, timers or real error handling.
 //!
-//! The same bytes as the others send go to all five nodes, and three answers are waited for. The other two are read before the
+//! Each request goes to all five nodes, and three answers are waited for. The other two are read before the
 //! next operation, outside of the timed part.
 
 use std::io::{Read, Write};
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::contender::{Contender, Failure};
-use crate::wire::{self, Answers, Requests};
+use crate::wire::{self, Replies};
 
 const PATIENCE: Timespec = Timespec {
     tv_sec: 2,
@@ -22,7 +22,6 @@ pub(crate) struct Floor(Arc<Mutex<Connections>>);
 
 struct Connections {
     nodes: Vec<Connection>,
-    requests: Requests,
     digest: String,
 }
 
@@ -32,32 +31,28 @@ struct Connection {
     owed: usize,
     /// The server runs. Nothing is read from a stopped one.
     awake: bool,
-    answers: Answers,
+    replies: Replies,
 }
 
 impl Floor {
-    pub(crate) fn connect(addresses: &[SocketAddr], requests: Requests) -> std::io::Result<Floor> {
+    pub(crate) fn connect(addresses: &[SocketAddr]) -> std::io::Result<Floor> {
         let mut digest = String::new();
         let mut nodes = Vec::new();
         for address in addresses {
             let mut stream = TcpStream::connect(address)?;
             stream.set_nodelay(true)?;
-            stream.write_all(&requests.preparation())?;
-            let mut answer = [0; wire::PREPARED];
+            stream.write_all(&wire::load_script())?;
+            let mut answer = [0; wire::LOADED];
             stream.read_exact(&mut answer)?;
             digest = wire::digest(&answer);
             nodes.push(Connection {
                 stream,
                 owed: 0,
                 awake: true,
-                answers: Answers::default(),
+                replies: Replies::default(),
             });
         }
-        Ok(Floor(Arc::new(Mutex::new(Connections {
-            nodes,
-            requests,
-            digest,
-        }))))
+        Ok(Floor(Arc::new(Mutex::new(Connections { nodes, digest }))))
     }
 
     pub(crate) fn set_awake(&self, node: usize, awake: bool) {
@@ -74,15 +69,13 @@ impl Contender for Floor {
 
     async fn acquire(&self, name: String) -> Result<Self::Held, Failure> {
         let (key, token) = (wire::PREFIX.to_owned() + &name, uuid());
-        let mut connections = self.connections();
-        let bytes = connections.requests.acquire(&connections.digest, &key, &token);
-        connections.ask(&bytes)?;
+        self.connections().ask(&wire::acquire(&key, &token))?;
         Ok((key, token))
     }
 
     async fn release(&self, (key, token): Self::Held) -> Result<(), Failure> {
         let mut connections = self.connections();
-        let bytes = connections.requests.release(&connections.digest, &key, &token);
+        let bytes = wire::release(&connections.digest, &key, &token);
         connections.ask(&bytes)
     }
 
@@ -97,7 +90,7 @@ impl Connections {
             node.stream.write_all(bytes).map_err(|error| error.to_string())?;
             node.owed += 1;
         }
-        let mut missing = wire::quorum(self.nodes.len());
+        let mut missing = self.nodes.len() / 2 + 1;
         while missing > 0 {
             missing = missing.saturating_sub(self.read_some()?);
         }
@@ -139,20 +132,13 @@ impl Connection {
         if length == 0 {
             return Err("connection closed".into());
         }
-        let (mut came, mut failure) = (0, None);
-        self.answers.take_in(&buffer[..length], |answer| {
-            came += 1;
-            failure = failure.take().or(answer.err());
-        });
-        if let Some(failure) = failure {
-            return Err(failure);
-        }
+        let came = self.replies.count(&buffer[..length])?;
         self.owed = self.owed.saturating_sub(came);
         Ok(came)
     }
 }
 
 /// Returns a token as long as those of the others.
-pub(crate) fn uuid() -> String {
+fn uuid() -> String {
     uuid::Uuid::new_v4().to_string()
 }

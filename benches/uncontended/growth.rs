@@ -5,21 +5,18 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt};
-use quorlock::testbed::Testbed;
 use tokio::time::sleep;
 
+use crate::all_contenders::{FLOOR, QUORLOCK};
 use crate::common::report::Report;
-use crate::contender::{Contender, KnownResources, Quorlock, TTL};
-use crate::distance::Distances;
+use crate::contender::{Contender, Quorlock};
 use crate::floor::Floor;
 use crate::measure::one_by_one;
-use crate::tables::{Other, Series, Step};
-use crate::wire::Requests;
-use crate::{addresses, urls};
+use crate::servers::{self, addresses, in_memory, urls};
+use crate::tables::{Series, Step};
 
-const FLOOR: &str = "floor with quorlock's requests";
-const QUORLOCK: &str = "quorlock";
 const LIMIT: Duration = Duration::from_secs(5);
 
 type Outcome = Result<(), Box<dyn Error>>;
@@ -31,10 +28,7 @@ pub(crate) async fn spread(rounds: usize, pairs: usize, report: &mut Report) -> 
         let (near, far) = (Duration::from_micros(500), Duration::from_millis(25));
         [near, far, near, far, near]
     };
-    const ONLY: &[Other] = &[("floor", |_| FLOOR)];
-    let testbed = Testbed::builder().arg("appendonly", "no").start().await?;
-    sleep(crate::UP_FOR).await;
-    let distances = Distances::to(&addresses(&testbed))?;
+    let (testbed, distances) = servers::start_distant(in_memory()).await?;
     let (floor, quorlock) = connect(&distances.addresses).await?;
     distances.set(&ONE_WAY);
     let mut all = [FLOOR, QUORLOCK].map(Series::new);
@@ -47,19 +41,14 @@ pub(crate) async fn spread(rounds: usize, pairs: usize, report: &mut Report) -> 
         // Answers of the distant nodes are still under way.
         sleep(Duration::from_millis(200)).await;
     }
-    report.latency("latency with 3 nodes at 1 ms and 2 at 50 ms", &all, ONLY);
+    report.latency("latency with 3 nodes at 1 ms and 2 at 50 ms", &all, &[FLOOR]);
     testbed.shutdown().await;
     Ok(())
 }
 
 pub(crate) async fn nodes(rounds: usize, pairs: usize) -> Steps {
     const MANY: [usize; 4] = [3, 5, 7, 9];
-    let mut testbeds = Vec::new();
-    for nodes in MANY {
-        let testbed = Testbed::builder().nodes(nodes).arg("appendonly", "no");
-        testbeds.push(testbed.start().await?);
-    }
-    sleep(crate::UP_FOR).await;
+    let testbeds = try_join_all(MANY.map(|nodes| servers::start(in_memory().nodes(nodes)))).await?;
     let mut worlds = Vec::new();
     for testbed in &testbeds {
         worlds.push(connect(&addresses(testbed)).await?);
@@ -86,9 +75,8 @@ pub(crate) async fn held(rounds: usize, pairs: usize, most: usize, report: &mut 
     /// Nothing expires during the run.
     const LONG: Duration = Duration::from_secs(3_600);
     const AT_A_TIME: usize = 512;
-    let testbed = Testbed::builder().arg("appendonly", "no").start().await?;
-    let holder = Quorlock::connect(&testbed.urls(), true, false, LONG).await?;
-    sleep(crate::UP_FOR).await;
+    let testbed = servers::start(in_memory()).await?;
+    let holder = Quorlock::connect(Quorlock::defaults(&testbed.urls()).ttl(LONG).watchdog(false)).await?;
     let (floor, one) = connect(&addresses(&testbed)).await?;
     let empty = resident();
     let mut leases = Vec::new();
@@ -128,16 +116,9 @@ fn step(size: usize) -> Step {
     }
 }
 
-/// Connects to servers that have been up for a while.
-async fn connect(
-    addresses: &[SocketAddr],
-) -> Result<(KnownResources<Floor>, KnownResources<Quorlock>), Box<dyn Error>> {
-    let floor = Floor::connect(addresses, Requests::Scripted)?;
-    let quorlock = Quorlock::connect(&urls(addresses), true, false, TTL).await?;
-    Ok((
-        KnownResources::new(floor).await?,
-        KnownResources::new(quorlock).await?,
-    ))
+async fn connect(addresses: &[SocketAddr]) -> Result<(Floor, Quorlock), Box<dyn Error>> {
+    let quorlock = Quorlock::connect(Quorlock::defaults(&urls(addresses))).await?;
+    Ok((Floor::connect(addresses)?, quorlock))
 }
 
 /// Returns the memory of this process in bytes; 0 if unknown.

@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
-use tokio::time::sleep_until;
+use tokio::time::{sleep, sleep_until};
 
 use crate::common::stats::percentile_us;
 use crate::contender::{Contender, Failure, fresh_name};
@@ -16,13 +17,15 @@ const WARM_UP: Duration = Duration::from_millis(150);
 pub(crate) struct Sample {
     acquires: Vec<Duration>,
     releases: Vec<Duration>,
+    /// The number of pairs, with those outside the measured window.
+    pub(crate) all_pairs: usize,
     pub(crate) failures: Failures,
     pub(crate) elapsed: Duration,
-    /// The CPU time of this process.
+    /// The CPU time of all threads of this process.
     pub(crate) cpu: Duration,
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Failures {
     pub(crate) count: usize,
     pub(crate) first: Option<Failure>,
@@ -89,6 +92,7 @@ impl Sample {
         }
         match outcome {
             Ok(()) => {
+                self.all_pairs += 1;
                 self.acquires.push(acquired);
                 self.releases.push(released);
             }
@@ -149,6 +153,7 @@ pub(crate) async fn side_by_side<C: Contender>(contender: &C, tasks: usize, wind
             Ok(mut sample) => {
                 all.acquires.append(&mut sample.acquires);
                 all.releases.append(&mut sample.releases);
+                all.all_pairs += sample.all_pairs;
                 all.failures.merge(&sample.failures);
             }
             Err(panic) => all.failures.add(panic.to_string()),
@@ -157,6 +162,11 @@ pub(crate) async fn side_by_side<C: Contender>(contender: &C, tasks: usize, wind
     // The tasks counted within the window.
     all.elapsed = window;
     all.finish()
+}
+
+/// Lets late answers to one contender end before the next one's turn.
+pub(crate) async fn pause() {
+    sleep(Duration::from_millis(20)).await;
 }
 
 fn cpu_time() -> Duration {

@@ -10,12 +10,13 @@ pub(crate) struct Plan {
     pub(crate) rounds: usize,
     pub(crate) pairs: usize,
     pub(crate) window: Duration,
-    pub(crate) tasks: &'static [usize],
     pub(crate) fsync_rounds: usize,
     pub(crate) fsync_pairs: usize,
     /// Pairs with distant nodes, which take longer.
     pub(crate) far_pairs: usize,
     pub(crate) most_held: usize,
+    /// How many names are locked before the keys are counted.
+    pub(crate) names: usize,
     pub(crate) stop_rounds: usize,
     pub(crate) stop_window: Duration,
     /// From the stop of a node to the second measurement. By then, quorlock has given up the connection.
@@ -26,12 +27,12 @@ impl Plan {
     pub(crate) const FULL: Plan = Plan {
         rounds: 7,
         pairs: 700,
-        window: Duration::from_millis(400),
-        tasks: &[1, 64, 512],
+        window: Duration::from_millis(300),
         fsync_rounds: 3,
         fsync_pairs: 200,
         far_pairs: 50,
         most_held: 100_000,
+        names: 1_000_000,
         stop_rounds: 3,
         stop_window: Duration::from_millis(800),
         stopped_for: Duration::from_millis(3_600),
@@ -41,11 +42,11 @@ impl Plan {
         rounds: 1,
         pairs: 100,
         window: Duration::from_millis(200),
-        tasks: &[1, 64],
         fsync_rounds: 1,
         fsync_pairs: 30,
         far_pairs: 5,
         most_held: 100,
+        names: 2_000,
         stop_rounds: 1,
         stop_window: Duration::from_millis(150),
         stopped_for: Duration::from_millis(400),
@@ -53,21 +54,15 @@ impl Plan {
 }
 
 pub(crate) const PARTS: [&str; 8] = [
-    "latency",
-    "throughput",
-    "stopped",
-    "disk",
-    "network",
-    "spread",
-    "nodes",
-    "held",
+    "peer", "latency", "stopped", "disk", "network", "spread", "nodes", "held",
 ];
 
 pub(crate) struct Arguments {
     pub(crate) quick: bool,
-    pub(crate) multi_thread: bool,
-    /// The only part to run. `None` runs all.
-    pub(crate) only: Option<String>,
+    /// The only part to run.
+    only: Option<String>,
+    /// The server programs for the part "peer". Without any, it uses the installed one.
+    pub(crate) servers: Vec<PathBuf>,
     pub(crate) json: Option<PathBuf>,
     pub(crate) charts: Option<PathBuf>,
 }
@@ -76,8 +71,8 @@ impl Arguments {
     pub(crate) fn parse() -> Outcome<Arguments> {
         let mut parsed = Arguments {
             quick: false,
-            multi_thread: false,
             only: None,
+            servers: Vec::new(),
             json: None,
             charts: None,
         };
@@ -87,7 +82,6 @@ impl Arguments {
             match word.to_str() {
                 Some("--bench") => benched = true,
                 Some("--quick") => parsed.quick = true,
-                Some("--multi-thread") => parsed.multi_thread = true,
                 Some("--only") => {
                     let part = words.next().and_then(|word| word.into_string().ok());
                     parsed.only = Some(
@@ -95,6 +89,9 @@ impl Arguments {
                             .ok_or_else(|| format!("--only needs one of {PARTS:?}"))?,
                     );
                 }
+                Some("--server") => parsed
+                    .servers
+                    .push(words.next().ok_or("--server needs a program")?.into()),
                 Some("--json") => parsed.json = Some(words.next().ok_or("--json needs a file")?.into()),
                 Some("--charts") => {
                     parsed.charts = Some(words.next().ok_or("--charts needs a folder")?.into());
@@ -102,7 +99,7 @@ impl Arguments {
                 _ => {
                     return Err(format!(
                         "unknown argument {word:?}; \
-                         known: --quick --multi-thread --only PART --json FILE --charts FOLDER"
+                         known: --quick --only PART --server PROGRAM --json FILE --charts FOLDER"
                     )
                     .into());
                 }
@@ -114,6 +111,14 @@ impl Arguments {
     }
 
     pub(crate) fn wants(&self, part: &str) -> bool {
-        self.only.as_deref().is_none_or(|only| only == part)
+        match &self.only {
+            Some(only) => only == part,
+            // "peer" has a report of its own, so a full run leaves it out.
+            None => part != "peer" || self.quick,
+        }
+    }
+
+    pub(crate) fn wants_only(&self, part: &str) -> bool {
+        self.only.as_deref() == Some(part)
     }
 }

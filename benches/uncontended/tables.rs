@@ -1,8 +1,7 @@
-use crate::all_contenders::{IN_JSON_ONLY, MUXES, UNFENCED_MUX};
+use crate::all_contenders::RSLOCK;
 use crate::common::report::{Report, Row};
 use crate::common::stats::median;
 use crate::measure::{Failures, Sample};
-use crate::server::ServerTime;
 
 /// One contender's rounds, in the same order as the others'.
 pub(crate) struct Series {
@@ -68,80 +67,35 @@ pub(crate) struct Step {
     pub(crate) quorlock: Series,
 }
 
-/// The name of a ratio, and the name of each contender's base.
-pub(crate) type Other = (&'static str, fn(&str) -> &'static str);
-
-fn bases<'a>(of: &Series, all: &'a [Series], others: &[Other]) -> Vec<(&'static str, Option<&'a Series>)> {
-    let find = |name: &str| all.iter().find(|series| series.name == name);
-    let bases = others
-        .iter()
-        .map(|(against, base)| (*against, find(base(of.name))));
-    bases.collect()
+fn find<'a>(all: &'a [Series], name: &str) -> Option<&'a Series> {
+    all.iter().find(|series| series.name == name)
 }
 
 impl Report {
-    /// Adds latencies: acquire and release with one task.
-    pub(crate) fn latency(&mut self, title: &str, all: &[Series], others: &[Other]) {
+    /// Adds the latencies with one task, and their ratios to the contenders that `bases` names.
+    pub(crate) fn latency(&mut self, title: &str, all: &[Series], bases: &[&str]) {
+        let bases: Vec<_> = bases.iter().map(|&name| (name, find(all, name))).collect();
         let mut rows = Vec::new();
         for series in all {
             let mut row = Row::new(series.name);
-            series.latencies(&bases(series, all, others), &mut row);
-            self.counts(title, series, &mut row, "");
-            if IN_JSON_ONLY.contains(&series.name) {
-                row.hide();
-            }
+            series.latencies(&bases, &mut row);
+            self.counts(title, series, &mut row);
             rows.push(row);
         }
         self.table(title, "1 task, us", rows);
     }
 
-    /// Adds the servers' own statistics, to the JSON only.
-    pub(crate) fn server_times(&mut self, title: &str, all: &[(&str, ServerTime)]) {
-        let row = |&(name, time): &(&str, ServerTime)| {
-            let mut row = Row::new(name);
-            row.keep("acquire_us", time.acquire);
-            row.keep("release_us", time.release);
-            row
-        };
-        self.table(title, "", all.iter().map(row).collect());
-    }
-
-    /// Adds throughputs: pairs per second for numbers of tasks. Those of `printed` are printed.
-    pub(crate) fn throughput(&mut self, title: &str, all: &[(usize, Vec<Series>)], printed: &[usize]) {
-        let names = all.first().map_or(&[][..], |(_, series)| series);
-        let mut rows: Vec<Row> = names.iter().map(|series| Row::new(series.name)).collect();
-        for (tasks, all) in all {
-            for (series, row) in all.iter().zip(&mut rows) {
-                let (key, shown) = (
-                    |what: &str| format!("{tasks}_tasks_{what}"),
-                    printed.contains(tasks),
-                );
-                let (head, rate) = (format!("{tasks} tasks: pairs/s"), Sample::pairs_per_second);
-                row.show_if(shown, &head, key("pairs_per_s"), series.median(rate), 0);
-                for (against, base) in bases(series, all, MUXES) {
-                    let key = key(&format!("x_{}", against.replace(' ', "_")));
-                    row.show_if(shown, &format!("x {against}"), key, series.ratio(base, rate), 2);
-                }
-                for (what, value, p) in &LATENCIES[..2] {
-                    let micros = series.median(|sample| value(sample, *p));
-                    row.keep(key(&format!("{}_us", what.replace(' ', "_"))), micros);
-                }
-                let (cpu, mux) = (Sample::cpu_us_per_pair, all.first());
-                row.keep(key("cpu_us_per_pair"), series.median(cpu));
-                row.show_if(
-                    *tasks == 1,
-                    "1 task: CPU x mux",
-                    key("cpu_x_mux"),
-                    series.ratio(mux, cpu),
-                    2,
-                );
-                self.counts(&format!("{title}, {tasks} tasks"), series, row, &key(""));
-                if series.name == UNFENCED_MUX {
-                    row.hide();
-                }
-            }
+    /// Adds pairs per second, and their ratios to rslock.
+    pub(crate) fn throughput(&mut self, title: &str, tasks: usize, all: &[Series]) {
+        let mut rows = Vec::new();
+        for series in all {
+            let (mut row, rate) = (Row::new(series.name), Sample::pairs_per_second);
+            row.show("pairs/s", "pairs_per_s", series.median(rate), 0);
+            row.show("x rslock", "x_rslock", series.ratio(find(all, RSLOCK), rate), 2);
+            self.counts(title, series, &mut row);
+            rows.push(row);
         }
-        self.table(title, "contender", rows);
+        self.table(title, &format!("{tasks} tasks"), rows);
     }
 
     /// Adds contenders under several conditions, of which the first is the healthy one.
@@ -151,7 +105,7 @@ impl Report {
             for series in *worlds {
                 let mut row = Row::new(format!("{name}, {}", series.name));
                 series.latencies(&[("healthy", worlds.first())], &mut row);
-                self.counts(&format!("{title}, {name}"), series, &mut row, "");
+                self.counts(&format!("{title}, {name}"), series, &mut row);
                 if *name == "floor" {
                     row.hide();
                 }
@@ -170,7 +124,7 @@ impl Report {
                 for (series, first) in [(&step.floor, &first.floor), (&step.quorlock, &first.quorlock)] {
                     let mut row = Row::new(format!("{} {what}, {}", step.size, series.name));
                     series.latencies(&[("floor", Some(&step.floor)), ("first", Some(first))], &mut row);
-                    self.counts(title, series, &mut row, "");
+                    self.counts(title, series, &mut row);
                     if series.name == step.floor.name {
                         row.hide();
                     }
@@ -181,15 +135,15 @@ impl Report {
         self.table(title, "1 task, us", rows);
     }
 
-    fn counts(&mut self, title: &str, series: &Series, row: &mut Row, prefix: &str) {
+    fn counts(&mut self, title: &str, series: &Series, row: &mut Row) {
         let mut failures = Failures::default();
         series
             .rounds
             .iter()
             .for_each(|round| failures.merge(&round.failures));
         let pairs: usize = series.rounds.iter().map(Sample::pairs).sum();
-        row.keep(format!("{prefix}pairs"), pairs);
-        row.keep(format!("{prefix}failed"), failures.count);
+        row.keep("pairs", pairs);
+        row.keep("failed", failures.count);
         if let Some(first) = failures.first {
             self.failed(format!(
                 "{title}, {}: {} failed; the first: {first}",

@@ -5,10 +5,11 @@
 
 use tokio_util::bytes::BytesMut;
 
-use super::judge::{CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS};
+use super::judge::{CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS, TABLE_KEY};
 use crate::node::Fault;
 use crate::options::literal;
 use crate::redis::admin::write_probe::ProbeKey;
+use crate::redis::scripts::table::table_key;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
@@ -22,6 +23,7 @@ pub(super) async fn missing_rights(
 ) -> Result<Vec<MissingRight>, Fault> {
     let key = ProbeKey::new(prefix);
     let missing = ProbeKey::new(prefix);
+    let table = table_key(prefix);
     let written = connection.exchange(vec![key.write()]).await?;
     // If the write was rejected, skip the commands on that key: `INCR` would create it without an expiry.
     let is_written = !matches!(written[..], [Value::Error(_)]);
@@ -39,7 +41,7 @@ pub(super) async fn missing_rights(
     let first_subscriber_command = first_subscriber_command.unwrap_or(rights.len());
     let mut commands: Vec<BytesMut> = rights
         .iter()
-        .map(|right| encode_trial(right.trial, &key, &missing))
+        .map(|right| encode_trial(right.trial, &key, &missing, &table))
         .collect();
     commands.insert(first_subscriber_command, key.delete());
     commands.insert(0, key.write());
@@ -59,12 +61,13 @@ pub(super) async fn missing_rights(
 }
 
 /// Encodes a command that tests a permission, with real key and channel names in place of its placeholders.
-fn encode_trial(trial: &[&str], existing: &ProbeKey, missing: &ProbeKey) -> BytesMut {
+fn encode_trial(trial: &[&str], existing: &ProbeKey, missing: &ProbeKey, table: &str) -> BytesMut {
     let words: Vec<&str> = trial
         .iter()
         .map(|word| match *word {
             EXISTING_KEY => existing.name(),
             MISSING_KEY | CHANNEL => missing.name(),
+            TABLE_KEY => table,
             word => word,
         })
         .collect();

@@ -36,7 +36,7 @@ pub trait Admin: Send + Sync {
         unsupported()
     }
 
-    /// Deletes a lock's fencing counter if its value is at least `least`. Returns whether the counter was deleted.
+    /// Deletes a lock's counter key, and clears its cell, each only if its value is at least `least`. Returns whether either was.
     fn delete_counter(&self, key: Arc<str>, least: u64) -> BoxFuture<'static, Result<bool, Fault>> {
         let _ = (key, least);
         unsupported()

@@ -51,7 +51,7 @@ pub struct Swap {
 /// One page of the data that outlives leases, and so must be carried over to new nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Export {
-    /// The values of the fencing counters.
+    /// The values of the fencing counters: counter keys, and the used cells of tables.
     pub counters: Vec<u64>,
     /// The keys that record finished scheduled work (completion marks), except those that are implausibly far ahead of the node's
     /// clock.

@@ -15,7 +15,8 @@ pub struct KeyState {
     pub value: KeyValue,
     /// How long until the key expires. `None` if it never does, or if there is no key.
     pub remaining: Option<Duration>,
-    /// The counter from which the lock's fencing tokens are issued. `None` if the node has no counter for this lock.
+    /// The counter from which the lock's fencing tokens are issued. `None` if neither this lock, nor another one that shares
+    /// its counter, has had a token from the node.
     pub counter: Option<Counter>,
     /// The end of the last [`Period`](crate::Period) in which the resource's work was done, according to the key that records this
     /// (completion mark). `None` if there is no mark. Also `None` if the mark is implausibly far ahead of this machine's clock:
@@ -23,7 +24,7 @@ pub struct KeyState {
     pub done_until: Option<SystemTime>,
     /// The term of the holder, if it is the leader of an [`Election`](crate::Election). Otherwise `None`.
     pub term: Option<FencingToken>,
-    /// The auxiliary keys (fencing counter, record of finished work, or leader's term) that hold data of an
+    /// The auxiliary keys (fencing counter or table of counters, record of finished work, or leader's term) that hold data of an
     /// [unknown format](super::Fault::UnknownFormat). The fields above do not reflect the content of these keys.
     pub unknown_format: Vec<Arc<str>>,
 }
@@ -59,13 +60,20 @@ pub struct GroupEntry {
 }
 
 /// A node's fencing counter for one resource. It increases each time the node grants the lock.
+///
+/// It is the larger of a cell in the node's table of counters, which many resources share, and the resource's own counter key, if there is
+/// one. See [`counter_retention`](crate::LockRequest::counter_retention).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counter {
-    /// The counter's value: the latest fencing token on this node. `None` if the key does not hold a number.
+    /// The counter's value: at least the resource's latest fencing token on this node. `None` if the key or the table holds other data.
     pub value: Option<u64>,
-    /// How long until the counter expires. `None` if it has no expiry.
+    /// How long until the resource's counter key expires. `None` if it has no expiry, or there is no such key.
     pub remaining: Option<Duration>,
+    /// Whether the value is that of the shared cell. Other resources and refused acquires raise it, too.
+    pub is_shared: bool,
+    /// Whether the resource has a counter key.
+    pub(crate) has_key: bool,
 }
 
 impl KeyState {
@@ -80,6 +88,11 @@ impl KeyState {
         }
     }
 
+    /// Returns the lock's counter if the lock has a counter key.
+    pub(crate) fn counter_with_key(&self) -> Option<Counter> {
+        self.counter.filter(|counter| counter.has_key)
+    }
+
     /// Returns whether there is a key that never expires: the lock stays held until somebody deletes it.
     pub fn is_endless(&self) -> bool {
         self.value != KeyValue::Free && self.remaining.is_none()
@@ -87,8 +100,35 @@ impl KeyState {
 }
 
 impl Counter {
+    /// Returns the counter of a counter key alone.
     pub(crate) fn new(value: Option<u64>, remaining: Option<Duration>) -> Counter {
-        Counter { value, remaining }
+        Counter {
+            value,
+            remaining,
+            is_shared: false,
+            has_key: true,
+        }
+    }
+
+    /// Combines a lock's counter key with its cell. `cell` is zero if it is unused, and `None` if the table holds other data.
+    pub(crate) fn larger_of(key: Option<Counter>, cell: Option<u64>) -> Option<Counter> {
+        if cell == Some(0) {
+            return key;
+        }
+        let Some(key) = key else {
+            return Some(Counter {
+                value: cell,
+                remaining: None,
+                is_shared: true,
+                has_key: false,
+            });
+        };
+        let value = key.value.zip(cell).map(|(own, shared)| own.max(shared));
+        Some(Counter {
+            value,
+            is_shared: value > key.value,
+            ..key
+        })
     }
 }
 

@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 
 use super::admin::{Admin, Unsupported, unsupported};
 use super::announcement::{Listener, Listening};
+use super::broadcast::Responder;
 use super::client::{ClientId, ClientInfo};
 use super::inspection::KeyState;
 use super::request::{Reply, Request};
@@ -33,6 +34,13 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     /// Called within a tokio runtime. A renewal calls it while the lease is locked, so it must return promptly, and must not use the
     /// lease or its handles. The returned future has no such limits.
     fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>>;
+
+    /// Does what [`call`](Self::call) does, without a copy of the request and a future for each node. Returns the responder if the node
+    /// does not support that; the caller then uses `call`. Only this library's nodes can implement it.
+    #[doc(hidden)]
+    fn submit(&self, responder: Responder) -> Option<Responder> {
+        Some(responder)
+    }
 
     /// Holds requests back until the returned value is dropped, and then sends them together. `None` if the node cannot batch.
     fn batch(&self) -> Option<Box<dyn Send + '_>> {

@@ -6,6 +6,7 @@
 // |---|---|
 // | `interface.rs`, `admin.rs` | the traits `Node` and, for operators' commands, `Admin` |
 // | `request.rs`, `operation.rs`, `owner.rs` | lock requests, their replies, and the owner token in each |
+// | `broadcast.rs` | one request for several nodes, with a place for each answer |
 // | `announcement.rs`, `news.rs` | pub/sub messages about releases and waiters; their names in version 0.1 |
 // | `inspection.rs`, `client.rs`, `agreement.rs` | what inspections and changes of the node set read |
 // | `nodes.rs`, `set.rs` | the nodes of one view; the current view of a client |
@@ -16,6 +17,7 @@
 pub(crate) mod admin;
 pub(crate) mod agreement;
 pub(crate) mod announcement;
+mod broadcast;
 mod client;
 pub(crate) mod health;
 pub(crate) mod inspection;
@@ -37,6 +39,7 @@ pub(crate) use announcement::{
     Announcement, ControlMessage, LONGEST_SLOT, ReleaseKind, ReleaseNotice, ReleaseSink, Sender, Successor,
     Turn, WaitNotice, WaiterId,
 };
+pub(crate) use broadcast::{Broadcast, Encoded, PendingAnswer, Responder};
 pub(crate) use client::LocalClient;
 pub use client::{ClientId, ClientInfo, Holder};
 pub(crate) use inspection::MarkPage;

@@ -6,8 +6,8 @@ use std::fmt;
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::Instant;
@@ -19,6 +19,11 @@ use crate::protocol::quorum::Lists;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::token::FencingToken;
+use crate::sys::mutex::lock;
+
+/// For how long acquires extrapolate the nodes' time, instead of reading every node's clock again. A jump of the clocks is noticed from
+/// replies, which takes about as long.
+const TIME_REUSE: Duration = Duration::from_millis(1);
 
 /// The nodes of one version of the node list (view), in the order of [`Lists`]. A node's index is valid only within this view.
 #[derive(Clone)]
@@ -30,6 +35,8 @@ struct Inner {
     nodes: Vec<Arc<dyn Node>>,
     voters: Vec<Voter>,
     began: Instant,
+    /// The latest result of `time`, and when it was computed.
+    recent_time: Mutex<Option<(Instant, FencingToken)>>,
 }
 
 #[derive(Default)]
@@ -52,6 +59,7 @@ impl Nodes {
             voters: nodes.iter().map(|_| Voter::default()).collect(),
             nodes,
             began: Instant::now(),
+            recent_time: Mutex::default(),
         }))
     }
 
@@ -67,6 +75,7 @@ impl Nodes {
             nodes: members.iter().map(|member| node_at(&member.address)).collect(),
             voters: members.iter().map(|member| voter(member.incarnation)).collect(),
             began: Instant::now(),
+            recent_time: Mutex::default(),
         }))
     }
 
@@ -108,6 +117,21 @@ impl Nodes {
         fencing::seed(clocks, self.len(), micros(own))
     }
 
+    /// Returns [`time`](Self::time) as of `now`, which the caller has just read. Under load, that is much cheaper.
+    pub(crate) fn time_at(&self, now: Instant) -> FencingToken {
+        let recent = *lock(&self.0.recent_time);
+        if let Some((read_at, time)) = recent
+            && read_at < now
+            && now - read_at < TIME_REUSE
+        {
+            return FencingToken::new(time.get() + micros(now - read_at)).unwrap_or(time);
+        }
+        let time = self.time();
+        // The clocks were read before this instant, so the extrapolation is never ahead of them.
+        *lock(&self.0.recent_time) = Some((Instant::now(), time));
+        time
+    }
+
     /// Returns the index of a node; `None` if it is not in this version of the node list.
     pub(crate) fn number_of(&self, node: &Arc<dyn Node>) -> Option<usize> {
         self.iter().position(|ours| Arc::ptr_eq(ours, node))
@@ -127,7 +151,8 @@ impl Nodes {
     /// Returns whether a node's replies have shown a forward jump of its clock since the previous call.
     pub(crate) fn observe_clock(&self, number: usize) -> bool {
         let advanced = micros(self[number].clock_advanced());
-        self.0.voters[number].advanced.fetch_max(advanced, Relaxed) < advanced
+        let known = &self.0.voters[number].advanced;
+        known.load(Relaxed) < advanced && known.fetch_max(advanced, Relaxed) < advanced
     }
 
     pub(crate) fn mark_responsive(&self, number: usize) {

@@ -44,6 +44,8 @@ pub struct Request {
     pub(crate) is_from_owner: bool,
     /// Whether a reader may acquire the lock although a waiting writer has reserved it to keep new readers out (B7).
     pub(crate) overtakes: bool,
+    /// Whether the fencing counter is a cell of the node's table, as by default. If not, it is a key of the lock's own (F7).
+    pub(crate) counts_in_table: bool,
 }
 
 impl Request {
@@ -62,7 +64,18 @@ impl Request {
             share: None,
             is_from_owner: false,
             overtakes: false,
+            counts_in_table: false,
         }
+    }
+
+    /// Returns the deletion of this owner's key, without an announcement.
+    pub(crate) fn silent_deletion(&self, keep_until: Option<Instant>) -> Request {
+        let action = Action::Release {
+            counter: None,
+            notice: None,
+            keep_until,
+        };
+        Request::new(self.key.clone(), self.owner, action)
     }
 
     /// Returns whether this is a deletion, which a node executes even if the node set has changed or the node has lost data.

@@ -218,6 +218,7 @@ impl LockOptions {
             overtakes: self.overtakes,
             fencing: self.fencing,
             retention: self.retention(ttl)?,
+            counts_in_table: self.retention.is_none(),
             held_from: Some(Duration::ZERO),
             guard: self.guard(),
             label: self.label,

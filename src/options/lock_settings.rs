@@ -29,6 +29,8 @@ pub(crate) struct LockSettings {
     pub(crate) fencing: bool,
     /// How long the fencing counter is kept after a grant, in whole milliseconds. `None` means forever (F5).
     pub(crate) retention: Option<Duration>,
+    /// Whether the fencing counter is a cell of the nodes' table. False if the user has chosen a retention, which needs a key (F7).
+    pub(crate) counts_in_table: bool,
     /// How long a node that may have lost its keys must wait before it grants locks (R2). `None` if the restart guard
     /// is off.
     pub(crate) guard: Option<Duration>,

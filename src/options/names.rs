@@ -17,7 +17,10 @@ pub(crate) fn key(prefix: &str, resource: &str) -> Result<Arc<str>, ConfigError>
             bytes: resource.len(),
         });
     }
-    let key: Arc<str> = [prefix, resource].concat().into();
+    let mut key = String::with_capacity(prefix.len() + resource.len());
+    key.push_str(prefix);
+    key.push_str(resource);
+    let key: Arc<str> = key.into();
     match RESERVED.into_iter().find(|suffix| key.ends_with(suffix)) {
         Some(suffix) => Err(ConfigError::ReservedName { key, suffix }),
         None => Ok(key),

@@ -2,6 +2,9 @@
 
 /// Suffix of a lock's fencing counter. `src/redis/scripts/lock.lua` has the same text.
 pub(crate) const COUNTER_SUFFIX: &str = "#fence";
+/// Follows the key prefix to name a node's table of fencing counters. It contains the table's format number, and ends in `#views`,
+/// which older versions reserve. `src/redis/scripts/counter.lua` has the same text.
+pub(crate) const TABLE_SUFFIX: &str = "#counters:1#views";
 /// Follows the key prefix to name a node's incarnation record, whose random ID changes whenever the node may have lost
 /// its keys.
 pub(crate) const RECORD_SUFFIX: &str = "#node";

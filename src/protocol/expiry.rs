@@ -66,6 +66,13 @@ impl Expiries {
     /// Returns until when a majority of the nodes in `list` keeps the key, or zero if no majority has confirmed it.
     fn list_until(&self, list: Range<usize>, advanced: impl Fn(usize) -> Duration) -> Duration {
         let needed = quorum(list.len());
+        // Usually all nodes have confirmed the same request, and no clock has jumped since. Then nothing needs sorting.
+        let mut confirmed = list.clone().filter_map(|node| self.node_until(node, &advanced));
+        let first = confirmed.next().unwrap_or_default();
+        let equal = confirmed.try_fold(1, |count, until| (until == first).then_some(count + 1));
+        if equal.is_some_and(|count| count >= needed) {
+            return first;
+        }
         let mut expiries: Vec<Duration> = list.filter_map(|node| self.node_until(node, &advanced)).collect();
         expiries.sort_unstable_by(|a, b| b.cmp(a));
         expiries.get(needed - 1).copied().unwrap_or_default()
@@ -77,7 +84,11 @@ impl Expiries {
             until,
             advanced: before,
         } = self.confirmed[node]?;
-        Some(until.saturating_sub(advanced(node).saturating_sub(before)))
+        let advanced = advanced(node);
+        if advanced <= before {
+            return Some(until);
+        }
+        Some(until.saturating_sub(advanced - before))
     }
 
     /// Returns the nodes whose clock has jumped forward since they confirmed the key, so that the key will expire

@@ -31,6 +31,12 @@ pub(crate) const MAX_SILENCE: Duration = Duration::from_millis(500);
 /// down, and requests fail fast.
 pub(crate) const REPLACEMENT_TIMEOUT: Duration = Duration::from_millis(500);
 
+// Acquires without the script (A10).
+
+/// How long acquires go straight to the script after one of their cell has needed it. Long enough that a busy lock seldom pays for the
+/// second round trip, and short enough that the cell's other locks soon return to plain commands.
+pub(crate) const SCRIPT_PREFERENCE: Duration = Duration::from_secs(10);
+
 // Heartbeats (M3, M8).
 
 /// How long the first heartbeat waits for the other nodes once one has connected, so that one heartbeat usually covers all nodes.

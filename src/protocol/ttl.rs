@@ -60,8 +60,7 @@ impl Recent {
             self.total = self.counts.iter().sum();
         }
         debug_assert!(self.total < MAX_SAMPLES);
-        let bucket = bounds().position(|bound| sample <= bound);
-        self.counts[bucket.unwrap_or(BUCKETS - 1)] += 1;
+        self.counts[bucket(sample)] += 1;
         self.total += 1;
     }
 
@@ -79,6 +78,13 @@ impl Recent {
     }
 }
 
+/// Returns the first bucket whose bound is at least `sample`, or else the last bucket.
+fn bucket(sample: Duration) -> usize {
+    let nanos = u64::try_from(sample.as_nanos()).unwrap_or(u64::MAX);
+    let multiple = nanos.div_ceil(FIRST_BOUND.as_nanos() as u64);
+    (multiple.next_power_of_two().ilog2() as usize).min(BUCKETS - 1)
+}
+
 /// Returns the upper bounds of the histogram's buckets, in ascending order.
 fn bounds() -> impl Iterator<Item = Duration> {
     std::iter::successors(Some(FIRST_BOUND), |bound| Some(*bound * 2)).take(BUCKETS)
@@ -87,6 +93,18 @@ fn bounds() -> impl Iterator<Item = Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bucket_includes_its_bound() {
+        assert_eq!((bucket(Duration::ZERO), bucket(Duration::MAX)), (0, BUCKETS - 1));
+        for (number, bound) in bounds().enumerate() {
+            assert_eq!(bucket(bound), number);
+            assert_eq!(
+                bucket(bound + Duration::from_nanos(1)),
+                (number + 1).min(BUCKETS - 1)
+            );
+        }
+    }
 
     const MS: Duration = Duration::from_millis(1);
 

@@ -10,6 +10,8 @@
 //! | `admin/` | the commands behind inspections and changes of the node set |
 //! | `connection/` | the connections to one node: probe, request pipeline, subscriptions |
 //! | `discovery/` | finds the master of a Sentinel group or a hash slot |
+//! | `exchange.rs` | exposes `plain/` and `scripts/` to simulated nodes |
+//! | `plain/` | acquires as plain commands, without a script |
 //! | `scripts/` | all Lua, and the encoding of its arguments |
 //! | `config/` | how to reach a node, and the settings that all nodes share |
 //! | `wire/` | URLs, addresses, sockets, TLS, RESP, and the servers' errors |
@@ -18,8 +20,11 @@ pub(crate) mod admin;
 pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod discovery;
+#[cfg(feature = "simulation")]
+pub mod exchange;
 mod heartbeat;
 mod master;
+pub(crate) mod plain;
 pub(crate) mod scripts;
 pub(crate) mod wire;
 

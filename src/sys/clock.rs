@@ -7,14 +7,14 @@
 use std::fmt;
 use std::ops::Add;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use std::time::{Duration, SystemTime};
 
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::changes::ChangeCount;
-use super::host;
+use super::{host, millis};
 
 /// How often to check whether the machine was suspended. After a suspension, timers may fire up to this late, whereas
 /// [`Clock::now`] is correct at once.
@@ -66,12 +66,24 @@ pub(crate) struct Clock {
     last_slept: Arc<AtomicU64>,
     /// Incremented when the machine was suspended or a server's clock jumped. Tasks must then recompute their deadlines.
     jumps: Arc<ChangeCount>,
-    /// The number of leases that are held. The receiver is only notified of changes to and from zero.
-    leases: Arc<watch::Sender<usize>>,
+    leases: Arc<Leases>,
     /// Whether a lease was ever detached, that is, left held for another process to take over. That process may still be using
     /// the lease.
     has_detached: Arc<AtomicBool>,
     has_had_lease: Arc<AtomicBool>,
+}
+
+#[derive(Default)]
+struct Leases {
+    held: AtomicUsize,
+    /// Wakes the task that polls for suspensions: when `held` rises from zero, and when this value is dropped.
+    wake: Arc<Notify>,
+}
+
+impl Drop for Leases {
+    fn drop(&mut self) {
+        self.wake.notify_one();
+    }
 }
 
 impl Clock {
@@ -81,7 +93,7 @@ impl Clock {
             wall_clock: None,
             last_slept: Arc::default(),
             jumps: Arc::default(),
-            leases: Arc::new(watch::Sender::new(0)),
+            leases: Arc::default(),
             has_detached: Arc::default(),
             has_had_lease: Arc::default(),
         }
@@ -104,7 +116,7 @@ impl Clock {
     }
 
     /// Converts an instant using the cached suspended time, so the result misses a suspension that has not been detected yet.
-    /// This is for the request path, where the four clock readings of [`now`](Self::now) would cost too much.
+    /// This is for the request path, where the further clock readings of [`now`](Self::now) would cost too much.
     pub(crate) fn roughly(&self, now: Instant) -> Moment {
         Moment(now + Duration::from_millis(self.last_slept.load(Relaxed)))
     }
@@ -112,8 +124,7 @@ impl Clock {
     /// Returns how long the machine has been suspended so far.
     pub(crate) fn slept(&self) -> Duration {
         let slept = (self.slept)();
-        self.last_slept
-            .store(u64::try_from(slept.as_millis()).unwrap_or(u64::MAX), Relaxed);
+        self.last_slept.store(millis(slept), Relaxed);
         slept
     }
 
@@ -135,16 +146,15 @@ impl Clock {
     /// Counts a lease until the returned value is dropped.
     pub(crate) fn count_lease(&self) -> LeaseCount {
         self.has_had_lease.store(true, Relaxed);
-        self.leases.send_if_modified(|leases| {
-            *leases += 1;
-            *leases == 1
-        });
+        if self.leases.held.fetch_add(1, SeqCst) == 0 {
+            self.leases.wake.notify_one();
+        }
         LeaseCount(self.leases.clone())
     }
 
     /// Returns the number of leases that are held.
     pub(crate) fn leases(&self) -> usize {
-        *self.leases.borrow()
+        self.leases.held.load(SeqCst)
     }
 
     pub(crate) fn has_leases(&self) -> bool {
@@ -171,10 +181,18 @@ impl Clock {
     pub(crate) fn watch_for_suspension(&self) -> impl Future<Output = ()> + Send + use<> {
         let slept = self.slept.clone();
         let jumps = Arc::downgrade(&self.jumps);
-        let mut leases = self.leases.subscribe();
+        let leases = Arc::downgrade(&self.leases);
+        let wake = self.leases.wake.clone();
         let mut before = slept();
         async move {
-            while leases.wait_for(|leases| *leases > 0).await.is_ok() {
+            while let Some(held) = leases.upgrade().map(|leases| leases.held.load(SeqCst)) {
+                if held == 0 {
+                    wake.notified().await;
+                    if leases.strong_count() == 0 {
+                        return;
+                    }
+                }
+                // Sleep even if the lease has ended already, so that a series of short leases wakes this task only once.
                 sleep(SUSPENSION_CHECK_INTERVAL).await;
                 let now = slept();
                 if now > before {
@@ -196,14 +214,11 @@ impl fmt::Debug for Clock {
 }
 
 /// Keeps one lease counted in its [`Clock`] until dropped.
-pub(crate) struct LeaseCount(Arc<watch::Sender<usize>>);
+pub(crate) struct LeaseCount(Arc<Leases>);
 
 impl Drop for LeaseCount {
     fn drop(&mut self) {
-        self.0.send_if_modified(|leases| {
-            *leases -= 1;
-            *leases == 0
-        });
+        self.0.held.fetch_sub(1, SeqCst);
     }
 }
 
@@ -219,7 +234,10 @@ pub(crate) fn machine() -> Slept {
 #[cfg(any(target_os = "linux", target_os = "android"))]
 mod linux {
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+    use std::sync::atomic::{
+        AtomicI64, AtomicU64,
+        Ordering::{Acquire, Relaxed, Release},
+    };
     use std::time::Duration;
 
     use rustix::time::{ClockId, Timespec, clock_gettime};
@@ -229,6 +247,8 @@ mod linux {
     /// Three clock readings take less than this, unless the thread is preempted. A slower sample is imprecise and is retried.
     const MAX_SAMPLE_NANOS: i64 = 50_000;
     const MAX_SAMPLES: usize = 5;
+    /// A measurement is reused for this long by `CLOCK_BOOTTIME`. A suspension since then is shorter than the rounding error.
+    const REUSE_NANOS: i64 = 250_000;
     const NANOS_PER_MILLI: i64 = 1_000_000;
 
     /// `CLOCK_BOOTTIME` keeps running during a suspension and `CLOCK_MONOTONIC` stops, so their difference grows by the suspended
@@ -236,10 +256,15 @@ mod linux {
     pub(super) fn slept() -> Slept {
         let base = boottime_lead();
         let largest = AtomicU64::new(0);
+        let reuse_until = AtomicI64::new(i64::MIN);
         Arc::new(move || {
-            let slept = (boottime_lead() - base + NANOS_PER_MILLI / 2) / NANOS_PER_MILLI;
-            let slept = u64::try_from(slept).unwrap_or(0);
-            Duration::from_millis(largest.fetch_max(slept, Relaxed).max(slept))
+            let now = nanos(clock_gettime(ClockId::Boottime));
+            if now >= reuse_until.load(Acquire) {
+                let slept = (boottime_lead() - base + NANOS_PER_MILLI / 2) / NANOS_PER_MILLI;
+                largest.fetch_max(u64::try_from(slept).unwrap_or(0), Relaxed);
+                reuse_until.store(now.saturating_add(REUSE_NANOS), Release);
+            }
+            Duration::from_millis(largest.load(Relaxed))
         })
     }
 

@@ -9,6 +9,9 @@ use tokio::time::Instant;
 
 /// The label that the user gave a lock request, reported as `lock_label`.
 pub(crate) type Label = Option<&'static str>;
+/// Without the feature, no clock is read for a metric.
+const IS_ENABLED: bool = cfg!(feature = "metrics");
+
 type Labels<'a> = &'a [(&'static str, &'static str)];
 
 #[cfg(feature = "metrics")]
@@ -52,7 +55,8 @@ fn label_pair(label: Label) -> (&'static str, &'static str) {
 #[derive(Debug)]
 pub(crate) struct OutcomeGuard {
     label: Label,
-    began: Instant,
+    /// `None` if the duration is not recorded.
+    began: Option<Instant>,
     outcome: &'static str,
     report: fn(Label, &'static str, Duration),
 }
@@ -60,26 +64,34 @@ pub(crate) struct OutcomeGuard {
 impl OutcomeGuard {
     /// Starts timing an acquire. The outcome is "cancelled" unless [`ended`](Self::ended) is called.
     pub(crate) fn acquire(label: Label) -> OutcomeGuard {
-        OutcomeGuard::new(label, "cancelled", |label, outcome, took| {
-            let labels = [("outcome", outcome), label_pair(label)];
-            count("quorlock_acquires_total", &labels);
-            measure("quorlock_acquire_seconds", took, &labels);
-        })
+        OutcomeGuard::new(
+            label,
+            IS_ENABLED.then(Instant::now),
+            "cancelled",
+            |label, outcome, took| {
+                let labels = [("outcome", outcome), label_pair(label)];
+                count("quorlock_acquires_total", &labels);
+                measure("quorlock_acquire_seconds", took, &labels);
+            },
+        )
     }
 
     /// Tracks an explicit release. If the caller stops waiting, the outcome is "dropped", and the release continues in the background.
     pub(crate) fn release(label: Label) -> OutcomeGuard {
-        OutcomeGuard::new(label, "dropped", |label, outcome, _| released(label, outcome))
+        OutcomeGuard::new(label, None, "dropped", |label, outcome, _| {
+            released(label, outcome)
+        })
     }
 
     fn new(
         label: Label,
+        began: Option<Instant>,
         default_outcome: &'static str,
         report: fn(Label, &'static str, Duration),
     ) -> OutcomeGuard {
         OutcomeGuard {
             label,
-            began: Instant::now(),
+            began,
             outcome: default_outcome,
             report,
         }
@@ -93,7 +105,10 @@ impl OutcomeGuard {
 
 impl Drop for OutcomeGuard {
     fn drop(&mut self) {
-        (self.report)(self.label, self.outcome, self.began.elapsed());
+        if IS_ENABLED {
+            let took = self.began.map_or(Duration::ZERO, |began| began.elapsed());
+            (self.report)(self.label, self.outcome, took);
+        }
     }
 }
 
@@ -190,8 +205,10 @@ pub(crate) fn released(label: Label, outcome: &'static str) {
 }
 
 /// Records how long a lease was held, whether it was released, dropped or lost.
-pub(crate) fn hold_ended(label: Label, time: Duration) {
-    measure("quorlock_hold_seconds", time, &[label_pair(label)]);
+pub(crate) fn hold_ended(label: Label, time: impl FnOnce() -> Duration) {
+    if IS_ENABLED {
+        measure("quorlock_hold_seconds", time(), &[label_pair(label)]);
+    }
 }
 
 /// Records the version of the node set that the client uses. `is_joint` is true while a membership change is in progress.

@@ -2,20 +2,24 @@
 //!
 //! * `changes.rs`: a counter that tasks can wait on.
 //! * `clock.rs`: the clock for lease deadlines, which keeps running while the machine is suspended.
+//! * `deferred.rs`: starts tasks later, because most are cancelled before they have work.
 //! * `host.rs`: random IDs, the wall clock and the process ID, which a simulation can replace.
 //! * `metrics.rs`, `spans.rs`: the library's metrics and tracing spans.
 //! * `mutex.rs`: locking that ignores poisoning.
 //! * `running_calls.rs`: futures that a shutdown can cancel from outside.
 //! * `runtime.rs`: a handle to the client's tokio runtime.
+//! * `slots.rs`: a collection with removal by index.
 //! * `timer/`: timers that also work outside that runtime.
 
 pub(crate) mod changes;
 pub(crate) mod clock;
+pub(crate) mod deferred;
 pub(crate) mod host;
 pub(crate) mod metrics;
 pub(crate) mod mutex;
 pub(crate) mod running_calls;
 pub(crate) mod runtime;
+mod slots;
 pub(crate) mod spans;
 pub(crate) mod timer;
 

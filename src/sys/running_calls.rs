@@ -3,7 +3,6 @@
 //! A suspended acquire may already have set keys on some servers, and only dropping its future deletes those keys. So the registry
 //! shares ownership of each future with its caller.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -11,12 +10,14 @@ use std::task::{Context, Poll, Waker};
 use futures_util::future::{BoxFuture, FutureExt};
 
 use crate::sys::mutex::lock;
+use crate::sys::slots::Slots;
 
 /// The running futures with output `T`, which [`end`](Self::end) cancels all at once.
 pub(crate) struct RunningCalls<T>(Mutex<Calls<T>>);
 
 struct Calls<T> {
-    running: BTreeMap<u64, Arc<Call<T>>>,
+    /// Each call with its number, by which calls are cancelled in the order in which they began.
+    running: Slots<(u64, Arc<Call<T>>)>,
     next: u64,
     ended: Option<End>,
 }
@@ -39,14 +40,14 @@ enum State<T> {
 /// Removes a call from the registry when dropped.
 struct Entry<'a, T> {
     calls: &'a RunningCalls<T>,
-    number: u64,
+    index: usize,
     call: Arc<Call<T>>,
 }
 
 impl<T> RunningCalls<T> {
     pub(crate) fn new() -> Self {
         RunningCalls(Mutex::new(Calls {
-            running: BTreeMap::new(),
+            running: Slots::default(),
             next: 0,
             ended: None,
         }))
@@ -60,12 +61,13 @@ impl<T> RunningCalls<T> {
 
     /// Drops all running futures and wakes their callers. Later calls fail at once.
     pub(crate) fn end(&self, end: End) {
-        let running = {
+        let mut running: Vec<_> = {
             let mut calls = lock(&self.0);
             calls.ended.get_or_insert(end);
-            std::mem::take(&mut calls.running)
+            std::mem::take(&mut calls.running).into_values().collect()
         };
-        for call in running.into_values() {
+        running.sort_unstable_by_key(|(number, _)| *number);
+        for (_, call) in running {
             call.end(end);
         }
     }
@@ -78,10 +80,10 @@ impl<T> RunningCalls<T> {
         }
         let number = calls.next;
         calls.next += 1;
-        calls.running.insert(number, call.clone());
+        let index = calls.running.insert((number, call.clone()));
         Ok(Entry {
             calls: self,
-            number,
+            index,
             call,
         })
     }
@@ -109,7 +111,7 @@ impl<T> Call<T> {
 
 impl<T> Drop for Entry<'_, T> {
     fn drop(&mut self) {
-        let call = lock(&self.calls.0).running.remove(&self.number);
+        let call = lock(&self.calls.0).running.remove(self.index);
         // Drop outside the registry's lock: this may run the future's destructor.
         drop(call);
     }

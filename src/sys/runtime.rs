@@ -21,7 +21,11 @@ pub(crate) enum Unfit {
 
 /// A runtime handle that also tracks whether the runtime has shut down.
 #[derive(Clone, Debug)]
-pub(crate) struct Runtime {
+pub(crate) struct Runtime(Arc<Shared>);
+
+/// Behind a single `Arc`, because every timer clones the `Runtime`.
+#[derive(Debug)]
+struct Shared {
     handle: Handle,
     has_ended: Arc<AtomicBool>,
 }
@@ -33,10 +37,10 @@ impl Runtime {
         if !has_timers() {
             return Err(Unfit::BuiltWithout("enable_time"));
         }
-        Ok(Runtime {
+        Ok(Runtime(Arc::new(Shared {
             handle,
             has_ended: Arc::default(),
-        })
+        })))
     }
 
     /// Returns the current runtime, which must have timers and I/O.
@@ -55,10 +59,10 @@ impl Runtime {
         on_end: impl Fn() + Send + 'static,
     ) {
         let guard = ShutdownGuard {
-            has_ended: self.has_ended.clone(),
+            has_ended: self.0.has_ended.clone(),
             on_end,
         };
-        self.handle.spawn(async move {
+        self.0.handle.spawn(async move {
             work.await;
             drop(guard);
         });
@@ -67,8 +71,8 @@ impl Runtime {
     /// Returns whether the caller is running on this runtime, and the runtime has not shut down. Only then can tokio's timers be used.
     pub(crate) fn is_current(&self) -> bool {
         // A handle can still be entered after its runtime has shut down.
-        Handle::try_current().is_ok_and(|current| current.id() == self.handle.id())
-            && !self.has_ended.load(SeqCst)
+        Handle::try_current().is_ok_and(|current| current.id() == self.0.handle.id())
+            && !self.0.has_ended.load(SeqCst)
     }
 }
 
@@ -76,7 +80,7 @@ impl Deref for Runtime {
     type Target = Handle;
 
     fn deref(&self) -> &Handle {
-        &self.handle
+        &self.0.handle
     }
 }
 

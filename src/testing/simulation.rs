@@ -19,7 +19,7 @@ pub use crate::node::{
 pub use crate::protocol::set::incarnation::IncarnationId;
 pub use crate::protocol::set::restart_guard::Window;
 #[doc(hidden)]
-pub use crate::redis::scripts::exchange as lock_script;
+pub use crate::redis::exchange as lock_script;
 #[doc(hidden)]
 pub use crate::sys::host::simulate_host_on_this_thread;
 

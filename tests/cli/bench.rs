@@ -319,9 +319,18 @@ async fn bench_explains_why_no_lock_is_granted() {
     let testbed = testbed().await;
     let mut urls = Vec::new();
     for node in testbed.nodes() {
-        // No lock with a token can be granted.
+        // No lock with a token can be granted: neither the table nor a counter key can be used.
         let rights = [
-            "ACL", "SETUSER", "app", "on", ">sEcReT", "~*", "&*", "+@all", "-pttl",
+            "ACL",
+            "SETUSER",
+            "app",
+            "on",
+            ">sEcReT",
+            "~*",
+            "&*",
+            "+@all",
+            "-bitfield",
+            "-pttl",
         ];
         assert_eq!(node.command(&rights).await.unwrap().as_str(), Some("OK"));
         urls.push(format!("redis://app:sEcReT@{}", node.addr()));

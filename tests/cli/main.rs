@@ -4,6 +4,7 @@
 
 mod bench;
 mod changing;
+mod counters;
 mod doctor;
 mod holding;
 mod input;

@@ -1,5 +1,6 @@
 //! What the suites share: waiting, asking nodes behind the library's back, servers, processes and logs.
 
+pub mod cells;
 pub mod cluster;
 pub mod counted;
 pub mod group;

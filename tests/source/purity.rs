@@ -51,11 +51,11 @@ const LOCK: Rows = &[
 ];
 
 const REDIS: Rows = &[
-    &["master"],
+    &["master", "exchange"],
     &["heartbeat"],
     &["admin"],
     &["connection"],
-    &["discovery"],
+    &["discovery", "plain"],
     &["scripts", "config"],
     &["wire"],
 ];

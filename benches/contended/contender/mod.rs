@@ -96,9 +96,4 @@ impl ContenderKind {
     pub(crate) fn may_be_dropped(self) -> bool {
         self.is_redis()
     }
-
-    /// Returns whether the lock is acquired with a `SET` command, and not in a script.
-    pub(crate) fn sends_set(self) -> bool {
-        matches!(self, ContenderKind::Rslock | ContenderKind::RslockTuned)
-    }
 }

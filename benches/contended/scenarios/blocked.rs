@@ -42,7 +42,7 @@ pub(crate) async fn measure(bench: &Bench, report: &mut Report) -> Outcome<()> {
         bench.progress.next(bench.plan.turn() * 2, &what);
         for (series, command) in &mut both {
             tokio::select! {
-                figures = turns.compete(&bench.plan, None) => series.rounds.push(figures?),
+                figures = turns.compete(&bench.plan) => series.rounds.push(figures?),
                 never = repeat(&bench.servers.testbed, command, &mut killed) => never?,
             }
         }

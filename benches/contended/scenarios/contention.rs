@@ -25,7 +25,12 @@ pub(crate) async fn measure(bench: &Bench, report: &mut Report) -> Outcome<Vec<(
             for number in 0..all.len() {
                 let next = (round + number) % all.len();
                 let (turns, series) = &mut all[next];
-                let figures = turns.compete(&bench.plan, Some(&bench.servers.testbed)).await?;
+                let mut figures = turns.compete(&bench.plan).await?;
+                if round + 1 == bench.plan.rounds && turns.who.is_redis() {
+                    turns
+                        .count_commands(&bench.plan, &bench.servers.testbed, &mut figures)
+                        .await?;
+                }
                 series.rounds.push(figures);
             }
         }

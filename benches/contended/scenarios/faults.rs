@@ -89,7 +89,7 @@ pub(crate) async fn measure(bench: &Bench, report: &mut Report) -> Outcome<()> {
             bench.progress.next(plan.turn() * all.len() as u32, &what);
             wrong.set(testbed).await?;
             for (turns, series) in &mut all {
-                series[number].rounds.push(turns.compete(&plan, None).await?);
+                series[number].rounds.push(turns.compete(&plan).await?);
             }
         }
         bench.progress.next(

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use crate::bench::{Bench, Outcome};
-use crate::commands::Commands;
+use crate::commands::Monitor;
 use crate::common::report::{Report, Row};
 use crate::contender::ContenderKind;
 use crate::plan::World;
@@ -68,17 +68,13 @@ async fn meanwhile(turns: &mut Turns, bench: &Bench) -> Outcome<f64> {
     };
     let mut orders = vec![waiters; turns.world.processes];
     orders[0] = holder;
-    let who = turns.who;
     let watching = async {
         sleep(SETTLED).await;
-        let (before, since) = (
-            Commands::so_far(Some(&bench.servers.testbed)).await?,
-            Instant::now(),
-        );
+        let monitor = Monitor::start(&bench.servers.testbed).await?;
+        let since = Instant::now();
         sleep(held_for.saturating_sub(SETTLED + Duration::from_millis(200))).await;
-        let after = Commands::so_far(Some(&bench.servers.testbed)).await?;
-        let sent = after.sent_since(&before, who.sends_set());
-        Outcome::Ok(sent as f64 / since.elapsed().as_secs_f64())
+        let seconds = since.elapsed().as_secs_f64();
+        Outcome::Ok(monitor.stop().await?.sent as f64 / seconds)
     };
     let (done, rate) = tokio::join!(turns.work(&orders), watching);
     done?;

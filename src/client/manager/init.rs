@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::Redlock;
 use crate::node::{Agreement, ClientId, Fault, Node};
-use crate::options::{CLIENT_SUFFIX, PROBE_SUFFIX, RECORD_SUFFIX, VIEWS_SUFFIX, literal};
+use crate::options::{CLIENT_SUFFIX, PROBE_SUFFIX, RECORD_SUFFIX, TABLE_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
 use crate::sys::timer::sleep_until;
@@ -165,9 +165,10 @@ async fn sign_in_keys(node: &dyn Node, pattern: &str) -> Result<Option<String>, 
                 if node.admin().has_held_lock(client).await? {
                     return Ok(Some("is used by a client that has held a lock".into()));
                 }
-            } else if ![RECORD_SUFFIX, VIEWS_SUFFIX, PROBE_SUFFIX]
-                .iter()
-                .any(|end| key.ends_with(end))
+            } else if key.ends_with(TABLE_SUFFIX)
+                || ![RECORD_SUFFIX, VIEWS_SUFFIX, PROBE_SUFFIX]
+                    .iter()
+                    .any(|end| key.ends_with(end))
             {
                 return Ok(Some(format!("has the key {key:?}")));
             }

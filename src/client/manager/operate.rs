@@ -89,7 +89,7 @@ impl Redlock {
         Locks::new(self.inspectors(), pattern, false)
     }
 
-    /// As [`locks`](Self::locks), but also lists free locks that still have a counter of fencing tokens.
+    /// As [`locks`](Self::locks), but also lists free locks that have a key of their own for the counter of fencing tokens.
     pub fn locks_and_counters(&self, pattern: &str) -> Locks {
         Locks::new(self.inspectors(), pattern, true)
     }
@@ -156,7 +156,8 @@ impl Redlock {
 
     /// Deletes a lock's fencing counter on each node where it is ten years or more ahead of the nodes' clocks. Clients
     /// treat such a counter as corrupt and take no token from it, so a quorum of them blocks the lock. The next grant
-    /// restarts the counter from the clock. Other counters, and the lock's keys, are not touched.
+    /// restarts the counter from the clock. That includes the lock's cell in the table of counters, which other locks
+    /// share. Other counters, and the lock's keys, are not touched.
     ///
     /// Returns each node's answer, after two seconds at most: [`Released`](crate::node::Reply::Released) if it deleted the counter,
     /// [`Missing`](crate::node::Reply::Missing) if it has no such counter.

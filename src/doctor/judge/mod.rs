@@ -25,7 +25,9 @@ pub(crate) use deployment::deployment;
 pub(crate) use facts::{
     ClockOffset, DiscoveryFacts, ListsInUse, LocksWithoutExpiry, NodeFacts, ServerFacts, SetFacts,
 };
-pub(crate) use rights::{CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS, SELECT};
+pub(crate) use rights::{
+    CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS, SELECT, TABLE_KEY,
+};
 
 use crate::redis::connection::probe::finding::Finding;
 

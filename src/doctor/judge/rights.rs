@@ -5,6 +5,7 @@
 
 use crate::redis::connection::probe::finding::Finding;
 use crate::redis::connection::probe::settings;
+use crate::redis::scripts::table::CELL_TYPE;
 
 /// In a command that the doctor sends to test a permission, a placeholder for a key that was just written.
 pub(crate) const EXISTING_KEY: &str = "<key>";
@@ -12,6 +13,8 @@ pub(crate) const EXISTING_KEY: &str = "<key>";
 pub(crate) const MISSING_KEY: &str = "<missing>";
 /// In a command that the doctor sends to test a permission, a placeholder for a Pub/Sub channel without subscribers.
 pub(crate) const CHANNEL: &str = "<channel>";
+/// In a command that the doctor sends to test a permission, a placeholder for the table of fencing counters.
+pub(crate) const TABLE_KEY: &str = "<table>";
 /// The permission that a database other than 0 needs. It has no trial command, because connecting already sends
 /// `SELECT`.
 pub(crate) const SELECT: &str = "+select";
@@ -21,6 +24,8 @@ pub(crate) const SELECT: &str = "+select";
 pub(crate) enum Purpose {
     /// Taking locks. Nothing works without it.
     Locks,
+    /// Counting fencing tokens in the node's table. Without it, each lock name gets a counter key (F7).
+    Counting,
     /// Reading the persistence settings. Without it, every restart counts as a loss of data.
     Durability,
     /// Loading the lock script. Without it, each request carries the text of the script.
@@ -50,7 +55,7 @@ const fn right(name: &'static str, trial: &'static [&'static str], purpose: Purp
 
 /// The permissions, in the order in which they are tried. `INCR` and `INCRBY` change nothing, because the existing key
 /// does not hold a number.
-pub(crate) const RIGHTS: [Right; 20] = [
+pub(crate) const RIGHTS: [Right; 21] = [
     right("+info", &["INFO", "server"], Purpose::Locks),
     right("+time", &["TIME"], Purpose::Locks),
     right("+eval", &["EVAL", "return", "0"], Purpose::Locks),
@@ -67,6 +72,11 @@ pub(crate) const RIGHTS: [Right; 20] = [
     right("+pexpire", &["PEXPIRE", MISSING_KEY, "1"], Purpose::Locks),
     right("+set", &["SET", MISSING_KEY, "x", "XX"], Purpose::Locks),
     right("+del", &["DEL", MISSING_KEY], Purpose::Locks),
+    right(
+        "+bitfield",
+        &["BITFIELD", TABLE_KEY, "GET", CELL_TYPE, "0"],
+        Purpose::Counting,
+    ),
     right(
         "+config|get",
         &["CONFIG", "GET", "appendfsync"],
@@ -116,6 +126,17 @@ pub(crate) fn judge(missing: &[MissingRight], prefix: &str) -> Vec<Finding> {
     if let Some(names) = names_for(missing, Purpose::Locks) {
         let seen = format!("the user lacks {names}: locks do not work");
         findings.push(Finding::error("missing_rights", seen, advice(&names)));
+    }
+    // A user without access to any key has the error above, with the same advice.
+    if let Some(names) = names_for(missing, Purpose::Counting)
+        && !missing
+            .iter()
+            .any(|right| right.purpose == Purpose::Locks && right.name == names)
+    {
+        let seen = format!(
+            "the user lacks {names}, which the table of fencing counters needs: acquires are slower, and each name leaves a key for a day"
+        );
+        findings.push(Finding::warning("cannot_use_counter_table", seen, advice(&names)));
     }
     if names_for(missing, Purpose::Durability).is_some() {
         findings.push(settings::fsync_unreadable());
@@ -193,6 +214,12 @@ mod tests {
         let found = judge(&[keys.clone(), lack("+del", Purpose::Locks), keys], "p:");
         assert_eq!(found.len(), 1);
         assert!(found[0].seen.contains("lacks ~p:* +del:"), "{}", found[0]);
+        let table = lack("~p:*", Purpose::Counting);
+        assert_eq!(
+            codes(&[lack("~p:*", Purpose::Locks), table.clone()]),
+            ["missing_rights"]
+        );
+        assert_eq!(codes(&[table]), ["cannot_use_counter_table"]);
         let channels = [
             lack("&p:*", Purpose::Announcing),
             lack("&p:*", Purpose::Listening),

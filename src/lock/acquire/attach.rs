@@ -20,7 +20,7 @@ use crate::lock::lease::{DetachedLease, Lease, release};
 use crate::lock::round::{Round, may_retry};
 use crate::lock::waiting::{QueueId, Queues};
 use crate::node::votes::{NodeVote, Votes};
-use crate::node::{Fault, KeyState, NodeState, Nodes, Reply};
+use crate::node::{Counter, Fault, NodeState, Nodes, Reply};
 use crate::options::{LockSettings, MAX_TTL};
 use crate::protocol::fencing::credible;
 use crate::protocol::quorum::HoldVerdict;
@@ -36,6 +36,8 @@ use super::failure::SharedFailure;
 const MAX_REPAIR_WAIT: Duration = Duration::from_millis(500);
 /// A new fencing counter starts at the nodes' time. It may be at most this far ahead of that time (F5).
 const MAX_COUNTER_LEAD_MICROS: u64 = 1_000_000;
+/// The age from which a token's counter key may have expired: the shortest retention, less a second for the error of the nodes' time.
+const MIN_EXPIRED_AGE_MICROS: u64 = 4_000_000;
 
 /// A detached lease, and what is needed to attach it.
 pub(crate) struct Attach<'a> {
@@ -163,7 +165,7 @@ impl Attach<'_> {
     /// it would reject later holders.
     ///
     /// Every quorum includes a node whose counter reached the real token, during the acquire (F3) or when the key was restored
-    /// there (E4). If a node's counter is gone, the token is compared with the time at which a new counter would start (F5).
+    /// there (E4).
     async fn check_token(&self, nodes: Nodes, votes: Votes) -> Result<(), AttachError> {
         let Some(token) = self.detached.token else {
             return Ok(());
@@ -179,11 +181,8 @@ impl Attach<'_> {
             let mut has_read_all = true;
             while let Some(read) = reads.next().await {
                 has_read_all &= read.is_ok();
-                let counter = read
-                    .ok()
-                    .and_then(|states| counter_of(&states))
-                    .filter(|counter| credible(*counter, time));
-                if token.get() <= counter.map_or(time.get() + MAX_COUNTER_LEAD_MICROS, FencingToken::get) {
+                let counter = read.ok().and_then(|states| states.first()?.counter);
+                if token.get() <= largest_issued(counter, time) {
                     return Some(true);
                 }
             }
@@ -262,7 +261,41 @@ impl Attach<'_> {
     }
 }
 
-/// Returns the fencing counter from a node's inspection of one key.
-fn counter_of(states: &[KeyState]) -> Option<FencingToken> {
-    FencingToken::new(states.first()?.counter?.value?)
+/// Returns the largest token that a node with this counter can have certified, at the nodes' `time`.
+fn largest_issued(counter: Option<Counter>, time: FencingToken) -> u64 {
+    let value = counter.and_then(|counter| FencingToken::new(counter.value?));
+    let Some(value) = value.filter(|value| credible(*value, time)) else {
+        // The counter is gone. A new one would start at this value at most (F5).
+        return time.get() + MAX_COUNTER_LEAD_MICROS;
+    };
+    if counter.is_some_and(|counter| counter.has_key) {
+        return value.get();
+    }
+    // A token from a counter key is above its cell (F7), and a lease may outlive that key. Such a token is behind the clocks, so later
+    // grants exceed it anyway.
+    value.get().max(time.get().saturating_sub(MIN_EXPIRED_AGE_MICROS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_above_cell_needs_key_or_age() {
+        const NOW: u64 = 1_800_000_000_000_000;
+        let largest = |key: Option<u64>, cell: u64| {
+            let key = key.map(|value| Counter::new(Some(value), None));
+            largest_issued(
+                Counter::larger_of(key, Some(cell)),
+                FencingToken::new(NOW).unwrap(),
+            )
+        };
+        assert_eq!(largest(None, NOW - 5), NOW - 5);
+        assert_eq!(largest(Some(NOW - 3), NOW - 5), NOW - 3);
+        assert_eq!(largest(Some(NOW - 7), NOW - 5), NOW - 5);
+        assert_eq!(largest(Some(9), 5), 9);
+        assert_eq!(largest(None, 5), NOW - MIN_EXPIRED_AGE_MICROS);
+        assert_eq!(largest(None, 0), NOW + MAX_COUNTER_LEAD_MICROS);
+        assert_eq!(largest(None, 2 * NOW), NOW + MAX_COUNTER_LEAD_MICROS);
+    }
 }

@@ -7,7 +7,6 @@ use std::panic::Location;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::FutureExt;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
@@ -42,7 +41,8 @@ impl Acquire {
         adapt: impl Fn(OwnerToken) -> OwnerToken,
     ) -> Result<Lease, AttemptFailure> {
         match self.attempt_as(adapt(self.context.owner())).await {
-            Err(failure) if self.is_transient(&failure).await => {
+            // Boxed, so that the future of a successful attempt is small.
+            Err(failure) if Box::pin(self.is_transient(&failure)).await => {
                 self.attempt_as(adapt(self.context.owner())).await
             }
             outcome => outcome,
@@ -71,10 +71,10 @@ impl Acquire {
     pub(super) async fn attempt_as(&self, owner: OwnerToken) -> Result<Lease, AttemptFailure> {
         let (span, began) = (spans::attempt(), Instant::now());
         // Boxed, so that a waiter's future is small between attempts.
-        let outcome = self.run_attempt(owner).boxed().instrument(span.clone()).await;
+        let outcome = Box::pin(self.run_attempt(owner)).instrument(span.clone()).await;
         let took = began.elapsed();
         self.context.history().record_attempt(took);
-        span.in_scope(|| log_attempt(&outcome, self.settings.label, took));
+        log_attempt(&span, &outcome, self.settings.label, took);
         outcome
     }
 
@@ -95,7 +95,8 @@ impl Acquire {
         };
         // Nothing is awaited on the way to success from here on, so this check of the deadline stays valid (A5).
         let started = claim.round.t0;
-        if clock.now() >= started + settings.first_validity() {
+        let now = clock.now();
+        if now >= started + settings.first_validity() {
             return Err(AttemptFailure::new(FailureKind::TooLate, votes, &claim.round));
         }
         if settings.fencing && token.is_none() {
@@ -116,10 +117,10 @@ impl Acquire {
         }
         // On a node whose clock has jumped forward, the key expires before the deadline.
         let expiries = key_expiries(&claim.round, &votes, settings.validity);
-        if clock.now() >= kept_until(&claim.round, &expiries) {
+        if now >= kept_until(&claim.round, &expiries) {
             let failure = AttemptFailure::new(FailureKind::ClocksJumped, votes, &claim.round);
             // Wait for the deletion, or these keys would block the retry.
-            claim.release().await;
+            Box::pin(claim.release()).await;
             return Err(failure);
         }
 
@@ -200,20 +201,21 @@ pub(super) fn kept_until(round: &Round, expiries: &Expiries) -> Moment {
     round.t0 + expiries.quorum_until(|node| round.nodes()[node].clock_advanced())
 }
 
-/// Logs and counts the outcome of an attempt. Call it in the attempt's span.
-fn log_attempt(outcome: &Result<Lease, AttemptFailure>, label: Label, took: Duration) {
+/// Logs and counts the outcome of an attempt.
+fn log_attempt(span: &Span, outcome: &Result<Lease, AttemptFailure>, label: Label, took: Duration) {
     let (outcome, votes) = match outcome {
         Ok(lease) => ("acquired", lease.votes()),
         Err(failure) => (failure.kind.name(), &failure.votes),
     };
     metrics::attempt(label, outcome, took);
-    let (yes, no, faults) = (votes.yes(), votes.no(), votes.faults());
-    Span::current()
-        .record("outcome", outcome)
-        .record("yes", yes)
-        .record("no", no)
-        .record("faults", faults);
-    tracing::trace!(target: LOG_TARGET, outcome, yes, no, faults, %votes, "attempt ended");
+    if !span.is_disabled() {
+        span.record("outcome", outcome)
+            .record("yes", votes.yes())
+            .record("no", votes.no())
+            .record("faults", votes.faults());
+    }
+    let _entered = span.enter();
+    tracing::trace!(target: LOG_TARGET, outcome, yes = votes.yes(), no = votes.no(), faults = votes.faults(), %votes, "attempt ended");
 }
 
 /// Starts the lease, and registers it as the holder in this process's queue for the lock.

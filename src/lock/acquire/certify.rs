@@ -1,7 +1,7 @@
 //! Agrees on a fencing token after a quorum has granted the lock (F2, F3).
 //!
-//! Each node increments its own counter with a grant. A token is *certified* once a quorum of nodes has had that value as its counter while
-//! holding this attempt's key. Any later quorum overlaps with that one, so later tokens are larger.
+//! Each node increments its own counter with a grant. A token is *certified* once a quorum of nodes has granted that value, or was raised to
+//! it while holding this attempt's key. Any later quorum overlaps with that one, so later tokens are larger.
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
@@ -27,16 +27,30 @@ pub(super) async fn certify(
     claim: &mut PendingClaim,
     settings: &LockSettings,
 ) -> (Option<FencingToken>, Votes) {
-    let timeout = settings.node_budget;
     let acquire = &claim.round;
-    let until = acquire.started + settings.validity;
-    let nodes = acquire.answers().len();
     let mut certification = Certification::new(acquire.nodes().lists());
     for (node, answer) in acquire.answers().enumerate() {
         if let Some(answer) = answer {
             record_answer(&mut certification, node, answer);
         }
     }
+    if let CertifyStep::Issue(token) = certification.rule() {
+        return (Some(token), acquire.votes());
+    }
+    // Boxed, because a second round is rare, and every attempt's future would have to make room for it.
+    Box::pin(raise_lagging(claim, settings, certification)).await
+}
+
+/// Raises the counters that are behind, and takes the answers of slow nodes, until a token is certified or none can be.
+async fn raise_lagging(
+    claim: &mut PendingClaim,
+    settings: &LockSettings,
+    mut certification: Certification,
+) -> (Option<FencingToken>, Votes) {
+    let timeout = settings.node_budget;
+    let acquire = &claim.round;
+    let until = acquire.started + settings.validity;
+    let nodes = acquire.answers().len();
     let mut asked: Vec<Option<FencingToken>> = vec![None; nodes];
     let mut raises = FuturesUnordered::new();
     let mut raised: Vec<(usize, Answer)> = Vec::new();
@@ -54,6 +68,17 @@ pub(super) async fn certify(
                     }
                     target = Some(token);
                     timer.set(claim.round.sleep_until(until.min(Instant::now() + timeout)));
+                }
+                let is_unfit = |node: &usize| settings.counts_in_table && claim.round.was_sent_twice(*node);
+                let unfit = certification.behind(token).find(is_unfit);
+                if let Some(node) = unfit {
+                    // The first copy of the acquire may set the key again after another attempt has certified this token there. A cell
+                    // that is at least the token would then prove nothing (F3).
+                    certification.exclude(node);
+                    let reason =
+                        "the acquire was resent, so this node cannot confirm a higher fencing token".into();
+                    raised.push((node, Err(Fault::ConnectionLost { reason })));
+                    continue;
                 }
                 for node in certification.behind(token) {
                     if asked[node] == target {

@@ -39,10 +39,10 @@ use crate::lock::keys::cleanup::Cleanup;
 use crate::lock::keys::reservation::Reservation;
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{FrontWaiter, QueueId, Queues, Retry, Ticket};
-use crate::node::{Holder, OwnerToken};
+use crate::node::{Holder, Nodes, OwnerToken};
 use crate::options::LockSettings;
 use crate::protocol::group::{Barrier, Kind};
-use crate::sys::metrics::{self, GaugeGuard, Label, OutcomeGuard};
+use crate::sys::metrics::{self, GaugeGuard, OutcomeGuard};
 use crate::sys::{millis, spans};
 pub(crate) use failure::SharedFailure;
 use failure::{AttemptFailure, FailureKind};
@@ -58,6 +58,7 @@ pub(crate) struct Acquire {
     pub(crate) clients: Clients,
     pub(crate) resource: Arc<str>,
     pub(crate) key: Arc<str>,
+    pub(crate) queue_id: QueueId,
     pub(crate) settings: LockSettings,
     pub(crate) retry: Retry,
     /// The caller's `tracing` span, which becomes the parent of the lease's span.
@@ -67,17 +68,21 @@ pub(crate) struct Acquire {
 impl Acquire {
     /// Acquires the lock, or waits for it as long as its settings say, and logs the outcome.
     pub(crate) fn run(mut self, is_queued: bool) -> BoxFuture<'static, Result<Lease, AcquireError>> {
-        let label = self.settings.label;
-        let span = spans::acquire(&self.resource, label);
-        if is_queued {
-            instrumented(async move { self.queued().await }, log_acquired, label, span)
-        } else {
-            instrumented(self.once(), log_acquired, label, span)
-        }
+        let span = spans::acquire(&self.resource, self.settings.label);
+        let acquiring = async move {
+            let pending = OutcomeGuard::acquire(self.settings.label);
+            let outcome = if is_queued {
+                self.queued().await
+            } else {
+                self.once().await
+            };
+            report(pending, outcome, log_acquired)
+        };
+        acquiring.instrument(span).boxed()
     }
 
     /// Makes a single attempt, without joining this process's queue.
-    async fn once(mut self) -> Result<Lease, AcquireError> {
+    async fn once(&mut self) -> Result<Lease, AcquireError> {
         let failure = match self.attempt().await {
             Ok(lease) => return Ok(lease),
             Err(failure) => failure,
@@ -92,13 +97,23 @@ impl Acquire {
     /// Waits for the lock in this process's queue. Only the head of the queue sends requests (W1).
     async fn queued(&mut self) -> Result<Lease, AcquireError> {
         // Readers and permits can be granted concurrently, so they skip the queue unless somebody is known to be waiting.
-        if self.settings.kind != Kind::Exclusive && !self.queues.is_busy(&self.queue_id()) {
+        if self.settings.kind != Kind::Exclusive && !self.queues.is_busy(&self.queue_id) {
             match Box::pin(self.attempt()).await {
                 Ok(lease) => return Ok(lease),
                 Err(failure) => drop(self.record_failure(failure)?),
             }
         }
         let mut ticket = self.queues.enter(self.queue_id());
+        if self.settings.kind == Kind::Exclusive && ticket.take_front_if_uncontended() {
+            let nodes = self.context.nodes();
+            return match self.attempt().await {
+                Ok(lease) => {
+                    forget_outage(&ticket);
+                    Ok(lease)
+                }
+                Err(failure) => Box::pin(self.retry_after(&ticket, nodes, failure)).await,
+            };
+        }
         let entered = ticket.entered();
         let mut waiter_gauge = None;
         let is_head = {
@@ -164,25 +179,54 @@ impl Acquire {
             waiter_gauge.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
             return Box::pin(self.wait_for_permit(ticket)).await;
         }
-        let mut head = FrontWaiter::new(ticket, &context);
-        let mut reservation = None;
+        let mut head = FrontWaiter::new(ticket, &context, context.nodes());
         let has_answer = ticket.shared_failure().is_some();
         if let Some(wait) = head.wait_to_begin(has_answer, &mut self.retry) {
             waiter_gauge.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
             wait.await;
         }
+        match self.attempt_as_head(ticket, &mut head).await {
+            Ok(lease) => Ok(lease),
+            Err(failure) => self.keep_trying(ticket, &mut head, failure, waiter_gauge).await,
+        }
+    }
+
+    /// Goes on as the head of the queue after a first attempt, which was sent to `nodes`, has failed.
+    async fn retry_after(
+        &mut self,
+        ticket: &Ticket<Arc<SharedFailure>>,
+        nodes: Nodes,
+        failure: AttemptFailure,
+    ) -> Result<Lease, AcquireError> {
+        let context = self.context.clone();
+        let mut head = FrontWaiter::new(ticket, &context, nodes);
+        self.keep_trying(ticket, &mut head, failure, None).await
+    }
+
+    async fn attempt_as_head(
+        &self,
+        ticket: &Ticket<Arc<SharedFailure>>,
+        head: &mut FrontWaiter<'_, Arc<SharedFailure>>,
+    ) -> Result<Lease, AttemptFailure> {
+        head.attempt_starts();
+        let lease = self.attempt().await?;
+        forget_outage(ticket);
+        if let Some(entered) = ticket.entered() {
+            entered.notify_waiters();
+        }
+        Ok(lease)
+    }
+
+    /// The retry loop of the head of the queue: shares each failure, waits, and makes the next attempt.
+    async fn keep_trying(
+        &mut self,
+        ticket: &Ticket<Arc<SharedFailure>>,
+        head: &mut FrontWaiter<'_, Arc<SharedFailure>>,
+        mut failure: AttemptFailure,
+        mut waiter_gauge: Option<GaugeGuard>,
+    ) -> Result<Lease, AcquireError> {
+        let mut reservation = None;
         loop {
-            head.attempt_starts();
-            let failure = match self.attempt().await {
-                Ok(lease) => {
-                    forget_outage(ticket);
-                    if let Some(entered) = ticket.entered() {
-                        entered.notify_waiters();
-                    }
-                    return Ok(lease);
-                }
-                Err(failure) => failure,
-            };
             let retry_at = self.next_attempt(&failure);
             self.share(ticket, &failure);
             if failure.is_held() {
@@ -197,7 +241,7 @@ impl Acquire {
                 reservation
                     .get_or_insert_with(|| {
                         Box::new(Reservation::new(
-                            &context,
+                            &self.context,
                             &self.cleanup,
                             self.key.clone(),
                             &self.settings,
@@ -207,6 +251,10 @@ impl Acquire {
             }
             head.refused(&failure.votes, failure.round_trip);
             head.wait(retry_at, &mut self.retry).await;
+            failure = match self.attempt_as_head(ticket, head).await {
+                Ok(lease) => return Ok(lease),
+                Err(failure) => failure,
+            };
         }
     }
 
@@ -288,7 +336,7 @@ impl Acquire {
     }
 
     fn queue_id(&self) -> QueueId {
-        QueueId::new(&self.key, &self.settings)
+        self.queue_id.clone()
     }
 
     fn holder(&self, token: OwnerToken) -> Option<Holder> {
@@ -357,25 +405,14 @@ fn forget_outage(ticket: &Ticket<Arc<SharedFailure>>) {
     );
 }
 
-/// Runs an acquire in its span, and logs and counts the outcome.
-fn instrumented<F, T: 'static>(
-    acquiring: F,
+/// Logs and counts the outcome of an acquire. Call it in the acquire's span.
+fn report<T>(
+    pending: OutcomeGuard,
+    outcome: Result<T, AcquireError>,
     log: fn(&T),
-    label: Label,
-    span: Span,
-) -> BoxFuture<'static, Result<T, AcquireError>>
-where
-    F: Future<Output = Result<T, AcquireError>> + Send + 'static,
-{
-    // Boxed first: an async block that awaits a captured future reserves space for it twice.
-    let acquiring = acquiring.boxed();
-    let counted = async move {
-        let pending = OutcomeGuard::acquire(label);
-        let outcome = acquiring.await;
-        pending.ended(outcome.as_ref().map_or_else(AcquireError::kind, |_| "acquired"));
-        outcome.inspect(log).inspect_err(log_failure)
-    };
-    counted.instrument(span).boxed()
+) -> Result<T, AcquireError> {
+    pending.ended(outcome.as_ref().map_or_else(AcquireError::kind, |_| "acquired"));
+    outcome.inspect(log).inspect_err(log_failure)
 }
 
 fn log_acquired(lease: &Lease) {

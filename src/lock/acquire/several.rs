@@ -10,15 +10,17 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, try_join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
+use tracing::Instrument;
 
 use super::failure::{AttemptFailure, FailureKind};
-use super::{Acquire, instrumented, log_acquired};
+use super::{Acquire, log_acquired, report};
 use crate::error::AcquireError;
 use crate::lock::context::Context;
 use crate::lock::lease::Lease;
 use crate::lock::waiting::Retry;
 use crate::node::{Nodes, begin_in_one_call, in_one_call};
 use crate::options::LockSettings;
+use crate::sys::metrics::OutcomeGuard;
 use crate::sys::spans;
 use crate::sys::timer::sleep_until;
 
@@ -76,7 +78,11 @@ impl AcquireAll {
         let names: Vec<&str> = self.parts.iter().map(|part| &*part.resource).collect();
         let label = self.settings.label;
         let span = spans::acquire(&names.join(", "), label);
-        instrumented(self.acquire(), |leases| log_latest(leases), label, span)
+        let acquiring = async move {
+            let pending = OutcomeGuard::acquire(label);
+            report(pending, self.acquire().await, |leases| log_latest(leases))
+        };
+        acquiring.instrument(span).boxed()
     }
 
     async fn acquire(mut self) -> Result<Vec<Lease>, AcquireError> {
@@ -133,7 +139,7 @@ impl AcquireAll {
     fn busy_part(&self) -> Option<usize> {
         let busy = self.missing().find(|index| {
             let part = &self.parts[*index];
-            part.queues.is_busy(&part.queue_id())
+            part.queues.is_busy(&part.queue_id)
         });
         // With no time left to wait, one attempt is made anyway.
         if self.retry.is_over() { None } else { busy }

@@ -51,6 +51,15 @@ async fn verdict_or_stalemate(attempt: &mut Round) -> Verdict {
     attempt
         .settle(|tally| tally.verdict() != Verdict::Pending || tally.is_contested())
         .await;
+    match attempt.tally().verdict() {
+        // Boxed, so that this rare case does not make every attempt's future larger.
+        Verdict::Pending => Box::pin(await_deciding_nodes(attempt)).await,
+        verdict => verdict,
+    }
+}
+
+/// Gives the nodes that could decide a split vote a short time to reply.
+async fn await_deciding_nodes(attempt: &mut Round) -> Verdict {
     let (stalemate_wait, end) = (
         attempt.timeout / STALEMATE_DIVISOR,
         attempt.started + attempt.timeout,

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::node::{ClientId, NodeSet, Nodes, OwnerToken};
 use crate::sys::clock::Clock;
+use crate::sys::deferred::DeferredTasks;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use history::History;
@@ -32,6 +33,8 @@ pub(crate) struct Shared {
     /// Cancelled when the manager shuts down and stops acquiring locks.
     pub(crate) closed: CancellationToken,
     pub(crate) set: Arc<NodeSet>,
+    /// The watchdogs of new leases, which have not started yet.
+    pub(crate) deferred: DeferredTasks,
     /// Set once the initial wait for a quorum of these nodes has succeeded or timed out.
     is_connected: Arc<SetOnce<()>>,
     history: Arc<Mutex<History>>,
@@ -84,6 +87,7 @@ impl Context {
             clock,
             closed,
             set,
+            deferred: DeferredTasks::default(),
             is_connected: Arc::new(SetOnce::new_with(Some(()))),
             history: Arc::default(),
             owners,
@@ -99,6 +103,7 @@ impl Context {
             clock: self.clock.clone(),
             closed: self.closed.clone(),
             set,
+            deferred: self.deferred.clone(),
             is_connected: connecting.0.clone(),
             history: self.history.clone(),
             owners: self.owners.clone(),

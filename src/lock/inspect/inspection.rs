@@ -191,8 +191,11 @@ impl Inspection {
     }
 
     /// Returns the highest value that the fencing counters have reached on a quorum of nodes. While the lock is held,
-    /// this is the newest holder's fencing token, unless another acquire is in progress, or the lease has moved to new
+    /// this is the newest holder's fencing token, unless another acquire has raised the counters, or the lease has moved to new
     /// nodes. `None` if no quorum of nodes has a counter.
+    ///
+    /// Resources [share counters](crate::Counter::is_shared), so that acquire may have been for another resource, and a resource that was
+    /// never locked may have a counter.
     pub fn counter(&self) -> Option<u64> {
         let mut counters: Vec<u64> = self.states().filter_map(|state| state.counter?.value).collect();
         counters.sort_unstable_by(|a, b| b.cmp(a));
@@ -214,7 +217,7 @@ impl Inspection {
 
     /// Returns the problems with this lock's keys that may need an operator's attention.
     ///
-    /// `retention` is whether counters are meant to expire, as they do by default.
+    /// `retention` is whether counter keys are meant to expire, as they do by default. The table of counters is never a leak.
     pub fn leaks(&self, retention: bool) -> Vec<Leak> {
         let mut leaks = Vec::new();
         if self.states().any(|state| state.value == KeyValue::WrongType) {
@@ -229,7 +232,7 @@ impl Inspection {
         if self.status == LockStatus::Partial {
             leaks.push(Leak::Partial);
         }
-        let mut counters = self.states().filter_map(|state| state.counter);
+        let mut counters = self.states().filter_map(KeyState::counter_with_key);
         if retention && counters.any(|counter| counter.remaining.is_none()) {
             leaks.push(Leak::EndlessCounter);
         }
@@ -264,7 +267,7 @@ pub enum Leak {
     WrongType,
     /// Keys on fewer than a quorum of nodes: an acquire is in progress, or its client has crashed.
     Partial,
-    /// A counter of fencing tokens without an expiry.
+    /// A resource's own counter of fencing tokens without an expiry.
     EndlessCounter,
 }
 
@@ -357,5 +360,7 @@ mod tests {
             assert_eq!(inspection.leaks(true), leaks, "{inspection:?}");
         }
         assert_eq!(with(KeyValue::Free, None, Some(endless)).leaks(false), vec![]);
+        let only_cell = Counter::larger_of(None, Some(1));
+        assert_eq!(with(KeyValue::Free, None, only_cell).leaks(true), vec![]);
     }
 }

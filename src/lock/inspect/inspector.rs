@@ -78,7 +78,7 @@ impl Inspector {
         )
     }
 
-    /// Deletes the lock's fencing counter on each node where it is ten years or more ahead of the nodes' clocks.
+    /// Deletes the lock's counter key, and clears its cell, on each node where that value is ten years or more ahead of the nodes' clocks.
     /// Counters follow those clocks, so such a value is corrupt (F5).
     pub(crate) async fn break_counter(&self, key: Arc<str>) -> Votes {
         let threshold = self.nodes.time().get().saturating_add(TEN_YEARS);
@@ -156,7 +156,7 @@ impl Inspector {
     pub(super) async fn check_incarnation(&self, node: usize, key: Arc<str>) -> Result<(), Fault> {
         let request = Operation::CheckIncarnation.into_request(key);
         let asked = ask(&self.nodes, node, request, REQUEST_TIMEOUT, &self.context);
-        let answer = self.with_timeout(asked.call).await;
+        let answer = self.with_timeout(Box::pin(asked.into_call())).await;
         if let Err(Fault::OtherView(view)) = &answer {
             self.context.set.learn(view);
         }

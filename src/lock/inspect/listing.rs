@@ -26,7 +26,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// The progress of listing the locks on one node set.
 pub(super) struct Listing {
     inspector: Inspector,
-    /// The pattern for locks, then optionally one for counters, to find locks that have only a counter.
+    /// The pattern for locks, then optionally one for counter keys, to find locks that have only such a key. A cell of the table
+    /// of counters names no lock.
     patterns: Vec<String>,
     /// The index of the node that is being scanned.
     node: usize,
@@ -226,7 +227,7 @@ impl Listing {
 
     /// Returns whether scanning a node finds a lock that has this state on that node.
     fn is_listed(&self, state: &KeyState) -> bool {
-        state.value != KeyValue::Free || self.includes_counters() && state.counter.is_some()
+        state.value != KeyValue::Free || self.includes_counters() && state.counter_with_key().is_some()
     }
 
     async fn inspect(&mut self, keys: Vec<Arc<str>>) -> Vec<Inspection> {

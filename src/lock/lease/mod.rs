@@ -46,6 +46,7 @@ use crate::options::{ConfigError, LockSettings};
 use crate::protocol::group::Kind;
 use crate::protocol::token::{FencingToken, ReadToken};
 pub use detached::{DetachedLease, NotAHandle};
+use release::Left;
 use renew::renew;
 use shared::SharedLease;
 
@@ -73,7 +74,7 @@ impl Lease {
     /// Returns the first owner of a new lease, and starts its watchdog.
     pub(crate) fn start(shared: Arc<SharedLease>) -> Lease {
         if shared.lock().settings().watchdog {
-            watchdog::spawn(&shared);
+            watchdog::start(&shared);
         }
         Lease {
             handle: LeaseHandle { shared },
@@ -100,14 +101,10 @@ impl Lease {
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
     pub async fn release(mut self) -> ReleaseOutcome {
-        // Read before leaving: afterwards, another owner may release the lock at any time.
-        let was_held = self.is_held();
-        if self.leave() {
-            self.handle.release().await
-        } else if was_held {
-            ReleaseOutcome::StillHeld
-        } else {
-            ReleaseOutcome::AlreadyGone
+        match self.leave() {
+            Left::AsLastOwner => self.handle.release().await,
+            Left::OtherOwners { was_held: true } => ReleaseOutcome::StillHeld,
+            Left::OtherOwners { was_held: false } | Left::Earlier => ReleaseOutcome::AlreadyGone,
         }
     }
 

@@ -52,7 +52,7 @@ impl Lease {
         if wanted.watchdog {
             let had_watchdog = lease.change_settings(|own| mem::replace(&mut own.watchdog, true));
             if !had_watchdog {
-                watchdog::spawn(lease);
+                watchdog::start(lease);
             }
         }
     }

@@ -5,10 +5,11 @@
 //! 2. `SharedLease::give_up` ends the lease, which stops the watchdog, and returns the claim on the keys.
 //! 3. The claim is released, dropped or detached. `keys/claim/deletion.rs` deletes the keys.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tracing::{Instrument, Span};
+use tracing::Instrument;
 
 use super::shared::{self, SharedLease};
 use super::state::GivenUp;
@@ -26,27 +27,44 @@ use crate::sys::{millis, spans};
 /// During a change of the node set: the timeout of the second deletion, which the new nodes must answer.
 const NEW_NODES_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// What became of a lock when one of its owners left.
+#[derive(PartialEq, Eq)]
+pub(super) enum Left {
+    /// The caller must end the lease.
+    AsLastOwner,
+    /// Other leases of a scope still own the lock.
+    OtherOwners { was_held: bool },
+    /// This owner had left already.
+    Earlier,
+}
+
 impl Lease {
-    /// Gives up this value's ownership. Returns whether it was the last owner. Further calls return `false`.
-    pub(super) fn leave(&mut self) -> bool {
+    /// Gives up this value's ownership.
+    pub(super) fn leave(&mut self) -> Left {
         if !std::mem::take(&mut self.is_owner) {
-            return false;
+            return Left::Earlier;
         }
-        let mut state = self.handle.shared.lock();
+        let lease = self.shared();
+        let mut state = lease.lock_current();
         if !state.remove_owner() {
-            return false;
+            // Read under the mutex: afterwards, another owner may release the lock at any time.
+            let was_held = !state.remaining(lease.now()).is_zero();
+            return Left::OtherOwners { was_held };
         }
-        let settings = *state.settings();
-        drop(state);
-        record_hold_time(self.shared(), &settings);
-        true
+        // Without a label and with a watchdog, nothing uses the hold time.
+        if lease.label.is_some() || !state.settings().watchdog {
+            let settings = *state.settings();
+            drop(state);
+            record_hold_time(lease, &settings);
+        }
+        Left::AsLastOwner
     }
 
     /// Ends the lease without deleting its keys. Returns `None` if it was not held, or if it has other owners.
     pub(super) fn leave_keys(mut self) -> Option<DetachedLease> {
         // The hold continues in another process, so its duration is unknown.
         self.mark_unused();
-        if !self.leave() {
+        if self.leave() != Left::AsLastOwner {
             return None;
         }
         let lease = self.shared();
@@ -69,7 +87,7 @@ impl Lease {
 impl Drop for Lease {
     /// Releases in the background. Neither blocks nor panics, also outside of a runtime.
     fn drop(&mut self) {
-        if !self.leave() {
+        if self.leave() != Left::AsLastOwner {
             return;
         }
         let lease = self.shared();
@@ -95,18 +113,19 @@ impl LeaseHandle {
             return ReleaseOutcome::AlreadyGone;
         };
         let span = spans::release(claim.span());
-        let (min_hold, may_be_on_new_nodes) = {
-            let state = lease.lock();
-            (state.settings().min_hold, state.view().lists().is_joint())
+        let ReleaseResult { outcome, denial } = if lease.lock().view().lists().is_joint() {
+            let keep_until = lease.instant(lease.started + lease.settings().min_hold);
+            // Boxed, so that this rare case does not make every release's future larger.
+            Box::pin(release_claim(claim, true, keep_until).instrument(span.clone())).await
+        } else {
+            // Pinned first, so that `instrument` does not copy the large future.
+            pin!(claim.release()).instrument(span.clone()).await
         };
-        let keep_until = lease.instant(lease.started + min_hold);
-        let ReleaseResult { outcome, denial } = release_claim(claim, may_be_on_new_nodes, keep_until)
-            .instrument(span.clone())
-            .await;
         if let Some(votes) = denial {
             lease.lock_current().record_denial(&votes, lease.now());
         }
         metric.ended(outcome.kind());
+        span.record("outcome", outcome.kind());
         span.in_scope(|| log_release(lease, &outcome));
         outcome
     }
@@ -160,7 +179,6 @@ fn has_quorum_replied(round: &Round) -> bool {
 
 /// Logs the outcome of a release. Call it in the release's span.
 fn log_release(lease: &SharedLease, outcome: &ReleaseOutcome) {
-    Span::current().record("outcome", outcome.kind());
     match outcome {
         ReleaseOutcome::Released => {
             tracing::debug!(target: LOG_TARGET, held_ms = lease.held_ms(), "released")

@@ -1,6 +1,6 @@
 //! The part of a lease that its owner, its handles and its background tasks share.
 //!
-//! Everything mutable is in one [`LeaseState`] behind one mutex. This file adds what that state machine leaves out: the clock, waking
+//! The lease's state is in one [`LeaseState`] behind one mutex. This file adds what that state machine leaves out: the clock, waking
 //! the tasks that wait for a change, and the logs and metrics of a loss.
 //!
 //! Extensions and repairs are sent while the mutex is locked. A release takes the keys out under the same mutex, so no request that
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tracing::Span;
 
 use super::state::{GivenUp, HeldCounters, LeaseState, NodeView};
+use super::watchdog::DeferredWatchdog;
 use crate::error::{ExtendError, LossReason, Lost};
 use crate::lock::context::Context;
 use crate::lock::keys::claim::Claim;
@@ -52,7 +53,7 @@ pub(crate) struct Grant {
     pub(crate) waited: Duration,
 }
 
-/// One lease. All fields except `state` and `changes` are fixed when the lock is acquired.
+/// One lease. All fields except `state`, `changes` and `deferred_watchdog` are fixed when the lock is acquired.
 pub(crate) struct SharedLease {
     pub(crate) resource: Arc<str>,
     /// The lock's key on the nodes.
@@ -75,6 +76,8 @@ pub(crate) struct SharedLease {
     state: Mutex<State>,
     /// Increases when the deadline moves or the lease ends. Read it before the state, so that no change is missed.
     pub(super) changes: ChangeCount,
+    /// `Some` until the watchdog's task starts or the lease ends.
+    pub(super) deferred_watchdog: Mutex<Option<DeferredWatchdog>>,
 }
 
 impl NodeView for Nodes {
@@ -126,6 +129,7 @@ impl SharedLease {
                 context.clock.slept(),
             )),
             changes: ChangeCount::default(),
+            deferred_watchdog: Mutex::new(None),
             context,
         });
         // A node's clock may have jumped during the acquire.
@@ -298,8 +302,9 @@ impl SharedLease {
         let counters = state.take_counters();
         drop(state);
         drop(counters);
+        *lock(&self.deferred_watchdog) = None;
         self.changes.add();
-        metrics::hold_ended(self.label, self.now().since(self.started));
+        metrics::hold_ended(self.label, || self.now().since(self.started));
     }
 
     /// Returns how the lease was lost, or else how it would be lost at its deadline.

@@ -2,30 +2,86 @@
 //!
 //! It renews earlier after a failed renewal, after a node's clock has jumped forward, and when a node announces that the lease's key
 //! was deleted.
+//!
+//! Most leases end long before their first renewal, so the start of the task is deferred.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::time::sleep_until;
+use tokio::time::{Instant, sleep_until};
 use tracing::Instrument;
 
 use super::breaking::{DeletionWatch, SUBSCRIBE_DELAY};
 use super::renew::renew;
 use super::shared::SharedLease;
+use crate::sys::clock::Moment;
+use crate::sys::deferred::{Deferral, DeferredTask, MAX_DELAY};
+use crate::sys::mutex::lock;
 
 /// A pub/sub message that the key was deleted triggers a renewal to verify that, but no sooner than TTL/30 after the last one. This
 /// is the upper limit of that gap.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) fn spawn(lease: &Arc<SharedLease>) {
-    lease.runtime().spawn(run(lease.clone()).instrument(lease.span()));
+/// A watchdog that has not started yet. Dropping it cancels the start.
+pub(super) struct DeferredWatchdog {
+    plan: FirstRenewal,
+    _deferral: Deferral,
+}
+
+/// When the first renewal is due, and the deadline that this assumes.
+#[derive(Clone, Copy)]
+struct FirstRenewal {
+    due: Moment,
+    deadline: Moment,
+}
+
+/// Gives the lease a watchdog. Call it at most once for each lease.
+pub(super) fn start(lease: &Arc<SharedLease>) {
+    let context = &lease.context;
+    let jumps = lease.clock_jumps().count();
+    let state = lease.lock_current();
+    let plan = FirstRenewal {
+        due: lease.started + state.confirmed_ttl() / 3,
+        deadline: lease.started + state.settings().first_validity(),
+    };
+    let is_deadline_as_planned = state.deadline() == plan.deadline;
+    drop(state);
+    let first_work = plan.due.min(plan.deadline).min(lease.started + SUBSCRIBE_DELAY);
+    if is_deadline_as_planned && context.clock.roughly(Instant::now() + MAX_DELAY) < first_work {
+        // Locked first, because another thread may start the deferred task at once.
+        let mut deferred = lock(&lease.deferred_watchdog);
+        let task: Weak<SharedLease> = Arc::downgrade(lease);
+        if let Some(_deferral) = context
+            .deferred
+            .defer(task, jumps, &context.clock, &context.runtime)
+        {
+            *deferred = Some(DeferredWatchdog { plan, _deferral });
+            return;
+        }
+    }
+    spawn(lease, plan);
+}
+
+impl DeferredTask for SharedLease {
+    fn start(self: Arc<Self>) {
+        let deferred = lock(&self.deferred_watchdog).take();
+        if let Some(deferred) = deferred {
+            spawn(&self, deferred.plan);
+        }
+    }
+}
+
+fn spawn(lease: &Arc<SharedLease>, plan: FirstRenewal) {
+    lease
+        .runtime()
+        .spawn(run(lease.clone(), plan).instrument(lease.span()));
 }
 
 /// Renews the lease until it ends.
-async fn run(lease: Arc<SharedLease>) {
-    let mut next_renewal = lease.started + lease.ttl() / 3;
+async fn run(lease: Arc<SharedLease>, plan: FirstRenewal) {
+    let mut next_renewal = plan.due;
     let mut last_renewal = lease.started;
-    let mut last_deadline = lease.started + lease.settings().first_validity();
+    let mut last_deadline = plan.deadline;
     let mut deletions: Option<DeletionWatch> = None;
     let mut is_deletion_announced = false;
     loop {

@@ -11,8 +11,11 @@
 mod outstanding;
 mod overdue;
 
+use std::future::poll_fn;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{self, Poll, ready};
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
@@ -27,8 +30,8 @@ use crate::sys::clock::Moment;
 use crate::sys::metrics;
 use crate::sys::timer::sleep_until;
 
-use outstanding::take_next;
-pub(crate) use outstanding::{Outstanding, ask, next_of};
+pub(crate) use outstanding::{Outstanding, ask, common_broadcast};
+use outstanding::{SharedRequest, take_next};
 pub(crate) use overdue::{may_retry, wait_for_emptied};
 
 /// One request to all nodes, with the answers so far.
@@ -46,8 +49,8 @@ pub(crate) struct Round {
     pub(crate) timeout: Duration,
     context: Context,
     answers: Vec<Option<Answer>>,
-    /// For each node, whether the request was resent because its connection broke (A8).
-    was_resent: Vec<bool>,
+    /// The nodes to which the request was resent because its connection broke (A8).
+    resent_to: Vec<usize>,
     /// The nodes that refused because of readers, a waiting writer or a semaphore, with the reason.
     barriers: Vec<(usize, Barrier)>,
     tally: Tallies,
@@ -89,7 +92,7 @@ impl Round {
     /// Sends a request to all nodes (A2). When this returns, the request is queued on every node's connection.
     pub(crate) fn start(nodes: &Nodes, request: &Request, timeout: Duration, context: &Context) -> Round {
         let mut round = Round::new(nodes, timeout, context);
-        round.send_to(0..nodes.len(), request, timeout);
+        round.send_to(0..nodes.len(), request.clone());
         round
     }
 
@@ -104,7 +107,7 @@ impl Round {
             timeout,
             context: context.clone(),
             answers: vec![None; nodes.len()],
-            was_resent: vec![false; nodes.len()],
+            resent_to: Vec::new(),
             barriers: Vec::new(),
             tally: Tallies::new(nodes.lists()),
             deferred: None,
@@ -114,10 +117,12 @@ impl Round {
         }
     }
 
-    fn send_to(&mut self, numbers: Range<usize>, request: &Request, timeout: Duration) {
+    /// Sends the request to these nodes, with the rest of the round's timeout.
+    fn send_to(&mut self, numbers: impl Iterator<Item = usize>, request: Request) {
+        let timeout = self.timeout.saturating_sub(self.sent_at - self.started);
+        let request = SharedRequest::new(&self.nodes, request, self.sent_at, timeout, &self.context);
         for number in numbers {
-            let call = ask(&self.nodes, number, request.clone(), timeout, &self.context);
-            self.outstanding.push(call);
+            self.outstanding.push(request.ask(number));
         }
     }
 
@@ -129,7 +134,7 @@ impl Round {
         if members.end < self.nodes.len() {
             self.deferred = Some(Box::new(request.clone()));
         }
-        self.send_to(members, &request, self.timeout);
+        self.send_to(members, request);
     }
 
     /// Returns the numbers of the nodes that were asked.
@@ -143,25 +148,49 @@ impl Round {
     /// Resends the request to the nodes that replied `Held`, and forgets those replies. The round's timeout does not restart.
     pub(crate) fn ask_again(&mut self, request: &Request) {
         self.sent_at = Instant::now();
-        let left = (self.started + self.timeout).saturating_duration_since(self.sent_at);
-        for number in 0..self.nodes.len() {
-            if matches!(self.reply(number), Some(Reply::Held { .. })) {
-                self.answers[number] = None;
-                self.barriers.retain(|(node, _)| *node != number);
-                let call = ask(&self.nodes, number, request.clone(), left, &self.context);
-                self.outstanding.push(call);
-            }
+        let held: Vec<usize> = (0..self.nodes.len())
+            .filter(|number| matches!(self.reply(*number), Some(Reply::Held { .. })))
+            .collect();
+        for number in &held {
+            self.answers[*number] = None;
+            self.barriers.retain(|(node, _)| node != number);
         }
+        self.send_to(held.into_iter(), request.clone());
         self.recount();
     }
 
     /// Waits for the next answer, and returns the node's number. Returns `None` if no request is outstanding. Cancel safe.
     pub(crate) async fn next_answer(&mut self) -> Option<usize> {
         let (call, answer) = take_next(&mut self.outstanding).await?;
-        let number = call.node_number;
         self.round_trip = self.sent_at.elapsed();
+        Some(self.accept(&call, answer))
+    }
+
+    /// Takes the answers that have arrived. The others wake `cx`.
+    fn take_answers(&mut self, cx: &mut task::Context<'_>) {
+        let mut has_answer = false;
+        let mut index = 0;
+        while let Some(call) = self.outstanding.get_mut(index) {
+            let Poll::Ready((_, answer)) = call.poll_unpin(cx) else {
+                index += 1;
+                continue;
+            };
+            let call = self.outstanding.swap_remove(index);
+            self.accept(&call, answer);
+            has_answer = true;
+        }
+        if has_answer {
+            self.round_trip = self.sent_at.elapsed();
+        }
+    }
+
+    /// Counts an answer, and returns the node's number.
+    fn accept(&mut self, call: &Outstanding, answer: Answer) -> usize {
+        let number = call.node_number;
         self.nodes.mark_responsive(number);
-        self.was_resent[number] |= call.first_fault.is_some();
+        if call.first_fault.is_some() {
+            self.resent_to.push(number);
+        }
         self.barriers
             .extend(call.barrier.map(|barrier| (number, barrier)));
         self.record(number, answer);
@@ -170,15 +199,15 @@ impl Round {
             && let Some(request) = self.deferred.take()
         {
             let joining = self.nodes.members().len()..self.nodes.len();
-            let left = self.timeout.saturating_sub(self.started.elapsed());
-            self.send_to(joining, &request, left);
+            self.sent_at = Instant::now();
+            self.send_to(joining, *request);
         }
-        Some(number)
+        number
     }
 
     /// Returns whether the request was resent to this node (A8). If so, the first copy may still be executed after the reply.
     pub(crate) fn was_sent_twice(&self, number: usize) -> bool {
-        self.was_resent[number]
+        self.resent_to.contains(&number)
             || self
                 .outstanding
                 .iter()
@@ -231,14 +260,17 @@ impl Round {
     /// Turns a "yes" into a fault if the node was flushed or replaced since it was asked, because such a node may grant the same lock to
     /// another client. Returns whether there was such a node.
     pub(crate) fn void_stale_votes(&mut self) -> bool {
-        let stale: Vec<usize> = (0..self.answers.len())
-            .filter(|node| self.is_stale(*node))
-            .collect();
-        for node in &stale {
-            self.answers[*node] = Some(Err(stale_vote()));
+        let mut has_stale_vote = false;
+        for node in 0..self.answers.len() {
+            if self.is_stale(node) {
+                self.answers[node] = Some(Err(stale_vote()));
+                has_stale_vote = true;
+            }
         }
-        self.recount();
-        !stale.is_empty()
+        if has_stale_vote {
+            self.recount();
+        }
+        has_stale_vote
     }
 
     /// Returns whether a node replied "yes", and has been flushed or replaced since it was asked.
@@ -260,30 +292,28 @@ impl Round {
     /// Waits until `is_settled` returns true, all nodes have answered, or the request times out. After a timeout, nodes
     /// without an answer count as failed.
     pub(crate) async fn settle(&mut self, is_settled: impl Fn(&Tallies) -> bool) {
-        let deadline = self.sleep_until(self.started + self.timeout);
-        tokio::pin!(deadline);
-        while !is_settled(&self.tally) {
-            tokio::select! {
-                // Answers are polled first, so that one that arrived in time counts even if this task is scheduled late.
-                biased;
-                answered = self.next_answer() => if answered.is_none() {
-                    return;
-                },
-                // One timer enforces the timeout of all nodes (A3, T3).
-                () = &mut deadline => {
-                    self.time_out();
-                    return;
-                }
+        let mut deadline = pin!(self.sleep_until(self.started + self.timeout));
+        poll_fn(|cx| {
+            // Answers come first, so that one that arrived in time counts even if this task is scheduled late. Those beyond the
+            // deciding one help to distinguish an outage from a held lock, and can save a clean-up.
+            self.take_answers(cx);
+            if is_settled(&self.tally) || self.is_over() {
+                return Poll::Ready(());
             }
-        }
-        // Also take the answers that are ready now. They help to distinguish an outage from a held lock, and can save a clean-up.
-        while let Some(Some(_)) = self.next_answer().now_or_never() {}
+            // One timer enforces the timeout of all nodes (A3, T3).
+            ready!(deadline.as_mut().poll(cx));
+            self.time_out();
+            Poll::Ready(())
+        })
+        .await;
     }
 
     /// Drops the unanswered requests, but remembers which of them were resent, because the clean-up needs to know.
     pub(crate) fn abandon(&mut self) {
         for call in self.outstanding.drain(..) {
-            self.was_resent[call.node_number] |= call.first_fault.is_some();
+            if call.first_fault.is_some() {
+                self.resent_to.push(call.node_number);
+            }
         }
     }
 

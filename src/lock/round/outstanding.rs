@@ -7,30 +7,37 @@ use std::sync::Arc;
 use std::task::{self, Poll, ready};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, Either, FutureExt};
 use tokio::time::Instant;
 
 use crate::lock::context::Context;
-use crate::node::{Action, Fault, Fencing, GroupDetail, Node, NodeState, Reply, Request};
-use crate::node::{Answer, Nodes};
+use crate::node::{Action, Fault, Fencing, GroupDetail, NodeState, Reply, Request};
+use crate::node::{Answer, Broadcast, Nodes, PendingAnswer};
 use crate::protocol::fencing::credible;
 use crate::protocol::group::{Barrier, Share};
 
 /// A request that has not been answered yet. It has no timer: the caller enforces the timeout.
 pub(crate) struct Outstanding {
     pub(crate) node_number: usize,
-    node: Arc<dyn Node>,
-    request: Request,
-    context: Context,
-    deadline: Instant,
+    shared: Arc<SharedRequest>,
     /// The number of the connection before the request was sent.
     connection: Option<u64>,
     /// If the request was resent, why its first copy failed (A8). Boxed to keep this struct small, because resends are rare.
     pub(super) first_fault: Option<Box<Fault>>,
     /// Set by the reply, if readers, a waiting writer or a semaphore caused a refusal.
     pub(super) barrier: Option<Barrier>,
-    pub(crate) call: BoxFuture<'static, Answer>,
+    call: Call,
 }
+
+/// What the requests of one round have in common.
+pub(super) struct SharedRequest {
+    broadcast: Arc<Broadcast>,
+    nodes: Nodes,
+    context: Context,
+}
+
+/// The future of a node's own answer.
+pub(crate) type Call = Either<PendingAnswer, BoxFuture<'static, Answer>>;
 
 impl Future for Outstanding {
     type Output = (usize, Answer);
@@ -45,7 +52,7 @@ impl Future for Outstanding {
                 self.resend();
                 continue;
             }
-            let action = self.request.action;
+            let action = self.shared.broadcast.request.action;
             let answer = match (answer, self.first_fault.as_deref().cloned()) {
                 (Err(_), Some(first)) => Err(first),
                 // The first copy may have deleted the key, so this reply does not show that the lock was lost (E7).
@@ -64,12 +71,13 @@ impl Future for Outstanding {
 impl Outstanding {
     /// Returns whether the request failed because its connection broke, and a new connection is up before the timeout (A8).
     fn should_resend(&self, fault: &Fault) -> bool {
+        let node = &self.shared.nodes[self.node_number];
         matches!(fault, Fault::ConnectionLost { .. })
             && self.first_fault.is_none()
             && self.connection.is_some()
-            && self.connection < self.node.connection()
-            && matches!(self.node.status(), NodeState::Up { .. })
-            && Instant::now() < self.deadline
+            && self.connection < node.connection()
+            && matches!(node.status(), NodeState::Up { .. })
+            && !self.time_left().is_zero()
     }
 
     /// Converts a reply about readers or semaphore permits into that of a plain lock. Keeps the reason for a refusal, and logs a
@@ -86,9 +94,9 @@ impl Outstanding {
 
     /// Warns, once for each semaphore and limit, that clients disagree about the number of permits.
     fn warn_of_other_limit(&self, other_limit: u16) {
-        let Request { key, share, .. } = &self.request;
+        let Request { key, share, .. } = &self.shared.broadcast.request;
         if let Some(Share::Permit { limit, .. }) = share
-            && self.context.history().mark_other_limit(key, other_limit)
+            && self.shared.context.history().mark_other_limit(key, other_limit)
         {
             tracing::warn!(
                 target: "quorlock::acquire",
@@ -100,18 +108,27 @@ impl Outstanding {
     }
 
     fn resend(&mut self) {
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        let _entered = self.context.runtime.enter();
-        self.call = self.node.call(self.request.clone(), left);
+        let SharedRequest {
+            broadcast,
+            nodes,
+            context,
+        } = &*self.shared;
+        let _entered = context.runtime.enter();
+        self.call = Either::Right(nodes[self.node_number].call(broadcast.request.clone(), self.time_left()));
+    }
+
+    fn time_left(&self) -> Duration {
+        let broadcast = &self.shared.broadcast;
+        broadcast.timeout.saturating_sub(broadcast.made.elapsed())
+    }
+
+    /// Returns the future of the node's own answer, which is neither resent nor validated.
+    pub(crate) fn into_call(self) -> Call {
+        self.call
     }
 }
 
 /// Waits until one of the requests is answered, and removes it from the list. Returns `None` if the list is empty. Cancel safe.
-pub(crate) async fn next_of(outstanding: &mut Vec<Outstanding>) -> Option<(usize, Answer)> {
-    let (call, answer) = take_next(outstanding).await?;
-    Some((call.node_number, answer))
-}
-
 pub(super) async fn take_next(outstanding: &mut Vec<Outstanding>) -> Option<(Outstanding, Answer)> {
     poll_fn(|cx| {
         if outstanding.is_empty() {
@@ -127,35 +144,76 @@ pub(super) async fn take_next(outstanding: &mut Vec<Outstanding>) -> Option<(Out
     .await
 }
 
-/// Sends a request to one node. The request names the version of the node set, so that a node can reject an outdated client (N2).
+/// Returns the broadcast of these requests if it will notify of all their answers, so that no task has to poll them meanwhile.
+pub(crate) fn common_broadcast(outstanding: &[Outstanding]) -> Option<Arc<Broadcast>> {
+    let shared = &outstanding.first()?.shared;
+    let is_covered = |request: &Outstanding| {
+        matches!(request.call, Either::Left(_)) && Arc::ptr_eq(&request.shared, shared)
+    };
+    outstanding
+        .iter()
+        .all(is_covered)
+        .then(|| shared.broadcast.clone())
+}
+
+/// Sends a request to one node.
 pub(crate) fn ask(
     nodes: &Nodes,
     number: usize,
-    mut request: Request,
+    request: Request,
     timeout: Duration,
     context: &Context,
 ) -> Outstanding {
-    let _entered = context.runtime.enter();
-    let node = nodes[number].clone();
-    let view = nodes.view();
-    request.view = view.id;
-    request.origin = view.origin;
-    request.floor = view.floor;
-    Outstanding {
-        node_number: number,
-        context: context.clone(),
-        deadline: Instant::now() + timeout,
-        connection: node.connection(),
-        first_fault: None,
-        barrier: None,
+    SharedRequest::new(nodes, request, Instant::now(), timeout, context).ask(number)
+}
+
+impl SharedRequest {
+    /// The request names the version of the node set, so that a node can reject an outdated client (N2).
+    pub(super) fn new(
+        nodes: &Nodes,
+        mut request: Request,
+        made: Instant,
+        timeout: Duration,
+        context: &Context,
+    ) -> Arc<SharedRequest> {
+        let view = nodes.view();
+        request.view = view.id;
+        request.origin = view.origin;
+        request.floor = view.floor;
+        Arc::new(SharedRequest {
+            broadcast: Broadcast::new(request, made, timeout, nodes.len()),
+            nodes: nodes.clone(),
+            context: context.clone(),
+        })
+    }
+
+    /// Sends the request to the node with this number.
+    pub(super) fn ask(self: &Arc<Self>, number: usize) -> Outstanding {
+        let connection = self.nodes[number].connection();
+        Outstanding {
+            node_number: number,
+            shared: self.clone(),
+            connection,
+            first_fault: None,
+            barrier: None,
+            call: self.call(number),
+        }
+    }
+
+    fn call(&self, number: usize) -> Call {
+        let Broadcast { request, timeout, .. } = &*self.broadcast;
+        let node = &self.nodes[number];
+        let (responder, answer) = self.broadcast.channel(number);
         // A server that lost its data is not the member that the node set names, so it may only execute deletions (N10).
-        call: if nodes.excludes(number) && !request.is_deletion() {
-            std::future::ready(Err(Fault::NoMember)).boxed()
-        } else {
-            node.call(request.clone(), timeout)
-        },
-        node,
-        request,
+        if !request.is_deletion() && self.nodes.excludes(number) {
+            responder.answer(Err(Fault::NoMember));
+        } else if let Some(unused) = node.submit(responder) {
+            drop(answer);
+            drop(unused);
+            let _entered = self.context.runtime.enter();
+            return Either::Right(node.call(request.clone(), *timeout));
+        }
+        Either::Left(answer)
     }
 }
 

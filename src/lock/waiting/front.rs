@@ -91,8 +91,7 @@ enum Seen {
 }
 
 impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
-    pub(crate) fn new(ticket: &'a Ticket<T>, context: &'a Context) -> Self {
-        let nodes = context.nodes();
+    pub(crate) fn new(ticket: &'a Ticket<T>, context: &'a Context, nodes: Nodes) -> Self {
         FrontWaiter {
             ticket,
             context,
@@ -108,7 +107,7 @@ impl<'a, T: Clone + Send + 'static> FrontWaiter<'a, T> {
     /// Called before each attempt.
     pub(crate) fn attempt_starts(&mut self) {
         if self.context.set.version() != self.nodes.version() {
-            *self = FrontWaiter::new(self.ticket, self.context);
+            *self = FrontWaiter::new(self.ticket, self.context, self.context.nodes());
         }
         self.subscriptions = match self.releases() {
             Some(releases) => {

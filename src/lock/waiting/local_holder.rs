@@ -12,7 +12,7 @@ use crate::protocol::group::Kind;
 use crate::sys::mutex::lock;
 
 use super::offers::Terms;
-use super::queue::{LocalLease, Queue};
+use super::queue::LocalLease;
 use super::registry::{QueueId, QueueRef, Queues};
 
 /// A task of this process that holds a lock.
@@ -23,7 +23,8 @@ struct LocalHolder<T: Send + 'static> {
 
 /// The place in the queue for a holder's lease.
 pub(crate) struct HolderSlot<T> {
-    queue: Weak<Queue<T>>,
+    /// `None` for an entry in a group.
+    queue_ref: Option<QueueRef<T>>,
     id: u64,
 }
 
@@ -48,7 +49,7 @@ impl<T: Send + 'static> Queues<T> {
         }
         // An entry does not keep the queue's waiters from asking.
         let mut slot = HolderSlot {
-            queue: Weak::new(),
+            queue_ref: None,
             id: 0,
         };
         match kind {
@@ -60,7 +61,8 @@ impl<T: Send + 'static> Queues<T> {
                     state.next += 1;
                     state.next
                 };
-                (slot.queue, slot.id) = (Arc::downgrade(queue), id);
+                slot.queue_ref = Some(queue_ref.clone());
+                slot.id = id;
                 (Arc::new(LocalHolder { queue_ref, id }), slot)
             }
         }
@@ -81,8 +83,8 @@ impl<T: Send + 'static> Queues<T> {
 
 impl<T> HolderSlot<T> {
     pub(crate) fn set_lease(self, lease: Weak<dyn LocalLease>) {
-        if let Some(queue) = self.queue.upgrade() {
-            let mut state = lock(&queue.state);
+        if let Some(queue_ref) = &self.queue_ref {
+            let mut state = lock(&queue_ref.queue.state);
             // There is hardly ever a second lease.
             state.leases.reserve_exact(1);
             state.leases.push((self.id, lease));

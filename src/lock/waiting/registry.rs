@@ -1,10 +1,11 @@
 //! The queues of one manager. A queue lives as long as a task uses it, and a moment longer if later waiters need it.
 
 use std::collections::HashMap;
-use std::hash::{Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState};
+use std::ops::Deref;
 use std::panic::Location;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -21,20 +22,27 @@ use super::queue::{Queue, REMEMBERED};
 use super::releases::ReleaseWatch;
 
 /// The queues of one manager. `T` is the last failure that the waiters of a queue share.
-pub(crate) struct Queues<T> {
-    by_id: Arc<Mutex<ById<T>>>,
+pub(crate) struct Queues<T>(Arc<Registry<T>>);
+
+pub(crate) struct Registry<T> {
+    by_id: Mutex<ById<T>>,
     set: Arc<NodeSet>,
     pub(super) runtime: Runtime,
     /// Once cancelled, no queue is kept for later waiters.
     pub(super) closed: CancellationToken,
 }
 
-type ById<T> = HashMap<QueueId, Entry<T>>;
+type ById<T> = HashMap<QueueId, Weak<Entry<T>>, BuildHasherDefault<Prehashed>>;
+
+/// Has a random seed, because the names of locks may come from untrusted input.
+static KEY_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// A key, and the settings that the nodes' answers to an attempt depend on. So one attempt answers for a whole queue, and waiters
 /// with different settings compete as different processes do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct QueueId {
+    /// Computed once, because each acquire looks its queue up several times.
+    hash: u64,
     pub(super) key: Arc<str>,
     ttl: Duration,
     node_budget: Duration,
@@ -45,7 +53,9 @@ pub(crate) struct QueueId {
 
 impl QueueId {
     pub(crate) fn new(key: &Arc<str>, settings: &LockSettings) -> QueueId {
+        let times = (settings.ttl.as_nanos() + settings.node_budget.as_nanos()) as u64;
         QueueId {
+            hash: KEY_HASHER.hash_one((times, &**key)),
             key: key.clone(),
             ttl: settings.ttl,
             node_budget: settings.node_budget,
@@ -56,60 +66,72 @@ impl QueueId {
     }
 }
 
-/// Writes the times as one number: each acquire hashes several times, and each write has a fixed cost.
 impl Hash for QueueId {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        hasher.write_u64((self.ttl.as_nanos() + self.node_budget.as_nanos()) as u64);
-        hasher.write(self.key.as_bytes());
+        hasher.write_u64(self.hash);
     }
 }
 
-struct Entry<T> {
-    queue: Arc<Queue<T>>,
-    /// The number of [`QueueRef`]s. The `Arc`'s own count would include those that are being dropped.
-    refs: usize,
+/// Passes on the hash that a [`QueueId`] has stored.
+#[derive(Default)]
+struct Prehashed(u64);
+
+impl Hasher for Prehashed {
+    fn write(&mut self, _: &[u8]) {
+        debug_assert!(false, "a queue's ID is hashed as one u64");
+    }
+
+    fn write_u64(&mut self, hash: u64) {
+        self.0 = hash;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 impl<T: Send + 'static> Queues<T> {
     pub(crate) fn new(set: &Arc<NodeSet>, runtime: &Runtime, closed: CancellationToken) -> Self {
-        Queues {
-            by_id: Arc::default(),
+        Queues(Arc::new(Registry {
+            by_id: Mutex::default(),
             set: set.clone(),
             runtime: runtime.clone(),
             closed,
-        }
+        }))
     }
 
     /// Returns whether a new waiter would have to wait, as far as this process knows.
     pub(crate) fn is_busy(&self, id: &QueueId) -> bool {
-        let queue = lock(&self.by_id).get(id).map(|entry| entry.queue.clone());
-        queue.is_some_and(|queue| queue.is_busy())
+        let entry = lock(&self.by_id).get(id).and_then(Weak::upgrade);
+        entry.is_some_and(|entry| entry.queue.is_busy())
     }
 
     /// Returns where the holder in this process has requested the lock. Searches all queues, so it is for debug builds.
     pub(crate) fn holder_location(&self, key: &str) -> Option<&'static Location<'static>> {
-        let of_key = |(id, entry): (&QueueId, &Entry<T>)| (*id.key == *key).then(|| entry.queue.clone());
-        let queues: Vec<_> = lock(&self.by_id).iter().filter_map(of_key).collect();
-        let mut leases = queues.iter().flat_map(|queue| lock(&queue.state).leases.clone());
+        let entries: Vec<_> = lock(&self.by_id)
+            .iter()
+            .filter(|(id, _)| *id.key == *key)
+            .filter_map(|(_, entry)| entry.upgrade())
+            .collect();
+        let mut leases = entries
+            .iter()
+            .flat_map(|entry| lock(&entry.queue.state).leases.clone());
         leases.find_map(|(_, lease)| lease.upgrade()?.location())
     }
 
     pub(super) fn queue(&self, id: QueueId) -> QueueRef<T> {
-        let new = || Entry {
-            queue: Arc::new(Queue::new(id.kind)),
-            refs: 0,
-        };
-        let queue = {
-            let mut queues = lock(&self.by_id);
-            let entry = queues.entry(id.clone()).or_insert_with(new);
-            entry.refs += 1;
-            entry.queue.clone()
-        };
-        QueueRef {
-            queues: self.clone(),
-            id,
-            queue,
+        let mut by_id = lock(&self.by_id);
+        let known = by_id.entry(id.clone()).or_default();
+        if let Some(entry) = known.upgrade() {
+            return QueueRef(entry);
         }
+        let entry = Arc::new(Entry {
+            queues: self.clone(),
+            queue: Queue::new(id.kind),
+            id,
+        });
+        *known = Arc::downgrade(&entry);
+        QueueRef(entry)
     }
 
     #[cfg(test)]
@@ -120,20 +142,52 @@ impl<T: Send + 'static> Queues<T> {
 
 impl<T> Clone for Queues<T> {
     fn clone(&self) -> Self {
-        Queues {
-            by_id: self.by_id.clone(),
-            set: self.set.clone(),
-            runtime: self.runtime.clone(),
-            closed: self.closed.clone(),
+        Queues(self.0.clone())
+    }
+}
+
+impl<T> Deref for Queues<T> {
+    type Target = Registry<T>;
+
+    fn deref(&self) -> &Registry<T> {
+        &self.0
+    }
+}
+
+/// A queue in the registry. Dropping it locks the registry, to remove the queue.
+pub(super) struct Entry<T> {
+    pub(super) queues: Queues<T>,
+    pub(super) id: QueueId,
+    pub(super) queue: Queue<T>,
+}
+
+impl<T> Drop for Entry<T> {
+    fn drop(&mut self) {
+        let mut by_id = lock(&self.queues.by_id);
+        // Another thread may have made a new queue with this ID in the meantime.
+        if let Some((id, newer)) = by_id.remove_entry(&self.id)
+            && newer.strong_count() > 0
+        {
+            by_id.insert(id, newer);
         }
     }
 }
 
 /// Keeps a queue in existence.
-pub(super) struct QueueRef<T: Send + 'static> {
-    pub(super) queues: Queues<T>,
-    pub(super) id: QueueId,
-    pub(super) queue: Arc<Queue<T>>,
+pub(super) struct QueueRef<T>(Arc<Entry<T>>);
+
+impl<T> Clone for QueueRef<T> {
+    fn clone(&self) -> Self {
+        QueueRef(self.0.clone())
+    }
+}
+
+impl<T> Deref for QueueRef<T> {
+    type Target = Entry<T>;
+
+    fn deref(&self) -> &Entry<T> {
+        &self.0
+    }
 }
 
 impl<T: Send + 'static> QueueRef<T> {
@@ -162,7 +216,7 @@ impl<T: Send + 'static> QueueRef<T> {
         if lock(&self.queue.state).releases.is_some() {
             return;
         }
-        let queue_ref = self.queues.queue(self.id.clone());
+        let queue_ref = self.clone();
         // As a task: this may be called where no runtime can be entered.
         self.queues.runtime.spawn(async move {
             queue_ref.listen();
@@ -175,22 +229,9 @@ impl<T: Send + 'static> QueueRef<T> {
         if !self.queue.is_of_use() || std::mem::replace(&mut lock(&self.queue.state).lingers, true) {
             return;
         }
-        let linger = Linger(self.queues.queue(self.id.clone()));
+        let linger = Linger(self.clone());
         // If the runtime has ended, this drops the task at once.
         self.queues.runtime.spawn(linger.linger_until_unused());
-    }
-}
-
-impl<T: Send + 'static> Drop for QueueRef<T> {
-    fn drop(&mut self) {
-        let mut queues = lock(&self.queues.by_id);
-        let Some(entry) = queues.get_mut(&self.id) else {
-            return;
-        };
-        entry.refs -= 1;
-        if entry.refs == 0 {
-            queues.remove(&self.id);
-        }
     }
 }
 
@@ -200,7 +241,7 @@ struct Linger<T: Send + 'static>(QueueRef<T>);
 impl<T: Send + 'static> Linger<T> {
     /// Returns when no waiter needs the queue, or the manager takes no new locks.
     async fn linger_until_unused(self) {
-        let QueueRef { queues, queue, .. } = &self.0;
+        let Entry { queues, queue, .. } = &*self.0;
         loop {
             let until = Instant::now() + REMEMBERED;
             tokio::select! {

@@ -39,11 +39,22 @@ impl<T: Clone + Send + 'static> Ticket<T> {
         &self.queue_ref.id.key
     }
 
+    /// Becomes the first waiter if there is none. Returns whether it has, and nothing is known of another holder or waiter.
+    pub(crate) fn take_front_if_uncontended(&mut self) -> bool {
+        let Ok(turn) = self.queue_ref.queue.turn.clone().try_lock_owned() else {
+            return false;
+        };
+        self.turn = Some(turn);
+        self.shared_failure().is_none() && self.gate(0).is_none() && self.releases().is_none()
+    }
+
     /// Waits to be first in the queue, until `end` at most. Returns whether it is. Cancel safe.
     pub(crate) async fn wait_for_front(&mut self, end: Option<Instant>, runtime: &Runtime) -> bool {
         let queue = &self.queue_ref.queue;
-        if let Ok(turn) = queue.turn.clone().try_lock_owned() {
-            self.turn = Some(turn);
+        if self.turn.is_none() {
+            self.turn = queue.turn.clone().try_lock_owned().ok();
+        }
+        if self.turn.is_some() {
             return true;
         }
         let time_is_up = async {

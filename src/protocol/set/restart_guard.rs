@@ -84,6 +84,17 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
+    /// The default, for requests that do not depend on the guard.
+    pub(crate) const NONE: Guard = Guard {
+        heartbeat_period: Duration::ZERO,
+        window: None,
+        joined: NEVER,
+        is_used: false,
+        evicted: NEVER,
+        evictions: None,
+        may_evict: false,
+    };
+
     /// Returns when the node's wait before granting locks (restart guard) started: the last time that the node
     /// restarted, joined the node list, or evicted keys. The node may lack any lock granted before then.
     pub(crate) fn started_at(&self, record: &Record) -> i64 {

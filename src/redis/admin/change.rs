@@ -1,13 +1,14 @@
 //! One node's side of a change of the node set: runs `change.lua`, and decodes its replies.
 //!
-//! The script has three operations. `state` reads the node's Paxos state, and optionally replaces it by compare-and-set.
-//! `export` scans the fencing counters and the completion marks (the keys that record that a scheduled job has run), and
-//! `import` stores such marks. Each one fails if the node may have lost its keys meanwhile, which shows in a new ID of its
-//! data (incarnation). The algorithm is in `src/change/`.
+//! The script has four operations. `state` reads the node's Paxos state, and optionally replaces it by compare-and-set.
+//! `export` scans the fencing counters and the completion marks (the keys that record that a scheduled job has run), `table`
+//! reads a table of counters that the scan has found, and `import` stores marks. Each one fails if the node may have lost its
+//! keys meanwhile, which shows in a new ID of its data (incarnation). The algorithm is in `src/change/`.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use super::counters;
 use super::inspection::parse_mark;
 use crate::node::{Agreement, Export, Fault, StoredMark, Swap};
 use crate::options::{DONE_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX, literal};
@@ -116,19 +117,40 @@ impl ChangeScript {
             .run(incarnation, "export", vec![from.to_string(), pattern])
             .await
             .map_err(fault::of_scan)?;
-        let [next, Value::List(counters), Value::List(marks), seconds] = &answer[..] else {
+        let [
+            next,
+            Value::List(counter_keys),
+            Value::List(marks),
+            seconds,
+            Value::List(tables),
+        ] = &answer[..]
+        else {
             return Err(malformed_reply());
         };
         let now = parse_number(seconds).and_then(|seconds| period::moment(seconds.checked_mul(1_000)?));
         let now = now.ok_or_else(malformed_reply)?;
+        let mut counters: Vec<u64> = counter_keys.iter().filter_map(parse_number).collect();
+        // A key that is not UTF-8 belongs to no client's prefix.
+        for table in tables.iter().filter_map(Value::as_str) {
+            counters.extend(self.used_cells(incarnation, table).await?);
+        }
         Ok(Export {
-            counters: counters.iter().filter_map(parse_number).collect(),
+            counters,
             marks: marks
                 .chunks_exact(3)
                 .filter_map(|entries| self.parse_exported_mark(entries, now))
                 .collect(),
             next: Some(parse_number(next).ok_or_else(malformed_reply)?).filter(|next| *next != 0),
         })
+    }
+
+    /// Reads the cells of a table of counters that are not zero.
+    async fn used_cells(&self, incarnation: IncarnationId, table: &str) -> Result<Vec<u64>, Fault> {
+        let answer = self.run(incarnation, "table", vec![table.to_owned()]).await?;
+        let [Value::Text(cells)] = &answer[..] else {
+            return Err(malformed_reply());
+        };
+        Ok(counters::used_cells(cells))
     }
 
     /// Parses the name, value and `PTTL` of a key that records a finished job (completion mark). `None` if the mark is

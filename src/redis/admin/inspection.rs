@@ -1,6 +1,4 @@
 //! Reads the state of locks on one node with `inspect.lua`, and scans the node's keys (H4).
-//!
-//! The only write here deletes a fencing counter that is implausibly high, at an operator's request (F5).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -11,21 +9,17 @@ use crate::protocol::group::Share;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::scripts::INSPECT;
 use crate::redis::scripts::marks::backup_key;
+use crate::redis::scripts::table::{Cell, table_key};
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::schedule::period::{self, DoneMark};
 
-/// A script that deletes the counter `KEYS[1]` if its value is at least `ARGV[1]`. A value that is not a number is
-/// kept.
-const DELETE_COUNTER: &str = "\
-    local count = tonumber((redis.call('GET', KEYS[1]) or ''):match('^%d+$') or '0') \
-    return count >= tonumber(ARGV[1]) and redis.call('DEL', KEYS[1]) or 0";
 /// What `inspect.lua` returns in place of a value that it cannot parse.
 const UNKNOWN_FORMAT: &str = "?";
 /// Shown as the value of a lock that another library stores as a hash or another non-string type.
 const NOT_A_STRING: &str = "(not a string)";
 /// `inspect.lua` returns a flat list with this many entries for each key.
-const ENTRIES_PER_KEY: usize = 7;
+const ENTRIES_PER_KEY: usize = 8;
 /// The `COUNT` hint for `SCAN`. A page of this size blocks the server for well under 0.1 ms.
 const SCAN_COUNT: &str = "64";
 
@@ -37,20 +31,29 @@ pub(crate) async fn inspect(
 ) -> Result<Vec<KeyState>, Fault> {
     pipeline.check_readable()?;
     let names: Vec<String> = keys.iter().map(|key| key.to_string()).collect();
-    let backups: Vec<String> = keys
-        .iter()
-        .map(|key| backup_key(prefix, &format!("{key}{DONE_SUFFIX}")))
-        .collect();
-    states(
-        keys,
-        pipeline.ask_one(resp::eval(INSPECT, &names, &backups)).await?,
-        crate::sys::host::wall_time(),
-    )
+    let command = resp::eval(INSPECT, &names, &arguments(prefix, keys));
+    let answer = pipeline.ask_one(command).await?;
+    states(prefix, keys, answer, crate::sys::host::wall_time())
+}
+
+/// Returns the `ARGV` of `inspect.lua`. On a cluster, `prefix` ends with the slot's hash tag, so all keys are in that slot.
+pub(crate) fn arguments(prefix: &str, keys: &[Arc<str>]) -> Vec<String> {
+    let mut arguments = vec![table_key(prefix)];
+    for key in keys {
+        arguments.push(Cell::of(prefix, key).number().to_string());
+        arguments.push(backup_key(prefix, &format!("{key}{DONE_SUFFIX}")));
+    }
+    arguments
 }
 
 /// Decodes the reply of `inspect.lua` for `keys`. Ignores a record of a finished job (completion mark) if its date is
 /// implausibly far ahead of `now`.
-pub(crate) fn states(keys: &[Arc<str>], answer: Value, now: SystemTime) -> Result<Vec<KeyState>, Fault> {
+pub(crate) fn states(
+    prefix: &str,
+    keys: &[Arc<str>],
+    answer: Value,
+    now: SystemTime,
+) -> Result<Vec<KeyState>, Fault> {
     let Value::List(entries) = answer else {
         return Err(malformed_reply());
     };
@@ -59,25 +62,10 @@ pub(crate) fn states(keys: &[Arc<str>], answer: Value, now: SystemTime) -> Resul
         .enumerate()
         .map(|(number, entries)| {
             keys.get(number)
-                .and_then(|key| parse_state(key, entries, now))
+                .and_then(|key| parse_state(prefix, key, entries, now))
                 .ok_or_else(malformed_reply)
         })
         .collect()
-}
-
-/// Deletes a lock's fencing counter if its value is at least `threshold`. Returns whether it was deleted.
-pub(crate) async fn delete_counter(pipeline: &Pipeline, key: &str, threshold: u64) -> Result<bool, Fault> {
-    let command = resp::eval(
-        DELETE_COUNTER,
-        &[format!("{key}{COUNTER_SUFFIX}")],
-        &[threshold.to_string()],
-    );
-    let deleted = pipeline
-        .ask_one(command)
-        .await?
-        .as_i64()
-        .ok_or_else(malformed_reply)?;
-    Ok(deleted > 0)
 }
 
 /// Returns one page of the keys that match `pattern`, starting at the `SCAN` cursor `from`.
@@ -101,8 +89,18 @@ pub(crate) async fn scan(pipeline: &Pipeline, pattern: &str, from: u64) -> Resul
 }
 
 /// Decodes the entries of `inspect.lua` for one key. `None` if they are malformed.
-fn parse_state(key: &str, entries: &[Value], now: SystemTime) -> Option<KeyState> {
-    let [kind, text, remaining, counter, counter_remaining, done, term] = entries else {
+fn parse_state(prefix: &str, key: &str, entries: &[Value], now: SystemTime) -> Option<KeyState> {
+    let [
+        kind,
+        text,
+        remaining,
+        counter,
+        counter_remaining,
+        done,
+        term,
+        cell,
+    ] = entries
+    else {
         return None;
     };
     let companions = [
@@ -113,9 +111,15 @@ fn parse_state(key: &str, entries: &[Value], now: SystemTime) -> Option<KeyState
     let unknown = companions
         .into_iter()
         .filter(|(value, _)| value.as_str() == Some(UNKNOWN_FORMAT));
-    let unknown_format = unknown
+    let mut unknown_format: Vec<Arc<str>> = unknown
         .map(|(_, suffix)| format!("{key}{suffix}").into())
         .collect();
+    let cell = if cell.as_str() == Some(UNKNOWN_FORMAT) {
+        unknown_format.push(table_key(prefix).into());
+        None
+    } else {
+        Some(u64::try_from(cell.as_i64()?).ok()?)
+    };
     let value = match kind.as_i64()? {
         0 => KeyValue::Free,
         1 => parse_value(text, parse_pttl(remaining)?)?,
@@ -125,14 +129,18 @@ fn parse_state(key: &str, entries: &[Value], now: SystemTime) -> Option<KeyState
         2 => KeyValue::WrongType,
         _ => return None,
     };
-    let counter = match counter.as_str()? {
+    let counter_key = match counter.as_str()? {
         "" => None,
         count => Some(Counter::new(count.parse().ok(), parse_pttl(counter_remaining)?)),
     };
     let done_until = parse_mark(done.as_str()?)
         .filter(|mark| mark.is_plausible(now))
         .and_then(|mark| period::moment(mark.end_ms));
-    let state = KeyState::new(value, parse_pttl(remaining)?, counter);
+    let state = KeyState::new(
+        value,
+        parse_pttl(remaining)?,
+        Counter::larger_of(counter_key, cell),
+    );
     let term = term.as_str()?.parse().ok();
     Some(KeyState {
         done_until,
@@ -281,16 +289,59 @@ mod tests {
                 KeyState::new(KeyValue::WrongType, None, None),
             ),
         ] {
-            let entries = [&entries[..], &[text("")]].concat();
+            let entries = [&entries[..], &[text(""), Value::Integer(0)]].concat();
             assert_eq!(
-                parse_state("k", &entries, SystemTime::now()),
+                parse_state("", "k", &entries, SystemTime::now()),
                 Some(expected),
                 "{entries:?}"
             );
         }
         let mut short = vec![Value::Integer(0), text("")];
-        assert_eq!(parse_state("k", &short, SystemTime::now()), None);
-        short.extend([text("x"), text(""), text(""), text(""), text("")]);
-        assert_eq!(parse_state("k", &short, SystemTime::now()), None);
+        assert_eq!(parse_state("", "k", &short, SystemTime::now()), None);
+        short.extend([
+            text("x"),
+            text(""),
+            text(""),
+            text(""),
+            text(""),
+            Value::Integer(0),
+        ]);
+        assert_eq!(parse_state("", "k", &short, SystemTime::now()), None);
+    }
+
+    #[test]
+    fn counter_is_larger_of_key_and_cell() {
+        let state = |key: &str, cell: Value| {
+            let (free, missing) = (Value::Integer(0), Value::Integer(-2));
+            let entries = [
+                free,
+                text(""),
+                missing,
+                text(key),
+                Value::Integer(9),
+                text(""),
+                text(""),
+                cell,
+            ];
+            parse_state("p:", "p:k", &entries, SystemTime::now()).unwrap()
+        };
+        for (key, cell, expected) in [
+            ("", 0, None),
+            ("", 5, Some((Some(5), true, false))),
+            ("4", 5, Some((Some(5), true, true))),
+            ("5", 5, Some((Some(5), false, true))),
+            ("6", 5, Some((Some(6), false, true))),
+            ("?", 5, Some((None, false, true))),
+        ] {
+            let counter = state(key, Value::Integer(cell)).counter;
+            let found = counter.map(|counter| (counter.value, counter.is_shared, counter.has_key));
+            assert_eq!(found, expected, "{key:?} {cell}");
+        }
+        let unreadable = state("6", text("?"));
+        assert_eq!(unreadable.counter.unwrap().value, None);
+        assert_eq!(
+            unreadable.unknown_format,
+            [Arc::<str>::from("p:#counters:1#views")]
+        );
     }
 }

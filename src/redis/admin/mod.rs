@@ -2,13 +2,15 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `inspection.rs` | reads the state of locks, scans keys, and deletes a corrupt fencing counter |
+//! | `inspection.rs` | reads the state of locks, and scans keys |
+//! | `counters.rs` | decodes a table of fencing counters, and resets a corrupt counter |
 //! | `marks.rs` | lists and deletes the completion marks of scheduled jobs |
 //! | `registrations.rs` | reads which node lists the running clients use |
 //! | `change.rs` | reads and writes a node's state during a change of the node set |
 //! | `write_probe.rs` | tests whether a node accepts writes |
 
 pub(crate) mod change;
+pub(crate) mod counters;
 pub(crate) mod inspection;
 pub(crate) mod marks;
 pub(crate) mod registrations;

@@ -11,7 +11,7 @@ use crate::node::{Admin, Agreement, ClientId, Export, Fault, KeyPage, MarkPage, 
 use crate::options::literal;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
-use crate::redis::admin::{inspection, marks, write_probe};
+use crate::redis::admin::{counters, inspection, marks, write_probe};
 use crate::redis::heartbeat::{NodeHandle, register};
 use crate::redis::scripts::client_info;
 
@@ -32,7 +32,7 @@ impl Admin for RedisNode {
 
     fn delete_counter(&self, key: Arc<str>, least: u64) -> BoxFuture<'static, Result<bool, Fault>> {
         let NodeHandle { endpoint, pipeline } = self.handle.clone();
-        async move { inspection::delete_counter(&pipeline, &endpoint.key(&key), least).await }.boxed()
+        async move { counters::reset(&pipeline, &endpoint.prefix, &endpoint.key(&key), least).await }.boxed()
     }
 
     fn check_write(&self) -> BoxFuture<'static, Result<Duration, Fault>> {

@@ -15,17 +15,17 @@ mod replicas;
 mod upkeep;
 
 use std::fmt;
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::node::{
-    Action, Admin, Answer, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, Node, NodeState,
-    Request,
+    Action, Admin, Answer, Broadcast, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, Node,
+    NodeState, Request, Responder,
 };
 use crate::protocol::node::event::Event;
 use crate::protocol::set::incarnation::IncarnationId;
@@ -96,6 +96,15 @@ impl RedisNode {
         }
     }
 
+    fn send(&self, responder: Responder) {
+        let is_acquire = matches!(responder.broadcast().request.action, Action::Acquire { .. });
+        if is_acquire && self.heartbeat.only_observes() {
+            let fault = Fault::disconnected("this client was built with observe(), and cannot take locks");
+            return responder.answer(Err(fault));
+        }
+        self.handle.pipeline.submit(responder);
+    }
+
     /// Closes the connections permanently, when the node leaves the node set. Dropping is not enough, because older leases
     /// may still refer to the node.
     fn retire(&self) {
@@ -130,19 +139,24 @@ impl Node for RedisNode {
 
     fn call(&self, mut request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
         let NodeHandle { endpoint, pipeline } = &self.handle;
-        if matches!(request.action, Action::Acquire { .. }) && self.heartbeat.only_observes() {
-            let fault = Fault::disconnected("this client was built with observe(), and cannot take locks");
-            return ready(Err(fault)).boxed();
+        request.key = endpoint.key(&request.key);
+        let (responder, answer) = Broadcast::new(request, Instant::now(), budget, 1).channel(0);
+        let Some(replicas) = self.replicas.clone() else {
+            self.send(responder);
+            return answer.boxed();
+        };
+        let link = pipeline.link();
+        self.send(responder);
+        replicas.confirm(link, answer).boxed()
+    }
+
+    fn submit(&self, responder: Responder) -> Option<Responder> {
+        // A slot needs its own copy of the request, whose key has the slot's tag. Waiting for replicas needs a future.
+        if self.handle.endpoint.node.slot().is_some() || self.replicas.is_some() {
+            return Some(responder);
         }
-        if endpoint.node.slot().is_some() {
-            request.key = endpoint.key(&request.key);
-        }
-        match self.replicas.clone() {
-            None => pipeline.call(request, budget),
-            Some(replicas) => replicas
-                .confirm(pipeline.link(), pipeline.call(request, budget))
-                .boxed(),
-        }
+        self.send(responder);
+        None
     }
 
     fn batch(&self) -> Option<Box<dyn Send + '_>> {

@@ -5,11 +5,12 @@
 --
 --   state    Takes nothing, or the state that was read and a new one. The state is the record after its first line. Returns the
 --            state as it is now, the time in microseconds, and the ms until all registrations have ended.
---   export   Takes a cursor and a pattern. Returns the next cursor, the counters, the marks as key, value, ms to live (-1: no
---            expiry), and the time in seconds.
+--   export   Takes a cursor and a pattern. Returns the next cursor, the counter keys' values, the marks as key, value, ms to live
+--            (-1: no expiry), the time in seconds, and the keys of tables of counters.
+--   table    Takes the key of a table of counters, and returns its value. Several tables could exceed the size limit of one reply.
 --   import   Takes marks in that form, each followed by the key of its backup. A stored mark that ends no earlier stays.
 --
--- Returns -4 if the server may have lost its keys. Fails with "FORMAT" and the key if a counter or a mark cannot be parsed.
+-- Returns -4 if the server may have lost its keys. Fails with "FORMAT" and the key if a counter, a table or a mark cannot be parsed.
 
 local record, operation = redis.call('GET', KEYS[1]), ARGV[2]
 if not record or record:sub(1, 34) ~= ARGV[1] then return -4 end
@@ -27,7 +28,7 @@ end
 local function any_key() return true end
 
 if operation == 'export' then
-  local page, counters, marks = redis.call('SCAN', ARGV[3], 'MATCH', ARGV[4], 'COUNT', 200), {}, {}
+  local page, counters, marks, tables = redis.call('SCAN', ARGV[3], 'MATCH', ARGV[4], 'COUNT', 200), {}, {}, {}
   for _, key in ipairs(page[2]) do
     local failure = collect_marks(key, any_key, marks)
     if key:find('#fence$') then
@@ -36,10 +37,17 @@ if operation == 'export' then
       counter, failure = read_string(key)
       if counter and (not counter:find('^%-?%d+$') or counter:find(('%d'):rep(17))) then failure = 'FORMAT ' .. key end
       counters[#counters + 1] = counter or nil
+    elseif key:find('#counters:1#views$') then
+      tables[#tables + 1] = key
     end
     if failure then return { err = failure } end
   end
-  return { page[1], counters, marks, redis.call('TIME')[1] }
+  return { page[1], counters, marks, redis.call('TIME')[1], tables }
+end
+
+if operation == 'table' then
+  local cells, failure = read_string(ARGV[3])
+  return failure and { err = failure } or { cells or '' }
 end
 
 local function its_end(mark) return tonumber(mark:match('^(%d+):')) end

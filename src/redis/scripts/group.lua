@@ -17,12 +17,17 @@ local function read_time()
   return time[1] * 1000000 + time[2]
 end
 
--- Returns the node's time in ms. Does not set `now`, because the client expects no time in the reply to a release.
-local time_of_release
-local function millis()
-  time_of_release = now or time_of_release or read_time()
-  return math.floor(time_of_release / 1000)
+-- The node's time in microseconds, once a request with a time window has read it. The script then returns it.
+local now
+
+-- Returns the node's time. Does not set `now`, because the client expects no time in the reply to a release or a raise.
+local unreported_time
+local function micros()
+  unreported_time = now or unreported_time or read_time()
+  return unreported_time
 end
+
+local function millis() return math.floor(micros() / 1000) end
 
 -- Parses a group, without its expired entries. Returns nothing if the value has any other format, such as a later version's.
 local function read_group(value)

@@ -1,12 +1,12 @@
 -- Reads the state of locks on a node, without changing anything. Follows marks.lua.
 --
 --   KEYS   the keys of locks
---   ARGV   for each lock, the backup of its mark; or nothing
+--   ARGV   the table of counters; then for each lock, the number of its cell and the backup of its mark
 --
--- Returns seven entries for each key: 0 if there is none, 1 for a string, 2 for other data; the beginning of the string, or the group; for how
--- many ms more it lives (-1: for ever); its counter, or an empty string; for how many ms more the counter lives; the mark of the
--- last period that is done, or an empty string; the term that the holder has proclaimed, or an empty string. A counter, mark
--- or term of an unknown format is "?".
+-- Returns eight entries for each key: 0 if there is none, 1 for a string, 2 for other data; the beginning of the string, or the group; for how
+-- many ms more it lives (-1: for ever); its counter key's value, or an empty string; for how many ms more that key lives; the mark of
+-- the last period that is done, or an empty string; the term that the holder has proclaimed, or an empty string; its cell. A counter,
+-- mark, term or table of an unknown format is "?".
 
 local GROUP = '^v2 group '
 
@@ -27,11 +27,22 @@ local function matching(key, pattern, digits)
   return not value and '' or #value <= 52 and not value:find(('%d'):rep(digits + 1)) and value:match(pattern) or '?'
 end
 
+-- The table is read once for all keys, and with GET, because +bitfield and +getrange are optional rights.
+local cells = redis.pcall('GET', ARGV[1]) or ''
+
+-- Returns a cell; 0 if the table is missing or may not be read; '?' for other data.
+local function cell(number)
+  if type(cells) == 'table' then return cells.err:find('^WRONGTYPE') and '?' or 0 end
+  local value = (cells:byte(8 * number + 2) or 0) % 32
+  for place = 8 * number + 3, 8 * number + 8 do value = value * 256 + (cells:byte(place) or 0) end
+  return value
+end
+
 local TERM = '^' .. ('[%x-]'):rep(36) .. ('%d'):rep(16) .. '$'
 
 local answer = {}
 for i, key in ipairs(KEYS) do
-  local n, counter = 7 * i - 7, key .. '#fence'
+  local n, counter = 8 * i - 8, key .. '#fence'
   local value, left = beginning(key), redis.call('PTTL', key)
   if type(value) == 'table' then return value end
   local kind = left == -2 and 0 or value and 1 or 2
@@ -39,8 +50,9 @@ for i, key in ipairs(KEYS) do
   answer[n + 1], answer[n + 2], answer[n + 3] = kind, kind == 1 and value:sub(1, value:find(GROUP) and 65536 or 64) or '', left
   answer[n + 4], answer[n + 5] = count, count ~= '' and redis.call('PTTL', counter) or -2
   answer[n + 6] = matching(key .. '#done', '^%d+:%d+$', 15)
-  if answer[n + 6] == '' and ARGV[i] then answer[n + 6] = read_mark(key .. '#done', ARGV[i]) or '' end
+  if answer[n + 6] == '' then answer[n + 6] = read_mark(key .. '#done', ARGV[2 * i + 1]) or '' end
   local term = matching(key .. '#term', TERM, 52)
   answer[n + 7] = term == '?' and term or term:sub(1, 36) == value and term:sub(37) or ''
+  answer[n + 8] = cell(tonumber(ARGV[2 * i]))
 end
 return answer

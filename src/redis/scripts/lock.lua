@@ -10,7 +10,7 @@
 --   m  repair    set the key if it is free, and raise the counter               TTL            window, counting
 --   A, S, M      as a, s and m, for an entry of a group                         TTL, " ", the share; "!" to pass reservations
 --   e  extend    if the owner has the key, set its TTL, never lower             TTL            window
---   f  fence     if the owner has the key, raise the counter
+--   f  fence     if the owner has the key, raise the counter                                   place
 --   r  release   if the owner has the key, delete it and announce that          announcement,
 --                                                                               or nothing
 --   k  keep      as r, but let the key expire earlier instead of deleting it    as r           for how long (ms)
@@ -24,8 +24,8 @@
 --
 -- "window" is two times, in microseconds of the node's clock: latest, earliest. After "latest", the request has timed out. Before
 -- "earliest" (the restart guard), no key is set, and an extension is not confirmed. "counting" is the proposed time, the end of the
--- incarnation's first second, and the counter's retention (ms; zero: for ever). Behind the numbers of "a", the proposed time and the
--- retention follow as zero-terminated texts, for short.lua.
+-- incarnation's first second, the counter key's retention (ms; zero: for ever), and "place". "place" is the number of the lock's cell, and
+-- 1 if the client counts in that cell (counter.lua).
 --
 -- The last entry of KEYS is the incarnation record, whose random ID changes if the server may have lost keys. After the requests, ARGV has:
 --   1. The record's first 34 characters as the client knows them, and the suffix of this database's channels. If the record begins
@@ -36,8 +36,8 @@
 --
 -- Announcements (announcement.rs) are published in the lock's channel, whose name is the lock's key, "#free", and the database's suffix.
 --
--- The keys of a counter, a mark (L5) and a term (V2) are the lock's name plus COUNTER, DONE_MARK or TERM. They and a mark's backup are in
--- KEYS only on a cluster, behind the record (`Dialect` in lock.rs), because each argument takes time.
+-- The keys of a counter, a mark (L5) and a term (V2) are the lock's name plus COUNTER, DONE_MARK or TERM. They, a mark's backup and the
+-- table of counters are in KEYS only on a cluster, behind the record (`Dialect` in lock.rs), because each argument takes time.
 --
 -- The answer has one entry for each request: the counter that was counted or raised; {end, length} of the mark, {end, ms left} of
 -- a mark with an infix, or DONE without one; NOTIFIED if a listener received the announcement; another of the numbers below; {remaining ms, token} if another token
@@ -48,12 +48,12 @@
 -- Numbers stay below 2^53, so they are exact in Lua. Convert them with `digits`, because Lua's default format rounds them.
 --
 -- One script serves all operations: under load, acquires and releases go out together, and two scripts would mean smaller batches.
--- It begins with short.lua, which answers the common requests. From there come `try` (redis.pcall), `fields` (struct.unpack), `last`
--- (the record's place in KEYS), `channel`, the `answer` so far, and `now` if the time was read. group.lua and marks.lua come next.
+-- It begins with short.lua, which answers the common releases. From there come `try` (redis.pcall), `fields` (struct.unpack), `last`
+-- (the record's place in KEYS), `channel` and the `answer` so far. group.lua, counter.lua and marks.lua come next.
 -- Where a key holds a group, the operations act on the owner's entry.
 
 local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_INCARNATION, TOO_EARLY, EVICTED = 1, 0, -1, -2, -3, -4, -5, -6
-local COUNTER, DONE_MARK, TERM = '#fence', '#done', '#term'
+local DONE_MARK, TERM = '#done', '#term'
 
 -- Returns the error for all requests but releases if the client expects another incarnation or an outdated node set, else false (M1, N2).
 local function refusal_of_call()
@@ -90,26 +90,6 @@ local function announce(key, announcement)
   return type(listeners) == 'number' and listeners > 0 and NOTIFIED or DONE
 end
 
--- Raises a fencing counter to the proposed time and to `least`, and renews its expiry (F1, E4, F5). Returns the value, or an error's text.
-local function count(counter, is_grant, least, proposed, first_second, retention)
-  -- A lost counter may have been a second ahead, so skip the rest of the incarnation's first second. Ignore a node clock that is far off.
-  local lead = math.min(first_second - now, 1000001)
-  local time = math.max(proposed, (math.abs(proposed - now) > 1000000 and proposed or now) + lead)
-  local left = try('PTTL', counter)
-  if failed(left) then return left.err end
-  -- INCR and INCRBY fail on a value that is not an integer, and leave it unchanged.
-  local value = is_grant and try('INCR', counter) or try('INCRBY', counter, '0')
-  if failed(value) then
-    return (value.err:find('not an integer') or value.err:find('^WRONGTYPE')) and 'FORMAT ' .. counter or value.err
-  end
-  -- Clients reject a counter that is ten years ahead. Do not renew its expiry, or their attempts would keep it alive for ever.
-  if value - time >= 315360000000000 then return value end
-  value = math.max(value, time, least)
-  if retention == 0 or left == -1 then return failed(try('SET', counter, digits(value))) or value end
-  local life = math.max(left, retention + (value - time) / 1000)
-  return failed(try('SET', counter, digits(value), 'PX', digits(life))) or value
-end
-
 -- Returns the "held" reply for a plain lock. It includes the holder's token, so that contenders can resolve a split vote (W3).
 local function held_by(key, holder, why)
   local left = try('PTTL', key)
@@ -129,7 +109,7 @@ local function join(operation, key, token, text, ...)
     group[#group + 1] = { owner = token, share = share, expires = 0 }
     group[token] = group[#group]
   end
-  local counted = operation == 'S' and DONE or count(key .. COUNTER, operation == 'A', ...)
+  local counted = operation == 'S' and DONE or count(key, operation == 'A', ...)
   if type(counted) == 'string' then return counted end
   group[token].expires = math.max(group[token].expires, millis() + ttl)
   return write_group(key, group) or other_limit and { counted, other_limit } or counted
@@ -159,7 +139,7 @@ local function acquire(operation, key, token, ttl, least, _, earliest, ...)
     if failed(set) then return set.err end
   end
   if operation == 's' then return DONE end
-  local counted = count(key .. COUNTER, operation == 'a', least, ...)
+  local counted = count(key, operation == 'a', least, ...)
   -- Undo the grant if the counter failed.
   if set and type(counted) == 'string' then try('DEL', key) end
   return counted
@@ -183,20 +163,12 @@ local function extend(_, key, token, ttl, must_wait, _, earliest)
   return failure or now < earliest and TOO_EARLY or DONE
 end
 
--- Raises the counter, and postpones its expiry by the same amount: it must not expire before the clocks are well past its value (F5).
-local function fence(_, key, token, _, to)
-  local counter, refused, group = key .. COUNTER, not_ours(key, token)
+local function fence(_, key, token, _, to, ...)
+  local refused, group = not_ours(key, token)
   if refused then return refused end
-  -- A node whose counter is missing cannot vouch for the fencing token (F3).
-  local from = tonumber(try('GET', counter))
-  if not from then return MISSING end
-  local left = to - from >= 1000 and try('PTTL', counter) or -1
-  local failure = failed(left) or left >= 0 and failed(try('PEXPIRE', counter, digits(left + (to - from) / 1000)))
-  if failure then return failure end
-  -- INCRBY runs even with 0, so that a read-only replica returns an error.
-  local raised = try('INCRBY', counter, digits(math.max(to - from, 0)))
+  local raised = raise(key, to, ...) or MISSING
   -- Other readers or permits may have raised the counter further. That is harmless, so reply with the requested value (B6).
-  return failed(raised) or group and to or raised
+  return group and type(raised) == 'number' and raised > 0 and to or raised
 end
 
 -- Like not_ours, but reports FOREIGN if the key holds a group with an entry that conflicts with this kind of holder (E7).
@@ -264,7 +236,7 @@ end
 local function wait(_, key, _, announcement) return announce(key, announcement) end
 
 local OPERATIONS = { a = acquire, s = acquire, m = acquire, e = extend, f = fence, r = release, k = keep, d = mark, t = proclaim, w = wait }
-local NUMBERS = { a = 'dddddd', s = 'ddd', m = 'dddddd', e = 'ddd', f = 'd', r = 'd', k = 'dd', d = 'ddddddd', t = 'dd', w = 'd' }
+local NUMBERS = { a = 'dddddddd', s = 'ddd', m = 'dddddddd', e = 'ddd', f = 'ddd', r = 'd', k = 'dd', d = 'ddddddd', t = 'dd', w = 'd' }
 local refusal
 
 local function execute(key, operation, token, text, first, latest, ...)

@@ -1,15 +1,16 @@
 //! Encodes a batch of requests as one call of the lock script. The top of `lock.lua` describes the format.
 
 use std::fmt::Write;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio_util::bytes::{BufMut, BytesMut};
 
 use super::announcement::{self, channel_suffix};
 use super::marks::{backup_key, backup_number};
+use super::table::{Cell, table_key};
 use super::{LOCK, Script};
-use crate::node::{Action, Fault, Fencing, Request};
+use crate::node::{Action, Encoded, Fault, Fencing, Request};
 use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
 use crate::protocol::group::Share;
 use crate::protocol::set::incarnation::Record;
@@ -61,6 +62,9 @@ impl Dialect {
 pub(crate) struct Target {
     pub(crate) prefix: Arc<str>,
     pub(crate) record_key: Arc<str>,
+    pub(crate) table_key: Arc<str>,
+    /// Whether the user may run `BITFIELD` on the table of fencing counters. If not, each lock counts in a key of its own (F7).
+    pub(crate) has_table: bool,
     pub(crate) dialect: Dialect,
     /// The prefix that the script expects in `record_key`, with the ID of the server's data. It is followed by the suffix
     /// of this database's pub/sub channels.
@@ -74,6 +78,8 @@ impl Target {
             prefix: prefix.into(),
             dialect: Dialect::Standalone,
             record_key: format!("{prefix}{RECORD_SUFFIX}").into(),
+            table_key: table_key(prefix).into(),
+            has_table: true,
             stamp: format!("{}{}", Record::stamp(record.id), channel_suffix(database)).into(),
             record,
         }
@@ -105,6 +111,8 @@ pub(crate) struct Item<'a> {
     /// The request's deadline, in microseconds of the node's clock. After it, the script neither sets nor extends the key (A9).
     pub(crate) latest: i64,
     pub(crate) guard: &'a Guard,
+    /// The request's bytes, if another node has encoded them. Only for an acquire as plain commands, and for a release.
+    pub(crate) encoded: &'a OnceLock<Encoded>,
 }
 
 impl Item<'_> {
@@ -121,9 +129,7 @@ impl Item<'_> {
     fn second_key(&self) -> String {
         let Request { key, mark_key, .. } = self.request;
         match self.request.action {
-            Action::Acquire { fencing: Some(_), .. }
-            | Action::Heal { fencing: Some(_), .. }
-            | Action::Raise { .. } => format!("{key}{COUNTER_SUFFIX}"),
+            _ if self.uses_counter() => format!("{key}{COUNTER_SUFFIX}"),
             Action::Mark { .. } => format!(
                 "{key}{}{DONE_SUFFIX}",
                 mark_key.as_ref().map_or("", |mark| &mark.infix)
@@ -131,6 +137,15 @@ impl Item<'_> {
             Action::Proclaim { .. } => format!("{key}{TERM_SUFFIX}"),
             _ => key.to_string(),
         }
+    }
+
+    fn uses_counter(&self) -> bool {
+        matches!(
+            self.request.action,
+            Action::Acquire { fencing: Some(_), .. }
+                | Action::Heal { fencing: Some(_), .. }
+                | Action::Raise { .. }
+        )
     }
 
     fn is_for_mark(&self) -> bool {
@@ -148,7 +163,7 @@ impl Item<'_> {
 
     /// Returns the earliest time at which the node may execute this request, in microseconds of its clock. A node that may
     /// have lost locks must wait (restart guard).
-    pub(super) fn earliest(&self, target: &Target) -> i64 {
+    pub(crate) fn earliest(&self, target: &Target) -> i64 {
         match self.request.action {
             Action::Acquire { guard, .. } => self.guard.locks_from(&target.record, guard),
             Action::Extend { guarded: true, .. } => {
@@ -162,7 +177,7 @@ impl Item<'_> {
 
     /// Returns the longest TTL that the client waits out after a node has lost data (guard window). `None` unless the
     /// request sets a key and is subject to that wait.
-    pub(super) fn guarded(&self) -> Option<Duration> {
+    pub(crate) fn guarded(&self) -> Option<Duration> {
         match self.request.action {
             Action::Acquire { guard, .. } => guard,
             Action::Heal { .. } => Some(Duration::ZERO),
@@ -181,7 +196,10 @@ pub(crate) fn encode<'a>(
     let keys = items.len() + 1;
     // Only a cluster needs the other keys that the script touches to be declared.
     let declaring = items.clone().filter(|_| target.dialect != Dialect::Standalone);
-    let declared = declaring.clone().count() + declaring.clone().filter(Item::is_for_mark).count();
+    let declares_table = declaring.clone().any(|item| item.uses_counter());
+    let declared = declaring.clone().count()
+        + declaring.clone().filter(Item::is_for_mark).count()
+        + usize::from(declares_table);
     // A call names one version of the node set. Use the oldest, so that an outdated request cannot pass as a current one (N2).
     let voting = items.clone().filter(|item| !item.request.is_deletion());
     let view = voting
@@ -212,6 +230,9 @@ pub(crate) fn encode<'a>(
         resp::word(item.request.key.as_bytes(), to);
     }
     resp::word(target.record_key.as_bytes(), to);
+    if declares_table {
+        resp::word(target.table_key.as_bytes(), to);
+    }
     for item in declaring {
         let second_key = item.second_key();
         resp::word(second_key.as_bytes(), to);
@@ -220,7 +241,12 @@ pub(crate) fn encode<'a>(
         }
     }
     for item in items {
-        resp::word_with(|to| pack(&item, target, to), to);
+        if matches!(item.request.action, Action::Release { keep_until: None, .. }) {
+            // Such a release has the same bytes for every node.
+            to.extend_from_slice(&item.encoded.get_or_init(|| encode_alone(&item, target)).bytes);
+        } else {
+            resp::word_with(|to| pack(&item, target, to), to);
+        }
     }
     resp::word(target.stamp.as_bytes(), to);
     if has_view {
@@ -229,6 +255,15 @@ pub(crate) fn encode<'a>(
     }
     if let Some(evictions) = evictions {
         resp::number_word(evictions, to);
+    }
+}
+
+fn encode_alone(item: &Item<'_>, target: &Target) -> Encoded {
+    let mut bytes = BytesMut::with_capacity(128);
+    resp::word_with(|to| pack(item, target, to), &mut bytes);
+    Encoded {
+        ends: [bytes.len(); 2],
+        bytes: bytes.into(),
     }
 }
 
@@ -248,17 +283,14 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             ..
         } => {
             pack_timed(item, target, &owner, b'a', ttl, above_floor, to);
-            for number in counting(fencing, target, to) {
-                resp::digits(number, to);
-                to.put_u8(0);
-            }
+            counting(fencing, request, target, to);
         }
         Action::Heal {
             ttl,
             fencing: Some((fencing, token)),
         } => {
             pack_timed(item, target, &owner, b'm', ttl, token.get().max(above_floor), to);
-            counting(fencing, target, to);
+            counting(fencing, request, target, to);
         }
         Action::Extend { ttl, .. } => pack_timed(
             item,
@@ -272,6 +304,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         Action::Raise { token } => {
             head(b'f', &owner, to);
             end_of_text(token.get(), to);
+            place_of_counter(request, target, to);
         }
         Action::Release { notice, .. } => {
             let keep = item.request.action.keeps_for();
@@ -376,12 +409,19 @@ fn numbers(numbers: impl IntoIterator<Item = u64>, to: &mut BytesMut) {
 }
 
 /// Appends the fencing counter's parameters: the client's time as its proposed minimum, a second minimum that exceeds any
-/// counter that the server may have lost, and how long the counter is kept (F5). Returns the first and the last of these.
-fn counting(fencing: Fencing, target: &Target, to: &mut BytesMut) -> [u64; 2] {
+/// counter that the server may have lost, and how long the counter is kept (F5).
+fn counting(fencing: Fencing, request: &Request, target: &Target, to: &mut BytesMut) {
     let first_second = target.record.min_fencing_counter().clamp(0, MAX_EXACT) as u64;
     let retention = fencing.retention.map_or(0, millis).min(MAX_EXACT) as u64;
     numbers([fencing.seed.get(), first_second, retention], to);
-    [fencing.seed.get(), retention]
+    place_of_counter(request, target, to);
+}
+
+/// Appends the lock's cell in the table of counters, and whether the request counts in that cell (F7).
+fn place_of_counter(request: &Request, target: &Target, to: &mut BytesMut) {
+    let cell = Cell::of(&target.prefix, &request.key);
+    let counts_in_table = request.counts_in_table && target.has_table;
+    numbers([cell.number().into(), counts_in_table.into()], to);
 }
 
 pub(crate) fn millis(ttl: Duration) -> i64 {

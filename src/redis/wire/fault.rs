@@ -12,7 +12,7 @@ use crate::node::{Fault, Unfit};
 const MAX_MESSAGE_CHARS: usize = 200;
 
 /// The ACL rules that a restricted user needs for locks, as `docs/operating/README.md` prints them.
-const REQUIRED_ACL_RULES: &str = "resetchannels ~<prefix>* &<prefix>* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr +incrby +pexpire +pttl +publish +subscribe +unsubscribe +ping +client|id +client|setname";
+const REQUIRED_ACL_RULES: &str = "resetchannels ~<prefix>* &<prefix>* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr +incrby +bitfield +pexpire +pttl +publish +subscribe +unsubscribe +ping +client|id +client|setname";
 
 /// Adapts the fault of a failed `SCAN`: a permission error asks for `+scan`, instead of the ACL rules for locks.
 pub(crate) fn of_scan(fault: Fault) -> Fault {

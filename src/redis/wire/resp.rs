@@ -112,7 +112,22 @@ pub(crate) fn head(words: usize, to: &mut BytesMut) {
 /// Appends one word of a command, as a bulk string.
 #[inline]
 pub(crate) fn word(bytes: &[u8], to: &mut BytesMut) {
-    match u8::try_from(bytes.len()) {
+    word_head(bytes.len(), to);
+    to.extend_from_slice(bytes);
+    to.extend_from_slice(b"\r\n");
+}
+
+/// Appends one word that consists of two parts.
+pub(crate) fn joined_word(first: &[u8], second: &[u8], to: &mut BytesMut) {
+    word_head(first.len() + second.len(), to);
+    to.extend_from_slice(first);
+    to.extend_from_slice(second);
+    to.extend_from_slice(b"\r\n");
+}
+
+#[inline]
+fn word_head(length: usize, to: &mut BytesMut) {
+    match u8::try_from(length) {
         // Each append has a fixed cost, so write the header of a short word in a single append.
         Ok(length @ ..10) => to.extend_from_slice(&[b'$', b'0' + length, b'\r', b'\n']),
         Ok(length @ ..100) => {
@@ -120,12 +135,10 @@ pub(crate) fn word(bytes: &[u8], to: &mut BytesMut) {
         }
         _ => {
             to.extend_from_slice(b"$");
-            digits(bytes.len() as u64, to);
+            digits(length as u64, to);
             to.extend_from_slice(b"\r\n");
         }
     }
-    to.extend_from_slice(bytes);
-    to.extend_from_slice(b"\r\n");
 }
 
 /// Appends a decimal number as one word.
@@ -163,8 +176,54 @@ pub(crate) fn digits(number: u64, to: &mut BytesMut) {
 
 /// Decodes the first reply in `bytes`. Returns it with its length; `None` if it is not complete. Fails as soon as the bytes
 /// cannot be the beginning of a reply within the limits.
+#[cfg(any(test, feature = "simulation"))]
 pub(crate) fn decode(bytes: &[u8]) -> Result<Option<(Value, usize)>, Fault> {
+    decode_reusing(bytes, &mut SpareStrings::default())
+}
+
+/// The memory of strings that were decoded and are no longer needed. A plain acquire has two strings in each node's replies.
+#[derive(Default)]
+pub(crate) struct SpareStrings(Vec<Vec<u8>>);
+
+impl SpareStrings {
+    /// Covers a full batch of acquires.
+    const MAX_COUNT: usize = 320;
+    /// Covers an owner token.
+    const CAPACITY: usize = 40;
+
+    /// Keeps the memory of a value's short strings.
+    pub(crate) fn keep(&mut self, value: Value) {
+        match value {
+            Value::Text(text) if text.capacity() == Self::CAPACITY && self.0.len() < Self::MAX_COUNT => {
+                self.0.push(text)
+            }
+            Value::List(entries) => {
+                for entry in entries {
+                    self.keep(entry);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn text(&mut self, bytes: &[u8]) -> Value {
+        if bytes.len() > Self::CAPACITY {
+            return Value::Text(bytes.to_vec());
+        }
+        let mut text = self.0.pop().unwrap_or_else(|| Vec::with_capacity(Self::CAPACITY));
+        text.clear();
+        text.extend_from_slice(bytes);
+        Value::Text(text)
+    }
+}
+
+/// Decodes the first reply in `bytes`, and takes the memory of short strings from `spare`.
+pub(crate) fn decode_reusing(
+    bytes: &[u8],
+    spare: &mut SpareStrings,
+) -> Result<Option<(Value, usize)>, Fault> {
     let mut decoder = Decoder {
+        spare,
         bytes,
         position: 0,
         entries: 0,
@@ -187,12 +246,14 @@ enum DecodeError {
 }
 
 struct Decoder<'a> {
+    spare: &'a mut SpareStrings,
     bytes: &'a [u8],
     position: usize,
     entries: usize,
 }
 
 impl<'a> Decoder<'a> {
+    #[inline(always)]
     fn value(&mut self, depth: usize) -> Result<Value, DecodeError> {
         self.entries += 1;
         if self.entries > MAX_ENTRIES {
@@ -207,7 +268,7 @@ impl<'a> Decoder<'a> {
         }
         let line = self.line()?;
         match kind {
-            b'+' => Ok(Value::Text(line.to_vec())),
+            b'+' => Ok(self.spare.text(line)),
             b'-' => Ok(Value::Error(String::from_utf8_lossy(line).into_owned())),
             b':' => Ok(Value::Integer(number(line)?)),
             b'$' => match length(line, MAX_STRING_BYTES)? {
@@ -216,16 +277,23 @@ impl<'a> Decoder<'a> {
             },
             _ if depth == MAX_DEPTH => Err(DecodeError::Invalid("lists that are nested too deep")),
             _ => match length(line, MAX_ENTRIES)? {
-                Some(length) => (0..length)
-                    .map(|_| self.value(depth + 1))
-                    .collect::<Result<_, _>>()
-                    .map(Value::List),
+                Some(length) => self.list(length, depth),
                 None => Ok(Value::Nil),
             },
         }
     }
 
+    fn list(&mut self, length: usize, depth: usize) -> Result<Value, DecodeError> {
+        // A faulty server may announce any length, so reserve no more than a batch of requests needs.
+        let mut entries = Vec::with_capacity(length.min(512));
+        for _ in 0..length {
+            entries.push(self.value(depth + 1)?);
+        }
+        Ok(Value::List(entries))
+    }
+
     /// Consumes a line, and returns it without its type byte and its CRLF.
+    #[inline(always)]
     fn line(&mut self) -> Result<&'a [u8], DecodeError> {
         let rest = &self.bytes[self.position..];
         let searched = &rest[..rest.len().min(MAX_LINE_BYTES)];
@@ -248,11 +316,22 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Invalid("a string of another length than announced"));
         }
         self.position += length + 2;
-        Ok(Value::Text(text[..length].to_vec()))
+        Ok(self.spare.text(&text[..length]))
     }
 }
 
+#[inline(always)]
 fn number(line: &[u8]) -> Result<i64, DecodeError> {
+    // Up to 18 digits cannot overflow. Checking each step would make fencing tokens the most costly part of a reply.
+    if (1..=18).contains(&line.len()) && line.iter().all(u8::is_ascii_digit) {
+        return Ok(line
+            .iter()
+            .fold(0, |number, digit| 10 * number + i64::from(digit - b'0')));
+    }
+    signed_number(line)
+}
+
+fn signed_number(line: &[u8]) -> Result<i64, DecodeError> {
     let (sign, digits) = match line {
         [b'-', digits @ ..] => (-1, digits),
         [b'+', digits @ ..] | digits => (1, digits),
@@ -270,6 +349,7 @@ fn number(line: &[u8]) -> Result<i64, DecodeError> {
 }
 
 /// Parses the length of a string or a list. `None` for -1, which encodes nil.
+#[inline(always)]
 fn length(line: &[u8], max: usize) -> Result<Option<usize>, DecodeError> {
     match number(line)? {
         -1 => Ok(None),

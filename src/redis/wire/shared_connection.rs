@@ -166,7 +166,7 @@ impl Channel for ChannelHandle {
     fn send(&self, bytes: &[u8], commands: usize) -> Result<(), Fault> {
         let mut state = self.shared.state();
         let (writer, _) = state.open.as_mut().map_err(|fault| fault.clone())?;
-        writer.next_command().extend_from_slice(bytes);
+        writer.next_commands(1).extend_from_slice(bytes);
         if state.pending.is_empty() {
             state.waiting_since = Instant::now();
         }

@@ -23,7 +23,7 @@ use tokio_util::bytes::{Buf, BytesMut};
 use tokio_util::codec::{Decoder, FramedRead};
 
 use super::fault;
-use super::resp::{self, Value};
+use super::resp::{self, SpareStrings, Value};
 use crate::node::Fault;
 use crate::protocol::timeouts::TCP_KEEPALIVE;
 
@@ -54,7 +54,11 @@ pub(crate) trait Channel: Send {
 }
 
 /// The receiving half of a connection.
-pub(crate) struct Reader(Source);
+pub(crate) struct Reader {
+    source: Source,
+    /// Replies that were read, while the rest of their call is still missing.
+    received: Vec<Value>,
+}
 
 enum Source {
     Socket(FramedRead<ReadHalf<BoxSocket>, ReplyDecoder>),
@@ -74,14 +78,15 @@ enum Sink {
     Channel(Box<dyn Channel>),
 }
 
-struct ReplyDecoder;
+#[derive(Default)]
+struct ReplyDecoder(SpareStrings);
 
 impl Decoder for ReplyDecoder {
     type Item = Value;
     type Error = ReadError;
 
     fn decode(&mut self, bytes: &mut BytesMut) -> Result<Option<Value>, ReadError> {
-        let decoded = resp::decode(bytes).map_err(ReadError)?;
+        let decoded = resp::decode_reusing(bytes, &mut self.0).map_err(ReadError)?;
         Ok(decoded.map(|(value, length)| {
             bytes.advance(length);
             value
@@ -101,7 +106,7 @@ impl From<io::Error> for ReadError {
 impl Reader {
     /// Polls for the next reply. After an `Err`, the connection is unusable.
     pub(crate) fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<Value, Fault>> {
-        let reply = match &mut self.0 {
+        let reply = match &mut self.source {
             Source::Socket(frames) => {
                 ready!(Pin::new(frames).poll_next(cx)).map(|reply| reply.map_err(|ReadError(fault)| fault))
             }
@@ -109,12 +114,36 @@ impl Reader {
         };
         Poll::Ready(reply.unwrap_or_else(|| Err(closed())))
     }
+
+    /// Reads replies until [`received`](Self::received) has `count` of them. After an `Err`, the connection is unusable.
+    pub(crate) fn poll_received(&mut self, count: usize, cx: &mut Context<'_>) -> Poll<Result<(), Fault>> {
+        while self.received.len() < count {
+            let reply = ready!(self.poll_reply(cx))?;
+            self.received.push(reply);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns the replies that `poll_received` has read.
+    pub(crate) fn received(&mut self) -> &mut Vec<Value> {
+        &mut self.received
+    }
+
+    /// Empties the list of received replies, and keeps their memory for the next ones.
+    pub(crate) fn discard_received(&mut self) {
+        if let Source::Socket(frames) = &mut self.source {
+            for reply in self.received.drain(..) {
+                frames.decoder_mut().0.keep(reply);
+            }
+        }
+        self.received.clear();
+    }
 }
 
 impl Writer {
-    /// Returns the write buffer, to which the caller must append exactly one command. The next flush sends it.
-    pub(crate) fn next_command(&mut self) -> &mut BytesMut {
-        self.unsent_commands += 1;
+    /// Returns the write buffer, to which the caller must append exactly `count` commands. The next flush sends them.
+    pub(crate) fn next_commands(&mut self, count: usize) -> &mut BytesMut {
+        self.unsent_commands += count;
         &mut self.unsent
     }
 
@@ -198,7 +227,7 @@ impl Connection {
         let socket = connect(config, peer).await.map_err(fault::as_disconnected)?;
         let (read, write) = tokio::io::split(socket);
         Ok(Connection::new(
-            Source::Socket(FramedRead::new(read, ReplyDecoder)),
+            Source::Socket(FramedRead::new(read, ReplyDecoder::default())),
             Sink::Socket(write),
         ))
     }
@@ -213,7 +242,10 @@ impl Connection {
 
     fn new(source: Source, sink: Sink) -> Connection {
         Connection {
-            reader: Reader(source),
+            reader: Reader {
+                source,
+                received: Vec::new(),
+            },
             writer: Writer {
                 sink,
                 unsent: BytesMut::new(),
@@ -265,7 +297,7 @@ impl Connection {
     pub(crate) async fn exchange(&mut self, commands: Vec<BytesMut>) -> Result<Vec<Value>, Fault> {
         let mut replies = Vec::with_capacity(commands.len());
         for command in &commands {
-            self.writer.next_command().extend_from_slice(command);
+            self.writer.next_commands(1).extend_from_slice(command);
         }
         poll_fn(|cx| {
             while replies.len() < commands.len() {

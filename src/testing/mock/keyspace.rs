@@ -140,7 +140,7 @@ impl Keyspace {
     }
 
     fn refusal(&self, name: &[u8]) -> Option<Error> {
-        let adds = matches!(name, b"SET" | b"INCR" | b"INCRBY" | b"RPUSH");
+        let adds = matches!(name, b"SET" | b"INCR" | b"INCRBY" | b"BITFIELD" | b"RPUSH");
         let writes = adds || matches!(name, b"DEL" | b"PEXPIRE" | b"PERSIST");
         match self.trouble {
             Trouble::ReadOnly if writes => {
@@ -188,6 +188,7 @@ impl Keyspace {
                 let by = integer(by.as_ref()).ok_or(NOT_AN_INTEGER)?;
                 Resp::Integer(self.add(key.as_ref(), by)?)
             }
+            (b"BITFIELD", [key, operations @ ..]) => self.bitfield(key.as_ref(), operations)?,
             (b"RPUSH", [key, _, ..]) => Resp::Integer(self.push(key.as_ref(), args.len() as i64 - 1)?),
             (b"LLEN", [key]) => match self.live(key.as_ref()).map(|entry| &entry.value) {
                 None => Resp::Integer(0),
@@ -300,6 +301,47 @@ impl Keyspace {
         let value = Data::Text(sum.to_string().into_bytes().into());
         self.put(key, value);
         Ok(sum)
+    }
+
+    /// Implements `BITFIELD` for the table of fencing counters: `GET`, `SET` and a saturating `INCRBY`, on the lower 53 bits of 8 bytes.
+    fn bitfield(&mut self, key: &[u8], operations: &[impl AsRef<[u8]>]) -> Result<Resp, Error> {
+        const LARGEST: i64 = (1 << 53) - 1;
+        let words: Vec<&[u8]> = operations.iter().map(AsRef::as_ref).collect();
+        let mut rest = words.strip_prefix(&[&b"OVERFLOW"[..], b"SAT"]).unwrap_or(&words);
+        let mut table = self.text(key)?.unwrap_or_default().to_vec();
+        let mut has_written = false;
+        let mut replies = Vec::new();
+        while let [operation, b"u53", offset, behind @ ..] = rest {
+            let offset = integer(offset).and_then(|offset| usize::try_from(offset).ok());
+            let start = offset.filter(|offset| offset % 64 == 11).ok_or(SYNTAX)? / 8 - 1;
+            let bytes = std::array::from_fn(|place| table.get(start + place).copied().unwrap_or(0));
+            let old = i64::from_be_bytes(bytes) & LARGEST;
+            rest = behind;
+            if *operation == b"GET" {
+                replies.push(Resp::Integer(old));
+                continue;
+            }
+            let number = integer(rest.split_off_first().ok_or(SYNTAX)?).ok_or(NOT_AN_INTEGER)?;
+            let (new, reply) = match *operation {
+                b"SET" => (number, old),
+                b"INCRBY" => {
+                    let sum = old.saturating_add(number).clamp(0, LARGEST);
+                    (sum, sum)
+                }
+                _ => return Err(SYNTAX),
+            };
+            table.resize(table.len().max(start + 8), 0);
+            table[start..start + 8].copy_from_slice(&new.to_be_bytes());
+            has_written = true;
+            replies.push(Resp::Integer(reply));
+        }
+        if !rest.is_empty() {
+            return Err(SYNTAX);
+        }
+        if has_written {
+            self.put(key, Data::Text(table.into()));
+        }
+        Ok(Resp::Array(replies))
     }
 
     fn push(&mut self, key: &[u8], count: i64) -> Result<i64, Error> {

@@ -42,7 +42,7 @@ use crate::client::manager::builder::{InMemory, RedlockBuilder};
 use crate::error::ConnectError;
 use crate::node::{KeyValue, LocalClient, Node, OwnerToken};
 use crate::protocol::group::Share;
-use crate::redis::scripts::exchange;
+use crate::redis::exchange;
 use crate::sys::mutex::lock;
 use node::{Descriptions, MockNode, Time};
 use server::{Keyspace, Resp};

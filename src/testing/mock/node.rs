@@ -13,7 +13,7 @@ use crate::node::{
     Admin, Announcement, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, Node,
     NodeState, Reply, Request,
 };
-use crate::redis::scripts::exchange::{self, Exchange, Incarnation};
+use crate::redis::exchange::{self, Exchange, Incarnation};
 use crate::sys::mutex::lock;
 
 /// The details by which each of a mock's clients is identified as a lock holder, by client ID.
@@ -206,7 +206,7 @@ impl Node for MockNode {
             let latest = keyspace
                 .now
                 .saturating_add(i64::try_from(budget.as_micros()).unwrap_or(i64::MAX));
-            let (mut replies, _) = server::run(keyspace, incarnation, &[Exchange { request, latest }])?;
+            let (mut replies, _) = server::serve(keyspace, incarnation, &Exchange { request, latest })?;
             replies.remove(0)
         })
     }

@@ -10,7 +10,7 @@ pub use super::keyspace::{Effects, Keyspace, Resp, Snapshot, Trouble};
 pub use super::lua::Runner;
 use crate::node::{Fault, KeyState, MarkPage};
 use crate::redis::admin::{inspection, marks};
-use crate::redis::scripts::exchange::{self, Exchange, Incarnation, Replies, Value};
+use crate::redis::exchange::{self, Exchange, Incarnation, Plain, Replies, Value};
 use crate::redis::scripts::{DELETE_MARK, INSPECT, LIST_MARKS, LOCK};
 
 thread_local! {
@@ -32,11 +32,34 @@ pub fn run(
     exchange::read(call(&LOCKING, keyspace, &keys, &args)?, incarnation, exchanges)
 }
 
+/// Executes a request as a connection has it executed: as plain commands if that is possible, and otherwise in the lock script.
+pub fn serve(
+    keyspace: &mut Keyspace,
+    incarnation: &Incarnation,
+    exchange: &Exchange,
+) -> Result<Replies, Fault> {
+    let now = keyspace.now;
+    match exchange::try_plain(incarnation, exchange, now, |command| {
+        value(keyspace.execute(&command))
+    })? {
+        Plain::Granted(reply, time) => Ok((vec![Ok(reply)], time)),
+        Plain::Script(exchanges) => {
+            let (mut replies, time) = run(keyspace, incarnation, &exchanges)?;
+            Ok((replies.split_off(exchanges.len() - 1), time))
+        }
+    }
+}
+
 /// Reads the state of locks.
 pub fn inspect(keyspace: &mut Keyspace, keys: &[Arc<str>]) -> Result<Vec<KeyState>, Fault> {
     let names: Vec<_> = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
     let now = UNIX_EPOCH + Duration::from_micros(u64::try_from(keyspace.now).unwrap_or(0));
-    inspection::states(keys, call(&INSPECTING, keyspace, &names, &[])?, now)
+    // The lock script's table follows the prefix of its record, whatever the locks' prefix is.
+    let record = exchange::record_key();
+    let prefix = record.trim_end_matches(crate::options::RECORD_SUFFIX);
+    let args = inspection::arguments(prefix, keys);
+    let args: Vec<_> = args.into_iter().map(String::into_bytes).collect();
+    inspection::states(prefix, keys, call(&INSPECTING, keyspace, &names, &args)?, now)
 }
 
 /// Lists the keys that record which scheduled jobs have run (completion marks) under the lock with this key.

@@ -100,6 +100,29 @@ async fn fail(urls: &[String], arguments: &[&str], code: i32, message: &str) {
 }
 
 #[tokio::test]
+async fn change_takes_floor_from_cells() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let urls = testbed.urls();
+    let (old, new) = urls.split_at(1);
+    let client = builder(old).connect().await.unwrap();
+    let job = client.lock("job").acquire().await.unwrap();
+    let now = job.fencing_token().unwrap().get();
+    let _ = job.release().await;
+    client.shutdown().await;
+    let ahead = now + 3_600_000_000;
+    common::cells::set(&testbed.nodes()[0], "ahead", ahead).await;
+    common::cells::set(&testbed.nodes()[0], "absurd", 2 * now).await;
+
+    let change = ["change", "--to", &new[0], "--yes"];
+    fail(old, &change, 78, "ahead of the new nodes' clocks").await;
+    succeed(old, &[&change[..], &["--force"]].concat()).await;
+    let client = builder(new).connect().await.unwrap();
+    let lease = client.lock("ahead").acquire().await.unwrap();
+    let token = lease.fencing_token().unwrap().get();
+    assert!(token > ahead && token < ahead + 1_000, "{token} after {ahead}");
+}
+
+#[tokio::test]
 async fn change_moves_tokens_and_marks_and_notifies_clients() {
     let testbed = crate::secured(6, "secret").await;
     let urls = testbed.urls();

@@ -39,6 +39,7 @@ async fn missing_rights_are_named() {
             "~quorlock:*",
             &["0 missing_rights"],
         ),
+        (&["-bitfield"], 0, "+bitfield", &["0 cannot_use_counter_table"]),
         (&["-config"], 0, "+config|get", &["0 appendfsync_unreadable"]),
         (&["-script"], 0, "+script|load", &["0 cannot_load_script"]),
         (&["-publish"], 0, "+publish", &["0 cannot_publish"]),

@@ -54,7 +54,7 @@ async fn a_period_is_done_when_the_command_has_succeeded() {
     }
     let shown = text(&finish(with(&urls, &["show", "nightly"])).await.stdout);
     assert!(
-        shown.starts_with("nightly: free, last token ") && shown.contains(", done until 20"),
+        shown.starts_with("nightly: free, shared counter ") && shown.contains(", done until 20"),
         "{shown}"
     );
     // Other periods, and runs without one, are not concerned.

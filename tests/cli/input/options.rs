@@ -237,15 +237,23 @@ async fn counter_retention_option_is_applied() {
         }
     };
     for (resource, options, bounds) in [
-        ("usual", &[][..], 86_000_000..=86_400_000),
-        ("hour", &["--counter-retention", "1h"], 3_000_000..=3_600_000),
+        ("hour", &["--counter-retention", "1h"][..], 3_000_000..=3_600_000),
         ("forever", &["--counter-retention", "forever"], -1..=-1),
     ] {
         let run = [&["run"], options, &[resource, "--", "true"]].concat();
         assert_eq!(finish(with(&testbed.urls(), &run)).await.status.code(), Some(0));
         let left = left(resource).await;
         assert!(bounds.contains(&left), "{resource}: {left}");
+        assert_eq!(common::cells::get(&testbed.nodes()[0], resource).await, 0);
     }
+    // Without the option, the token is in the cell. A key exists only briefly, if the token is ahead in the node's first second.
+    let usual = crate::support::json(&testbed.urls(), &["acquire", "usual"]).await;
+    assert_eq!(
+        usual["fencing_token"],
+        common::cells::get(&testbed.nodes()[0], "usual").await
+    );
+    let left = left("usual").await;
+    assert!(left == -2 || (0..200_000).contains(&left), "{left}");
     for command in [
         &["run", "--counter-retention", "1m", "r", "--", "true"][..],
         &["status", "--counter-retention", "1m"],

@@ -1,4 +1,4 @@
-//! A user with the rights of 0.1.
+//! A user with the rights of an earlier release.
 
 use quorlock::testbed::{Testbed, Value};
 
@@ -33,4 +33,23 @@ async fn the_rights_of_0_1_are_enough() {
 
     let doctor = json(&urls, &["doctor"]).await;
     assert_eq!(doctor["errors"], 0, "{doctor}");
+}
+
+#[tokio::test]
+async fn the_rights_of_0_2_1_count_in_keys() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let node = &testbed.nodes()[0];
+    let user = format!("ACL SETUSER locker on >pw resetchannels {RIGHTS} -pubsub|numsub +client|setname");
+    tell(node, &Vec::from_iter(user.split(' '))).await;
+    let urls = [format!("redis://locker:pw@{}", node.addr())];
+
+    let token = json(&urls, &["acquire", "job"]).await["fencing_token"].clone();
+    assert_eq!(super::value(node, "quorlock:job#fence").await, token.to_string());
+    let left = tell(node, &["PTTL", "quorlock:job#fence"]).await;
+    assert!(matches!(left, Value::Int(86_000_000..=86_400_000)), "{left:?}");
+    assert_eq!(json(&urls, &["show", "job"]).await["fencing_token"], token);
+
+    let doctor = json(&urls, &["doctor"]).await;
+    assert_eq!(doctor["errors"], 0, "{doctor}");
+    assert!(doctor.to_string().contains("give the user +bitfield"), "{doctor}");
 }

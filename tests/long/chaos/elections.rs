@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
 
-use crate::chaos::history::{Journal, Won, now, resources, seen};
+use crate::chaos::history::{Journal, Won, lock_name, now, resources, seen};
 use crate::chaos::task::Task;
 use crate::chaos::worker::{TTL, WINDOW, name_of};
 use common::PATIENCE;
@@ -17,7 +17,7 @@ use common::PATIENCE;
 pub(crate) async fn campaign(task: Task, redlock: Redlock, journal: Journal, over: CancellationToken) {
     loop {
         let resource = fastrand::i32(0..resources(true));
-        let (election, began) = (redlock.election(format!("job{resource}")), journal.begin().await);
+        let (election, began) = (redlock.election(lock_name(resource)), journal.begin().await);
         let Some(leadership) = over.run_until_cancelled(election.campaign()).await else {
             return;
         };
@@ -57,7 +57,7 @@ impl Observers {
         let builder = Redlock::builder().urls(urls).ttl(TTL).guard_window(WINDOW);
         let redlock = builder.connect_timeout(PATIENCE).connect().await.unwrap();
         let observe = |resource| {
-            let mut states = redlock.election(format!("job{resource}")).observe().unwrap();
+            let mut states = redlock.election(lock_name(resource)).observe().unwrap();
             async move {
                 let mut terms = Vec::new();
                 while states.changed().await.is_ok() {

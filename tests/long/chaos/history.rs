@@ -1,5 +1,7 @@
 //! The history of a trial, in a database.
 
+use std::sync::LazyLock;
+
 use quorlock::node::Reply;
 use quorlock::{DetachedLease, LeaseHandle};
 use rustix::time::{ClockId, clock_gettime};
@@ -8,6 +10,20 @@ use tokio_postgres::{Client, Statement};
 /// How many locks there are to compete for: more where each is held for a moment only.
 pub(crate) fn resources(guarded: bool) -> i32 {
     if guarded { 8 } else { 16 }
+}
+
+/// Returns the name of the lock with this number. All these locks share one cell of the table of fencing counters.
+pub(crate) fn lock_name(number: impl TryInto<usize, Error: std::fmt::Debug>) -> &'static str {
+    static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
+        let stems = (0..resources(false)).map(|number| format!("job{number}"));
+        stems.map(|stem| common::cells::neighbour("job", &stem)).collect()
+    });
+    &NAMES[number.try_into().unwrap()]
+}
+
+/// Returns the number of the lock with this name. `None` for any other name.
+pub(crate) fn lock_number(name: &str) -> Option<i32> {
+    (0..resources(false)).find(|number| lock_name(*number) == name)
 }
 
 /// `moment` orders events of different processes: a number that is drawn later is larger. Times are those of [`now`].

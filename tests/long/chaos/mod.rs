@@ -41,7 +41,7 @@ use common::postgres::Database;
 use common::server::tampered;
 use faults::fault::{FaultModel, STEP};
 use faults::injector::Injector;
-use history::{TABLES, now, resources};
+use history::{TABLES, lock_number, now, resources};
 use report::{Leftovers, Report};
 use task::{Task, Workload};
 use worker::TTL;
@@ -269,9 +269,9 @@ async fn locks(testbed: &Testbed) -> BTreeSet<i32> {
     for node in testbed.nodes() {
         let list = "return table.concat(redis.call('KEYS', 'quorlock:job*'), ' ')";
         let keys = faults::node_faults::ask(node, &["EVAL", list, "0"]).await;
-        // A counter's name has no number at the end.
+        // The pattern also matches counter keys, which have no number.
         let names = keys.as_str().unwrap().split(' ');
-        locks.extend(names.filter_map(|name| name.strip_prefix("quorlock:job")?.parse::<i32>().ok()));
+        locks.extend(names.filter_map(|name| lock_number(name.strip_prefix("quorlock:")?)));
     }
     locks
 }

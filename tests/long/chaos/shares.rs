@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::faults::fault::FaultModel;
 use super::faults::injector::Injector;
-use super::history::{Journal, TABLES, Won, seen};
+use super::history::{Journal, TABLES, Won, lock_name, seen};
 use super::overlaps::overlaps_by;
 use super::report::{count, spans};
 use super::task::{Task, Workload};
@@ -34,9 +34,9 @@ pub(crate) async fn compete(task: Task, redlock: Redlock, journal: Journal, over
     while !over.is_cancelled() {
         let (name, renewed) = (fastrand::i32(0..NAMES), fastrand::bool());
         let request = match (name % 2, fastrand::u8(..4)) {
-            (1, _) => redlock.semaphore(format!("job{name}"), PERMITS),
-            (_, 0) => redlock.lock(format!("job{name}")),
-            _ => redlock.lock(format!("job{name}")).shared(),
+            (1, _) => redlock.semaphore(lock_name(name), PERMITS),
+            (_, 0) => redlock.lock(lock_name(name)),
+            _ => redlock.lock(lock_name(name)).shared(),
         };
         let (request, began) = (request.watchdog(renewed), journal.begin().await);
         let outcome = match fastrand::bool() {

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use tokio_postgres::NoTls;
 use tokio_util::sync::CancellationToken;
 
-use crate::chaos::history::{Journal, Won, now, resources, seen};
+use crate::chaos::history::{Journal, Won, lock_name, now, resources, seen};
 use crate::chaos::task::{Task, Workload};
 use crate::chaos::workers::INTRUDERS;
 use crate::chaos::{elections, shares, transfers};
@@ -132,7 +132,7 @@ async fn compete(task: Task, redlock: Redlock, journal: Journal, over: Cancellat
         let resource = fastrand::i32(0..resources(task.guarded));
         let renewed = task.guarded && fastrand::bool();
         let began = journal.begin().await;
-        let request = redlock.lock(format!("job{resource}")).watchdog(renewed);
+        let request = redlock.lock(lock_name(resource)).watchdog(renewed);
         let outcome = if !task.guarded || fastrand::bool() {
             request.try_acquire().await
         } else {

@@ -1,11 +1,12 @@
 //! Checks the rules of fencing (F) exhaustively in small worlds, and that weaker rules fail.
 //!
 //! The clients of the model decide with `src/protocol/fencing.rs` itself. `attempt.rs` has a client's decisions, `world.rs` the
-//! possible steps, `check.rs` the properties.
+//! possible steps, `check.rs` the properties. `table/` is a second model, of counters that several names and releases share.
 
 mod attempt;
 mod check;
 mod set;
+mod table;
 mod trace;
 mod world;
 

@@ -102,13 +102,10 @@ fn tokens_stay_ordered_with_concurrent_sharers() {
 fn weaker_rules_for_tokens_fail() {
     use tokens::Rule::{AnyGrantCounts, Complete, NoCertification};
     let without_entry = (
-        "if refused then return refused end\n  -- Without the counter",
-        "-- Without the counter",
+        "if refused then return refused end\n  local raised",
+        "local raised",
     );
-    let uncounted = (
-        "count(key .. COUNTER, operation == 'A', ...)",
-        "count(key .. COUNTER, false, ...)",
-    );
+    let uncounted = ("count(key, operation == 'A', ...)", "count(key, false, ...)");
     for (shares, edit, rule) in [
         (["r", WRITER], None, NoCertification),
         (["0/2", "0/2"], None, AnyGrantCounts),

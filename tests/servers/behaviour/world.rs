@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorlock::mock::Mock;
 use quorlock::node::NodeState;
+use quorlock::simulation::lock_script::cell_of;
 use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{FencingToken, Lease, LockRequest, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
 use redis::FromRedisValue;
@@ -360,8 +361,25 @@ impl World {
             .unwrap()
     }
 
+    /// Runs one operation of `BITFIELD` on the resource's cell, and returns the cell's value before.
+    async fn on_cell(&self, url: &str, resource: &str, operation: &str, rest: &[&str]) -> u64 {
+        let table = format!("quorlock:{}#counters:1#views", self.tag(url, resource));
+        let offset = cell_of(&format!("quorlock:{resource}")).1.to_string();
+        let words = [&["BITFIELD", &table, operation, "u53", &offset], rest].concat();
+        let (cell,): (u64,) = ask(url, &Vec::from_iter(words.into_iter().map(str::as_bytes)))
+            .await
+            .unwrap();
+        cell
+    }
+
+    /// Returns the larger of the resource's cell and its counter key on each live node.
     pub(crate) async fn counters(&self, resource: &str) -> Vec<Option<u64>> {
-        self.tell("GET", &format!("{resource}#fence"), &[]).await
+        let mut counters: Vec<Option<u64>> = self.tell("GET", &format!("{resource}#fence"), &[]).await;
+        for (url, counter) in self.live().iter().zip(&mut counters) {
+            let cell = self.on_cell(url, resource, "GET", &[]).await;
+            *counter = (*counter).max((cell > 0).then_some(cell));
+        }
+        counters
     }
 
     /// Deletes the counter on live nodes whose bit is set in `losers`.
@@ -370,6 +388,7 @@ impl World {
             let key = self.key(url, &format!("{resource}#fence"));
             if losers >> number & 1 == 1 {
                 let _: i64 = ask(url, &[b"DEL", key.as_bytes()]).await.unwrap();
+                self.on_cell(url, resource, "SET", &["0"]).await;
             }
         }
     }

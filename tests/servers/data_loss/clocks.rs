@@ -96,8 +96,7 @@ async fn one_wrong_clock_affects_neither_tokens_nor_rounds() {
             );
             for node in nodes() {
                 eventually("the node's counter is the token", async || {
-                    let counter = tell(node, &["GET", "quorlock:job#fence"]).await;
-                    counter.as_str() == Some(&token.to_string())
+                    common::cells::get(node, "job").await == token.get()
                 })
                 .await;
             }

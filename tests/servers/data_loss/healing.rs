@@ -12,8 +12,7 @@ use common::{acquire_on_all, eventually};
 async fn counters(testbed: &Testbed) -> Vec<u64> {
     let mut counters = Vec::new();
     for node in testbed.nodes() {
-        let counter = node.command(&["GET", "quorlock:job#fence"]).await.unwrap();
-        counters.push(counter.as_str().map_or(0, |text| text.parse().unwrap()));
+        counters.push(common::cells::get(node, "job").await);
     }
     counters
 }

@@ -139,8 +139,9 @@ async fn patient(testbed: &Testbed) -> Redlock {
 }
 
 async fn counter(node: &TestNode) -> u64 {
-    let counter = node.command(&["GET", "quorlock:job#fence"]).await.unwrap();
-    counter.as_str().unwrap().parse().unwrap()
+    let counter = common::cells::get(node, "job").await;
+    assert_ne!(counter, 0, "there is no counter");
+    counter
 }
 
 /// Waits until all nodes have the lease's key. A node misses the acquire if the client's last heartbeat there was too old.

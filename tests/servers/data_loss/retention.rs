@@ -52,8 +52,9 @@ async fn counter_raised_by_an_hour_lives_an_hour_longer() {
     let testbed = masters(2).await;
     let redlock = unguarded(&testbed).await;
     grant(&redlock.lock("job")).await;
-    let ahead = ["INCRBY", "quorlock:job#fence", &format!("{HOUR_MS}000")];
-    testbed.nodes()[0].command(&ahead).await.unwrap();
+    let first = &testbed.nodes()[0];
+    let ahead = common::cells::get(first, "job").await + 1_000 * HOUR_MS as u64;
+    common::cells::set(first, "job", ahead).await;
     grant(&redlock.lock("job")).await;
     let left = testbed.nodes()[1].command(&["PTTL", "quorlock:job#fence"]).await;
     let hours = (left.unwrap().as_int().unwrap() + HOUR_MS / 2) / HOUR_MS;

@@ -25,6 +25,7 @@ async fn hung_connection_is_replaced_without_late_effects() {
     let lock = || {
         redlock
             .lock("hung")
+            .counter_retention(crate::transport::SCRIPTED)
             .ttl(Duration::from_secs(60))
             .node_budget(Duration::from_millis(50))
     };

@@ -35,11 +35,20 @@ pub(crate) async fn testbed(nodes: usize, proxies: bool) -> Testbed {
     testbed
 }
 
-/// Returns how many names were granted with a token: each has left a counter.
+/// Returns how many names were granted with a token, if no two of them share a cell: each has left a counter.
 pub(crate) async fn grants(node: &TestNode) -> u64 {
-    let counters = common::tell(node, &["KEYS", "*#fence"]).await;
-    counters.as_array().unwrap().len() as u64
+    let count = "local cells, count = redis.call('GET', KEYS[1]) or '', 0 \
+        for at = 1, #cells, 8 do if cells:sub(at, at + 7):find('[^%z]') then count = count + 1 end end return count";
+    let count = common::tell(node, &["EVAL", count, "1", common::cells::TABLE]).await;
+    let counter_keys = common::tell(node, &["KEYS", "*#fence"]).await;
+    u64::max(
+        count.as_int().unwrap() as u64,
+        counter_keys.as_array().unwrap().len() as u64,
+    )
 }
+
+/// A retention with which acquires go through the script, which rejects late requests (A9).
+pub(crate) const SCRIPTED: std::time::Duration = std::time::Duration::MAX;
 
 pub(crate) fn is_up(redlock: &Redlock, number: usize) -> bool {
     matches!(redlock.nodes()[number].state, NodeState::Up { .. })

@@ -12,7 +12,7 @@ use quorlock::testbed::{TestNode, Testbed, Value};
 use quorlock::{AcquireError, NodeVote, ReleaseOutcome};
 use tokio::task::JoinSet;
 
-use crate::transport::{PATIENCE, connect, eventually, grants, is_up, keys, only_fault, testbed};
+use crate::transport::{PATIENCE, SCRIPTED, connect, eventually, grants, is_up, keys, only_fault, testbed};
 use common::set_up;
 
 /// The bytes wait in the stopped server's receive buffer (A9).
@@ -25,6 +25,7 @@ async fn stale_request_is_rejected_by_resumed_server() {
     node.stop().unwrap();
     let request = redlock
         .lock("late")
+        .counter_retention(SCRIPTED)
         .ttl(Duration::from_secs(60))
         .node_budget(Duration::from_millis(100));
     let error = request.try_acquire().await.unwrap_err();
@@ -37,6 +38,23 @@ async fn stale_request_is_rejected_by_resumed_server() {
         "the request never arrived, so this test shows nothing"
     );
     assert_eq!(grants(node).await, 0, "the old acquire took effect");
+    assert_eq!(keys(node).await, 0);
+}
+
+/// A plain `SET` has no deadline, so its deletion must wait behind it (A12).
+#[tokio::test]
+async fn deletion_follows_plain_acquire_on_abandoned_connection() {
+    let testbed = testbed(1, false).await;
+    let node = &testbed.nodes()[0];
+    let redlock = connect(&testbed).await;
+    // The script serves a node's first second (F5).
+    tokio::time::sleep(Duration::from_millis(1_100)).await;
+    node.stop().unwrap();
+    let lock = redlock.lock("late").ttl(Duration::from_secs(600));
+    let error = lock.node_budget(PATIENCE).try_acquire().await.unwrap_err();
+    assert!(!matches!(only_fault(&error), Fault::Timeout { .. }), "{error}");
+    node.resume().unwrap();
+    eventually("the acquire was executed", async || grants(node).await == 1).await;
     assert_eq!(keys(node).await, 0);
 }
 
@@ -95,7 +113,14 @@ async fn log_every_command(node: &TestNode) {
 
 /// Returns how many acquires the server's slow log has.
 async fn asked_for(node: &TestNode) -> usize {
-    logged(node, b"as").await
+    let log = node.command(&["SLOWLOG", "GET", "-1"]).await.unwrap();
+    let is_plain = |entry: &&Value| {
+        let fields = entry.as_array().unwrap();
+        let command = fields[3].as_array().unwrap();
+        // Commands inside a script have no client's name.
+        command[0].as_str() == Some("SET") && command.len() == 6 && fields[5].as_str() != Some("")
+    };
+    log.as_array().unwrap().iter().filter(is_plain).count() + logged(node, b"as").await
 }
 
 /// Returns how many requests with one of these letters the server's slow log has.
@@ -147,7 +172,10 @@ async fn request_delayed_past_timeout_is_rejected() {
         let proxy = testbed.nodes()[0].proxy().unwrap();
         let redlock = connect(&testbed).await;
         proxy.blackhole_to_server();
-        let lock = redlock.lock("slow").ttl(Duration::from_secs(60));
+        let lock = redlock
+            .lock("slow")
+            .counter_retention(SCRIPTED)
+            .ttl(Duration::from_secs(60));
         let lock = lock.node_budget(Duration::from_millis(100));
         let error = lock.try_acquire().await.unwrap_err();
         assert!(matches!(only_fault(&error), Fault::Timeout { .. }), "{error}");
@@ -269,7 +297,10 @@ async fn a_resent_acquire_is_not_sent_after_its_deletion() {
     let node = &testbed.nodes()[0];
     let redlock = connect(&testbed).await;
     let attempt = |name| {
-        let lock = redlock.lock(name).ttl(Duration::from_secs(600));
+        let lock = redlock
+            .lock(name)
+            .counter_retention(SCRIPTED)
+            .ttl(Duration::from_secs(600));
         // The clean-up lasts for as long as the budget.
         Box::pin(lock.node_budget(Duration::from_secs(4)).try_acquire())
     };
@@ -305,10 +336,8 @@ async fn a_second_round_survives_scripts_being_flushed() {
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
         // One node is a minute ahead of the others from here on, and all forget.
         let ahead = &testbed.nodes()[round % 3];
-        ahead
-            .command(&["INCRBY", "quorlock:job#fence", "60000000"])
-            .await
-            .unwrap();
+        let cell = common::cells::get(ahead, "job").await;
+        common::cells::set(ahead, "job", cell + 60_000_000).await;
         for node in testbed.nodes() {
             node.command(&["SCRIPT", "FLUSH"]).await.unwrap();
         }

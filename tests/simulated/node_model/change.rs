@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorlock::DoneMark;
 use quorlock::change::AgreedView;
-use quorlock::simulation::lock_script::{installed_view, record_key};
+use quorlock::simulation::lock_script::{cell_of, installed_view, record_key};
 use quorlock::simulation::{Agreement, Export, Fault, IncarnationId, StoredMark, Swap};
 
 use super::{Keyspace, Resp};
@@ -67,9 +67,18 @@ fn registered_for(keyspace: &mut Keyspace) -> Duration {
     Duration::from_millis(locks.iter().map(left).max().unwrap_or(0))
 }
 
-/// Returns one page of an export: one fencing counter, and in the first page also all completion marks.
-pub(crate) fn export(keyspace: &Keyspace, incarnation: IncarnationId, from: u64) -> Result<Export, Fault> {
+/// Returns one page of an export: one counter key, and in the first page also the table of counters and all completion marks.
+pub(crate) fn export(
+    keyspace: &mut Keyspace,
+    incarnation: IncarnationId,
+    from: u64,
+) -> Result<Export, Fault> {
     check(keyspace, incarnation)?;
+    let cells = if from == 0 {
+        used_cells(keyspace)
+    } else {
+        Vec::new()
+    };
     // As with SCAN, a key's cursor position does not depend on other keys.
     let place = |key: &str| {
         key.bytes()
@@ -79,11 +88,22 @@ pub(crate) fn export(keyspace: &Keyspace, incarnation: IncarnationId, from: u64)
         .strings()
         .filter(|(key, _)| key.ends_with("#fence") && place(key) >= from);
     let first = counters.min_by_key(|(key, _)| place(key));
+    let counter = first.map(|(_, counter)| counter.parse().unwrap());
     Ok(Export {
-        counters: Vec::from_iter(first.map(|(_, counter)| counter.parse().unwrap())),
+        counters: cells.into_iter().chain(counter).collect(),
         marks: if from == 0 { marks(keyspace) } else { Vec::new() },
         next: first.map(|(key, _)| place(key) + 1),
     })
+}
+
+fn used_cells(keyspace: &mut Keyspace) -> Vec<u64> {
+    let Resp::Bulk(table) = keyspace.execute(&["GET", &cell_of("").0]) else {
+        return Vec::new();
+    };
+    let cells = table
+        .chunks_exact(8)
+        .map(|cell| u64::from_be_bytes(cell.try_into().unwrap()));
+    cells.filter(|cell| *cell > 0).collect()
 }
 
 pub(crate) fn marks(keyspace: &Keyspace) -> Vec<StoredMark> {

@@ -3,7 +3,7 @@
 
 pub(crate) mod change;
 
-pub(crate) use quorlock::mock::server::{Keyspace, Resp, Runner, Snapshot, Trouble, run};
+pub(crate) use quorlock::mock::server::{Keyspace, Resp, Runner, Snapshot, Trouble, run, serve};
 use quorlock::simulation::OwnerToken;
 
 /// Returns the owner in the value of a lock's key. For a shared lock or a semaphore, returns the owners whose entries have not

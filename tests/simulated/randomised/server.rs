@@ -240,7 +240,7 @@ impl Server {
             request: call.request.clone(),
             latest: call.latest,
         };
-        let (answer, time) = match node_model::run(keyspace, &call.incarnation, &[exchange]) {
+        let (answer, time) = match node_model::serve(keyspace, &call.incarnation, &exchange) {
             Ok((mut replies, time)) => (replies.remove(0), time),
             Err(fault) => (Err(fault), None),
         };

@@ -105,8 +105,8 @@ pub(crate) struct Break {
     /// Delete the keys at once. The next holder may then start before the present one has stopped
     #[arg(long, conflicts_with = "counter")]
     pub(crate) now: bool,
-    /// Delete the lock's counters of fencing tokens that are ten years or more ahead of the nodes' clocks. No client takes a token from
-    /// such a counter, so it blocks the lock. The lock's keys and other counters stay
+    /// Reset the lock's counters of fencing tokens that are ten years or more ahead of the nodes' clocks. No client takes a token from
+    /// such a counter, so it blocks the lock, and all names that share the counter. The lock's keys and other counters stay
     #[arg(long, conflicts_with = "owner")]
     pub(crate) counter: bool,
     /// Delete this mark of --once-per or --once-for, as `quorlock show --marks` names it, so that its job can run again. The lock's

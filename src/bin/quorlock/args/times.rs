@@ -26,8 +26,9 @@ pub(crate) struct LockTimes {
     /// Take locks on nodes that evict keys, although an evicted lock can have two holders
     #[arg(long, env = "QUORLOCK_ACCEPT_EVICTION")]
     pub(crate) accept_eviction: bool,
-    /// How long the nodes keep the counter of the fencing tokens after the last grant: a duration, or "forever". The minimum is ten
-    /// TTLs, or 5s if that is more [default: 24h, or ten TTLs if that is more]
+    /// Count the fencing tokens in a key for each name, as 0.2.1 does, and keep that key for this long after the last grant: a duration,
+    /// or "forever". The minimum is ten TTLs, or 5s if that is more. Without this option, names share a table of counters, which is
+    /// faster. A user without the right +bitfield always counts in keys [default: 24h, or ten TTLs if that is more]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_COUNTER_RETENTION", value_parser = parse_retention)]
     pub(crate) counter_retention: Option<Duration>,
 }

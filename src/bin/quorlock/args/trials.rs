@@ -16,9 +16,9 @@ use crate::exit;
 /// Measures the round trip to each node; then acquires and releases, by one task and by many at once; then how one lock is handed
 /// over among tasks of this process. Takes about half a minute.
 ///
-/// Acquires real locks, with names of its own (bench:RANDOM:*, behind the prefix), and releases them. Their counters expire
-/// within minutes. Creates a node's record if there is none; touches no other key and no setting. The nodes are busy meanwhile:
-/// with --tasks 1, as busy as one client makes them.
+/// Acquires real locks, with names of its own (bench:RANDOM:*, behind the prefix), and releases them. Their fencing tokens come
+/// from the nodes' table of counters; without the right +bitfield, each name leaves a counter key for a day. Creates a node's record
+/// if there is none; touches no other key and no setting. The nodes are busy meanwhile: with --tasks 1, as busy as one client makes them.
 ///
 /// Ctrl-C ends the measurement early, and shows the results so far.
 #[derive(Debug, Args)]

@@ -71,12 +71,7 @@ pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
         let _ = write!(line, ", {end}, on {} of {} nodes", lock.keys(), lock.nodes.len());
     }
     if let Some(counter) = lock.counter() {
-        let last = if lock.status == LockStatus::Held && lock.sharers.is_empty() {
-            ""
-        } else {
-            "last "
-        };
-        let _ = write!(line, ", {last}token {counter}");
+        let _ = write!(line, ", {} {counter}", counter_label(lock));
     }
     let has_marks = lock.done_until().is_some() || !done.is_empty();
     if let Some(fault) = lock.unknown_format() {
@@ -91,6 +86,29 @@ pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
         let _ = write!(line, ", done for {period}");
     }
     line
+}
+
+/// Says what the lock's counter is known to be. A shared counter is only a bound: other names raise it, too.
+fn counter_label(lock: &Inspection) -> &'static str {
+    let is_held = lock.status == LockStatus::Held;
+    match (is_counter_shared(lock), is_held) {
+        (true, true) => "token at most",
+        (true, false) => "shared counter",
+        (false, true) if lock.sharers.is_empty() => "token",
+        (false, _) => "last token",
+    }
+}
+
+/// Returns whether the lock's counter comes from a cell that other names share, rather than from the lock's own counter key.
+fn is_counter_shared(lock: &Inspection) -> bool {
+    let Some(value) = lock.counter() else {
+        return false;
+    };
+    let mut counters = lock
+        .nodes
+        .iter()
+        .filter_map(|node| node.key.as_ref().ok()?.counter);
+    counters.any(|counter| counter.is_shared && counter.value == Some(value))
 }
 
 /// Summarises the holders of a shared lock or semaphore: `3 readers`, or `2 holders of 8 permits`.
@@ -188,7 +206,7 @@ pub(crate) fn lock_document(lock: &Inspection) -> Value {
     json!({
         "resource": &*lock.resource, "status": status, "holder": lock.holder.as_ref().map(document),
         "owner": lock.owner().map(|owner| owner.value()), "keys": lock.keys(),
-        "remaining_ms": lock.remaining().map(millis), "fencing_token": lock.counter(),
+        "remaining_ms": lock.remaining().map(millis), "fencing_token": lock.counter(), "is_counter_shared": is_counter_shared(lock),
         "done_until": lock.done_until().map(time), "unknown_format": lock.unknown_format().map(|fault| fault.to_string()),
         "sharers": lock.sharers.iter().map(sharer_document).collect::<Vec<_>>(),
         "nodes": lock.nodes.iter().map(node_document).collect::<Vec<_>>(),

@@ -327,7 +327,8 @@ impl RedlockBuilder {
         self
     }
 
-    /// Sets the default [`counter_retention`](crate::LockRequest::counter_retention), instead of 24 hours or ten TTLs.
+    /// Sets the default [`counter_retention`](crate::LockRequest::counter_retention), which gives each resource a counter key of its
+    /// own instead of a place in the shared table of counters.
     pub fn counter_retention(mut self, retention: Duration) -> Self {
         self.defaults.retention = Some(retention);
         self

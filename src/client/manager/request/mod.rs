@@ -17,7 +17,7 @@ use super::inner::Inner;
 use super::partitions::Partition;
 use crate::lock::acquire::Acquire;
 use crate::lock::acquire::reentry::ScopeLeases;
-use crate::lock::waiting::Retry;
+use crate::lock::waiting::{QueueId, Retry};
 use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
 
 /// A request for the lock of [`One`] resource, or for those of [`Several`]. Its settings override the manager's.
@@ -162,11 +162,14 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Sets how long each node keeps a resource's fencing counter after its last grant. Default 24 hours, or ten TTLs
-    /// if that is longer; at least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it forever: one small key for each
-    /// resource that was ever locked.
+    /// Gives the resource a fencing counter in a key of its own, and sets how long each node keeps that key after its last grant: at
+    /// least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it forever: one small key for each resource that was ever locked.
     ///
-    /// After a counter has expired, the next token comes from the nodes' clocks. Tokens then rise only if those clocks agree to within
+    /// By default, resources share a table of counters that never expires, which is faster and leaves no key behind. Set a retention if
+    /// clients of 0.2.1 or earlier lock the same resource, and the order of tokens must not depend on clocks. A Redis user without the
+    /// right `+bitfield` always counts in keys, by default for 24 hours, or ten TTLs if that is longer.
+    ///
+    /// After a counter key has expired, the next token comes from the nodes' clocks. Tokens then rise only if those clocks agree to within
     /// this time.
     pub fn counter_retention(mut self, retention: Duration) -> Self {
         self.options.retention = Some(retention);
@@ -220,6 +223,7 @@ impl<R> LockRequest<R> {
             queues: partition.queues.clone(),
             clients: partition.clients.clone(),
             resource: resource.clone(),
+            queue_id: QueueId::new(&key, &settings),
             key,
             settings,
             retry: Retry::new(self.options.wait, self.options.backoff, settings.ttl),

@@ -3,8 +3,10 @@
 //! A release sends one deletion to every node and waits for a quorum. Whatever is not confirmed by then goes to the clean-up tasks,
 //! which retry. A dropped claim skips the first step and hands all its keys to the clean-up tasks.
 
+use std::future::ready;
 use std::sync::Arc;
 
+use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use super::keys::Keys;
@@ -12,9 +14,9 @@ use crate::error::ReleaseOutcome;
 use crate::lock::keys::cleanup::deletion_answer;
 use crate::lock::keys::observer::{FreedLatch, ReleaseObserver};
 use crate::lock::keys::pending_delete::{DeleteHorizon, PendingDelete};
-use crate::lock::round::Round;
+use crate::lock::round::{Round, common_broadcast};
 use crate::node::votes::Votes;
-use crate::node::{Action, ReleaseKind, ReleaseNotice, Reply, Request};
+use crate::node::{Action, Answer, ReleaseKind, ReleaseNotice, Reply, Request};
 use crate::protocol::quorum::{HoldVerdict, quorum};
 
 pub(super) const FREE: ReleaseNotice = ReleaseNotice {
@@ -42,45 +44,57 @@ pub(crate) struct ReleaseResult {
 
 /// The deletion of the keys that one attempt or lease has set. Dropping it hands the keys that are not confirmed as deleted to the
 /// clean-up tasks, which makes [`release`](Self::release) cancel safe.
-pub(super) struct Deletion<'a> {
-    keys: &'a Keys,
+pub(super) struct Deletion {
+    order: Arc<DeletionOrder>,
     possible_keys: Vec<PossibleKey>,
+    /// The requests of `release` and their replies, once they are sent.
+    round: Option<Round>,
+}
+
+/// What to delete on each node, and whom to notify.
+struct DeletionOrder {
+    keys: Keys,
     /// The pub/sub message that a node publishes when it deletes the key.
     notice: Option<ReleaseNotice>,
     /// Until when the lock must stay held even if it is released (minimum hold). Before that time, a node only shortens the key's
     /// expiry (L4).
     keep_until: Option<Instant>,
-    observer: Option<&'a Arc<dyn ReleaseObserver>>,
-    /// The requests of `release` and their replies, once they are sent.
-    round: Option<Round>,
+    observer: Option<Arc<dyn ReleaseObserver>>,
 }
 
-impl<'a> Deletion<'a> {
+impl Deletion {
     pub(super) fn new(
-        keys: &'a Keys,
+        keys: &Keys,
         possible_keys: Vec<PossibleKey>,
         notice: Option<ReleaseNotice>,
         keep_until: Option<Instant>,
-        observer: Option<&'a Arc<dyn ReleaseObserver>>,
+        observer: Option<Arc<dyn ReleaseObserver>>,
     ) -> Self {
         debug_assert!(possible_keys.iter().all(|key| key.node < keys.nodes.len()));
         Deletion {
-            keys,
+            order: Arc::new(DeletionOrder {
+                keys: keys.clone(),
+                notice,
+                keep_until,
+                observer,
+            }),
             possible_keys,
-            notice,
-            keep_until,
-            observer,
             round: None,
         }
     }
 
     /// Sends the deletion to all nodes, and waits until the replies decide the outcome (L1).
     pub(super) async fn release(&mut self) -> ReleaseResult {
-        let keys = self.keys;
-        let round = Round::start(&keys.nodes, &self.request(), keys.release_timeout, &keys.context);
+        let keys = &self.order.keys;
+        let round = Round::start(
+            &keys.nodes,
+            &self.order.request(),
+            keys.release_timeout,
+            &keys.context,
+        );
         let round = self.round.insert(round);
         // Every connection has the deletion queued, so the next waiter's acquire is executed after it.
-        if let Some(observer) = self.observer {
+        if let Some(observer) = &self.order.observer {
             observer.freed();
         }
         // Only current members of the node set count: a node that is joining the node set may never have had the key.
@@ -100,57 +114,109 @@ impl<'a> Deletion<'a> {
         drop(self);
     }
 
-    /// After a release: passes to the background clean-up each key whose deletion has no final reply yet.
+    /// After a release: passes to the background clean-up each key whose deletion has no final reply.
+    ///
+    /// Most releases return before the slowest nodes have replied. To spare the clean-up tasks, those keys are judged once the replies
+    /// have arrived, or one of the nodes has failed.
     fn clean_up_unconfirmed(&self, mut round: Round) {
-        let mut in_flight = round.take_outstanding();
-        for &PossibleKey { node, horizon } in &self.possible_keys {
-            if let Some(Ok(reply)) = round.answer(node).cloned().map(deletion_answer) {
-                if let (Some(observer), Reply::Released { notified: true }) = (self.observer, reply) {
-                    observer.notified();
-                }
-                if horizon.is_final(&reply, &*self.keys.nodes[node], round.started) {
-                    continue;
-                }
+        let (order, sent) = (&self.order, round.started);
+        let mut outstanding = round.take_outstanding();
+        let broadcast = common_broadcast(&outstanding);
+        let mut unanswered = Vec::with_capacity(outstanding.len());
+        for &key in &self.possible_keys {
+            if let Some(index) = outstanding
+                .iter()
+                .position(|request| request.node_number == key.node)
+            {
+                unanswered.push((key, outstanding.swap_remove(index).into_call()));
+            } else if !round
+                .answer(key.node)
+                .is_some_and(|answer| order.accept(key, answer, sent))
+            {
+                order.clean_up(key, None, None);
             }
-            let mut pending = self.pending_delete(horizon);
-            if let Some(index) = in_flight.iter().position(|request| request.node_number == node) {
-                pending.in_flight = Some((round.started, in_flight.swap_remove(index).call));
-            }
-            self.keys.cleanup.delete(&self.keys.nodes, node, pending);
         }
+        drop(outstanding);
+        let Some(broadcast) = broadcast else {
+            for (key, call) in unanswered {
+                order.clean_up(key, Some((sent, call.boxed())), None);
+            }
+            return;
+        };
+        let unfinished = order
+            .keys
+            .cleanup
+            .postpone_finish(order.keys.expired_at.max(sent));
+        let order = order.clone();
+        broadcast.on_end(move || {
+            for (key, mut call) in unanswered {
+                match (&mut call).now_or_never() {
+                    Some(answer) if order.accept(key, &answer, sent) => {}
+                    // The clean-up task must see a fault, because it then backs off.
+                    Some(answer) => order.clean_up(key, Some((sent, ready(answer).boxed())), None),
+                    None => order.clean_up(key, Some((sent, call.boxed())), None),
+                }
+            }
+            drop(unfinished);
+        });
     }
 
     /// Without a release: passes all keys to the background clean-up, and wakes the next local waiter once the deletions are queued
     /// for a quorum of nodes.
     fn clean_up_all(&self) {
-        let needed = self
-            .possible_keys
-            .len()
-            .min(quorum(self.keys.nodes.members().len()));
+        let DeletionOrder { keys, observer, .. } = &*self.order;
+        let needed = self.possible_keys.len().min(quorum(keys.nodes.members().len()));
         // This function holds one count itself, so that the latch also opens if there is no key to delete.
-        let latch = self
-            .observer
-            .map(|observer| FreedLatch::new(observer.clone(), needed + 1));
-        for &PossibleKey { node, horizon } in &self.possible_keys {
-            let mut pending = self.pending_delete(horizon);
-            pending.latch = latch.clone();
-            self.keys.cleanup.delete(&self.keys.nodes, node, pending);
+        let latch = observer
+            .clone()
+            .map(|observer| FreedLatch::new(observer, needed + 1));
+        for &key in &self.possible_keys {
+            self.order.clean_up(key, None, latch.clone());
         }
         if let Some(latch) = latch {
             latch.count_down();
         }
     }
+}
 
-    fn pending_delete(&self, horizon: DeleteHorizon) -> PendingDelete {
-        PendingDelete {
+impl Drop for Deletion {
+    fn drop(&mut self) {
+        match self.round.take() {
+            Some(round) => self.clean_up_unconfirmed(round),
+            None => self.clean_up_all(),
+        }
+    }
+}
+
+impl DeletionOrder {
+    /// Takes a node's answer to the deletion that was `sent`. Returns whether the key is gone for good.
+    fn accept(&self, key: PossibleKey, answer: &Answer, sent: Instant) -> bool {
+        let Ok(reply) = deletion_answer(answer.clone()) else {
+            return false;
+        };
+        if let (Some(observer), Reply::Released { notified: true }) = (&self.observer, reply) {
+            observer.notified();
+        }
+        key.horizon.is_final(&reply, &*self.keys.nodes[key.node], sent)
+    }
+
+    /// Passes a key to its node's clean-up task, with the deletion that is in flight, if any.
+    fn clean_up(
+        &self,
+        PossibleKey { node, horizon }: PossibleKey,
+        in_flight: Option<(Instant, BoxFuture<'static, Answer>)>,
+        latch: Option<Arc<FreedLatch>>,
+    ) {
+        let pending = PendingDelete {
             request: Arc::new(self.request()),
-            in_flight: None,
-            latch: None,
-            observer: self.observer.cloned(),
+            in_flight,
+            latch,
+            observer: self.observer.clone(),
             // A node whose clock is inexact may execute the acquire after its timeout, and the key then expires later, too.
             expired_at: self.keys.expired_at.max(horizon.from + self.keys.ttl),
             horizon,
-        }
+        };
+        self.keys.cleanup.delete(&self.keys.nodes, node, pending);
     }
 
     fn request(&self) -> Request {
@@ -159,15 +225,6 @@ impl<'a> Deletion<'a> {
             notice: self.notice,
             keep_until: self.keep_until,
         })
-    }
-}
-
-impl Drop for Deletion<'_> {
-    fn drop(&mut self) {
-        match self.round.take() {
-            Some(round) => self.clean_up_unconfirmed(round),
-            None => self.clean_up_all(),
-        }
     }
 }
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tokio_util::task::AbortOnDropHandle;
 use tracing::Span;
 
 use super::deletion::{ABANDONED, Deletion, FREE, PossibleKey, ReleaseResult};
 use super::keys::Keys;
+use crate::lock::keys::late_grants::SlowAcquires;
 use crate::lock::keys::observer::ReleaseObserver;
 use crate::lock::keys::pending_delete::{DeleteHorizon, max_lateness};
 use crate::lock::round::{Outstanding, Round};
@@ -22,8 +22,8 @@ use crate::options::LockSettings;
 pub(crate) struct Claim {
     keys: Keys,
     possible_keys: Vec<PossibleKey>,
-    /// The task that awaits the acquires of nodes that had not replied when the lock was won. Dropping it cancels those acquires.
-    pub(super) slow_acquires: Option<AbortOnDropHandle<()>>,
+    /// The acquires of nodes that had not replied when the lock was won. Dropping this cancels them.
+    pub(super) slow_acquires: Option<SlowAcquires>,
     /// The end of the minimum hold. An earlier release lets the keys expire at this time instead of deleting them (L4).
     keep_until: Option<Instant>,
     /// The lease's `tracing` span. It closes with the claim, even if handles to the lease live on.
@@ -155,8 +155,8 @@ impl Claim {
     /// Leaves the keys on the nodes, for another process to attach or to expire. Acquires of slow nodes continue.
     pub(crate) fn detach(mut self: Box<Self>) {
         self.is_responsible = false;
-        if let Some(task) = self.slow_acquires.take() {
-            task.detach();
+        if let Some(acquires) = self.slow_acquires.take() {
+            acquires.detach();
         }
         // For the waiters in this process, the local holder is gone, as after a release. The notice itself is never published.
         self.release_notice();
@@ -165,7 +165,7 @@ impl Claim {
         }
     }
 
-    fn start_deletion(&mut self) -> Deletion<'_> {
+    fn start_deletion(&mut self) -> Deletion {
         debug_assert!(self.is_responsible, "the keys are deleted only once");
         self.is_responsible = false;
         // Cancel the acquires first, so that none is resent after the deletion.
@@ -177,7 +177,7 @@ impl Claim {
             possible_keys,
             Some(notice),
             self.keep_until,
-            self.observer.as_ref(),
+            self.observer.clone(),
         )
     }
 

@@ -33,6 +33,7 @@ pub(crate) struct Keys {
     pub(super) share: Option<Share>,
     /// Whether a reader may acquire the lock although a waiting writer has reserved it to keep new readers out (B7).
     overtakes: bool,
+    counts_in_table: bool,
     /// The lease's fencing token. When the key is restored on a node that lacks it, that node's counter is raised to this token.
     token: Option<FencingToken>,
     pub(super) ttl: Duration,
@@ -72,6 +73,7 @@ impl Keys {
             owner,
             share: settings.kind.share(owner.permit()),
             overtakes: settings.overtakes,
+            counts_in_table: settings.counts_in_table,
             token: None,
             ttl: settings.ttl,
             release_timeout: settings.node_budget.max(settings.ttl.min(MIN_RELEASE_TIMEOUT)),
@@ -106,6 +108,7 @@ impl Keys {
         Request {
             share: self.share,
             is_from_owner: true,
+            counts_in_table: self.counts_in_table,
             // A reader that already holds the lock may restore its entry even if a waiting writer keeps new readers out.
             overtakes: self.overtakes || matches!(action, Action::Heal { .. }),
             ..Request::new(self.key.clone(), self.owner, action)
@@ -158,7 +161,9 @@ impl Keys {
     pub(super) fn repair_request(&self, settings: &LockSettings) -> Request {
         self.request(Action::Heal {
             ttl: settings.ttl,
-            fencing: self.token.map(|token| (self.fencing(settings), token)),
+            fencing: self
+                .token
+                .map(|token| (self.fencing(settings, Instant::now()), token)),
         })
     }
 
@@ -173,9 +178,9 @@ impl Keys {
     }
 
     /// Returns the parameters with which a node updates its fencing counter.
-    pub(super) fn fencing(&self, settings: &LockSettings) -> Fencing {
+    pub(super) fn fencing(&self, settings: &LockSettings, now: Instant) -> Fencing {
         Fencing {
-            seed: self.nodes.time(),
+            seed: self.nodes.time_at(now),
             retention: settings.retention,
         }
     }

@@ -41,7 +41,7 @@ impl PendingClaim {
         let keys = Keys::on(nodes, context, cleanup, key, owner, settings, round.started);
         let action = Action::Acquire {
             ttl: settings.ttl,
-            fencing: settings.fencing.then(|| keys.fencing(settings)),
+            fencing: settings.fencing.then(|| keys.fencing(settings, round.started)),
             guard: settings.guard,
         };
         // The guard that deletes the keys is created before anything is sent, so that it cleans up if a user's `Node::call` panics.
@@ -103,9 +103,10 @@ impl PendingClaim {
         if outstanding.is_empty() {
             return (claim, None);
         }
-        let late_grants = LateGrants::default();
         let baselines = std::mem::take(&mut self.round.baselines);
-        claim.slow_acquires = Some(late_grants.collect(outstanding, baselines, &self.keys.context.runtime));
+        let (late_grants, slow_acquires) =
+            LateGrants::collect(outstanding, baselines, &self.keys.context.runtime);
+        claim.slow_acquires = Some(slow_acquires);
         (claim, Some(late_grants))
     }
 
@@ -114,7 +115,7 @@ impl PendingClaim {
         self.start_deletion().release().await;
     }
 
-    fn start_deletion(&mut self) -> Deletion<'_> {
+    fn start_deletion(&mut self) -> Deletion {
         debug_assert!(self.is_responsible, "the keys are deleted only once");
         self.is_responsible = false;
         // Cancel the acquires first, so that none is resent after the deletion.

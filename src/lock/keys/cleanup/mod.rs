@@ -9,12 +9,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::lock::context::Context;
 use crate::lock::round;
@@ -109,11 +110,7 @@ impl Cleanup {
     /// same task is then executed after the deletion.
     pub(super) fn delete(&self, nodes: &Nodes, node: usize, mut pending: PendingDelete) {
         let worker = self.worker(&nodes[node]);
-        {
-            let mut all_gone_by = lock(&self.0.all_gone_by);
-            let last_sent = pending.expired_at.max(pending.horizon.from).max(Instant::now());
-            *all_gone_by = all_gone_by.max(last_sent + REQUEST_TIMEOUT);
-        }
+        let tracked = self.postpone_finish(pending.expired_at.max(pending.horizon.from).max(Instant::now()));
         let mut permit = None;
         if worker.is_failing.load(Relaxed) {
             pending.forget_waiters();
@@ -132,12 +129,19 @@ impl Cleanup {
             pending,
             was_sent: false,
             permit,
-            _tracked: self.0.jobs.token(),
+            _tracked: tracked,
         };
         if let Err(SendError(mut job)) = worker.jobs.send(job) {
             // The task has ended with its runtime, so the deletion will never be sent.
             job.pending.forget_waiters();
         }
+    }
+
+    /// Makes [`finished`](Self::finished) wait until the token is dropped, or until a deletion that is sent at `last_sent` has timed out.
+    pub(super) fn postpone_finish(&self, last_sent: Instant) -> TaskTrackerToken {
+        let mut all_gone_by = lock(&self.0.all_gone_by);
+        *all_gone_by = all_gone_by.max(last_sent + REQUEST_TIMEOUT);
+        self.0.jobs.token()
     }
 
     /// Returns whether the node has yet to confirm a deletion of this owner token.
@@ -175,7 +179,9 @@ impl Cleanup {
     }
 
     fn send(&self, nodes: &Nodes, node: usize, request: &Request) -> BoxFuture<'static, Answer> {
-        round::ask(nodes, node, request.clone(), REQUEST_TIMEOUT, &self.0.context).call
+        round::ask(nodes, node, request.clone(), REQUEST_TIMEOUT, &self.0.context)
+            .into_call()
+            .boxed()
     }
 
     /// Waits until every accepted key is confirmed as deleted or has expired. A timer bounds the wait, so it also ends if the clean-up

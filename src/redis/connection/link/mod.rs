@@ -32,6 +32,7 @@ use crate::protocol::set::restart_guard::Guard;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::announcement;
 use crate::redis::scripts::lock::{self, Dialect, Target};
+use crate::redis::scripts::table::CELL_TYPE;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::connect_timeout::too_late;
 use crate::redis::wire::fault;
@@ -187,6 +188,7 @@ impl Link {
             };
         }
         let permissions = check_permissions(connection, endpoint, &target).await?;
+        target.has_table = permissions.has_table;
         let eviction = settings::eviction(info);
         // Log only the risk that records of finished jobs are evicted. Other data loss is safe for locks, because the node
         // then grants none for a while. It is not logged, because a job may connect every minute.
@@ -279,6 +281,7 @@ impl Link {
 /// The optional permissions of the Redis user.
 struct Permissions {
     has_script: bool,
+    has_table: bool,
     cannot_publish: Option<Finding>,
 }
 
@@ -300,6 +303,7 @@ async fn check_permissions(
         empty_call(target, Some(script.digest())),
         // `EVAL` is required: the other scripts use it, and so does the lock script after a `SCRIPT FLUSH`.
         resp::eval("return 0", &[], &[]),
+        resp::command(&["BITFIELD", &target.table_key, "GET", CELL_TYPE, "11"]),
     ];
     let mut replies = connection.ask_all(commands).await?.into_iter();
     let may_publish = matches!(replies.next(), Some(Ok(_)));
@@ -307,6 +311,11 @@ async fn check_permissions(
     if let Some(Err(fault)) = replies.next() {
         return Err(fault::of_first_script(fault));
     }
+    // `BITFIELD` counts as a write even if it only reads, so a server that is out of memory for the moment refuses it, too.
+    let has_table = !matches!(
+        replies.next(),
+        Some(Err(Fault::NoPermission { .. } | Fault::Server { .. }))
+    );
     if !has_script {
         // Without the permission for `SCRIPT LOAD`, each call carries the script's text.
         let load = resp::command(&["SCRIPT", "LOAD", script.text()]);
@@ -317,6 +326,7 @@ async fn check_permissions(
     }
     Ok(Permissions {
         has_script,
+        has_table,
         cannot_publish: (!may_publish).then(|| settings::cannot_publish(publish, &endpoint.common_prefix)),
     })
 }

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::protocol::node::uptime::Uptime;
 use crate::protocol::node_clock::NodeClock;
+use crate::protocol::timeouts::REGISTRATION_TIMEOUT;
 use crate::sys::clock::{Clock, Moment};
 use crate::sys::mutex::lock;
 
@@ -52,6 +53,8 @@ pub(crate) struct ServerTime {
     estimate: Mutex<Option<NodeClock>>,
     /// The sum of the server clock's forward jumps, in microseconds.
     jumped_forward: AtomicU64,
+    /// An upper bound of the estimate's error until the next sample, in microseconds. `u64::MAX` before the first reply.
+    uncertainty: AtomicU64,
 }
 
 impl ServerTime {
@@ -61,6 +64,7 @@ impl ServerTime {
             local,
             estimate: Mutex::default(),
             jumped_forward: AtomicU64::new(0),
+            uncertainty: AtomicU64::new(u64::MAX),
         }
     }
 
@@ -97,16 +101,28 @@ impl ServerTime {
     /// be taken for a jump.
     pub(crate) fn reset(&self, sample: ClockSample) {
         *self.estimated() = Some(NodeClock::new(sample.sent, sample.received, sample.server_time));
+        // The same sample again changes nothing but the cached error.
+        self.add_sample(sample);
     }
 
     /// Refines the estimate. If the sample contradicts it, the server's clock has jumped.
     pub(crate) fn add_sample(&self, sample: ClockSample) {
         let mut estimate = self.estimated();
-        let Some(clock) = estimate.as_mut() else {
-            *estimate = Some(NodeClock::new(sample.sent, sample.received, sample.server_time));
-            return;
+        let (clock, jump) = match *estimate {
+            Some(mut clock) => {
+                let jump = clock.observe(sample.sent, sample.received, sample.server_time);
+                (clock, jump)
+            }
+            None => (
+                NodeClock::new(sample.sent, sample.received, sample.server_time),
+                None,
+            ),
         };
-        let jump = clock.observe(sample.sent, sample.received, sample.server_time);
+        *estimate = Some(clock);
+        // No vote counts once the last heartbeat is older than this (M3).
+        let uncertainty = clock.uncertainty(sample.received.saturating_add(micros(REGISTRATION_TIMEOUT)));
+        self.uncertainty
+            .store(u64::try_from(uncertainty).unwrap_or(0), Relaxed);
         drop(estimate);
         if let Some(jump) = jump {
             self.record_jump(jump);
@@ -141,9 +157,16 @@ impl ServerTime {
 
     /// Returns a lower bound of the server's current time, or `None` before the first reply.
     pub(crate) fn earliest(&self) -> Option<i64> {
-        let now = self.micros_at(Instant::now());
+        self.earliest_with_error(Instant::now()).map(|(time, _)| time)
+    }
+
+    /// Returns a lower bound of the server's time at `now`, and the estimate's error, which is about one round trip.
+    pub(crate) fn earliest_with_error(&self, now: Instant) -> Option<(i64, Duration)> {
+        let now = self.micros_at(now);
         let clock = (*self.estimated())?;
-        Some(clock.latest(now).saturating_sub(clock.uncertainty(now)))
+        let error = clock.uncertainty(now);
+        let earliest = clock.latest(now).saturating_sub(error);
+        Some((earliest, Duration::from_micros(u64::try_from(error).unwrap_or(0))))
     }
 
     /// Returns the server time after which a request that is made `now` with this timeout must be rejected (A9).
@@ -156,10 +179,11 @@ impl ServerTime {
     }
 
     /// Returns the estimate's error: how long after its timeout a request may still be executed. `None` before the first reply.
+    ///
+    /// Every round asks, so this is the value at the last sample, plus the growth until the next heartbeat's sample.
     pub(crate) fn uncertainty(&self) -> Option<Duration> {
-        let now = self.micros_at(Instant::now());
-        let uncertainty = self.estimated().as_ref()?.uncertainty(now);
-        Some(Duration::from_micros(u64::try_from(uncertainty).unwrap_or(0)))
+        let micros = self.uncertainty.load(Relaxed);
+        (micros != u64::MAX).then(|| Duration::from_micros(micros))
     }
 
     fn estimated(&self) -> MutexGuard<'_, Option<NodeClock>> {

@@ -21,5 +21,7 @@ impl Drop for Batch<'_> {
         while state.has_room() && !state.queue.is_empty() {
             self.0.send_queued(&mut state);
         }
+        // One caller's batch is no sign that other tasks are about to send.
+        state.is_batching = !state.queue.is_empty();
     }
 }

@@ -1,4 +1,4 @@
-//! A request that waits for its reply, and the script call or plain command that carries it.
+//! A request that waits for its reply, and the call or single command that carries it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,31 +6,61 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::node::{Action, Answer, Fault, ReleaseKind, Reply, Request};
+use crate::node::{Action, Answer, Fault, ReleaseKind, Reply, Request, Responder};
 use crate::protocol::set::restart_guard::Guard;
 use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
 use crate::redis::scripts::lock::Item;
 use crate::redis::wire::resp::Value;
 
-/// A lock request, and the channel for its reply.
+/// A lock request, and the way back to its caller.
 pub(super) struct PendingRequest {
-    pub(super) request: Request,
-    /// The server rejects the request after this time, in microseconds of the server's clock (A9).
+    pub(super) responder: Responder,
+    /// The request must not count after this time, in microseconds of the server's clock (A9).
     pub(super) deadline: i64,
-    /// How long the caller waits for the reply.
-    pub(super) timeout: Duration,
-    pub(super) guard: Arc<Guard>,
+    /// `None` for a deletion, which does not depend on the restart guard.
+    pub(super) guard: Option<Arc<Guard>>,
     /// For a renewal: why this node's confirmation will not count. Boxed, because requests are moved often.
     pub(super) rejection: Option<Box<Fault>>,
-    pub(super) reply: oneshot::Sender<Answer>,
+    pub(super) route: Route,
+}
+
+/// How a request may be sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    /// As plain commands if it is a suitable acquire, and otherwise in the script.
+    Any,
+    Script,
+    /// In the script, after plain commands have not granted this acquire (A10).
+    Repeat,
+    /// In the script. This is the pipeline's own deletion of a key whose vote was void, for which no caller waits.
+    Undo,
 }
 
 impl PendingRequest {
-    /// Returns whether the caller has dropped its future. An abandoned request is not sent if it is still queued (T3).
-    pub(super) fn is_abandoned(&self) -> bool {
-        self.reply.is_closed()
+    pub(super) fn request(&self) -> &Request {
+        &self.responder.broadcast().request
     }
 
+    /// Returns how long the caller waits for the reply.
+    pub(super) fn timeout(&self) -> Duration {
+        self.responder.broadcast().timeout
+    }
+
+    pub(super) fn item(&self) -> Item<'_> {
+        Item {
+            request: self.request(),
+            latest: self.deadline,
+            guard: self.guard.as_deref().unwrap_or(&Guard::NONE),
+            encoded: &self.responder.broadcast().encoded,
+        }
+    }
+
+    /// Returns whether the caller has dropped its future. An abandoned request is not sent if it is still queued (T3).
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.route != Route::Undo && self.responder.is_abandoned()
+    }
+
+    /// Hands the answer to the caller. The pipeline's mutex must not be held, because the caller may send a request in response.
     pub(super) fn answer(self, answer: Answer) {
         let answer = match (answer, self.rejection) {
             // The deadline is cut short when the node's last heartbeat expires, which causes `TooLate`. Report the real
@@ -38,81 +68,75 @@ impl PendingRequest {
             (Ok(Reply::Extended) | Err(Fault::TooLate), Some(fault)) => Err(*fault),
             (answer, _) => answer,
         };
-        // The caller may have given up.
-        let _ = self.reply.send(answer);
+        self.responder.answer(answer);
     }
 
     /// Returns whether this is a release that passes the lock to a task of this process, whose acquire follows at once (W1).
     pub(super) fn hands_lock_over(&self) -> bool {
-        matches!(self.request.action, Action::Release { notice: Some(notice), .. } if notice.kind == ReleaseKind::HandedOver)
+        matches!(self.request().action, Action::Release { notice: Some(notice), .. } if notice.kind == ReleaseKind::HandedOver)
     }
 }
 
 /// Something that was written to the connection, and has no reply yet.
 pub(super) struct InFlight {
     pub(super) sent: Instant,
+    /// The same time in microseconds of the client's uptime, for samples of the server's clock. Zero for a command.
+    pub(super) sent_uptime: i64,
     /// The reply is overdue once the connection has been silent for this long (T4).
     pub(super) max_silence: Duration,
+    /// The number of replies that the server will send.
+    pub(super) replies: usize,
+    /// Whether this is the last call of a batch. A batch has a script call, plain acquires, or both.
+    pub(super) ends_batch: bool,
     pub(super) kind: Sent,
 }
 
 pub(super) enum Sent {
-    Call(Call),
+    /// One execution of the lock script. `has_text` marks a retry with `EVAL`, after the server has answered `NOSCRIPT`.
+    Script {
+        requests: Vec<PendingRequest>,
+        has_text: bool,
+    },
+    /// Acquires as plain commands.
+    Plain(Vec<PendingRequest>),
     Command(oneshot::Sender<Result<Value, Fault>>),
 }
 
 impl InFlight {
-    pub(super) fn call(call: Call, sent: Instant) -> InFlight {
-        let shortest_timeout = call.requests.iter().map(|request| request.timeout).min();
+    pub(super) fn new(
+        kind: Sent,
+        replies: usize,
+        ends_batch: bool,
+        (sent, sent_uptime): (Instant, i64),
+    ) -> InFlight {
+        let max_silence = match &kind {
+            Sent::Script { requests, .. } | Sent::Plain(requests) => {
+                let shortest_timeout = requests.iter().map(PendingRequest::timeout).min();
+                // The other half of the timeout is left for a retry on a new connection.
+                (shortest_timeout.unwrap_or_default() / 2).clamp(MIN_SILENCE, MAX_SILENCE)
+            }
+            Sent::Command(_) => MAX_SILENCE,
+        };
         InFlight {
             sent,
-            // The other half of the timeout is left for a retry on a new connection.
-            max_silence: (shortest_timeout.unwrap_or_default() / 2).clamp(MIN_SILENCE, MAX_SILENCE),
-            kind: Sent::Call(call),
+            sent_uptime,
+            max_silence,
+            replies,
+            ends_batch,
+            kind,
         }
-    }
-
-    pub(super) fn command(reply: oneshot::Sender<Result<Value, Fault>>, sent: Instant) -> InFlight {
-        InFlight {
-            sent,
-            max_silence: MAX_SILENCE,
-            kind: Sent::Command(reply),
-        }
-    }
-
-    pub(super) fn is_batch(&self) -> bool {
-        matches!(&self.kind, Sent::Call(call) if call.requests.len() > 1)
-    }
-
-    pub(super) fn is_call(&self) -> bool {
-        matches!(self.kind, Sent::Call(_))
     }
 
     pub(super) fn fail(self, fault: &Fault) {
         match self.kind {
-            Sent::Call(call) => fail_all(call.requests, fault),
+            Sent::Script { requests, .. } | Sent::Plain(requests) => fail_all(requests, fault),
             Sent::Command(reply) => drop(reply.send(Err(fault.clone()))),
         }
     }
 }
 
-/// One execution of the lock script, for one or more requests.
-pub(super) struct Call {
-    pub(super) requests: Vec<PendingRequest>,
-    /// Whether the call is a retry with `EVAL`, after the server has answered `NOSCRIPT`.
-    pub(super) has_script_text: bool,
-    /// When the call was sent, in microseconds of the client's uptime.
-    pub(super) sent: i64,
-}
-
-impl Call {
-    pub(super) fn items(&self) -> impl ExactSizeIterator<Item = Item<'_>> + Clone {
-        self.requests.iter().map(|pending| Item {
-            request: &pending.request,
-            latest: pending.deadline,
-            guard: &pending.guard,
-        })
-    }
+pub(super) fn items(requests: &[PendingRequest]) -> impl ExactSizeIterator<Item = Item<'_>> + Clone {
+    requests.iter().map(PendingRequest::item)
 }
 
 pub(super) fn fail_all(requests: Vec<PendingRequest>, fault: &Fault) {
@@ -128,44 +152,5 @@ pub(super) fn connection_ended() -> Fault {
 pub(super) fn connection_lost(reason: &str) -> Fault {
     Fault::ConnectionLost {
         reason: reason.into(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::OwnerToken;
-
-    #[test]
-    fn rejection_replaces_the_replies_it_causes() {
-        let answer = |reply, rejection: Option<Fault>| {
-            let (sender, mut answer) = oneshot::channel();
-            let request = Request::new(
-                "job".into(),
-                OwnerToken::random(),
-                Action::Extend {
-                    ttl: Duration::from_secs(1),
-                    guarded: true,
-                },
-            );
-            let request = PendingRequest {
-                request,
-                deadline: 0,
-                timeout: Duration::from_secs(1),
-                guard: Arc::default(),
-                rejection: rejection.map(Box::new),
-                reply: sender,
-            };
-            request.answer(reply);
-            answer.try_recv().unwrap()
-        };
-        let stale = || Some(Fault::Unregistered);
-        for caused in [Ok(Reply::Extended), Err(Fault::TooLate)] {
-            assert_eq!(answer(caused.clone(), None), caused);
-            assert_eq!(answer(caused, stale()), Err(Fault::Unregistered));
-        }
-        for other in [Ok(Reply::Missing), Err(Fault::ReadOnly)] {
-            assert_eq!(answer(other.clone(), stale()), other);
-        }
     }
 }

@@ -1,18 +1,20 @@
 //! The pipeline's access to the node's state machine: every task reports events and reads the node's health through these methods.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::Pipeline;
-use super::call::{InFlight, PendingRequest, connection_lost};
+use super::call::{InFlight, PendingRequest, Sent, connection_lost};
+use super::unchecked::AbandonedSocket;
 use crate::node::{Fault, NodeState};
 use crate::protocol::node::event::{Action, Event};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::connection::link::Link;
 use crate::redis::wire::socket::Writer;
+use crate::sys::mutex::lock;
 
 /// The requests that a change of connection has failed. Their callers are woken only after the mutex is released.
 #[derive(Default)]
@@ -38,25 +40,34 @@ impl Pipeline {
         let mut failed = Failed::default();
         let mut closed = None;
         let mut state = self.state();
-        let actions = state.node.handle(event, self.time.uptime(Instant::now()));
+        let now = Instant::now();
+        let has_stopped = matches!(event, Event::Stopped(_));
+        let actions = state.node.handle(event, self.time.uptime(now));
         self.epoch.store(state.node.epoch(), SeqCst);
         for action in &actions {
+            let abandoned;
             let (in_flight_fault, queue_fault) = match action {
                 Action::UseConnection { keeps_queue } => {
-                    state.socket = new_socket.take();
-                    state.last_reply = Instant::now();
+                    abandoned = std::mem::replace(&mut state.socket, new_socket.take()).map(share);
+                    state.last_reply = now;
                     state.write_error = None;
                     let replaced = connection_lost("no answer, and another connection has taken its place");
                     (replaced, (!keeps_queue).then_some(Fault::Unregistered))
                 }
                 Action::Disconnect(fault) => {
-                    closed = state.socket.take().map(|(_, writer)| (writer, fault.clone()));
+                    abandoned = state.socket.take().map(share);
+                    closed = abandoned.clone().map(|socket| (socket, fault.clone()));
                     (fault_of_lost_request(fault), Some(fault.clone()))
                 }
                 _ => continue,
             };
             self.generation.fetch_add(1, SeqCst);
             for in_flight in std::mem::take(&mut state.in_flight) {
+                if let Sent::Plain(acquires) = &in_flight.kind {
+                    for acquire in acquires {
+                        state.unchecked.insert_lost(acquire.request(), abandoned.clone());
+                    }
+                }
                 failed.in_flight.push((in_flight, in_flight_fault.clone()));
             }
             if let Some(fault) = queue_fault {
@@ -65,14 +76,20 @@ impl Pipeline {
                 }
             }
         }
+        // Heartbeats and reconnects pass through here regularly, so these lists need no timer of their own.
+        state.scripted_cells.forget_expired(now);
+        state.unchecked.forget_expired(now);
+        if has_stopped {
+            state.unchecked.clear();
+        }
         debug_assert_eq!(state.socket.is_none(), state.node.offline_fault().is_some());
         state.call_driver(actions);
         let status = state.node.status().clone();
         drop(state);
 
         // After a malformed reply, other slots that share this socket could receive mismatched replies, too.
-        if let Some((writer, fault @ Fault::Protocol { .. })) = closed {
-            writer.close_for_all(&fault);
+        if let Some((socket, fault @ Fault::Protocol { .. })) = closed {
+            lock(&socket).1.close_for_all(&fault);
         }
         match status {
             NodeState::Connecting => {}
@@ -193,4 +210,8 @@ fn fault_of_lost_request(cause: &Fault) -> Fault {
         Fault::Protocol { .. } | Fault::NoMember => cause.clone(),
         _ => connection_lost("closed before the answer"),
     }
+}
+
+fn share(socket: (Arc<Link>, Writer)) -> AbandonedSocket {
+    Arc::new(Mutex::new(socket))
 }

@@ -1,14 +1,18 @@
 //! The request pipeline of one node: a queue in front of one connection (T1).
 //!
-//! An idle pipeline writes a request at once, from the caller's task. Requests that arrive while it is busy are queued, and go out
-//! together as one script call (T2). The server replies in order, so each reply belongs to the oldest call in flight.
+//! A lone request is written at once, from the caller's task. Under load, requests are queued, and go out together as one batch (T2).
+//! The server replies in order, so each reply belongs to the oldest call in flight.
 //!
 //! The node's state machine shares the pipeline's mutex, so a request is checked and queued atomically.
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod.rs` | accepts and sends requests |
-//! | `replies.rs` | reads replies, and hands each to its caller |
+//! | `mod.rs` | accepts requests |
+//! | `send.rs` | writes a batch, as a script call and plain commands |
+//! | `scripted_cells.rs` | the locks that go straight to the script |
+//! | `serve.rs` | the driver's loop: reads replies, sends the queue, and notices silence |
+//! | `replies.rs` | hands each reply to its caller, or repeats the request |
+//! | `unchecked.rs` | keys that plain commands have set without a vote that counts |
 //! | `machine.rs` | passes events to the node's state machine, and answers questions about the node |
 //! | `state.rs` | the data behind the mutex |
 //! | `call.rs` | a request, and a call in flight |
@@ -18,33 +22,28 @@ mod batch;
 mod call;
 mod machine;
 mod replies;
+mod scripted_cells;
+mod send;
+mod serve;
 mod state;
+mod unchecked;
 
-use std::future::ready;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
-use tokio::sync::oneshot;
-use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
 
 use super::link::Link;
 use super::link::time::ServerTime;
-use crate::node::{Action, Answer, Fault, Request};
+use crate::node::{Action, Fault, Responder};
 use crate::protocol::node::admission::Vote;
 use crate::protocol::node::machine::NodeMachine;
-use crate::redis::scripts::lock;
 use crate::redis::wire::resp::Value;
 use crate::sys::changes::ChangeCount;
 use crate::sys::metrics::NodeMeter;
 use crate::sys::mutex::lock;
-use call::{Call, InFlight, PendingRequest, connection_ended, fail_all};
-use state::{MIN_PRUNE_LENGTH, State};
-
-/// The maximum number of requests in one script call. It keeps a call well below a millisecond of the server's time.
-const MAX_BATCH_SIZE: usize = 128;
+use call::{PendingRequest, Route, connection_ended};
+use state::State;
 
 pub(crate) struct Pipeline {
     state: Mutex<State>,
@@ -72,47 +71,60 @@ impl Pipeline {
         }
     }
 
-    /// Sends or queues the request before returning, and returns a future of its reply.
+    /// Sends or queues the request before returning.
     ///
-    /// Dropping the future closes no connection. A request that was already sent is still executed (T3).
-    pub(crate) fn call(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Answer> {
+    /// A caller that gives up closes no connection. A request that was already sent is still executed (T3).
+    pub(crate) fn submit(&self, responder: Responder) {
+        let broadcast = responder.broadcast();
+        let action = &broadcast.request.action;
         let mut state = self.state();
+        state.unchecked.note_request(&broadcast.request);
         // Fail fast, rather than hold the request for the next connection: the other nodes can decide meanwhile (A3, A8).
-        if let Some(fault) = state.node.offline_fault() {
-            return ready(Err(fault.clone())).boxed();
+        if let Some(fault) = state.node.offline_fault().cloned() {
+            drop(state);
+            return responder.answer(Err(fault));
         }
-        let now = Instant::now();
-        let uptime = self.time.uptime(now);
         let admission = state.node.admission();
         let mut rejection = None;
-        let mut server_timeout = timeout;
-        if let Some(vote) = vote_of(&request.action) {
-            rejection = admission.rejects(vote, uptime);
-            server_timeout = admission.limit_timeout(vote, timeout, uptime);
+        let mut deadline = 0;
+        let mut guard = None;
+        if !broadcast.request.is_deletion() {
+            let uptime = self.time.uptime(broadcast.made);
+            let mut timeout = broadcast.timeout;
+            if let Some(vote) = vote_of(action) {
+                rejection = admission.rejects(vote, uptime);
+                timeout = admission.limit_timeout(vote, timeout, uptime);
+            }
+            deadline = self.time.deadline(uptime, timeout);
+            guard = Some(admission.guard.clone());
         }
-        // An acquire whose vote would not count fails here. Such a renewal is still sent, to keep the key alive, and only
-        // its confirmation is discarded.
-        if let (Action::Acquire { guard, .. }, Some(fault)) = (request.action, &rejection) {
-            return ready(Err(state.prefer_guard_fault(fault.clone(), guard))).boxed();
+        let mut route = Route::Script;
+        if let Action::Acquire { guard: window, .. } = action {
+            // An acquire whose vote would not count fails here. Such a renewal is still sent, to keep the key alive, and only
+            // its confirmation is discarded.
+            if let Some(fault) = rejection {
+                let fault = state.prefer_guard_fault(fault, *window);
+                drop(state);
+                return responder.answer(Err(fault));
+            }
+            // The acquires of a multi-lock need the script, which executes them atomically (C1).
+            if state.open_batches == 0 {
+                route = Route::Any;
+            }
         }
-        let (reply, receiver) = oneshot::channel();
         let request = PendingRequest {
-            request,
-            deadline: self.time.deadline(uptime, server_timeout),
-            timeout,
-            guard: admission.guard.clone(),
+            deadline,
+            guard,
             rejection: rejection.map(Box::new),
-            reply,
+            route,
+            responder,
         };
-        // A release that hands the lock to a local waiter is queued, so that it shares a call with that waiter's acquire.
+        // A release that hands the lock to a local waiter is queued, so that it shares a batch with that waiter's acquire.
         if state.is_idle() && !request.hands_lock_over() {
-            self.send(&mut state, vec![request], false, now);
+            self.send(&mut state, vec![request], false);
         } else {
             state.enqueue(request);
         }
-        receiver
-            .map(|received| received.unwrap_or_else(|_| Err(connection_ended())))
-            .boxed()
     }
 
     /// Sends plain commands over `link`, bypassing the queue, and waits for their replies. Fails if `link` was replaced.
@@ -138,40 +150,6 @@ impl Pipeline {
 
     pub(crate) fn time(&self) -> &Arc<ServerTime> {
         &self.time
-    }
-
-    /// Sends the oldest queued requests as one call, and skips those whose callers have given up.
-    fn send_queued(&self, state: &mut State) {
-        let mut requests = Vec::with_capacity(state.queue.len().min(MAX_BATCH_SIZE));
-        while requests.len() < MAX_BATCH_SIZE {
-            match state.queue.pop_front() {
-                Some(request) if request.is_abandoned() => {}
-                Some(request) => requests.push(request),
-                None => {
-                    state.prune_at = MIN_PRUNE_LENGTH;
-                    break;
-                }
-            }
-        }
-        if !requests.is_empty() {
-            self.send(state, requests, false, Instant::now());
-        }
-    }
-
-    /// Writes one script call to the connection. The state stays locked meanwhile, so no other request can overtake these.
-    fn send(&self, state: &mut State, requests: Vec<PendingRequest>, has_script_text: bool, now: Instant) {
-        let Some((link, writer)) = &mut state.socket else {
-            return fail_all(requests, &state.offline_fault());
-        };
-        let call = Call {
-            requests,
-            has_script_text,
-            sent: self.time.micros_at(now),
-        };
-        let digest = if has_script_text { None } else { link.digest() };
-        lock::encode(digest, link.target(), call.items(), writer.next_command());
-        state.track(InFlight::call(call, now));
-        state.flush();
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -1,95 +1,32 @@
-//! The part of the pipeline that runs in the driver's task: reads replies, sends queued requests, and notices overdue replies.
+//! Hands the replies of a call to its callers, or sends the requests again.
 
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::task::{Context, Poll};
 
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::Instant;
 
 use super::Pipeline;
-use super::call::{Call, PendingRequest, Sent, fail_all};
-use super::state::State;
-use crate::node::{Answer, Fault, Unfit};
+use super::call::{PendingRequest, Route, Sent, connection_ended, fail_all, items};
+use crate::node::{Answer, Broadcast, Fault, Unfit};
 use crate::protocol::node::event::Event;
 use crate::redis::connection::link::Link;
+use crate::redis::plain::{self, Outcome};
 use crate::redis::scripts::answer;
 use crate::redis::scripts::lock::Dialect;
 use crate::redis::wire::resp::Value;
-use crate::redis::wire::socket::Reader;
-
-/// What the node's I/O task must do next.
-enum Work {
-    SendQueued,
-    /// The state machine has new actions, or a new timeout.
-    AttendToMachine,
-}
 
 impl Pipeline {
-    /// Reads replies and sends queued requests, until the node's state machine has new actions or a new timeout. Fails if
-    /// the connection breaks. Cancel safe.
-    pub(crate) async fn serve(&self, link: &Arc<Link>, reader: &mut Reader) -> Result<(), Fault> {
-        let mut silence_timer = pin!(sleep_until(Instant::now()));
-        self.state().silence_deadline = None;
-        loop {
-            match poll_fn(|cx| self.poll_work(link, reader, silence_timer.as_mut(), cx)).await? {
-                Work::AttendToMachine => return Ok(()),
-                Work::SendQueued => {
-                    // Other tasks that are ready to run may add their requests to the same call.
-                    tokio::task::yield_now().await;
-                    let mut state = self.state();
-                    if state.may_send() {
-                        self.send_queued(&mut state);
-                    }
-                }
-            }
-        }
-    }
-
-    /// Dispatches all replies that have arrived, and then looks for other work.
-    fn poll_work(
-        &self,
-        link: &Arc<Link>,
-        reader: &mut Reader,
-        silence_timer: Pin<&mut Sleep>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<Work, Fault>> {
-        while let Poll::Ready(reply) = reader.poll_reply(cx) {
-            self.dispatch(link, reply?)?;
-        }
-        let mut state = self.state();
-        if !state.driver.will_wake(cx.waker()) {
-            state.driver = cx.waker().clone();
-        }
-        state.flush();
-        if let Some(fault) = state.write_error.take() {
-            return Poll::Ready(Err(fault));
-        }
-        if poll_overdue(&mut state, silence_timer, cx).is_ready() && !state.node.is_suspect() {
-            let actions = state
-                .node
-                .handle(Event::ReplyOverdue, self.time.uptime(Instant::now()));
-            state.call_driver(actions);
-        }
-        if state.needs_driver {
-            Poll::Ready(Ok(Work::AttendToMachine))
-        } else if state.may_send() && !state.queue.is_empty() {
-            Poll::Ready(Ok(Work::SendQueued))
-        } else {
-            Poll::Pending
-        }
-    }
-
-    /// Hands a reply to the oldest call in flight. Fails if the reply cannot belong to that call.
-    fn dispatch(&self, link: &Arc<Link>, reply: Value) -> Result<(), Fault> {
+    /// Hands all `replies` to the oldest call in flight. Fails if they cannot belong to that call.
+    pub(super) fn dispatch(&self, link: &Arc<Link>, replies: &mut Vec<Value>) -> Result<(), Fault> {
         let now = Instant::now();
         let oldest = {
             let mut state = self.state();
             state.last_reply = now;
             let oldest = state.in_flight.pop_front();
-            let is_call = oldest.as_ref().is_some_and(|oldest| oldest.is_call());
-            let served_locks = is_call && !matches!(reply, Value::Error(_));
+            let is_call = oldest
+                .as_ref()
+                .is_some_and(|oldest| !matches!(oldest.kind, Sent::Command(_)));
+            let served_locks = is_call && !matches!(replies.first(), Some(Value::Error(_)));
             // No `report` here: a reply does not change the node's health, and must not wake its waiters.
             let actions = state
                 .node
@@ -105,53 +42,144 @@ impl Pipeline {
             });
         };
         match oldest.kind {
-            Sent::Call(call) => {
+            Sent::Script { requests, has_text } => {
                 self.meter.answered(now - oldest.sent);
-                self.finish_call(link, call, reply)
+                let reply = replies.pop().unwrap_or(Value::Nil);
+                self.finish_script(link, requests, has_text, reply, oldest.sent_uptime)
+            }
+            Sent::Plain(requests) => {
+                self.meter.answered(now - oldest.sent);
+                self.finish_plain(link, requests, replies, oldest.sent_uptime)
             }
             Sent::Command(caller) => {
                 // The caller may have given up.
-                let _ = caller.send(self.check_reply(link, reply));
+                let _ = caller.send(self.check_reply(link, replies.pop().unwrap_or(Value::Nil)));
                 Ok(())
             }
         }
     }
 
-    /// Answers the requests of a call, or resends them. Fails on a malformed reply, since all later replies may then be mismatched.
-    fn finish_call(&self, link: &Arc<Link>, call: Call, reply: Value) -> Result<(), Fault> {
-        match self.decode(link, &call, reply) {
-            Ok(answers) => {
-                for (request, answer) in call.requests.into_iter().zip(answers) {
-                    request.answer(answer);
+    /// Answers the plain acquires that were granted, and repeats the others in the script (A10).
+    fn finish_plain(
+        &self,
+        link: &Arc<Link>,
+        requests: Vec<PendingRequest>,
+        replies: &[Value],
+        sent: i64,
+    ) -> Result<(), Fault> {
+        let judgement = match plain::judge(replies, link.target(), items(&requests)) {
+            Ok(judgement) => judgement,
+            Err(fault) => {
+                for pending in &requests {
+                    self.state().unchecked.insert_lost(pending.request(), None);
+                }
+                self.report(Event::ServerChanged(link.id));
+                fail_all(requests, &fault);
+                return Err(fault);
+            }
+        };
+        if let Some(server_time) = judgement.node_time {
+            self.time.observe(sent, server_time);
+        }
+        let mut undecided = Vec::new();
+        for (pending, outcome) in requests.into_iter().zip(judgement.outcomes) {
+            match outcome {
+                Outcome::Granted(reply) => pending.answer(Ok(reply)),
+                Outcome::NotSet | Outcome::Void => undecided.push((pending, outcome)),
+            }
+        }
+        if !undecided.is_empty() {
+            self.repeat_in_script(link, undecided);
+        }
+        Ok(())
+    }
+
+    /// Deletes the keys whose votes are void, and repeats the acquires whose callers still wait, in one script call.
+    fn repeat_in_script(&self, link: &Arc<Link>, undecided: Vec<(PendingRequest, Outcome)>) {
+        let now = Instant::now();
+        let mut requests = Vec::with_capacity(2 * undecided.len());
+        // A caller gives up its acquire before it sends the deletion. So under this mutex, no acquire is repeated behind its deletion (A6).
+        let mut state = self.state();
+        for (mut pending, outcome) in undecided {
+            state
+                .scripted_cells
+                .insert(link.target(), &pending.request().key, now);
+            if outcome == Outcome::Void {
+                state.unchecked.insert_void(pending.request());
+                requests.push(undo(&pending, now));
+            }
+            if !pending.is_abandoned() {
+                pending.route = Route::Repeat;
+                requests.push(pending);
+            }
+        }
+        if !state.is_current(link) {
+            drop(state);
+            fail_all(requests, &connection_ended());
+        } else if !requests.is_empty() {
+            self.send(&mut state, requests, false);
+        }
+    }
+
+    /// Answers the requests of a script call, or resends them. Fails on a malformed reply, since all later replies may then be mismatched.
+    fn finish_script(
+        &self,
+        link: &Arc<Link>,
+        requests: Vec<PendingRequest>,
+        has_text: bool,
+        reply: Value,
+        sent: i64,
+    ) -> Result<(), Fault> {
+        match self.decode(link, &requests, reply, sent) {
+            Ok(answers) => self.answer_all(requests, answers),
+            // The server does not know the script's digest, so it has executed nothing (A8).
+            Err(Fault::NoScript) if !has_text => self.resend(link, requests, true),
+            // One forbidden key fails the whole call. Resend the requests one by one, which is safe because they are idempotent (A7).
+            Err(Fault::NoPermission { .. } | Fault::Server { .. }) if requests.len() > 1 => {
+                for request in requests {
+                    self.resend(link, vec![request], has_text);
                 }
             }
-            // The server does not know the script's digest, so it has executed nothing (A8).
-            Err(Fault::NoScript) if !call.has_script_text => self.resend(link, call.requests, true),
-            // One forbidden key fails the whole call. Resend the requests one by one, which is safe because they are idempotent (A7).
-            Err(Fault::NoPermission { .. } | Fault::Server { .. }) if call.requests.len() > 1 => {
-                for request in call.requests {
-                    self.resend(link, vec![request], call.has_script_text);
-                }
+            Err(fault @ Fault::Protocol { .. }) => {
+                fail_all(requests, &fault);
+                return Err(fault);
             }
             Err(fault) => {
-                fail_all(call.requests, &fault);
-                if matches!(fault, Fault::Protocol { .. }) {
-                    return Err(fault);
-                }
+                let answers = vec![Err(fault); requests.len()];
+                self.answer_all(requests, answers);
             }
         }
         Ok(())
     }
 
+    fn answer_all(&self, requests: Vec<PendingRequest>, mut answers: Vec<Answer>) {
+        let mut state = self.state();
+        if !state.unchecked.is_empty() {
+            for (pending, answer) in requests.iter().zip(&mut answers) {
+                state.unchecked.review(pending, answer);
+            }
+        }
+        drop(state);
+        for (pending, answer) in requests.into_iter().zip(answers) {
+            pending.answer(answer);
+        }
+    }
+
     /// Decodes the lock script's reply into one answer for each request, and takes a sample of the server's clock from it.
-    fn decode(&self, link: &Link, call: &Call, reply: Value) -> Result<Vec<Answer>, Fault> {
+    fn decode(
+        &self,
+        link: &Link,
+        requests: &[PendingRequest],
+        reply: Value,
+        sent: i64,
+    ) -> Result<Vec<Answer>, Fault> {
         let reply = self
             .check_reply(link, reply)
             .inspect_err(|fault| self.report_if_server_changed(link, fault))?;
-        let decoded = answer::read(reply, link.target(), call.items())
+        let decoded = answer::read(reply, link.target(), items(requests))
             .inspect_err(|_| self.report(Event::ServerChanged(link.id)))?;
         if let Some(server_time) = decoded.node_time {
-            self.time.observe(call.sent, server_time);
+            self.time.observe(sent, server_time);
         }
         for answer in &decoded.replies {
             if let Err(fault) = answer {
@@ -187,34 +215,25 @@ impl Pipeline {
         if requests.is_empty() {
             return;
         }
-        debug_assert!(
-            state.is_current(link),
-            "only the task that reads replies replaces the connection"
-        );
+        if !state.is_current(link) {
+            drop(state);
+            return fail_all(requests, &connection_ended());
+        }
         // These requests are now behind later ones. A new generation tells callers that they cannot rely on the order (A6).
         self.generation.fetch_add(1, SeqCst);
-        self.send(&mut state, requests, has_script_text, Instant::now());
+        self.send(&mut state, requests, has_script_text);
     }
 }
 
-/// Ready if a reply is overdue (T4). Otherwise arms the timer, but resets it only to an earlier time: most requests then cost no
-/// timer operation.
-fn poll_overdue(state: &mut State, mut timer: Pin<&mut Sleep>, cx: &mut Context<'_>) -> Poll<()> {
-    loop {
-        if state.silence_deadline.is_some() && timer.as_mut().poll(cx).is_ready() {
-            state.silence_deadline = None;
-        }
-        let Some(due) = state.overdue_at() else {
-            return Poll::Pending;
-        };
-        if due <= Instant::now() {
-            return Poll::Ready(());
-        }
-        if state.silence_deadline.is_some_and(|armed| armed <= due) {
-            return Poll::Pending;
-        }
-        // The next iteration polls the timer, which registers this task's waker.
-        timer.as_mut().reset(due);
-        state.silence_deadline = Some(due);
+/// Returns the deletion of the key that a plain acquire has set.
+fn undo(acquire: &PendingRequest, now: Instant) -> PendingRequest {
+    let deletion = Broadcast::new(acquire.request().silent_deletion(None), now, acquire.timeout(), 1);
+    let (responder, _) = deletion.channel(0);
+    PendingRequest {
+        responder,
+        deadline: 0,
+        guard: None,
+        rejection: None,
+        route: Route::Undo,
     }
 }

@@ -9,7 +9,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
 
-use super::call::{InFlight, PendingRequest, connection_ended};
+use super::call::{InFlight, PendingRequest, Sent, connection_ended};
+use super::scripted_cells::ScriptedCells;
+use super::unchecked::UncheckedKeys;
 use crate::node::Fault;
 use crate::protocol::node::event::Action;
 use crate::protocol::node::machine::NodeMachine;
@@ -19,8 +21,8 @@ use crate::redis::wire::socket::Writer;
 
 /// A shorter queue is not searched for abandoned requests.
 pub(super) const MIN_PRUNE_LENGTH: usize = 1_024;
-/// The maximum number of script calls in flight. Allowing more would only make each batch smaller.
-const MAX_CALLS_IN_FLIGHT: usize = 2;
+/// The maximum number of batches in flight. Allowing more would only make each batch smaller.
+const MAX_BATCHES_IN_FLIGHT: usize = 2;
 
 pub(super) struct State {
     pub(super) node: NodeMachine,
@@ -34,12 +36,17 @@ pub(super) struct State {
     pub(super) prune_at: usize,
     /// The number of callers that are still adding requests to a batch. The queue is held back meanwhile.
     pub(super) open_batches: usize,
+    /// Whether the last batch had several requests. Other tasks are then likely to add theirs to the next one, too.
+    pub(super) is_batching: bool,
     /// In the order in which they were sent, which is also the order of their replies.
     pub(super) in_flight: VecDeque<InFlight>,
     /// When the last reply arrived, or else when the connection was opened.
     pub(super) last_reply: Instant,
     /// When the driver's timer for overdue replies fires. `None` if that timer is not armed.
     pub(super) silence_deadline: Option<Instant>,
+
+    pub(super) scripted_cells: ScriptedCells,
+    pub(super) unchecked: UncheckedKeys,
 
     /// Wakes the node's I/O task (the driver).
     pub(super) driver: Waker,
@@ -58,6 +65,9 @@ impl State {
             queue: VecDeque::new(),
             prune_at: MIN_PRUNE_LENGTH,
             open_batches: 0,
+            is_batching: false,
+            scripted_cells: ScriptedCells::default(),
+            unchecked: UncheckedKeys::default(),
             in_flight: VecDeque::new(),
             last_reply: Instant::now(),
             silence_deadline: None,
@@ -109,7 +119,7 @@ impl State {
     /// Returns whether a request may bypass the queue. One single request may be in flight, so that a release need not wait for a
     /// slow node's reply to the acquire.
     pub(super) fn is_idle(&self) -> bool {
-        self.queue.is_empty() && self.may_send() && !self.in_flight.iter().any(InFlight::is_batch)
+        !self.is_batching && self.queue.is_empty() && self.may_send()
     }
 
     pub(super) fn may_send(&self) -> bool {
@@ -117,7 +127,7 @@ impl State {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.in_flight.iter().filter(|sent| sent.is_call()).count() < MAX_CALLS_IN_FLIGHT
+        self.in_flight.iter().filter(|sent| sent.ends_batch).count() < MAX_BATCHES_IN_FLIGHT
     }
 
     pub(super) fn enqueue(&mut self, request: PendingRequest) {
@@ -127,7 +137,8 @@ impl State {
             self.prune_at = MIN_PRUNE_LENGTH.max(2 * self.queue.len());
         }
         self.queue.push_back(request);
-        if self.may_send() {
+        // For a longer queue, the driver has been woken already, or will be woken by a reply.
+        if self.queue.len() == 1 && self.may_send() {
             self.driver.wake_by_ref();
         }
     }
@@ -146,8 +157,8 @@ impl State {
             if let Some((current, writer)) = &mut self.socket
                 && Arc::ptr_eq(current, link)
             {
-                writer.next_command().extend_from_slice(command);
-                self.track(InFlight::command(sender, now));
+                writer.next_commands(1).extend_from_slice(command);
+                self.track(InFlight::new(Sent::Command(sender), 1, false, (now, 0)));
             }
         }
         self.flush();

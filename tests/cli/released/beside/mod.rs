@@ -1,6 +1,7 @@
 //! The tool of each release beside today's, on the same nodes. `make compat` builds those tools, and runs these tests.
 
 mod all_releases;
+mod counters;
 mod since_0_2_1;
 
 use std::env;

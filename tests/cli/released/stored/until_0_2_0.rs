@@ -13,11 +13,15 @@ use crate::support::json;
 async fn locks_and_counters_of_0_1() {
     let stored = Stored::start(&["0.1/locks.keys"]).await;
     let urls = stored.urls();
+    // A refused acquire raises the lock's cell above the stored counter, so read that counter first.
+    let before = json(&urls, &["show", "deploy"]).await;
+    assert_eq!(before["fencing_token"], 1_798_260_477_622_998_u64);
     ends(&urls, "run --no-restart-guard --wait 3s deploy -- true", 75).await;
     let shown = json(&urls, &["show", "deploy"]).await;
     assert_eq!(shown["status"], "held");
     assert_eq!(shown["owner"], "0f8fad5b-d9cb-469f-a165-70867728950e");
-    assert_eq!(shown["fencing_token"], 1_798_260_477_622_998_u64);
+    let cell = common::cells::get(stored.node(), "deploy").await;
+    assert_eq!(shown["fencing_token"], cell.max(1_798_260_477_622_998));
     stored.assert_token_is_ahead(&["--no-restart-guard"]).await;
     let acquired = json(&urls, &["acquire", "--no-restart-guard", "for-ever"]).await;
     assert!(acquired["fencing_token"].as_u64() > Some(1_698_260_477_289_043));

@@ -188,7 +188,7 @@ pub(in crate::chaos) async fn pause() {
     for lost in 0..3 {
         let cluster = Cluster::start(3, 0).await;
         cluster.watch().await;
-        let redlock = builder(&cluster.url()).connect().await.unwrap();
+        let redlock = builder(&cluster.url(), super::LOCK).connect().await.unwrap();
         let held = redlock.lock("held").acquire().await.unwrap();
         let (mut last, mut longest, mut grants) = (Instant::now(), Duration::ZERO, 0);
         let locking = async {

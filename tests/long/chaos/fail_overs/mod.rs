@@ -48,10 +48,10 @@ struct Hold {
 
 type History = RefCell<Vec<Hold>>;
 
-fn builder(url: &str) -> RedlockBuilder {
+fn builder(url: &str, name: &str) -> RedlockBuilder {
     Redlock::builder()
         .urls([url])
-        .for_resources([LOCK])
+        .for_resources([name])
         .ttl(TTL)
         .guard_window(TTL)
 }
@@ -65,8 +65,8 @@ fn work() -> Duration {
     })
 }
 
-async fn hold_once(redlock: &Redlock, history: &History) {
-    if let Ok(lease) = redlock.lock(LOCK).within(TTL).acquire().await {
+async fn hold_once(redlock: &Redlock, name: &str, history: &History) {
+    if let Ok(lease) = redlock.lock(name).within(TTL).acquire().await {
         let from = Instant::now();
         let (mut until, end) = (from, from + work());
         // The client may rely on the whole time that the lease has left, unless it releases the lease.
@@ -85,17 +85,17 @@ async fn hold_once(redlock: &Redlock, history: &History) {
     sleep(Duration::from_millis(fastrand::u64(5..50))).await;
 }
 
-async fn long_lived(url: &str, history: &History) {
-    let redlock = builder(url).connect().await.unwrap();
+async fn long_lived(url: &str, name: &str, history: &History) {
+    let redlock = builder(url, name).connect().await.unwrap();
     loop {
-        hold_once(&redlock, history).await;
+        hold_once(&redlock, name, history).await;
     }
 }
 
 async fn short_lived(url: &str, history: &History) {
     loop {
-        match builder(url).connect_timeout(TTL).connect().await {
-            Ok(redlock) => hold_once(&redlock, history).await,
+        match builder(url, LOCK).connect_timeout(TTL).connect().await {
+            Ok(redlock) => hold_once(&redlock, LOCK, history).await,
             Err(_) => sleep(Duration::from_millis(50)).await,
         }
     }
@@ -156,7 +156,9 @@ pub(super) async fn trial<D: Deployment>() {
     println!("{goal:?}, QUORLOCK_SEED={seed}");
     let deployment = D::start().await;
     let urls = deployment.urls();
-    let [long, short, plains]: [History; 3] = Default::default();
+    let [long, short, beside, plains]: [History; 4] = Default::default();
+    // A second lock, whose grants move the same cell of the table of counters.
+    let neighbour = common::cells::neighbour(LOCK, "neighbour");
     let mut struck = BTreeMap::new();
     let faults = async {
         let (began, mut random) = (Instant::now(), fastrand::Rng::with_seed(seed));
@@ -179,7 +181,8 @@ pub(super) async fn trial<D: Deployment>() {
     };
     tokio::select! {
         () = faults => {}
-        _ = join_all(urls.iter().map(|url| long_lived(url, &long))) => unreachable!(),
+        _ = join_all(urls.iter().map(|url| long_lived(url, LOCK, &long))) => unreachable!(),
+        _ = join_all(urls.iter().map(|url| long_lived(url, &neighbour, &beside))) => unreachable!(),
         _ = join_all(urls.iter().map(|url| short_lived(url, &short))) => unreachable!(),
         _ = join_all([0, 1].map(|client| plain(&deployment, client, &plains))) => unreachable!(),
     }
@@ -201,6 +204,13 @@ pub(super) async fn trial<D: Deployment>() {
     assert!(
         leases.is_sorted_by(|earlier, later| earlier.token < later.token),
         "a token did not rise"
+    );
+    let mut beside = beside.take();
+    assert!(!beside.is_empty(), "no other name used the cell");
+    assert_eq!(overlaps(&mut beside), 0);
+    assert!(
+        beside.is_sorted_by(|earlier, later| earlier.token < later.token),
+        "a token of the neighbour did not rise"
     );
     assert!(theirs > 0, "the faults were too mild");
 }

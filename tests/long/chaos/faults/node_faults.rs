@@ -9,7 +9,7 @@ use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 
 use super::fault::Fault;
-use crate::chaos::history::resources;
+use crate::chaos::history::{lock_name, resources};
 use common::server::{settings, shift};
 use common::{MOMENT, PATIENCE, eventually, open};
 
@@ -19,13 +19,20 @@ const SLOW: Duration = Duration::from_millis(80);
 /// Sets each lock's key that is free to other data. The keys are the locks' names with the default prefix.
 const TAKE: &str = "for _, key in ipairs(KEYS) do if redis.call('EXISTS', key) == 0 then redis.call('HSET', key, 'a', 1) end end";
 const GIVE_BACK: &str = "for _, key in ipairs(KEYS) do if redis.call('TYPE', key).ok == 'hash' then redis.call('DEL', key) end end";
-/// As if they had expired. No counter does so long before the time that it shows, and those that start within a second of the
+/// Deletes counter keys and clears cells, as if they had expired. No counter does so long before the time that it shows, and those that start within a second of the
 /// beginning of an incarnation are ahead of the clock.
 const LOSE_COUNTERS: &str = "
     local time = redis.call('TIME')
     local now = time[1] * 1000000 + time[2]
     for _, key in ipairs(redis.call('KEYS', '*#fence')) do
         if tonumber(redis.call('GET', key)) < now then redis.call('DEL', key) end
+    end
+    for _, key in ipairs(redis.call('KEYS', '*#counters:1#views')) do
+        local cells = redis.call('GET', key)
+        for start = 0, #cells - 8, 8 do
+            local cell = struct.unpack('>I8', cells, start + 1)
+            if cell > 0 and cell < now then redis.call('BITFIELD', key, 'SET', 'u53', 8 * start + 11, 0) end
+        end
     end";
 /// More data for a node that has little to load.
 const FILL: &str = "for i = 1, 6000 do redis.call('SET', 'filler:' .. i, i) end";
@@ -65,7 +72,7 @@ fn proxy(node: &TestNode) -> &Proxy {
 
 async fn on_locks(node: &TestNode, script: &str) {
     let keys: Vec<String> = (0..resources(true))
-        .map(|number| format!("quorlock:job{number}"))
+        .map(|number| format!("quorlock:{}", lock_name(number)))
         .collect();
     let number = keys.len().to_string();
     let mut command = vec!["EVAL", script, &number];

@@ -30,7 +30,8 @@ pub(super) async fn undisturbed<T>(world: &World, count: impl AsyncFn(Redlock) -
     .await
 }
 
-/// Returns each live server's calls for locks since the last time, oldest first. A call is the letter of its first request.
+/// Returns each live server's calls for locks since the last time, oldest first. A call is the letter of its first request, or
+/// `P` for a plain `SET`.
 pub(super) async fn take_calls(world: &World) -> Vec<Vec<char>> {
     let mut calls = Vec::new();
     for node in live(world) {
@@ -54,6 +55,9 @@ fn operation(entry: &Value) -> Option<char> {
         Value::Bulk(Some(bytes)) => Some(String::from_utf8_lossy(bytes)),
         _ => None,
     };
+    if word(0)? == "SET" && word(1)?.contains("suite/") && is_from_client(entry) {
+        return Some('P');
+    }
     let is_for_lock = word(0)?.starts_with("EVAL") && word(3)?.contains("suite/");
     let keys: usize = word(2).filter(|_| is_for_lock)?.parse().unwrap();
     Some(
@@ -61,4 +65,10 @@ fn operation(entry: &Value) -> Option<char> {
             .and_then(|request| request.chars().next())
             .unwrap_or('?'),
     )
+}
+
+/// The log also has the commands inside scripts, but without the name that the library gives its connections.
+fn is_from_client(entry: &Value) -> bool {
+    let name = entry.as_array().and_then(|fields| fields.get(5)?.as_str());
+    name.is_some_and(|name| !name.is_empty())
 }

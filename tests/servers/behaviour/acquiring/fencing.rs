@@ -15,7 +15,7 @@ behaviours![
     token_is_constant_during_lease,
     unfenced_lock_has_no_token_or_counter,
     a_release_with_a_wrong_token_changes_no_counter,
-    counters_agree_and_expire,
+    counters_agree_and_leave_no_key,
     counters_are_kept_as_long_as_asked_for,
     lost_counters_start_ahead_of_every_token,
     non_numeric_counter_is_fault_and_leaves_no_lock,
@@ -25,8 +25,6 @@ on_own_nodes![
     multi_lock_is_one_call_per_node,
     acquire_is_one_call_per_node_from_first_use,
 ];
-
-const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 async fn fenced(world: &World, resource: &str) -> LockRequest {
     world.redlock().await.lock(resource).fencing(true)
@@ -132,15 +130,14 @@ async fn a_release_with_a_wrong_token_changes_no_counter(world: &World) {
     }
 }
 
-/// All nodes follow one proposed time, and counters expire (F1, F5).
-async fn counters_agree_and_expire(world: &World) {
+/// All nodes follow one proposed time, and count in the table (F1, F7).
+async fn counters_agree_and_leave_no_key(world: &World) {
     settled(world).await;
     let resource = world.resource("job");
     let lease = fenced(world, &resource).await.acquire().await.unwrap();
     agreed(world, &resource, value(&lease)).await;
     for left in world.pttls(&format!("{resource}#fence")).await {
-        let day = DAY.as_millis() as i64;
-        assert!(left > day - 60_000 && left <= day, "{left} ms");
+        assert_eq!(left, -2, "the name has a counter key");
     }
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     let lease = fenced(world, &resource).await.acquire().await.unwrap();
@@ -154,7 +151,11 @@ async fn counters_are_kept_as_long_as_asked_for(world: &World) {
         (30, Some(Duration::from_secs(300)), Some(300)),
         (30, Some(Duration::MAX), None),
         // The shortest retention is ten times the TTL.
-        (3 * 24 * 3_600, None, Some(30 * 24 * 3_600)),
+        (
+            3 * 24 * 3_600,
+            Some(Duration::from_secs(30 * 24 * 3_600)),
+            Some(30 * 24 * 3_600),
+        ),
     ] {
         let resource = world.resource("job");
         let mut request = fenced(world, &resource).await.ttl(Duration::from_secs(ttl));
@@ -261,7 +262,7 @@ async fn acquire_is_one_call_per_node_from_first_use(world: &World) {
         made
     })
     .await;
-    assert_eq!(made, vec![['a']; 3 * world.live().len()]);
+    assert_eq!(made, vec![['P']; 3 * world.live().len()]);
 }
 
 async fn multi_lock_is_one_call_per_node(world: &World) {

@@ -32,7 +32,7 @@ fn counter_error_undoes_the_grant() {
         ),
         (
             "forbidden",
-            |script| script.keyspace.trouble = Trouble::Forbidden("INCR"),
+            |script| script.keyspace.trouble = Trouble::Forbidden("PTTL"),
             Fault::NoPermission { needs: "" },
         ),
     ];

@@ -138,8 +138,11 @@ fn fast_path_matches_the_general_script() {
 }
 
 #[test]
-fn fast_path_handles_acquires_and_releases() {
+fn fast_path_handles_releases() {
     let (short, mut script) = (variant(true), Script::new());
+    for key in KEYS {
+        script.command(&["SET", key, &owner(1).value()]);
+    }
     let mut call = |requests: &[(&str, Action)]| {
         let exchange = |(key, action): &(&str, Action)| Exchange {
             request: lock_script::request(key, owner(1), *action),
@@ -156,15 +159,10 @@ fn fast_path_handles_acquires_and_releases() {
         )
     };
     let numbers = |numbers: &[i64]| Resp::Array(numbers.iter().copied().map(Resp::Integer).collect());
-    let counted = |seed| acquire(fencing(seed, Some(RETENTION)));
-    assert_eq!(call(&[("a", counted(NOW))]), numbers(&[NOW, NOW]));
-    // A release and an acquire of the same lock, and a request for another lock.
-    let three = [
-        ("b", plain_acquire()),
-        ("a", release(None)),
-        ("a", counted(NOW + 1)),
-    ];
-    assert_eq!(call(&three), numbers(&[0, 0, NOW + 1, NOW]));
+    assert_eq!(
+        call(&[("b", release(None)), ("c", release(None))]),
+        numbers(&[0, 0])
+    );
     assert_eq!(call(&[("a", release(None))]), numbers(&[0]));
     assert_eq!(call(&[("b", extend(TTL))]), Resp::Bulk(b"general"[..].into()));
 }

@@ -10,7 +10,7 @@ use quorlock::simulation::{Action, Listener, OwnerToken, Reply, Request};
 use tokio::time::Instant;
 
 use super::Answer;
-use crate::node_model::{self, Keyspace, Snapshot};
+use crate::node_model::{self, Keyspace, Resp, Snapshot};
 
 /// The servers' time at the beginning of every test, in microseconds since 1970.
 const EPOCH: i64 = 1_795_000_000_000_000;
@@ -73,10 +73,20 @@ impl Server {
         state.keyspace.effects.expired.len()
     }
 
+    /// Returns the larger of the lock's cell and its counter key.
     pub(crate) fn counter(&self, key: &str) -> Option<FencingToken> {
-        let state = self.state();
-        let text = state.keyspace.string(&format!("{key}#fence"))?;
-        FencingToken::new(text.parse().unwrap())
+        let keyspace = &mut self.state().keyspace;
+        let stored = keyspace.string(&format!("{key}#fence"));
+        let stored = stored.map_or(0, |text| text.parse().unwrap());
+        let (table, offset) = lock_script::cell_of(key);
+        let Resp::Array(cells) = keyspace.execute(&["BITFIELD", &table, "GET", "u53", &offset.to_string()])
+        else {
+            panic!("no table")
+        };
+        let [Resp::Integer(cell)] = cells[..] else {
+            panic!("{cells:?}")
+        };
+        FencingToken::new(u64::max(stored, cell as u64))
     }
 
     pub(crate) fn set_counter(&self, key: &str, counter: u64) {
@@ -196,11 +206,7 @@ impl State {
         self.keyspace.now = micros();
         self.keyspace.subscribers = [(lock_script::channel(key), audience)].into();
         let had_it = self.keyspace.string(key) == Some(&owner.value());
-        let answer = match node_model::run(
-            &mut self.keyspace,
-            &self.incarnation,
-            std::slice::from_ref(&exchange),
-        ) {
+        let answer = match node_model::serve(&mut self.keyspace, &self.incarnation, &exchange) {
             Ok((mut replies, _)) => replies.remove(0),
             Err(fault) => Err(fault),
         };

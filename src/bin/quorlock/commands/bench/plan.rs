@@ -13,9 +13,8 @@ use crate::exit::Failure;
 
 /// The maximum TTL of the benchmark's locks, so that they expire soon if the process is killed.
 const MAX_LOCK_TTL: Duration = Duration::from_secs(10);
-/// The library requires fencing counters to be kept for at least this many TTLs, and for at least [`MIN_RETENTION`].
-const RETENTION_IN_TTLS: u32 = 10;
-const MIN_RETENTION: Duration = Duration::from_secs(5);
+/// The library's default retention of counter keys. The benchmark sets none, because that would select the slower way of counting.
+const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 /// A request timeout that is long enough even for a distant node.
 const MIN_ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -30,7 +29,7 @@ pub(crate) struct Plan {
     pub(crate) lock_ttl: Duration,
     /// The request timeout for each node.
     pub(crate) request_timeout: Duration,
-    /// How long the nodes keep the fencing counters of the benchmark's locks.
+    /// How long the nodes keep counter keys of the benchmark's locks. There are normally none, unless the user lacks `+bitfield`.
     pub(crate) retention: Duration,
 }
 
@@ -55,7 +54,7 @@ impl Plan {
             args,
             lock_ttl,
             request_timeout: (ttl / 10).min(lock_ttl / 2),
-            retention: MIN_RETENTION.max(lock_ttl * RETENTION_IN_TTLS),
+            retention: DEFAULT_RETENTION,
         })
     }
 
@@ -85,7 +84,6 @@ impl Plan {
             .lock(resource)
             .ttl(self.lock_ttl)
             .node_budget(self.request_timeout)
-            .counter_retention(self.retention)
     }
 
     /// Returns the request timeout for measuring round trips. It has a generous lower bound, so that nodes that

@@ -108,7 +108,7 @@ pub(crate) enum Event<'a> {
         nodes: usize,
         parts: usize,
         length: Duration,
-        /// When the fencing counters that the benchmark creates will expire. `None` if fencing tokens are
+        /// When any counter keys that the benchmark creates will expire. `None` if fencing tokens are
         /// disabled.
         counters_expire_after: Option<Duration>,
     },

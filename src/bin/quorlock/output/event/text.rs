@@ -178,7 +178,7 @@ impl Event<'_> {
                 counters_expire_after,
             } => {
                 let counters = counters_expire_after
-                    .map(|time| format!("; their counters expire within {}", short(time)))
+                    .map(|time| format!("; counter keys, if any, expire within {}", short(time)))
                     .unwrap_or_default();
                 format!(
                     "{parts} measurements on {}, for about {}: takes locks {keys} and releases them{counters}. \

@@ -1,16 +1,18 @@
-//! The lock script's requests and replies, for tests that run `lock.lua` themselves (feature `simulation`).
+//! The commands for lock requests and their replies, for tests that execute them without a server (feature `simulation`).
 //!
 //! Not part of the public interface.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio_util::bytes::BytesMut;
 
-use super::lock::{self, Item, Target};
-use super::{announcement, answer};
+use super::plain::{self, Outcome};
+use super::scripts::lock::{self, Item, Target};
+use super::scripts::table::{Cell, table_key};
+use super::scripts::{announcement, answer};
 pub use crate::node::announcement::Announcement;
-use crate::node::{Action, Fault, OwnerToken, Reply, Request};
+use crate::node::{Action, Encoded, Fault, OwnerToken, Reply, Request};
 use crate::options::RECORD_SUFFIX;
 use crate::protocol::group::Share;
 use crate::protocol::set::acceptor::Acceptor;
@@ -23,7 +25,7 @@ pub use crate::redis::wire::resp::Value;
 const PREFIX: &str = "quorlock:";
 
 /// The script's text.
-pub const TEXT: &str = super::LOCK;
+pub const TEXT: &str = super::scripts::LOCK;
 
 /// The incarnation that a client expects of a server. An incarnation is a random ID that changes whenever the server may have lost its
 /// keys.
@@ -106,11 +108,12 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    fn item<'a>(&'a self, incarnation: &'a Incarnation) -> Item<'a> {
+    fn item<'a>(&'a self, incarnation: &'a Incarnation, encoded: &'a OnceLock<Encoded>) -> Item<'a> {
         Item {
             request: &self.request,
             latest: self.latest,
             guard: &incarnation.1,
+            encoded,
         }
     }
 }
@@ -130,31 +133,91 @@ pub fn request_for_share(key: &str, owner: OwnerToken, action: Action, share: &s
     }
 }
 
+/// Returns the request as a client sends it that counts in the table of fencing counters.
+pub fn counting_in_table(request: Request) -> Request {
+    Request {
+        counts_in_table: true,
+        ..request
+    }
+}
+
+/// Returns the key of the table of fencing counters, and the offset of this lock's cell for `BITFIELD` with the type `u53`.
+pub fn cell_of(key: &str) -> (String, u64) {
+    (table_key(PREFIX), Cell::of(PREFIX, key).bit_offset())
+}
+
 /// Keys or arguments of a call.
 pub type Words = Vec<Vec<u8>>;
 
 /// Encodes requests as the script's `KEYS` and `ARGV`.
 pub fn arguments(incarnation: &Incarnation, exchanges: &[Exchange]) -> (Words, Words) {
     let mut call = BytesMut::new();
+    let encoded: Vec<_> = exchanges.iter().map(|_| OnceLock::new()).collect();
+    let items = exchanges.iter().zip(&encoded);
     // Pass an empty digest, so that the script's text is not copied.
     lock::encode(
         Some(""),
         &incarnation.0,
-        exchanges.iter().map(|exchange| exchange.item(incarnation)),
+        items.map(|(exchange, encoded)| exchange.item(incarnation, encoded)),
         &mut call,
     );
-    // A RESP command has the same encoding as a reply that is an array of strings, so the reply decoder can split it.
-    let Ok(Some((Value::List(words), _))) = resp::decode(&call) else {
-        return Default::default();
-    };
-    let mut keys = Words::new();
-    for word in words.into_iter().skip(3) {
-        if let Value::Text(text) = word {
-            keys.push(text);
-        }
-    }
+    let mut keys = commands(&call).pop().unwrap_or_default().split_off(3);
     let args = keys.split_off(exchanges.len() + 1);
     (keys, args)
+}
+
+/// Splits encoded commands into their words. A command is encoded like a reply that is an array of strings, so the reply decoder can do it.
+fn commands(mut bytes: &[u8]) -> Vec<Words> {
+    let mut commands = Vec::new();
+    while let Ok(Some((Value::List(words), length))) = resp::decode(bytes) {
+        let texts = words.into_iter().filter_map(|word| match word {
+            Value::Text(text) => Some(text),
+            _ => None,
+        });
+        commands.push(texts.collect());
+        bytes = &bytes[length..];
+    }
+    commands
+}
+
+/// What is left to do after [`try_plain`].
+#[derive(Debug)]
+pub enum Plain {
+    /// Nothing: the lock is granted. Has the node's time, too.
+    Granted(Reply, Option<i64>),
+    /// The script must execute these requests. The last one is the original request.
+    Script(Vec<Exchange>),
+}
+
+/// Sends a request as plain commands if a connection would, and judges the replies. `now` is what the client knows of the node's time.
+///
+/// # Errors
+///
+/// [`Fault::Protocol`] if a reply is malformed.
+pub fn try_plain(
+    incarnation: &Incarnation,
+    exchange: &Exchange,
+    now: i64,
+    execute: impl FnMut(Words) -> Value,
+) -> Result<Plain, Fault> {
+    let encoded = OnceLock::new();
+    let (target, item) = (&incarnation.0, exchange.item(incarnation, &encoded));
+    if !plain::is_suitable(&item, target, now) {
+        return Ok(Plain::Script(vec![exchange.clone()]));
+    }
+    let mut bytes = BytesMut::new();
+    plain::encode(target, [item].into_iter(), &mut bytes);
+    let replies: Vec<Value> = commands(&bytes).into_iter().map(execute).collect();
+    let judgement = plain::judge(&replies, target, [item].into_iter())?;
+    let undo = Exchange {
+        request: exchange.request.silent_deletion(None),
+        latest: 0,
+    };
+    Ok(match judgement.outcomes[..] {
+        [Outcome::Granted(reply)] => Plain::Granted(reply, judgement.node_time),
+        [Outcome::Void] => Plain::Script(vec![undo, exchange.clone()]),
+        _ => Plain::Script(vec![exchange.clone()]),
+    })
 }
 
 /// A reply for each request, and the node's time in microseconds if the script returned it.
@@ -166,10 +229,13 @@ pub type Replies = (Vec<Result<Reply, Fault>>, Option<i64>);
 ///
 /// [`Fault::Protocol`] if the answer is malformed.
 pub fn read(answer: Value, incarnation: &Incarnation, exchanges: &[Exchange]) -> Result<Replies, Fault> {
+    let unused = OnceLock::new();
     let answer = answer::read(
         answer,
         &incarnation.0,
-        exchanges.iter().map(|exchange| exchange.item(incarnation)),
+        exchanges
+            .iter()
+            .map(|exchange| exchange.item(incarnation, &unused)),
     )?;
     Ok((answer.replies, answer.node_time))
 }

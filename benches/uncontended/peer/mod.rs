@@ -1,0 +1,173 @@
+//! quorlock with its defaults beside rslock, on each server and each kind of runtime.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod.rs` | the columns, and the rows of one process |
+//! | `processes.rs` | the rows of eight processes on one node set |
+//! | `table.rs` | collects the rounds, and reports their medians |
+//! | `keys.rs` | the keys that released locks leave behind |
+
+mod keys;
+pub(crate) mod processes;
+mod table;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use quorlock::testbed::{Testbed, TestbedBuilder};
+use serde::{Deserialize, Serialize};
+
+use crate::common::report::{self, RSLOCK_VERSION, Report};
+use crate::contender::{Quorlock, Rslock, TTL};
+use crate::distance::{Distances, ONE_WAY};
+use crate::measure::{Sample, pause, side_by_side};
+use crate::plan::{Arguments, Plan};
+use crate::{Outcome, runtime, servers};
+use table::Column;
+
+/// The number of tasks with which CPU times are measured.
+const CPU_TASKS: usize = 64;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum Peer {
+    Quorlock,
+    Rslock,
+}
+
+impl Peer {
+    /// Returns the order of a round's turns. It alternates, so that neither profits from coming first.
+    fn turns(round: usize) -> [Peer; 2] {
+        if round.is_multiple_of(2) {
+            [Peer::Quorlock, Peer::Rslock]
+        } else {
+            [Peer::Rslock, Peer::Quorlock]
+        }
+    }
+}
+
+struct Clients {
+    quorlock: Quorlock,
+    rslock: Rslock,
+}
+
+impl Clients {
+    async fn connect(addresses: &[SocketAddr]) -> Outcome<Clients> {
+        let urls = servers::urls(addresses);
+        Ok(Clients {
+            quorlock: Quorlock::connect(Quorlock::defaults(&urls)).await?,
+            rslock: Rslock::new(&urls),
+        })
+    }
+
+    async fn turn(&self, peer: Peer, tasks: usize, window: Duration) -> Sample {
+        let sample = match peer {
+            Peer::Quorlock => side_by_side(&self.quorlock, tasks, window).await,
+            Peer::Rslock => side_by_side(&self.rslock, tasks, window).await,
+        };
+        pause().await;
+        sample
+    }
+}
+
+pub(crate) fn run(arguments: &Arguments, plan: &Plan, report: &mut Report) -> Outcome<()> {
+    let method = format!(
+        "5 masters and the clients on one machine with {} cores; quorlock {}, rslock {RSLOCK_VERSION}; every name is new; TTL {TTL:?}. \
+         They take turns in {} rounds of {:?} each.{}",
+        thread::available_parallelism()?,
+        env!("CARGO_PKG_VERSION"),
+        plan.rounds,
+        plan.window,
+        report::caveat(arguments.quick),
+    );
+    report.note("method", &method);
+    report.note_load("load at the start");
+    let mut builders: Vec<_> = arguments.servers.iter().map(|server| masters(server)).collect();
+    if builders.is_empty() {
+        builders.push(servers::in_memory());
+    }
+    let mut columns = Vec::new();
+    for builder in &builders {
+        for multi_thread in [false, true] {
+            let column = column(builder.clone(), multi_thread, plan);
+            columns.push(runtime(multi_thread)?.block_on(column)?);
+        }
+    }
+    table::report(&columns, report);
+    runtime(false)?.block_on(keys::measure(builders.swap_remove(0), plan.names, report))
+}
+
+fn masters(server: &Path) -> TestbedBuilder {
+    servers::in_memory().server(server)
+}
+
+async fn column(builder: TestbedBuilder, multi_thread: bool, plan: &Plan) -> Outcome<Column> {
+    // At the same time, because each waits five seconds.
+    let (testbed, (distant, distances)) =
+        tokio::try_join!(servers::start(builder.clone()), servers::start_distant(builder))?;
+    let name = format!(
+        "{}, {}",
+        servers::version(&testbed).await?,
+        report::runtime(multi_thread)
+    );
+    eprintln!("peer: {name}");
+    let mut column = Column::new(name);
+    on_loopback(&testbed, plan, &mut column).await?;
+    over_a_network(&distances, plan, &mut column).await?;
+    distant.shutdown().await;
+    processes::measure(&testbed, multi_thread, plan, &mut column).await?;
+    testbed.shutdown().await;
+    Ok(column)
+}
+
+async fn on_loopback(testbed: &Testbed, plan: &Plan, column: &mut Column) -> Outcome<()> {
+    let clients = Clients::connect(&servers::addresses(testbed)).await?;
+    for tasks in [1, 8, CPU_TASKS, 512] {
+        for peer in (0..plan.rounds).flat_map(Peer::turns) {
+            let before = servers::cpu_us(testbed).await?;
+            let sample = clients.turn(peer, tasks, plan.window).await;
+            let server_us = (servers::cpu_us(testbed).await? - before) / sample.all_pairs as f64;
+            column.add_failures(peer, &sample.failures);
+            let rate = sample.pairs_per_second();
+            if tasks == 1 {
+                column.add("time of a pair, 1 task, us", peer, 1e6 / rate);
+                column.add(
+                    "time of an acquire, 1 task, p50, us",
+                    peer,
+                    sample.acquire_us(50.0),
+                );
+            } else {
+                column.add(&format!("pairs a second, {tasks} tasks"), peer, rate);
+            }
+            if tasks == CPU_TASKS {
+                column.add(
+                    &format!("one server's CPU time for a pair, {tasks} tasks, us"),
+                    peer,
+                    server_us,
+                );
+                column.add(
+                    &format!("client's CPU time for a pair, {tasks} tasks, us"),
+                    peer,
+                    sample.cpu_us_per_pair(),
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn over_a_network(distances: &Distances, plan: &Plan, column: &mut Column) -> Outcome<()> {
+    distances.set(&[ONE_WAY; 5]);
+    let clients = Clients::connect(&distances.addresses).await?;
+    for peer in (0..plan.rounds).flat_map(Peer::turns) {
+        let sample = clients.turn(peer, 1, plan.window).await;
+        column.add_failures(peer, &sample.failures);
+        column.add(
+            "time of an acquire over a 1 ms network, p50, us",
+            peer,
+            sample.acquire_us(50.0),
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,91 @@
+//! Starts the servers, and reads their statistics.
+
+use std::net::SocketAddr;
+
+use quorlock::testbed::{TestNode, Testbed, TestbedBuilder};
+
+use crate::Outcome;
+use crate::common::init;
+use crate::contender::Quorlock;
+use crate::distance::Distances;
+
+/// Returns five masters that write nothing to disk.
+pub(crate) fn in_memory() -> TestbedBuilder {
+    Testbed::builder().nodes(5).arg("appendonly", "no")
+}
+
+/// Starts servers that grant locks with the restart guard on.
+pub(crate) async fn start(builder: TestbedBuilder) -> Outcome<Testbed> {
+    let testbed = builder.start().await?;
+    init(Quorlock::defaults(&testbed.urls())).await?;
+    Ok(testbed)
+}
+
+/// As [`start`], for clients that connect through the distances. Under other addresses, the nodes could count as another list, and be
+/// in their restart guard again (M2).
+pub(crate) async fn start_distant(builder: TestbedBuilder) -> Outcome<(Testbed, Distances)> {
+    let testbed = builder.start().await?;
+    let distances = Distances::to(&addresses(&testbed))?;
+    init(Quorlock::defaults(&urls(&distances.addresses))).await?;
+    Ok((testbed, distances))
+}
+
+pub(crate) fn addresses(testbed: &Testbed) -> Vec<SocketAddr> {
+    testbed.nodes().iter().map(TestNode::addr).collect()
+}
+
+pub(crate) fn urls(addresses: &[SocketAddr]) -> Vec<String> {
+    addresses
+        .iter()
+        .map(|address| format!("redis://{address}"))
+        .collect()
+}
+
+/// Returns the servers' product and version, such as "Valkey 9.1.0".
+pub(crate) async fn version(testbed: &Testbed) -> Outcome<String> {
+    let info = info(&testbed.nodes()[0], "server").await?;
+    // Valkey also reports a version of Redis.
+    if let Some(version) = field(&info, "valkey_version") {
+        return Ok(format!("Valkey {version}"));
+    }
+    let version = field(&info, "redis_version").ok_or("no version in INFO")?;
+    Ok(format!("Redis {version}"))
+}
+
+/// Returns a server's CPU time so far, in microseconds, as the mean of all. It includes the kernel's work on the sockets.
+pub(crate) async fn cpu_us(testbed: &Testbed) -> Outcome<f64> {
+    let mut seconds = 0.0;
+    for node in testbed.nodes() {
+        let info = info(node, "cpu").await?;
+        for name in ["used_cpu_user", "used_cpu_sys"] {
+            seconds += field(&info, name).ok_or("no CPU time in INFO")?.parse::<f64>()?;
+        }
+    }
+    Ok(seconds * 1e6 / testbed.nodes().len() as f64)
+}
+
+/// Returns how often a server has executed the command so far, in scripts or not, as the mean of all.
+pub(crate) async fn calls(testbed: &Testbed, command: &str) -> Outcome<f64> {
+    let mut calls = 0.0;
+    for node in testbed.nodes() {
+        let info = info(node, "commandstats").await?;
+        // A command has no line before its first call.
+        if let Some(figures) = field(&info, &format!("cmdstat_{command}")) {
+            let count = figures
+                .split(',')
+                .find_map(|figure| figure.strip_prefix("calls="));
+            calls += count.ok_or("no calls in INFO")?.parse::<f64>()?;
+        }
+    }
+    Ok(calls / testbed.nodes().len() as f64)
+}
+
+async fn info(node: &TestNode, section: &str) -> Outcome<String> {
+    let info = node.command(&["INFO", section]).await?;
+    Ok(info.as_str().ok_or("INFO returned no text")?.to_owned())
+}
+
+fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    info.lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}

@@ -1,0 +1,110 @@
+//! Writes a batch of requests: one script call, followed by the acquires that can do without the script (T2, A10).
+
+use tokio::time::Instant;
+
+use super::Pipeline;
+use super::call::{InFlight, PendingRequest, Route, Sent, items};
+use super::state::{MIN_PRUNE_LENGTH, State};
+use crate::redis::plain;
+use crate::redis::scripts::lock;
+
+/// The maximum number of requests in one batch. It keeps a script call well below a millisecond of the server's time.
+const MAX_BATCH_SIZE: usize = 128;
+/// An acquire goes without the script only if its timeout covers this many round trips: its own, the script's, and a margin.
+const MIN_ROUND_TRIPS: u32 = 4;
+
+impl Pipeline {
+    /// Sends the oldest queued requests as one batch, and skips those whose callers have given up.
+    pub(super) fn send_queued(&self, state: &mut State) {
+        let mut requests = Vec::with_capacity(state.queue.len().min(MAX_BATCH_SIZE));
+        while requests.len() < MAX_BATCH_SIZE {
+            match state.queue.pop_front() {
+                Some(request) if request.is_abandoned() => {}
+                Some(request) => requests.push(request),
+                None => {
+                    state.prune_at = MIN_PRUNE_LENGTH;
+                    break;
+                }
+            }
+        }
+        if !requests.is_empty() {
+            self.send(state, requests, false);
+        }
+    }
+
+    /// Writes one batch to the connection, which must exist. The state stays locked meanwhile, so no other request can overtake these.
+    pub(super) fn send(&self, state: &mut State, requests: Vec<PendingRequest>, has_script_text: bool) {
+        debug_assert!(state.socket.is_some());
+        let now = Instant::now();
+        state.is_batching = requests.len() > 1;
+        let (scripted, plain) = self.split(state, requests, now);
+        let Some((link, writer)) = &mut state.socket else {
+            // Answering here could deadlock, so the requests wait for the next change of connection.
+            state.queue.extend(scripted.into_iter().chain(plain));
+            return;
+        };
+        let sent = (now, self.time.micros_at(now));
+        let mut script_call = None;
+        if !scripted.is_empty() {
+            let digest = if has_script_text { None } else { link.digest() };
+            lock::encode(digest, link.target(), items(&scripted), writer.next_commands(1));
+            let call = Sent::Script {
+                requests: scripted,
+                has_text: has_script_text,
+            };
+            script_call = Some(InFlight::new(call, 1, plain.is_empty(), sent));
+        }
+        let mut plain_call = None;
+        if !plain.is_empty() {
+            let commands = plain::command_count(items(&plain));
+            plain::encode(link.target(), items(&plain), writer.next_commands(commands));
+            plain_call = Some(InFlight::new(Sent::Plain(plain), commands, true, sent));
+        }
+        for call in script_call.into_iter().chain(plain_call) {
+            state.track(call);
+        }
+        state.flush();
+    }
+
+    /// Divides a batch into the requests for the script, and the acquires that follow as plain commands.
+    fn split(
+        &self,
+        state: &State,
+        mut requests: Vec<PendingRequest>,
+        now: Instant,
+    ) -> (Vec<PendingRequest>, Vec<PendingRequest>) {
+        if !requests.iter().any(|pending| pending.route == Route::Any) {
+            return (requests, Vec::new());
+        }
+        let (Some(link), Some((node_time, round_trip))) = (state.link(), self.time.earliest_with_error(now))
+        else {
+            return (requests, Vec::new());
+        };
+        let target = link.target();
+        for index in 0..requests.len() {
+            let pending = &requests[index];
+            if pending.route != Route::Any {
+                continue;
+            }
+            let request = pending.request();
+            let is_plain = plain::is_suitable(&pending.item(), target, node_time)
+                && round_trip.saturating_mul(MIN_ROUND_TRIPS) <= pending.timeout()
+                && !state.scripted_cells.contains(target, &request.key)
+                && !state.unchecked.contains(request)
+                // The script call goes first, and no later request of the same attempt may overtake its acquire (T1).
+                && !requests[index + 1..]
+                    .iter()
+                    .any(|later| later.route != Route::Any && later.request().owner == request.owner);
+            if !is_plain {
+                requests[index].route = Route::Script;
+            }
+        }
+        if requests.iter().all(|pending| pending.route == Route::Any) {
+            return (Vec::new(), requests);
+        }
+        let plain = requests
+            .extract_if(.., |pending| pending.route == Route::Any)
+            .collect();
+        (requests, plain)
+    }
+}

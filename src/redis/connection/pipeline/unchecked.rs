@@ -1,0 +1,162 @@
+//! The keys that a plain `SET` has set, or may still set, without a vote that counts (A11, A12).
+//!
+//! The script refuses such a key beforehand. A plain command cannot, so the pipeline remembers the key. It keeps the key from
+//! confirming renewals, and makes sure that the key's deletion follows the `SET` even over a connection that was abandoned.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::call::{PendingRequest, Route, connection_lost};
+use crate::node::{Action, Answer, Fault, OwnerToken, Reply, Request};
+use crate::protocol::set::restart_guard::Guard;
+use crate::redis::connection::link::Link;
+use crate::redis::scripts::lock::{self, Item};
+use crate::redis::wire::socket::Writer;
+use crate::sys::mutex::lock;
+
+/// The writing half of a connection that is no longer read. It closes when its last key is forgotten.
+pub(super) type AbandonedSocket = Arc<Mutex<(Arc<Link>, Writer)>>;
+
+/// Normally empty.
+#[derive(Default)]
+pub(super) struct UncheckedKeys(BTreeMap<(OwnerToken, Arc<str>), UncheckedKey>);
+
+struct UncheckedKey {
+    status: Status,
+    /// The connection on which the `SET` may still be waiting.
+    socket: Option<AbandonedSocket>,
+    /// By this time, a lease that has sent no further renewal has ended.
+    forget_at: Instant,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Status {
+    /// The key may exist. It counts once the script has granted or repaired it.
+    Unknown,
+    /// A deletion was sent. Until its reply arrives, nothing counts, because that deletion could remove a key that was granted later.
+    Deleting,
+    /// The script has granted or repaired the key. It is only remembered for its abandoned connection.
+    Checked,
+}
+
+impl UncheckedKeys {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn contains(&self, request: &Request) -> bool {
+        !self.is_empty() && self.0.contains_key(&id(request))
+    }
+
+    /// Remembers a plain acquire whose replies are lost. `socket` is its connection, if that may still deliver the `SET`.
+    pub(super) fn insert_lost(&mut self, acquire: &Request, socket: Option<AbandonedSocket>) {
+        self.insert(acquire, Status::Unknown, socket);
+    }
+
+    /// Remembers a plain acquire that has failed its checks, and whose key the pipeline is about to delete.
+    pub(super) fn insert_void(&mut self, acquire: &Request) {
+        self.insert(acquire, Status::Deleting, None);
+    }
+
+    fn insert(&mut self, acquire: &Request, status: Status, socket: Option<AbandonedSocket>) {
+        if let Action::Acquire { ttl, .. } = acquire.action {
+            let key = UncheckedKey {
+                status,
+                socket,
+                forget_at: end_of_lease(ttl),
+            };
+            self.0.insert(id(acquire), key);
+        }
+    }
+
+    /// Notes a new request, whether or not the node is connected. A release is also written behind a `SET` that may still be waiting.
+    pub(super) fn note_request(&mut self, request: &Request) {
+        if self.is_empty() || !request.is_from_owner {
+            return;
+        }
+        match request.action {
+            Action::Extend { ttl, .. } => {
+                if let Some(key) = self.0.get_mut(&id(request)) {
+                    key.forget_at = key.forget_at.max(end_of_lease(ttl));
+                }
+            }
+            Action::Release { keep_until, .. } => {
+                if let Some(socket) = self.0.remove(&id(request)).and_then(|key| key.socket) {
+                    write_deletion(&socket, &request.silent_deletion(keep_until));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Learns from the script's answer to a request, and changes that answer if it relies on an unchecked key.
+    pub(super) fn review(&mut self, pending: &PendingRequest, answer: &mut Answer) {
+        let request = pending.request();
+        let Some(key) = self.0.get_mut(&id(request)) else {
+            return;
+        };
+        if pending.route == Route::Undo {
+            match answer {
+                Ok(_) => drop(self.0.remove(&id(request))),
+                // The server has answered, so this deletion will not be executed later.
+                Err(_) => key.status = Status::Unknown,
+            }
+            return;
+        }
+        match (key.status, &*answer) {
+            (Status::Checked, _) => {}
+            // The lease then repairs the key, which the script checks like a grant (E4).
+            (_, Ok(Reply::Extended)) => *answer = Ok(Reply::Missing),
+            (Status::Unknown, Ok(Reply::Granted { .. })) => key.status = Status::Checked,
+            (Status::Deleting, Ok(Reply::Granted { .. })) => {
+                *answer = Err(connection_lost("an earlier deletion of the key may still arrive"));
+            }
+            // The plain `SET` has left a key, so the caller must learn of a fault after which it cleans up (A6).
+            (_, Err(fault)) if pending.route == Route::Repeat && !fault.may_have_executed() => {
+                let message = fault.to_string().into();
+                *answer = Err(Fault::Server { message });
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn forget_expired(&mut self, now: Instant) {
+        self.0.retain(|_, key| now < key.forget_at);
+    }
+
+    /// Closes the abandoned connections.
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
+fn id(request: &Request) -> (OwnerToken, Arc<str>) {
+    (request.owner, request.key.clone())
+}
+
+/// Returns a time by which a lease has certainly ended, unless it is renewed from now on.
+fn end_of_lease(ttl: Duration) -> Instant {
+    Instant::now() + 2 * ttl
+}
+
+/// Writes as much of the deletion as the socket takes at once. Nobody reads the reply: the node's current connection has the same request.
+fn write_deletion(socket: &AbandonedSocket, request: &Request) {
+    let (link, writer) = &mut *lock(socket);
+    let item = Item {
+        request,
+        latest: 0,
+        guard: &Guard::NONE,
+        encoded: &OnceLock::new(),
+    };
+    lock::encode(
+        link.digest(),
+        link.target(),
+        [item].into_iter(),
+        writer.next_commands(1),
+    );
+    let _ = writer.poll_flush(&mut Context::from_waker(Waker::noop()));
+}

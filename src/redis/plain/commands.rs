@@ -1,0 +1,106 @@
+//! Encodes a batch of acquires as plain commands. The writes come first, so that the reads behind them cover all that has happened.
+
+use tokio_util::bytes::BytesMut;
+
+use super::{expected_evictions, has_counter, parameters};
+use crate::node::Encoded;
+use crate::options::COUNTER_SUFFIX;
+use crate::redis::scripts::lock::{Item, Target, millis};
+use crate::redis::scripts::table::Cell;
+use crate::redis::wire::resp;
+
+// The fixed words are encoded by hand, because these commands are most of what a busy client writes.
+const SET: &[u8] = b"*6\r\n$3\r\nSET\r\n";
+const NX_PX: &[u8] = b"$2\r\nNX\r\n$2\r\nPX\r\n";
+const OVERFLOW_SAT: &[u8] = b"$8\r\nOVERFLOW\r\n$3\r\nSAT\r\n";
+const INCRBY_CELL: &[u8] = b"$6\r\nINCRBY\r\n$3\r\nu53\r\n";
+const TIME: &[u8] = b"*1\r\n$4\r\nTIME\r\n";
+const INFO_STATS: &[u8] = b"*2\r\n$4\r\nINFO\r\n$5\r\nstats\r\n";
+
+/// Returns how many commands [`encode`] writes, which is also the number of replies.
+pub(crate) fn command_count<'a>(items: impl ExactSizeIterator<Item = Item<'a>> + Clone) -> usize {
+    let has_bitfield = items.clone().any(|item| has_counter(&item));
+    let has_info = items.clone().any(|item| expected_evictions(&item).is_some());
+    items.len() + usize::from(has_bitfield) + 2 + usize::from(has_info)
+}
+
+/// Appends the commands for acquires that are [suitable](super::is_suitable).
+pub(crate) fn encode<'a>(
+    target: &Target,
+    items: impl ExactSizeIterator<Item = Item<'a>> + Clone,
+    to: &mut BytesMut,
+) {
+    let parts = items.clone().map(|item| encoded(&item, target).parts());
+    for [set, _, _] in parts.clone() {
+        to.extend_from_slice(set);
+    }
+    let counters = items.clone().filter(has_counter).count();
+    if counters > 0 {
+        resp::head(4 + 8 * counters, to);
+        resp::word(b"BITFIELD", to);
+        resp::word(target.table_key.as_bytes(), to);
+        to.extend_from_slice(OVERFLOW_SAT);
+        for [_, operations, _] in parts.clone() {
+            to.extend_from_slice(operations);
+        }
+    }
+    resp::head(2 + items.len() + counters, to);
+    resp::word(b"MGET", to);
+    resp::word(target.record_key.as_bytes(), to);
+    for [_, _, keys] in parts {
+        to.extend_from_slice(keys);
+    }
+    to.extend_from_slice(TIME);
+    if items.clone().any(|item| expected_evictions(&item).is_some()) {
+        to.extend_from_slice(INFO_STATS);
+    }
+}
+
+/// Returns an acquire's share of the commands: its `SET`, its operations of `BITFIELD`, and its keys of `MGET`. These are the same for all
+/// nodes that share the request.
+fn encoded<'a>(item: &Item<'a>, target: &Target) -> &'a Encoded {
+    item.encoded.get_or_init(|| {
+        let key = item.request.key.as_bytes();
+        let mut bytes = BytesMut::with_capacity(3 * key.len() + 240);
+        let to = &mut bytes;
+        to.extend_from_slice(SET);
+        resp::word(key, to);
+        resp::word(&item.request.owner.text(), to);
+        to.extend_from_slice(NX_PX);
+        resp::number_word(millis(parameters(item).0) as u64, to);
+        let end_of_set = to.len();
+        advance_cell(item, target, to);
+        let end_of_operations = to.len();
+        resp::word(key, to);
+        if has_counter(item) {
+            resp::joined_word(key, COUNTER_SUFFIX.as_bytes(), to);
+        }
+        Encoded {
+            bytes: bytes.into(),
+            ends: [end_of_set, end_of_operations],
+        }
+    })
+}
+
+/// Returns the owner token as the acquire's `SET` has it, which is cheaper than to format it again.
+pub(super) fn owner<'a>(item: &Item<'a>, target: &Target) -> &'a [u8] {
+    const OWNER_WORD: &[u8] = b"$36\r\n";
+    let key_length = item.request.key.len();
+    let key_word = "$\r\n\r\n".len() + key_length.max(1).ilog10() as usize + 1 + key_length;
+    &encoded(item, target).bytes[SET.len() + key_word + OWNER_WORD.len()..][..36]
+}
+
+/// Appends the two operations that set the lock's cell to the larger of `cell + 1` and the proposed time: the subtraction of
+/// `time - 1` stops at zero (F1).
+fn advance_cell(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
+    let Some(fencing) = parameters(item).1 else {
+        return;
+    };
+    let offset = Cell::of(&target.prefix, &item.request.key).bit_offset();
+    let time = i64::from(fencing.seed);
+    for step in [1 - time, time] {
+        to.extend_from_slice(INCRBY_CELL);
+        resp::number_word(offset, to);
+        resp::word(itoa::Buffer::new().format(step).as_bytes(), to);
+    }
+}

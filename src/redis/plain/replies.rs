@@ -1,0 +1,164 @@
+//! Judges the replies to a batch of plain acquires. It checks afterwards what `lock.lua` checks beforehand (A10).
+
+use super::{commands, expected_evictions, has_counter, parameters};
+use crate::node::{Fault, Reply};
+use crate::protocol::token::FencingToken;
+use crate::redis::scripts::lock::{Item, Target};
+use crate::redis::wire::resp::Value;
+
+/// The length of the incarnation record's prefix that has its format and its ID.
+const STAMP_LENGTH: usize = 34;
+/// The number of digits of a view's ID, at the end of the incarnation record.
+const VIEW_DIGITS: usize = 16;
+/// A node's clock is ignored if it is further than this from the proposed time, in microseconds. `counter.lua` has the same limit.
+const MAX_CLOCK_DISTANCE: u64 = 1_000_000;
+
+/// The result of one plain acquire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// Every check has passed.
+    Granted(Reply),
+    /// The `SET` had no effect. The script must find out why.
+    NotSet,
+    /// The key was set, but the vote does not count. The key must be deleted, and the script must decide.
+    Void,
+}
+
+/// The outcome of each acquire, and the node's time in microseconds unless `TIME` has failed.
+pub(crate) struct Judgement {
+    pub(crate) outcomes: Vec<Outcome>,
+    pub(crate) node_time: Option<i64>,
+}
+
+/// What the reads at the end of a batch show about the node as a whole.
+struct NodeFacts {
+    /// The view that the node stores, if any (N2).
+    view: Option<u64>,
+    time: i64,
+    evictions: Option<u64>,
+}
+
+/// Judges the `replies` to the commands for `items`. Fails if a reply cannot belong to its command.
+pub(crate) fn judge<'a>(
+    replies: &[Value],
+    target: &Target,
+    items: impl ExactSizeIterator<Item = Item<'a>> + Clone,
+) -> Result<Judgement, Fault> {
+    let counters = items.clone().filter(has_counter).count();
+    let (sets, rest) = replies.split_at_checked(items.len()).ok_or_else(malformed)?;
+    let mut rest = rest.iter();
+    let mut cells = match counters {
+        0 => None,
+        _ => list(rest.next(), 2 * counters)?,
+    };
+    let mut values = list(rest.next(), 1 + items.len() + counters)?;
+    let node_time = list(rest.next(), 2)?.map(micros).transpose()?;
+    let record = values.as_mut().and_then(|values| values.split_off_first());
+    let node = node_facts(record, node_time, rest.next(), target);
+
+    let mut outcomes = Vec::with_capacity(sets.len());
+    for (item, set) in items.zip(sets) {
+        let counts = usize::from(has_counter(&item));
+        let cell = cells.as_mut().and_then(|cells| cells.split_off(..2 * counts));
+        let keys = values.as_mut().and_then(|values| values.split_off(..1 + counts));
+        outcomes.push(match set {
+            Value::Nil | Value::Error(_) => Outcome::NotSet,
+            Value::Text(status) if status == b"OK" => {
+                grant(&item, target, node.as_ref(), keys, cell).map_or(Outcome::Void, Outcome::Granted)
+            }
+            _ => return Err(malformed()),
+        });
+    }
+    Ok(Judgement { outcomes, node_time })
+}
+
+/// Returns `None` if a read has failed, or if the node has another incarnation than the client expects (M1).
+fn node_facts(
+    record: Option<&Value>,
+    time: Option<i64>,
+    info: Option<&Value>,
+    target: &Target,
+) -> Option<NodeFacts> {
+    let Value::Text(record) = record? else {
+        return None;
+    };
+    if record.get(..STAMP_LENGTH)? != target.stamp.as_bytes().get(..STAMP_LENGTH)? {
+        return None;
+    }
+    let view = match record.last_chunk::<{ VIEW_DIGITS + 1 }>()? {
+        [b'@', digits @ ..] => Some(std::str::from_utf8(digits).ok()?.parse().ok()?),
+        _ => None,
+    };
+    Some(NodeFacts {
+        view,
+        time: time?,
+        evictions: info.and_then(evicted_keys),
+    })
+}
+
+/// Returns the grant for a `SET` that has succeeded, or `None` if a check fails. `keys` are the values of the lock's key and of its
+/// counter key. `cell` has the results of the two operations on its cell.
+fn grant(
+    item: &Item<'_>,
+    target: &Target,
+    node: Option<&NodeFacts>,
+    keys: Option<&[Value]>,
+    cell: Option<&[Value]>,
+) -> Option<Reply> {
+    let node = node?;
+    let (Value::Text(owner), counter_key) = keys?.split_first()? else {
+        return None;
+    };
+    // If the key was deleted before the cell moved, another attempt may have certified the same token (F1).
+    let is_still_ours = owner == commands::owner(item, target);
+    let is_current_view = node.view.is_none_or(|view| view == item.request.view.0);
+    let has_evicted = expected_evictions(item).is_some_and(|expected| node.evictions != Some(expected));
+    let is_in_time = (item.earliest(target)..=item.latest).contains(&node.time);
+    if !is_still_ours || !is_current_view || has_evicted || !is_in_time {
+        return None;
+    }
+    let Some(fencing) = parameters(item).1 else {
+        return Some(Reply::Granted { counter: None });
+    };
+    let counter = cell?.last()?.as_i64()?;
+    let proposed = i64::from(fencing.seed);
+    let clock = if node.time.abs_diff(proposed) > MAX_CLOCK_DISTANCE {
+        proposed
+    } else {
+        node.time.max(proposed)
+    };
+    // The script keeps the counter key up to date if there is one, and creates one for a counter that is ahead of the clock (F7).
+    if counter_key != [Value::Nil] || !(proposed..=clock).contains(&counter) {
+        return None;
+    }
+    Some(Reply::Granted {
+        counter: Some(FencingToken::try_from(counter).ok()?),
+    })
+}
+
+/// Returns the entries of a reply that must be a list of this length. `None` if the command has failed.
+fn list(reply: Option<&Value>, length: usize) -> Result<Option<&[Value]>, Fault> {
+    match reply {
+        Some(Value::List(entries)) if entries.len() == length => Ok(Some(entries)),
+        Some(Value::Error(_)) => Ok(None),
+        _ => Err(malformed()),
+    }
+}
+
+/// Converts the reply to `TIME`, which has seconds and microseconds.
+fn micros(time: &[Value]) -> Result<i64, Fault> {
+    let number = |place: usize| time.get(place)?.as_str()?.parse::<i64>().ok();
+    let micros = || number(0)?.checked_mul(1_000_000)?.checked_add(number(1)?);
+    micros().ok_or_else(malformed)
+}
+
+fn evicted_keys(info: &Value) -> Option<u64> {
+    let (_, behind) = info.as_str()?.split_once("\nevicted_keys:")?;
+    behind.lines().next()?.parse().ok()
+}
+
+fn malformed() -> Fault {
+    Fault::Protocol {
+        detail: "a reply that does not fit the commands of an acquire".into(),
+    }
+}

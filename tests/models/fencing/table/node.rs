@@ -1,0 +1,71 @@
+//! What a node stores for one name, and what the requests do to it. It follows `counter.lua`, and the scripts of the earlier releases.
+
+use super::rules::{Client, Rules};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Node {
+    /// The attempt whose owner token is in the lock's key, as long as that matters.
+    pub(super) owner: Option<u8>,
+    pub(super) cell: u8,
+    /// The counter key, `NAME#fence`.
+    pub(super) key: Option<u8>,
+}
+
+impl Node {
+    /// Executes the `BITFIELD` of a grant (F1), and returns the cell.
+    pub(super) fn advance_cell(&mut self, least: u8) -> u8 {
+        self.cell = least.max(self.cell + 1);
+        self.cell
+    }
+
+    /// Counts a script's grant, and returns the counter. `time` is the proposed time, and `clock` the node's.
+    pub(super) fn count(&mut self, client: Client, time: u8, clock: u8, rules: Rules) -> u8 {
+        let above_key = time.max(self.key.unwrap_or(0) + 1);
+        let counter = match client {
+            Client::Table => return self.count_in_table(time, clock, rules),
+            Client::PerName if rules == Rules::PerNameIgnoresCell => above_key,
+            Client::PerName => above_key.max(self.cell + 1),
+            Client::V021 => above_key,
+            Client::V020 => self.key.map_or(time, |key| key + 1),
+        };
+        self.key = Some(counter);
+        counter
+    }
+
+    fn count_in_table(&mut self, time: u8, clock: u8, rules: Rules) -> u8 {
+        let stored = match rules {
+            Rules::ScriptIgnoresKey => 0,
+            _ => self.key.unwrap_or(0),
+        };
+        let counter = self.advance_cell(time.max(stored + 1));
+        let is_copied = match self.key {
+            Some(_) => rules != Rules::GrantLeavesKey,
+            None => counter > time.max(clock) && rules != Rules::GrantCopiesNoLead,
+        };
+        if is_copied {
+            self.key = self.key.max(Some(counter));
+        }
+        counter
+    }
+
+    /// Raises the counter of a node that has granted the lock (F3). Returns the counter, which may be above `to`.
+    pub(super) fn raise(&mut self, client: Client, to: u8, clock: u8, rules: Rules) -> u8 {
+        if client != Client::Table {
+            self.raise_existing_key(to);
+            return self.key.expect("the grant has stored the key");
+        }
+        self.cell = self.cell.max(to);
+        let is_copied = match self.key {
+            Some(_) => rules != Rules::RaiseLeavesKey,
+            None => to > clock && rules != Rules::RaiseCopiesNoLead,
+        };
+        if is_copied {
+            self.key = self.key.max(Some(to));
+        }
+        self.cell
+    }
+
+    pub(super) fn raise_existing_key(&mut self, to: u8) {
+        self.key = self.key.map(|key| key.max(to));
+    }
+}
