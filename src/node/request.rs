@@ -46,6 +46,10 @@ pub struct Request {
     pub(crate) overtakes: bool,
     /// Whether the fencing counter is a cell of the node's table, as by default. If not, it is a key of the lock's own (F7).
     pub(crate) counts_in_table: bool,
+    /// For [`Action::Raise`]: the time that the attempt's acquire has proposed (F4).
+    pub(crate) proposed_time: Option<FencingToken>,
+    /// Whether an earlier copy of this request may still arrive over another connection (A8).
+    pub(crate) is_resent: bool,
 }
 
 impl Request {
@@ -65,6 +69,8 @@ impl Request {
             is_from_owner: false,
             overtakes: false,
             counts_in_table: false,
+            proposed_time: None,
+            is_resent: false,
         }
     }
 

@@ -133,9 +133,12 @@ pub(crate) fn judge(missing: &[MissingRight], prefix: &str) -> Vec<Finding> {
             .iter()
             .any(|right| right.purpose == Purpose::Locks && right.name == names)
     {
-        let seen = format!(
+        let mut seen = format!(
             "the user lacks {names}, which the table of fencing counters needs: acquires are slower, and each name leaves a key for a day"
         );
+        if names.contains('~') {
+            seen.push_str("; beside users with that access, the order of tokens rests on the clocks");
+        }
         findings.push(Finding::warning("cannot_use_counter_table", seen, advice(&names)));
     }
     if names_for(missing, Purpose::Durability).is_some() {

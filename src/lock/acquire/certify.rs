@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::lock::keys::claim::PendingClaim;
 use crate::lock::round::ask;
 use crate::node::votes::Votes;
-use crate::node::{Action, Answer, Fault, Reply};
+use crate::node::{Answer, Fault, Reply};
 use crate::options::LockSettings;
 use crate::protocol::fencing::{Certification, CertifyStep};
 use crate::protocol::token::FencingToken;
@@ -85,7 +85,7 @@ async fn raise_lagging(
                         continue;
                     }
                     asked[node] = target;
-                    let raise = claim.request(Action::Raise { token });
+                    let raise = claim.raise_request(token);
                     raises.push(ask(
                         claim.round.nodes(),
                         node,

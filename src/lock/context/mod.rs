@@ -83,11 +83,11 @@ impl Context {
         owners: Owners,
     ) -> Self {
         Context(Arc::new(Shared {
+            deferred: DeferredTasks::new(runtime.clone(), clock.clone(), closed.clone()),
             runtime,
             clock,
             closed,
             set,
-            deferred: DeferredTasks::default(),
             is_connected: Arc::new(SetOnce::new_with(Some(()))),
             history: Arc::default(),
             owners,

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use tracing::Span;
 
 use super::state::{GivenUp, HeldCounters, LeaseState, NodeView};
-use super::watchdog::DeferredWatchdog;
 use crate::error::{ExtendError, LossReason, Lost};
 use crate::lock::context::Context;
 use crate::lock::keys::claim::Claim;
@@ -29,6 +28,7 @@ use crate::protocol::quorum::Lists;
 use crate::protocol::token::FencingToken;
 use crate::sys::changes::ChangeCount;
 use crate::sys::clock::Moment;
+use crate::sys::deferred::Deferral;
 use crate::sys::metrics::{self, GaugeGuard, Label};
 use crate::sys::millis;
 use crate::sys::mutex::lock;
@@ -78,6 +78,19 @@ pub(crate) struct SharedLease {
     pub(super) changes: ChangeCount,
     /// `Some` until the watchdog's task starts or the lease ends.
     pub(super) deferred_watchdog: Mutex<Option<DeferredWatchdog>>,
+}
+
+/// A watchdog that has not started yet. Dropping it cancels the start.
+pub(super) struct DeferredWatchdog {
+    pub(super) plan: FirstRenewal,
+    pub(super) _deferral: Deferral,
+}
+
+/// When the first renewal is due, and the deadline that this assumes.
+#[derive(Clone, Copy)]
+pub(super) struct FirstRenewal {
+    pub(super) due: Moment,
+    pub(super) deadline: Moment,
 }
 
 impl NodeView for Nodes {

@@ -13,27 +13,13 @@ use tracing::Instrument;
 
 use super::breaking::{DeletionWatch, SUBSCRIBE_DELAY};
 use super::renew::renew;
-use super::shared::SharedLease;
-use crate::sys::clock::Moment;
-use crate::sys::deferred::{Deferral, DeferredTask, MAX_DELAY};
+use super::shared::{DeferredWatchdog, FirstRenewal, SharedLease};
+use crate::sys::deferred::{DeferredTask, MAX_DELAY};
 use crate::sys::mutex::lock;
 
 /// A pub/sub message that the key was deleted triggers a renewal to verify that, but no sooner than TTL/30 after the last one. This
 /// is the upper limit of that gap.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(1);
-
-/// A watchdog that has not started yet. Dropping it cancels the start.
-pub(super) struct DeferredWatchdog {
-    plan: FirstRenewal,
-    _deferral: Deferral,
-}
-
-/// When the first renewal is due, and the deadline that this assumes.
-#[derive(Clone, Copy)]
-struct FirstRenewal {
-    due: Moment,
-    deadline: Moment,
-}
 
 /// Gives the lease a watchdog. Call it at most once for each lease.
 pub(super) fn start(lease: &Arc<SharedLease>) {
@@ -51,10 +37,7 @@ pub(super) fn start(lease: &Arc<SharedLease>) {
         // Locked first, because another thread may start the deferred task at once.
         let mut deferred = lock(&lease.deferred_watchdog);
         let task: Weak<SharedLease> = Arc::downgrade(lease);
-        if let Some(_deferral) = context
-            .deferred
-            .defer(task, jumps, &context.clock, &context.runtime)
-        {
+        if let Some(_deferral) = context.deferred.defer(task, jumps) {
             *deferred = Some(DeferredWatchdog { plan, _deferral });
             return;
         }

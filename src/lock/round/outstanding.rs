@@ -114,7 +114,11 @@ impl Outstanding {
             context,
         } = &*self.shared;
         let _entered = context.runtime.enter();
-        self.call = Either::Right(nodes[self.node_number].call(broadcast.request.clone(), self.time_left()));
+        let request = Request {
+            is_resent: true,
+            ..broadcast.request.clone()
+        };
+        self.call = Either::Right(nodes[self.node_number].call(request, self.time_left()));
     }
 
     fn time_left(&self) -> Duration {

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use crate::node::{Action, Fencing};
 use crate::redis::scripts::lock::{Item, Target};
+use crate::redis::scripts::table::TableAccess;
 pub(crate) use commands::{command_count, encode};
 pub(crate) use replies::{Outcome, judge};
 
@@ -24,7 +25,12 @@ pub(crate) fn is_suitable(item: &Item<'_>, target: &Target, now: i64) -> bool {
     let Action::Acquire { fencing, .. } = request.action else {
         return false;
     };
-    if request.share.is_some() || !target.has_table || now < item.earliest(target) {
+    // A late first copy of a resent acquire could restore a deleted key between the commands, and so pass the check of the owner (F1).
+    if request.share.is_some()
+        || request.is_resent
+        || target.table != TableAccess::Count
+        || now < item.earliest(target)
+    {
         return false;
     }
     let Some(Fencing { seed, .. }) = fencing else {

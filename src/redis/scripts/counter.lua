@@ -44,11 +44,14 @@ local function copy_to_key(counter, left, value, clock)
   return failed(try('SET', counter, digits(value), 'PX', digits(life)))
 end
 
+-- Returns the node's time, or the proposed time if the node's clock is far off (F4).
+local function trusted_clock(time, proposed) return math.abs(proposed - time) > 1000000 and proposed or time end
+
 -- Advances a lock's counter to the proposed time and to `least`, and by at least one for a grant (F1, E4). Returns the value, or an
 -- error's text.
 local function count(key, is_grant, least, proposed, first_second, retention, cell, in_table)
-  -- A lost counter may have been a second ahead, so skip the rest of the incarnation's first second. Ignore a node clock that is far off.
-  local clock = math.abs(proposed - now) > 1000000 and proposed or now
+  -- A lost counter may have been a second ahead, so skip the rest of the incarnation's first second.
+  local clock = trusted_clock(now, proposed)
   local time = math.max(proposed, clock + math.min(first_second - now, 1000001))
   local counter, step = key .. COUNTER, is_grant and 1 or 0
   local left = try('PTTL', counter)
@@ -76,14 +79,15 @@ end
 
 -- Raises a lock's counter to `to` (F3). Returns the counter, or an error's text. Returns nothing if the counter is missing, because the
 -- node then cannot vouch for the token.
-local function raise(key, to, cell, in_table)
+local function raise(key, to, cell, in_table, proposed)
   local counter = key .. COUNTER
   local from = tonumber(try('GET', counter))
   local shared = in_table > 0 and try('BITFIELD', table_key(), 'GET', 'u53', digits(64 * cell + 11))
   if shared and not failed(shared) and shared[1] > 0 and advance_cell(cell, 0, to) then
-    local left = try('PTTL', counter)
+    local left, time = try('PTTL', counter), micros()
+    local clock = proposed > 0 and math.max(trusted_clock(time, proposed), proposed) or time
     -- Other locks may have raised the cell further. That is harmless, so reply with the requested value.
-    return failed(left) or (from or 0) < to and copy_to_key(counter, left, to, micros()) or to
+    return failed(left) or (from or 0) < to and copy_to_key(counter, left, to, clock) or to
   end
   if not from then return end
   -- Postpone the key's expiry by the same amount: it must not expire before the clocks are well past its value (F5).

@@ -10,7 +10,7 @@
 --   m  repair    set the key if it is free, and raise the counter               TTL            window, counting
 --   A, S, M      as a, s and m, for an entry of a group                         TTL, " ", the share; "!" to pass reservations
 --   e  extend    if the owner has the key, set its TTL, never lower             TTL            window
---   f  fence     if the owner has the key, raise the counter                                   place
+--   f  fence     if the owner has the key, raise the counter                                   place, proposed time
 --   r  release   if the owner has the key, delete it and announce that          announcement,
 --                                                                               or nothing
 --   k  keep      as r, but let the key expire earlier instead of deleting it    as r           for how long (ms)
@@ -236,7 +236,7 @@ end
 local function wait(_, key, _, announcement) return announce(key, announcement) end
 
 local OPERATIONS = { a = acquire, s = acquire, m = acquire, e = extend, f = fence, r = release, k = keep, d = mark, t = proclaim, w = wait }
-local NUMBERS = { a = 'dddddddd', s = 'ddd', m = 'dddddddd', e = 'ddd', f = 'ddd', r = 'd', k = 'dd', d = 'ddddddd', t = 'dd', w = 'd' }
+local NUMBERS = { a = 'dddddddd', s = 'ddd', m = 'dddddddd', e = 'ddd', f = 'dddd', r = 'd', k = 'dd', d = 'ddddddd', t = 'dd', w = 'd' }
 local refusal
 
 local function execute(key, operation, token, text, first, latest, ...)

@@ -8,13 +8,14 @@ use tokio_util::bytes::{BufMut, BytesMut};
 
 use super::announcement::{self, channel_suffix};
 use super::marks::{backup_key, backup_number};
-use super::table::{Cell, table_key};
+use super::table::{Cell, TableAccess, table_key};
 use super::{LOCK, Script};
 use crate::node::{Action, Encoded, Fault, Fencing, Request};
 use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
 use crate::protocol::group::Share;
 use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::restart_guard::{Guard, after};
+use crate::protocol::token::FencingToken;
 use crate::redis::wire::resp;
 use crate::schedule::period::DoneMark;
 
@@ -63,8 +64,7 @@ pub(crate) struct Target {
     pub(crate) prefix: Arc<str>,
     pub(crate) record_key: Arc<str>,
     pub(crate) table_key: Arc<str>,
-    /// Whether the user may run `BITFIELD` on the table of fencing counters. If not, each lock counts in a key of its own (F7).
-    pub(crate) has_table: bool,
+    pub(crate) table: TableAccess,
     pub(crate) dialect: Dialect,
     /// The prefix that the script expects in `record_key`, with the ID of the server's data. It is followed by the suffix
     /// of this database's pub/sub channels.
@@ -79,7 +79,7 @@ impl Target {
             dialect: Dialect::Standalone,
             record_key: format!("{prefix}{RECORD_SUFFIX}").into(),
             table_key: table_key(prefix).into(),
-            has_table: true,
+            table: TableAccess::Count,
             stamp: format!("{}{}", Record::stamp(record.id), channel_suffix(database)).into(),
             record,
         }
@@ -196,7 +196,9 @@ pub(crate) fn encode<'a>(
     let keys = items.len() + 1;
     // Only a cluster needs the other keys that the script touches to be declared.
     let declaring = items.clone().filter(|_| target.dialect != Dialect::Standalone);
-    let declares_table = declaring.clone().any(|item| item.uses_counter());
+    // The server refuses a whole call that declares a forbidden key.
+    let declares_table =
+        target.table != TableAccess::Forbidden && declaring.clone().any(|item| item.uses_counter());
     let declared = declaring.clone().count()
         + declaring.clone().filter(Item::is_for_mark).count()
         + usize::from(declares_table);
@@ -305,6 +307,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             head(b'f', &owner, to);
             end_of_text(token.get(), to);
             place_of_counter(request, target, to);
+            numbers([request.proposed_time.map_or(0, FencingToken::get)], to);
         }
         Action::Release { notice, .. } => {
             let keep = item.request.action.keeps_for();
@@ -420,7 +423,7 @@ fn counting(fencing: Fencing, request: &Request, target: &Target, to: &mut Bytes
 /// Appends the lock's cell in the table of counters, and whether the request counts in that cell (F7).
 fn place_of_counter(request: &Request, target: &Target, to: &mut BytesMut) {
     let cell = Cell::of(&target.prefix, &request.key);
-    let counts_in_table = request.counts_in_table && target.has_table;
+    let counts_in_table = request.counts_in_table && target.table == TableAccess::Count;
     numbers([cell.number().into(), counts_in_table.into()], to);
 }
 

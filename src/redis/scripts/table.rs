@@ -7,6 +7,14 @@ pub(crate) const CELLS: usize = 4_096;
 /// The type of a cell for `BITFIELD`: the largest unsigned integer that Lua represents exactly.
 pub(crate) const CELL_TYPE: &str = "u53";
 
+/// What the Redis user may do with the table. Without [`Count`](Self::Count), each lock counts in a key of its own (F7).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TableAccess {
+    Count,
+    Read,
+    Forbidden,
+}
+
 /// One counter of the table. Many locks share it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Cell(u16);

@@ -23,6 +23,7 @@ use tokio_util::bytes::{Buf, BytesMut};
 use tokio_util::codec::{Decoder, FramedRead};
 
 use super::fault;
+use super::long_values::LongValues;
 use super::resp::{self, SpareStrings, Value};
 use crate::node::Fault;
 use crate::protocol::timeouts::TCP_KEEPALIVE;
@@ -79,18 +80,28 @@ enum Sink {
 }
 
 #[derive(Default)]
-struct ReplyDecoder(SpareStrings);
+struct ReplyDecoder {
+    spare: SpareStrings,
+    long_values: LongValues,
+}
 
 impl Decoder for ReplyDecoder {
     type Item = Value;
     type Error = ReadError;
 
     fn decode(&mut self, bytes: &mut BytesMut) -> Result<Option<Value>, ReadError> {
-        let decoded = resp::decode_reusing(bytes, &mut self.0).map_err(ReadError)?;
-        Ok(decoded.map(|(value, length)| {
-            bytes.advance(length);
-            value
-        }))
+        while self.long_values.discard_arrived(bytes) {
+            match resp::decode_reusing(bytes, &mut self.spare) {
+                Ok(Some((value, length))) => {
+                    bytes.advance(length);
+                    return Ok(Some(value));
+                }
+                Ok(None) => break,
+                Err(_) if self.long_values.skip_next(bytes) => {}
+                Err(fault) => return Err(ReadError(fault)),
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -133,7 +144,7 @@ impl Reader {
     pub(crate) fn discard_received(&mut self) {
         if let Source::Socket(frames) = &mut self.source {
             for reply in self.received.drain(..) {
-                frames.decoder_mut().0.keep(reply);
+                frames.decoder_mut().spare.keep(reply);
             }
         }
         self.received.clear();

@@ -60,12 +60,19 @@ impl PendingClaim {
     }
 
     pub(crate) fn acquire_request(&self) -> Request {
-        self.request(self.action)
+        self.keys.request(self.action)
     }
 
-    /// Returns the owner's request for this action.
-    pub(crate) fn request(&self, action: Action) -> Request {
-        self.keys.request(action)
+    /// Returns the request that raises a node's counter to `token` (F3).
+    pub(crate) fn raise_request(&self, token: FencingToken) -> Request {
+        let proposed_time = match self.action {
+            Action::Acquire { fencing, .. } => fencing.map(|fencing| fencing.seed),
+            _ => None,
+        };
+        Request {
+            proposed_time,
+            ..self.keys.request(Action::Raise { token })
+        }
     }
 
     /// Returns why the acquire was refused, if readers, a waiting writer or a semaphore are the cause.

@@ -32,7 +32,7 @@ use crate::protocol::set::restart_guard::Guard;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::announcement;
 use crate::redis::scripts::lock::{self, Dialect, Target};
-use crate::redis::scripts::table::CELL_TYPE;
+use crate::redis::scripts::table::{CELL_TYPE, TableAccess};
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::connect_timeout::too_late;
 use crate::redis::wire::fault;
@@ -188,7 +188,7 @@ impl Link {
             };
         }
         let permissions = check_permissions(connection, endpoint, &target).await?;
-        target.has_table = permissions.has_table;
+        target.table = permissions.table;
         let eviction = settings::eviction(info);
         // Log only the risk that records of finished jobs are evicted. Other data loss is safe for locks, because the node
         // then grants none for a while. It is not logged, because a job may connect every minute.
@@ -281,7 +281,7 @@ impl Link {
 /// The optional permissions of the Redis user.
 struct Permissions {
     has_script: bool,
-    has_table: bool,
+    table: TableAccess,
     cannot_publish: Option<Finding>,
 }
 
@@ -304,6 +304,8 @@ async fn check_permissions(
         // `EVAL` is required: the other scripts use it, and so does the lock script after a `SCRIPT FLUSH`.
         resp::eval("return 0", &[], &[]),
         resp::command(&["BITFIELD", &target.table_key, "GET", CELL_TYPE, "11"]),
+        // Plain commands could take a lock that this user cannot renew. The script refuses that lock, and names the missing right.
+        resp::command(&["PTTL", &target.table_key]),
     ];
     let mut replies = connection.ask_all(commands).await?.into_iter();
     let may_publish = matches!(replies.next(), Some(Ok(_)));
@@ -312,10 +314,16 @@ async fn check_permissions(
         return Err(fault::of_first_script(fault));
     }
     // `BITFIELD` counts as a write even if it only reads, so a server that is out of memory for the moment refuses it, too.
-    let has_table = !matches!(
-        replies.next(),
-        Some(Err(Fault::NoPermission { .. } | Fault::Server { .. }))
-    );
+    let is_refused = |reply| matches!(reply, Err(Fault::NoPermission { .. } | Fault::Server { .. }));
+    let table = if replies.any(is_refused) {
+        let read = resp::command(&["GET", &target.table_key]);
+        match connection.ask_all(vec![read]).await?[..] {
+            [Err(Fault::NoPermission { .. })] => TableAccess::Forbidden,
+            _ => TableAccess::Read,
+        }
+    } else {
+        TableAccess::Count
+    };
     if !has_script {
         // Without the permission for `SCRIPT LOAD`, each call carries the script's text.
         let load = resp::command(&["SCRIPT", "LOAD", script.text()]);
@@ -326,7 +334,7 @@ async fn check_permissions(
     }
     Ok(Permissions {
         has_script,
-        has_table,
+        table,
         cannot_publish: (!may_publish).then(|| settings::cannot_publish(publish, &endpoint.common_prefix)),
     })
 }

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::Pipeline;
 use super::call::{InFlight, PendingRequest, Sent, connection_lost};
+use super::state::State;
 use super::unchecked::AbandonedSocket;
 use crate::node::{Fault, NodeState};
 use crate::protocol::node::event::{Action, Event};
@@ -69,6 +70,11 @@ impl Pipeline {
                     }
                 }
                 failed.in_flight.push((in_flight, in_flight_fault.clone()));
+            }
+            // A release that is already queued must also follow its `SET` on the abandoned connection (A12).
+            let State { unchecked, queue, .. } = &mut *state;
+            for queued in queue {
+                unchecked.note_request(queued.request());
             }
             if let Some(fault) = queue_fault {
                 for request in std::mem::take(&mut state.queue) {

@@ -216,14 +216,19 @@ async fn non_numeric_counter_is_fault_and_leaves_no_lock(world: &World) {
         let counter = format!("{resource}#fence");
         world.tell::<redis::Value>(write, &counter, &[nonsense]).await;
         let request = fenced(world, &resource).await.ttl(world.ttl());
-        let request = request.node_budget(world.generous_budget());
-        match request.try_acquire().await {
-            Err(AcquireError::NoQuorum { votes, .. }) => {
-                assert!(votes.to_string().contains(named), "{votes}");
+        let in_table = request.node_budget(world.generous_budget());
+        let mut requests = vec![in_table.clone().counter_retention(Duration::from_secs(3_600))];
+        // To plain commands, a list looks like no counter key (A10).
+        requests.extend((write == "SET").then_some(in_table));
+        for request in requests {
+            match request.try_acquire().await {
+                Err(AcquireError::NoQuorum { votes, .. }) => {
+                    assert!(votes.to_string().contains(named), "{votes}");
+                }
+                other => panic!("{other:?}"),
             }
-            other => panic!("{other:?}"),
+            world.gone(&resource).await;
         }
-        world.gone(&resource).await;
     }
 }
 
