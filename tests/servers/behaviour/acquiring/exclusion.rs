@@ -16,7 +16,7 @@ behaviours![
     clients_that_collide_never_both_win,
 ];
 
-on_own_nodes![try_acquire_is_one_call_per_node,];
+on_own_nodes![try_acquire_is_one_attempt_per_node,];
 
 const TTL: Duration = Duration::from_secs(30);
 
@@ -163,7 +163,7 @@ async fn clients_that_collide_never_both_win(world: &World) {
     futures_util::future::join_all(waits).await;
 }
 
-async fn try_acquire_is_one_call_per_node(world: &World) {
+async fn try_acquire_is_one_attempt_per_node(world: &World) {
     let (made, error) = undisturbed(world, async |redlock| {
         let resource = world.resource("job");
         let stranger = world.tell::<String>("SET", &resource, &["stranger"]).await;
@@ -178,8 +178,9 @@ async fn try_acquire_is_one_call_per_node(world: &World) {
         matches!(error, AcquireError::Held { attempts: 1, .. }),
         "{error:?}"
     );
-    // One request to each node, and a deletion if the verdict fell before its answer.
+    // One request to each node, and a deletion if the verdict fell before its answer. A refused `SET` precedes that request (A10).
     for (calls, vote) in made.iter().zip(error.votes().unwrap().iter()) {
+        let calls = calls.strip_prefix(&['P']).unwrap_or(calls);
         assert!(
             calls.len() == 1 || calls.len() == 2 && vote.answer.is_none(),
             "{made:?}: {error}"

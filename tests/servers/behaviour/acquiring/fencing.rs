@@ -217,7 +217,7 @@ async fn non_numeric_counter_is_fault_and_leaves_no_lock(world: &World) {
         world.tell::<redis::Value>(write, &counter, &[nonsense]).await;
         let request = fenced(world, &resource).await.ttl(world.ttl());
         let in_table = request.node_budget(world.generous_budget());
-        let mut requests = vec![in_table.clone().counter_retention(Duration::from_secs(3_600))];
+        let mut requests = vec![in_table.clone().counter_retention(Duration::MAX)];
         // To plain commands, a list looks like no counter key (A10).
         requests.extend((write == "SET").then_some(in_table));
         for request in requests {

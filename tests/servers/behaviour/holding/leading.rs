@@ -38,7 +38,8 @@ async fn observers_see_each_term(world: &World) {
         let (term, election) = (leadership.term(), next.election(name));
         let (elected, resigned) = tokio::join!(election.campaign(), leadership.resign());
         leadership = elected.unwrap();
-        assert!(resigned == ReleaseOutcome::Released && leadership.term() > term);
+        assert_eq!(resigned, ReleaseOutcome::Released);
+        assert!(leadership.term() > term, "{} after {term}", leadership.term());
     }
     drop(leadership);
     sees(&mut states, |state| *state == ElectionState::Vacant).await;
