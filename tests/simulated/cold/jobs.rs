@@ -2,15 +2,20 @@
 
 use std::future::pending;
 use std::rc::Rc;
+use std::sync::LazyLock;
 
+use futures_util::future::join;
 use quorlock::{DetachedLease, Lease, Redlock, RedlockBuilder};
 use tokio::time::{sleep, timeout};
 
 use super::ledger::Hold;
 use super::process::{Host, ms};
+use crate::node_model::name_in_cell_of;
 
 /// The lock that clients compete for.
 const JOB: &str = "job";
+/// A lock that has the same cell in the table of counters.
+static NEIGHBOUR: LazyLock<String> = LazyLock::new(|| name_in_cell_of(JOB, "neighbour"));
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Ending {
@@ -113,7 +118,23 @@ async fn connect(host: &Host, builder: RedlockBuilder) -> Option<Redlock> {
         .ok()
 }
 
+/// Every other client also locks the neighbour, so that one batch moves the cell twice.
 async fn take_turn(host: &Rc<Host>, redlock: &Redlock, turn: Turn) {
+    if host.number.is_multiple_of(2) {
+        join(lock_neighbour(host, redlock), lock_job(host, redlock, turn)).await;
+    } else {
+        lock_job(host, redlock, turn).await;
+    }
+}
+
+async fn lock_neighbour(host: &Host, redlock: &Redlock) {
+    if let Ok(lease) = redlock.lock(NEIGHBOUR.as_str()).try_acquire().await {
+        host.note("neighbour in the cell granted", "");
+        let _ = lease.release().await;
+    }
+}
+
+async fn lock_job(host: &Rc<Host>, redlock: &Redlock, turn: Turn) {
     let acquired = match turn.wait {
         0 => redlock.lock(JOB).try_acquire().await,
         wait => redlock.lock(JOB).within(ms(wait)).acquire().await,

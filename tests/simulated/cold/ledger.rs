@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use quorlock::DetachedLease;
 use quorlock::simulation::OwnerToken;
 
-use super::server::acquiring_or_extending_owner;
+use super::server::{self, acquiring_or_extending_owner};
 
 /// An interval in which a client may rely on a lease. Times are in milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -40,10 +40,14 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Updates `last_sent` from the bytes that a client has written.
     pub(super) fn note_sent(&mut self, time: u64, client: usize, bytes: &[u8]) {
-        for owner in bytes
-            .split(|byte| *byte == b'\n')
-            .filter_map(acquiring_or_extending_owner)
-        {
+        let lines = Vec::from_iter(bytes.split(|byte| *byte == b'\n'));
+        let in_script = lines.iter().copied().filter_map(acquiring_or_extending_owner);
+        // Each word of a command follows a line with its length.
+        let in_plain_set = lines.windows(7).filter_map(|words| match words {
+            [b"SET\r", _, _, _, value, _, b"NX\r"] => server::owner(value),
+            _ => None,
+        });
+        for owner in in_script.chain(in_plain_set) {
             self.last_sent.insert(owner, (client, time));
         }
     }

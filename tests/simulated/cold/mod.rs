@@ -89,6 +89,11 @@ const SHORT_LIVED: Simulation = Simulation {
         "member emptied",
         "node emptied and used again",
         "proposer killed",
+        "client with counter keys",
+        "neighbour in the cell granted",
+        "plain SET",
+        "plain SET refused, and repeated in the script",
+        "void key deleted, and repeated in the script",
     ],
 };
 

@@ -121,8 +121,8 @@ impl World {
         let mut ledger = self.ledger.borrow_mut();
         ledger.trace(self.now, connection.client, connection.node, &request, &reply);
         let detail = format_args!("client {} to node {}", connection.client, connection.node);
-        for reason in node.server.rejections.drain(..) {
-            ledger.note(self.now, reason, detail);
+        for event in node.server.events.drain(..) {
+            ledger.note(self.now, event, detail);
         }
         if connection.wire.is_none() {
             ledger.note(self.now, "request after its connection was closed", detail);

@@ -65,6 +65,8 @@ pub(super) struct Plan {
     pub(super) wrong_clock: i64,
     /// Whether each server's clock runs at its own rate.
     pub(super) has_drift: bool,
+    /// Whether every third client sets `counter_retention`, and so counts in counter keys. All others count in the table (F7).
+    pub(super) has_counter_keys: bool,
 }
 
 impl Plan {
@@ -77,6 +79,7 @@ impl Plan {
             window: [3_000, 6_000, 12_000, 30_000][rng.usize(..4)],
             wrong_clock: 0,
             has_drift: rng.bool(),
+            has_counter_keys: seed as usize / THEMES.len() % 3 == 1,
         };
         // The correct clocks must be a majority in every node list of the run.
         if nodes >= 3 && !plan.has_changes() && rng.u8(..4) == 0 {
@@ -96,6 +99,7 @@ impl Plan {
             window,
             wrong_clock: 0,
             has_drift: false,
+            has_counter_keys: false,
         }
     }
 

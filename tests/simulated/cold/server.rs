@@ -1,7 +1,7 @@
 //! An in-memory Redis server. It parses RESP, and runs the Lua scripts that clients send.
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::Write;
 
 use quorlock::simulation::OwnerToken;
@@ -25,8 +25,10 @@ pub(super) struct Server {
     pub(super) evicted: usize,
     /// The digests in the server's script cache.
     pub(super) scripts: BTreeSet<String>,
-    /// The reasons for which lock requests were rejected, until the network moves them to the log.
-    pub(super) rejections: Vec<&'static str>,
+    /// What happened to lock requests, until the network moves it to the log.
+    pub(super) events: Vec<&'static str>,
+    /// The owners and keys of plain acquires that the script has not repeated, and whether the `SET` succeeded.
+    pub(super) plain_sets: BTreeMap<(OwnerToken, Vec<u8>), bool>,
 }
 
 impl Server {
@@ -39,7 +41,8 @@ impl Server {
             former_master: 0,
             evicted: 0,
             scripts: BTreeSet::new(),
-            rejections: Vec::new(),
+            events: Vec::new(),
+            plain_sets: BTreeMap::new(),
         };
         server.write_info();
         server
@@ -112,8 +115,41 @@ impl Server {
             [b"EVALSHA", digest, rest @ ..] => self.run(str::from_utf8(digest).unwrap(), rest),
             _ => match self.keyspace.execute(command) {
                 Resp::Error(error) => panic!("{}: {error}", command[0].escape_ascii()),
-                reply => reply,
+                reply => {
+                    self.note_plain_set(command, &reply);
+                    reply
+                }
             },
+        }
+    }
+
+    fn note_plain_set(&mut self, command: &[&[u8]], reply: &Resp) {
+        if let [b"SET", key, value, b"NX", b"PX", _] = command
+            && let Some(owner) = owner(value)
+        {
+            self.events.push("plain SET");
+            self.plain_sets.insert((owner, key.to_vec()), *reply != Resp::Nil);
+        }
+    }
+
+    /// Notes the acquires in a call of the lock script that were sent as plain commands before (A10).
+    fn note_repeats(&mut self, keys: &[&[u8]], requests: &[&[u8]]) {
+        let requests = Vec::from_iter(keys.iter().zip(requests));
+        for (place, (key, request)) in requests.iter().enumerate() {
+            let [b'a' | b's', rest @ ..] = request else {
+                continue;
+            };
+            let Some(acquirer) = owner(rest) else { continue };
+            let is_deleted = requests[..place].iter().any(|(its_key, earlier)| {
+                its_key == key && earlier.strip_prefix(b"r").and_then(owner) == Some(acquirer)
+            });
+            self.events
+                .push(match self.plain_sets.remove(&(acquirer, key.to_vec())) {
+                    None => continue,
+                    Some(false) => "plain SET refused, and repeated in the script",
+                    Some(true) if is_deleted => "void key deleted, and repeated in the script",
+                    Some(true) => "plain SET resent to the script",
+                });
         }
     }
 
@@ -139,7 +175,10 @@ impl Server {
         match &reply {
             // A script error is a bug: no other application writes to this server, and there are no ACLs.
             Resp::Error(error) => panic!("a script has failed: {error}"),
-            Resp::Array(answers) => self.note_rejections(args, answers),
+            Resp::Array(answers) => {
+                self.note_repeats(keys, args);
+                self.note_rejections(args, answers);
+            }
             _ => {}
         }
         reply
@@ -155,7 +194,7 @@ impl Server {
                 _ => continue,
             };
             if acquiring_or_extending_owner(request).is_some() {
-                self.rejections.push(reason);
+                self.events.push(reason);
             }
         }
     }
@@ -166,7 +205,12 @@ pub(super) fn acquiring_or_extending_owner(request: &[u8]) -> Option<OwnerToken>
     let [b'a' | b'A' | b's' | b'S' | b'e', rest @ ..] = request else {
         return None;
     };
-    OwnerToken::from_value(str::from_utf8(rest.get(..36)?).ok()?)
+    owner(rest)
+}
+
+/// Parses the owner token at the beginning of `text`.
+pub(super) fn owner(text: &[u8]) -> Option<OwnerToken> {
+    OwnerToken::from_value(str::from_utf8(text.get(..36)?).ok()?)
 }
 
 /// Consumes the header of a RESP array or bulk string, and returns the length in it.

@@ -98,14 +98,20 @@ impl World {
         job: impl FnOnce(Rc<Host>, RedlockBuilder) -> F + 'static,
     ) -> &mut Process {
         let window = self.plan.window;
+        let has_counter_keys = self.plan.has_counter_keys;
         let process = self.spawn();
         let host = process.host.clone();
-        let builder = host
+        let mut builder = host
             .builder(list)
             .follow_changes(true)
             .guard_window(ms(window))
             // Waiters poll, and simulating each poll takes real time.
             .backoff(Backoff::new(ms(window / 30), ms(window / 8)));
+        if has_counter_keys && host.number.is_multiple_of(3) {
+            // Short enough for counter keys to expire in a spell without clients.
+            builder = builder.counter_retention(ms(3_600_000));
+            host.note("client with counter keys", "");
+        }
         process.set_job(async move { job(host, builder).await });
         process
     }

@@ -77,11 +77,13 @@ pub(crate) fn history(records: &mut Records, plan: &Plan, pauses: &[Vec<Pause>])
         grants.sort_by_key(|grant| grant.returned);
         exclusion(records, plan, &grants);
         takeovers(records, &grants);
+        counter_handovers(records, plan, &grants);
         if plan.counters_keep_order && !records.change_is_forgotten {
             order(records, grants);
         }
     }
     let grants = records.grants.clone();
+    cell_sharing(records, plan, &grants);
     for grant in &grants {
         announcement(records, grant, plan, &pauses[grant.client]);
     }
@@ -111,6 +113,30 @@ fn takeovers(records: &mut Records, grants: &[Grant]) {
     for pair in grants.windows(2) {
         if pair[0].lost.is_some() || matches!(pair[0].ended, Some((_, End::Forgotten))) {
             records.tally.count("takeover after a loss");
+        }
+    }
+}
+
+/// Counts the successive tokens of a resource of which one was counted in the cell, and the other in the counter key (F7).
+fn counter_handovers(records: &mut Records, plan: &Plan, grants: &[Grant]) {
+    for pair in grants.windows(2) {
+        if pair[0].token.is_some()
+            && plan.sets_retention[pair[0].client] != plan.sets_retention[pair[1].client]
+        {
+            records.tally.count("counter: passed between cell and key");
+        }
+    }
+}
+
+/// Counts the grants that moved a cell while the previous lease, on another resource, still had its token from that cell (F1).
+fn cell_sharing(records: &mut Records, plan: &Plan, grants: &[Grant]) {
+    for pair in grants.windows(2) {
+        let use_cell = pair
+            .iter()
+            .all(|grant| grant.token.is_some() && !plan.sets_retention[grant.client]);
+        let overlap = (pair[1].returned as i64 * 1_000) < pair[0].end();
+        if plan.shares_cell && use_cell && overlap && pair[0].resource != pair[1].resource {
+            records.tally.count("cell: used by two resources at once");
         }
     }
 }

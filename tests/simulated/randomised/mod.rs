@@ -32,7 +32,7 @@ mod incarnation;
 #[path = "../../../src/protocol/node_clock.rs"]
 mod node_clock;
 
-use plan::{CHANGES_FROM, SHARES_FROM};
+use plan::{CHANGES_FROM, KEYS_ONLY, SHARES_FROM};
 use report::Report;
 use world::{Outcome, World};
 
@@ -104,13 +104,15 @@ fn assert_holds(seed: u64) {
     }
 }
 
-/// Each line of the file has a seed and a reason.
+/// Each line of the file has a seed and a reason. Each seed also runs with counter keys only, which is how most of them failed.
 #[test]
 fn seeds_that_once_failed_do_so_no_more() {
     let lines = include_str!("seeds.txt").lines();
     for line in lines.filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
         let seed = line.split_whitespace().next().unwrap_or_default();
-        assert_holds(seed.parse().unwrap_or_else(|_| panic!("not a seed: {line:?}")));
+        let seed: u64 = seed.parse().unwrap_or_else(|_| panic!("not a seed: {line:?}"));
+        assert_holds(seed);
+        assert_holds(seed % KEYS_ONLY + KEYS_ONLY);
     }
 }
 

@@ -15,6 +15,10 @@ pub(crate) const LONGEST_TTL: u64 = 2_000;
 pub(crate) const CHANGES_FROM: u64 = 1_000_000_000;
 /// Runs use shared locks and semaphores if their seed, modulo `CHANGES_FROM`, is at least this.
 pub(crate) const SHARES_FROM: u64 = CHANGES_FROM / 2;
+/// Added to a seed, this gives the same run with a cell for each resource, and with `counter_retention` for every single lock.
+pub(crate) const KEYS_ONLY: u64 = 1_000 * CHANGES_FROM;
+/// The most resources of a run.
+pub(crate) const MAX_RESOURCES: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Profile {
@@ -114,6 +118,10 @@ pub(crate) struct Plan {
     pub(crate) until: u64,
     pub(crate) guard: Option<Duration>,
     pub(crate) retention: Duration,
+    /// By client: whether it sets `counter_retention`, and so counts in counter keys. The others count in the table (F7).
+    pub(crate) sets_retention: Vec<bool>,
+    /// Whether all resources have the same cell in the table of counters.
+    pub(crate) shares_cell: bool,
     /// By client and server.
     pub(crate) latencies: Vec<Vec<Latency>>,
     pub(crate) clocks: Vec<ServerClock>,
@@ -129,6 +137,19 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn of(seed: u64) -> Plan {
+        let mut plan = Plan::with_counter_keys(seed % KEYS_ONLY);
+        if seed < KEYS_ONLY {
+            // A generator of its own, so that the rest of the plan is the same as with `KEYS_ONLY`.
+            let rng = &mut Rng::with_seed(!seed);
+            // A counter key sends all acquires of its resource to the script, so half of the runs have no such client.
+            let is_mixed = rng.bool();
+            plan.sets_retention.fill_with(|| is_mixed && rng.bool());
+            plan.shares_cell = rng.u8(..4) > 0;
+        }
+        plan
+    }
+
+    fn with_counter_keys(seed: u64) -> Plan {
         let rng = &mut Rng::with_seed(seed ^ 0x9e37_79b9_7f4a_7c15);
         let profile = Profile::ALL[rng.usize(..Profile::ALL.len())];
         let calm = profile == Profile::Calm;
@@ -158,15 +179,15 @@ impl Plan {
                 rng.i64(-30_000..=30_000)
             },
         };
+        // Derived from the seed without a draw, which would change the runs that `seeds.txt` names.
+        let has_sets = seed % 9 == 5;
         let mut plan = Plan {
             profile,
             clients,
             tasks: (0..clients).map(|_| rng.usize(1..=most_tasks)).collect(),
             fenced: (0..rng.usize(1..=3)).map(|_| rng.u8(..5) > 0).collect(),
-            // Derived from the seed without a draw, which would change the runs that `seeds.txt` names.
-            has_sets: seed % 9 == 5,
-            semaphores: (seed % CHANGES_FROM >= SHARES_FROM && seed % 9 != 5)
-                .then_some(seed as usize / 2 % 2),
+            has_sets,
+            semaphores: (seed % CHANGES_FROM >= SHARES_FROM && !has_sets).then_some(seed as usize / 2 % 2),
             proposers: 0,
             pins: false,
             first_members: servers,
@@ -178,6 +199,8 @@ impl Plan {
             } else {
                 Duration::from_secs(86_400)
             },
+            sets_retention: vec![!has_sets; clients],
+            shares_cell: false,
             latencies: (0..clients)
                 .map(|_| (0..servers).map(|_| Latency::choose(rng, calm)).collect())
                 .collect(),
@@ -197,7 +220,7 @@ impl Plan {
         }
         plan.trouble(rng);
         if plan.has_sets {
-            plan.fenced = vec![plan.fenced[0]; rng.usize(2..=5)];
+            plan.fenced = vec![plan.fenced[0]; rng.usize(2..=MAX_RESOURCES)];
         }
         plan
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::randomised::SEEDS;
 use crate::randomised::ledger::Tally;
 use crate::randomised::plan::Profile;
 use crate::randomised::world::Outcome;
@@ -42,6 +43,16 @@ const REQUIRED_EVENTS: [&str; 31] = [
     "extended, which does not count yet",
 ];
 
+/// Events of the table of counters (A10, F7). They are so common that they must occur even in the default number of runs.
+const COMMON_EVENTS: [&str; 6] = [
+    "plain: granted",
+    "plain: not set, and repeated",
+    "plain: void, then granted",
+    "plain: void, then refused",
+    "cell: used by two resources at once",
+    "counter: passed between cell and key",
+];
+
 /// Events that must also occur in runs that change the set of nodes.
 const REQUIRED_WITH_CHANGES: [&str; 6] = [
     "change: carried out",
@@ -72,19 +83,23 @@ impl Report {
         self.events += outcome.events;
     }
 
-    /// Returns an error if a run has failed, or if something is missing after [`MIN_RUNS_FOR_ALL_EVENTS`] runs.
+    /// Returns an error if a run has failed, or if an event is missing after enough runs.
     pub(crate) fn verdict(&self, has_changes: bool) -> Result<(), String> {
         if !self.failures.is_empty() {
             return Err(self.failures.join("\n\n"));
         }
-        if self.runs.values().sum::<u64>() < MIN_RUNS_FOR_ALL_EVENTS {
-            return Ok(());
+        let runs: u64 = self.runs.values().sum();
+        let mut missing = Vec::new();
+        if runs >= SEEDS {
+            missing.extend(COMMON_EVENTS);
         }
-        let missing: Vec<&str> = REQUIRED_EVENTS
-            .into_iter()
-            .chain(REQUIRED_WITH_CHANGES.into_iter().filter(|_| has_changes))
-            .filter(|what| !self.tally.0.contains_key(what))
-            .collect();
+        if runs >= MIN_RUNS_FOR_ALL_EVENTS {
+            missing.extend(REQUIRED_EVENTS);
+            if has_changes {
+                missing.extend(REQUIRED_WITH_CHANGES);
+            }
+        }
+        missing.retain(|what| !self.tally.0.contains_key(what));
         match missing.is_empty() {
             true => Ok(()),
             false => Err(format!("never seen: {}", missing.join(", "))),
@@ -99,7 +114,8 @@ impl fmt::Display for Report {
             writeln!(f, "{runs:>12} runs: {profile}")?;
         }
         for (what, count) in &self.tally.0 {
-            let sometimes = if REQUIRED_EVENTS.contains(what) { "*" } else { "" };
+            let is_required = REQUIRED_EVENTS.contains(what) || COMMON_EVENTS.contains(what);
+            let sometimes = if is_required { "*" } else { "" };
             writeln!(f, "{count:>12} {what}{sometimes}")?;
         }
         write!(

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use quorlock::simulation::lock_script::{self, Announcement, Exchange, Incarnation as Target};
 use quorlock::simulation::{Action, OwnerToken, Reply};
 
-use crate::node_model::{self, Keyspace, Snapshot, change, owners};
+use crate::node_model::plain::{self, Route};
+use crate::node_model::{Keyspace, Snapshot, change, owners};
 use crate::randomised::connections::{Answer, Call, Probe};
 use crate::randomised::incarnation::{Continuity, Durability, IncarnationId, Process, Record};
 use crate::randomised::plan::Plan;
@@ -61,6 +62,7 @@ pub(crate) struct Subscription {
 /// Effects of a request that its answer does not show.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Effects {
+    pub(crate) route: Route,
     pub(crate) healed: bool,
     pub(crate) late_cleaned: bool,
     pub(crate) counter_expired: bool,
@@ -219,7 +221,7 @@ impl Server {
         })
     }
 
-    /// Runs the lock script. Returns the answer, the server's time if the script looked at it, and further effects.
+    /// Executes a request. Returns the answer, the server's time if it was read, and further effects.
     pub(crate) fn execute(&mut self, now: u64, client: usize, call: &Call) -> (Answer, Option<i64>, Effects) {
         self.keep(now);
         let key = &call.request.key;
@@ -240,13 +242,11 @@ impl Server {
             request: call.request.clone(),
             latest: call.latest,
         };
-        let (answer, time) = match node_model::serve(keyspace, &call.incarnation, &exchange) {
-            Ok((mut replies, time)) => (replies.remove(0), time),
-            Err(fault) => (Err(fault), None),
-        };
+        let (answer, time, route) = plain::serve(keyspace, &call.incarnation, &exchange);
         let effects = std::mem::take(&mut keyspace.effects);
         let text = |bytes| std::str::from_utf8(bytes).ok();
         let mut effects = Effects {
+            route,
             announced: (effects.published.first())
                 .and_then(|(_, message)| lock_script::announced(text(message)?)),
             counter_expired: (effects.expired.iter())

@@ -5,7 +5,7 @@ mod changes;
 mod sets;
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -13,10 +13,11 @@ use quorlock::{AcquireError, Drift, ExtendError, Lease, LeaseHandle, LockRequest
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::node_model::name_in_cell_of;
 use crate::randomised::connections::node::Tagged;
 use crate::randomised::connections::{Connections, Message};
 use crate::randomised::ledger::{End, Grant, Ledger};
-use crate::randomised::plan::{LONGEST_TTL, Plan, Profile};
+use crate::randomised::plan::{LONGEST_TTL, MAX_RESOURCES, Plan, Profile};
 use crate::randomised::store::{Write, WriteOutcome};
 
 /// In a calm run, nearly always longer than all other tasks together hold a lock.
@@ -34,11 +35,20 @@ const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-pub(crate) fn name(resource: usize) -> String {
-    format!("resource{resource}")
-}
+/// Names that have the same cell in the table of counters. They sort by their resource's number, as the leases of a multi-lock do.
+static NAMES_IN_ONE_CELL: LazyLock<[String; MAX_RESOURCES]> = LazyLock::new(|| {
+    std::array::from_fn(|resource| name_in_cell_of("resource", &format!("resource{resource}.")))
+});
 
 impl Workload {
+    fn name(&self, resource: usize) -> String {
+        if self.plan.shares_cell {
+            NAMES_IN_ONE_CELL[resource].clone()
+        } else {
+            format!("resource{resource}")
+        }
+    }
+
     /// Uses locks until the time of faults is over, then shuts down.
     pub(crate) async fn work(self: Arc<Self>, redlock: Redlock, mut rng: Rng) {
         let mut tasks = JoinSet::new();
@@ -101,7 +111,7 @@ impl Workload {
                 Err(error) => self.violated(format!(
                     "I6: client {} did not get {} after all faults: {error}",
                     self.client,
-                    name(resource)
+                    self.name(resource)
                 )),
             }
         }
@@ -134,9 +144,9 @@ impl Workload {
 
     fn request(&self, redlock: &Redlock, resource: usize, reads: bool) -> LockRequest {
         match self.plan.semaphores == Some(resource % 2) {
-            true => redlock.semaphore(name(resource), PERMITS),
-            false if reads => redlock.lock(name(resource)).shared(),
-            false => redlock.lock(name(resource)),
+            true => redlock.semaphore(self.name(resource), PERMITS),
+            false if reads => redlock.lock(self.name(resource)).shared(),
+            false => redlock.lock(self.name(resource)),
         }
     }
 
@@ -151,8 +161,10 @@ impl Workload {
             .request(redlock, resource, reads)
             .ttl(ms(ttl))
             .fencing(self.plan.fenced[resource])
-            .counter_retention(self.plan.retention)
             .watchdog(watchdog);
+        if self.plan.sets_retention[self.client] {
+            request = request.counter_retention(self.plan.retention);
+        }
         let is_capped = rng.u8(..6) == 0;
         if is_capped {
             request = request.max_hold(ms(rng.u64(ttl / 2..=ttl * 3)));

@@ -6,7 +6,7 @@ use fastrand::Rng;
 use quorlock::{Drift, LeaseHandle, Redlock};
 use tokio::time::{sleep, timeout};
 
-use super::{LONG, Workload, ms, name};
+use super::{LONG, Workload, ms};
 use crate::randomised::ledger::End;
 use crate::randomised::plan::Profile;
 
@@ -24,7 +24,7 @@ impl Workload {
         let bound = ((resources.len() + 1) * tasks) as u64 * TURN;
         // In a calm run, each node answers within its budget.
         let ttl = self.plan.ttl.0.max(if calm { 500 } else { 0 });
-        let names = resources.iter().copied().map(name);
+        let names = resources.iter().map(|resource| self.name(*resource));
         let is_scoped = rng.u8(..4) == 0;
         let request = if is_scoped {
             redlock.scope().lock_all(names)
@@ -35,6 +35,9 @@ impl Workload {
             .ttl(ms(ttl))
             .fencing(self.plan.fenced[0])
             .watchdog(rng.bool());
+        if self.plan.sets_retention[self.client] {
+            request = request.counter_retention(self.plan.retention);
+        }
         if rng.u8(..6) == 0 {
             request = request.max_hold(ms(rng.u64(ttl / 2..=ttl * 3)));
         }

@@ -21,7 +21,7 @@ use crate::randomised::connections::node::address;
 use crate::randomised::heap::Heap;
 use crate::randomised::ledger::{Ledger, Records};
 use crate::randomised::log::Log;
-use crate::randomised::plan::{LONGEST_TTL, Plan};
+use crate::randomised::plan::{KEYS_ONLY, LONGEST_TTL, Plan};
 use crate::randomised::server::{Incarnation, Server};
 use crate::randomised::store::Store;
 
@@ -63,9 +63,10 @@ pub(crate) struct Outcome {
 
 impl World {
     pub(crate) fn new(seed: u64, with_text: bool) -> World {
+        let plan = Arc::new(Plan::of(seed));
+        let seed = seed % KEYS_ONLY;
         // The library draws its delays from this generator.
         fastrand::seed(seed);
-        let plan = Arc::new(Plan::of(seed));
         let mut rng = Rng::with_seed(seed);
         let servers: Vec<Server> = (plan.clocks.iter().zip(&plan.durable))
             .map(|(clock, durable)| Server::new(clock.clone(), *durable, rng.u128(..).into()))

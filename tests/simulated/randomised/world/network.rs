@@ -7,6 +7,7 @@ use quorlock::simulation::{Action, Fault, Reply};
 
 use super::World;
 use super::event::Event;
+use crate::node_model::plain::Route;
 use crate::randomised::connections::{Answer, Call};
 use crate::randomised::heap::Tail;
 
@@ -96,6 +97,13 @@ impl World {
                     }
                 }
                 _ => {}
+            }
+            match (effects.route, &answer) {
+                (Route::Script, _) => {}
+                (Route::Plain, _) => records.tally.count("plain: granted"),
+                (Route::NotSet, _) => records.tally.count("plain: not set, and repeated"),
+                (Route::Void, Ok(Reply::Granted { .. })) => records.tally.count("plain: void, then granted"),
+                (Route::Void, _) => records.tally.count("plain: void, then refused"),
             }
             if effects.healed {
                 records.tally.count("healed");
