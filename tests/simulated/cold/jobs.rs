@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::ledger::Hold;
 use super::process::{Host, ms};
-use crate::node_model::name_in_cell_of;
+use crate::node_model::table::name_in_cell_of;
 
 /// The lock that clients compete for.
 const JOB: &str = "job";

@@ -1,20 +1,13 @@
 //! An in-memory server for simulations: the mock's keyspace and Lua runner, plus the operations of a membership change (`change.rs`),
-//! and acquires without a script (`plain.rs`).
+//! acquires without a script (`plain.rs`), and access to the table of counters (`table.rs`).
 #![allow(dead_code)]
 
 pub(crate) mod change;
 pub(crate) mod plain;
+pub(crate) mod table;
 
 pub(crate) use quorlock::mock::server::{Keyspace, Resp, Runner, Snapshot, Trouble, run, serve};
 use quorlock::simulation::OwnerToken;
-use quorlock::simulation::lock_script::cell_of;
-
-/// Returns a name that consists of `stem` and a number, and has the same cell in the table of counters as `other`.
-pub(crate) fn name_in_cell_of(other: &str, stem: &str) -> String {
-    let cell = cell_of(other);
-    let mut names = (0..u32::MAX).map(|number| format!("{stem}{number}"));
-    names.find(|name| cell_of(name) == cell).unwrap()
-}
 
 /// Returns the owner in the value of a lock's key. For a shared lock or a semaphore, returns the owners whose entries have not
 /// expired at `micros`.

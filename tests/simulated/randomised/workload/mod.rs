@@ -13,7 +13,7 @@ use quorlock::{AcquireError, Drift, ExtendError, Lease, LeaseHandle, LockRequest
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::node_model::name_in_cell_of;
+use crate::node_model::table::name_in_cell_of;
 use crate::randomised::connections::node::Tagged;
 use crate::randomised::connections::{Connections, Message};
 use crate::randomised::ledger::{End, Grant, Ledger};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorlock::simulation::{Action, Fault, Reply};
-use quorlock::{AcquireError, FencingToken, Lease, Redlock, ReleaseOutcome};
+use quorlock::{AcquireError, FencingToken, Lease, Redlock, RedlockBuilder, ReleaseOutcome};
 use tokio::time::{Instant, sleep};
 
 use crate::scripted::nodes::{Answer, Plan, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, yes};
@@ -248,11 +248,71 @@ async fn raise_round_is_bounded_by_request_timeout() {
     assert_eq!(started.elapsed(), BUDGET);
 }
 
-/// Returns servers with these counters. Each is `apart` milliseconds further away than the one before.
+/// Attempts the lock on three nodes. The first grants 7, and the third follows `third`. The second grants 3, but only to the second copy
+/// of the acquire, because its connection breaks (A8). Returns the token, and each node's raises.
+async fn attempt_with_resend(
+    builder: RedlockBuilder,
+    third: Plan,
+) -> (Result<u64, AcquireError>, Vec<Vec<u64>>) {
+    let mut copies = 0;
+    let nodes = scripted_nodes(3, move |node, action| match (node, action) {
+        (0, Action::Acquire { .. }) => at_once(granted(7)),
+        (1, Action::Acquire { .. }) => {
+            copies += 1;
+            Plan::Answer(ms(10), if copies == 1 { gone() } else { granted(3) })
+        }
+        (_, Action::Acquire { .. }) => third.clone(),
+        (_, other) => at_once(Ok(yes(other))),
+    });
+    nodes[1].connect(1);
+    let manager = redlock(&nodes, builder);
+    let reconnect = async {
+        sleep(ms(5)).await;
+        nodes[1].connect(2);
+    };
+    let (lease, ()) = tokio::join!(attempt(&manager), reconnect);
+    let acquires = nodes[1].calls().into_iter().filter(|call| call.is_acquire());
+    assert_eq!(acquires.count(), 2, "the acquire was not resent");
+    (
+        lease.map(|lease| lease.fencing_token().unwrap().get()),
+        raises(&nodes),
+    )
+}
+
+/// The first copy may set the key again after another attempt has certified the same token there, so a cell proves nothing (F3).
+#[tokio::test(start_paused = true)]
+async fn node_with_resent_acquire_is_not_raised() {
+    let (token, raises) = attempt_with_resend(Redlock::builder(), at_once(gone())).await;
+    assert!(matches!(token, Err(AcquireError::NoQuorum { .. })), "{token:?}");
+    assert!(raises.iter().all(Vec::is_empty), "{raises:?}");
+
+    let (token, raises) = attempt_with_resend(Redlock::builder(), Plan::Answer(ms(50), granted(5))).await;
+    assert_eq!(token.unwrap(), 7, "a slower node can take its place");
+    assert_eq!(raises, [vec![], vec![], vec![7]]);
+}
+
+/// The raise of a counter key returns its exact value, which shows whether another attempt has counted in between.
+#[tokio::test(start_paused = true)]
+async fn counter_key_is_raised_after_resent_acquire() {
+    let builder = Redlock::builder().counter_retention(Duration::MAX);
+    let (token, raises) = attempt_with_resend(builder, at_once(gone())).await;
+    assert_eq!(token.unwrap(), 7);
+    assert_eq!(raises, [vec![], vec![7], vec![]]);
+}
+
+/// Returns servers with these counter keys. Each is `apart` milliseconds further away than the one before.
 fn servers<const N: usize>(counters: [u64; N], apart: u64) -> Vec<Arc<Server>> {
+    servers_with(Server::set_counter, counters, apart)
+}
+
+fn servers_with<const N: usize>(
+    set: fn(&Server, &str, u64),
+    counters: [u64; N],
+    apart: u64,
+) -> Vec<Arc<Server>> {
     let server = |(number, counter)| {
         let server = Server::new(number, move || ms(1 + apart * number as u64));
-        server.set_counter("quorlock:job", counter);
+        set(&server, "quorlock:job", counter);
         server
     };
     counters.into_iter().enumerate().map(server).collect()
@@ -266,9 +326,26 @@ fn counters(servers: &[Arc<Server>]) -> Vec<FencingToken> {
 /// Counters that are below the current time are all set to it, so they agree after one grant (F1, F4).
 #[tokio::test(start_paused = true)]
 async fn a_grant_makes_all_counters_equal() {
-    let servers = servers([7, 3, 9, 8, 1], 3);
-    let manager = redlock(&servers, Redlock::builder());
-    let time = servers[0].with_keyspace(|keyspace| token(keyspace.now as u64));
+    let servers = servers_with(Server::set_cell, [7, 3, 9, 8, 1], 3);
+    assert_grant_equalises(&servers, Redlock::builder(), 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_grant_makes_all_counter_keys_equal() {
+    let builder = Redlock::builder().counter_retention(Duration::MAX);
+    assert_grant_equalises(&servers([7, 3, 9, 8, 1], 3), builder, 0).await;
+}
+
+/// Plain commands move the cell and then find the counter key. The script repeats the acquire, and counts once more (A10).
+#[tokio::test(start_paused = true)]
+async fn a_repeated_grant_makes_all_counters_equal() {
+    assert_grant_equalises(&servers([7, 3, 9, 8, 1], 3), Redlock::builder(), 1).await;
+}
+
+/// Asserts that one grant, without a raise, sets the token and all counters to the time plus `repeats`.
+async fn assert_grant_equalises(servers: &[Arc<Server>], builder: RedlockBuilder, repeats: u64) {
+    let manager = redlock(servers, builder);
+    let time = servers[0].with_keyspace(|keyspace| token(keyspace.now as u64 + repeats));
     let lease = manager.lock("job").acquire().await.unwrap();
     assert_eq!(lease.fencing_token(), Some(time));
     sleep(ms(100)).await;
@@ -280,7 +357,7 @@ async fn a_grant_makes_all_counters_equal() {
     );
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     manager.shutdown().await;
-    assert_eq!(counters(&servers), [time; 5]);
+    assert_eq!(counters(servers), [time; 5]);
     assert!(servers.iter().all(|server| server.raised() == 0));
 }
 

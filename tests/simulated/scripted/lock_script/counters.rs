@@ -1,8 +1,6 @@
-//! Tests of fencing counters in the lock script: how they follow the clock, are raised, and expire (F1, F3, F4, F5, E4).
+//! Tests of counter keys in the lock script: how they follow the clock, are raised, and expire (F1, F3, F4, F5, E4).
 
 use super::*;
-
-const HOUR: i64 = 3_600 * SECOND;
 
 #[test]
 fn counter_error_undoes_the_grant() {
@@ -227,7 +225,7 @@ fn counter_expiry_is_renewed_and_never_shortened() {
 #[test]
 fn a_counter_that_is_ten_years_ahead_keeps_its_expiry() {
     let mut script = Script::new();
-    let ahead = NOW + 10 * 365 * 24 * HOUR;
+    let ahead = NOW + TEN_YEARS;
     script.command(&["SET", COUNTER, &ahead.to_string(), "PX", "777"]);
     assert_eq!(script.ask(acquire(fencing(NOW, Some(TTL)))), granted(ahead + 1));
     assert_eq!(script.ttl(COUNTER), Resp::Integer(777));

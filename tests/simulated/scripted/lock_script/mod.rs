@@ -4,10 +4,13 @@ mod announcements;
 mod counters;
 mod incarnations;
 mod keys;
+mod plain;
 mod short_way;
+mod table;
 
 use std::time::Duration;
 
+use fastrand::Rng;
 use quorlock::simulation::lock_script::{self, Exchange, Incarnation};
 use quorlock::simulation::{Action, Fault, Fencing, OwnerToken, ReleaseKind, ReleaseNotice, Reply, SetMark};
 use quorlock::{DoneMark, FencingToken};
@@ -21,6 +24,8 @@ const COUNTER: &str = "lock#fence";
 const NOW: i64 = 1_795_000_000_000_000;
 const MILLISECOND: i64 = 1_000;
 const SECOND: i64 = 1_000_000;
+const HOUR: i64 = 3_600 * SECOND;
+const TEN_YEARS: i64 = 10 * 365 * 24 * HOUR;
 const TTL: Duration = ms(10_000);
 /// An incarnation's counters start at least this far ahead of its beginning (F5).
 const LEAD: i64 = SECOND + 1;
@@ -93,6 +98,23 @@ fn granted(counter: i64) -> Answer {
     })
 }
 
+/// Returns a request of owner 1, from a client that counts in the table.
+fn in_table(key: &str, action: Action) -> Exchange {
+    Exchange {
+        request: lock_script::counting_in_table(lock_script::request(key, owner(1), action)),
+        latest: NOW,
+    }
+}
+
+/// Picks a random choice, with a bias towards the first.
+fn mostly<T: Copy>(random: &mut Rng, choices: &[T]) -> T {
+    choices[if random.u8(..4) > 0 {
+        0
+    } else {
+        random.usize(..choices.len())
+    }]
+}
+
 struct Script {
     keyspace: Keyspace,
     /// The incarnation that the client expects the node to have.
@@ -150,7 +172,10 @@ impl Script {
     }
 
     fn ask_by(&mut self, owner: OwnerToken, action: Action, latest: i64) -> Answer {
-        let exchange = self.exchange(owner, action, latest);
+        self.run(self.exchange(owner, action, latest))
+    }
+
+    fn run(&mut self, exchange: Exchange) -> Answer {
         node_model::run(&mut self.keyspace, &self.incarnation, &[exchange])?
             .0
             .remove(0)
@@ -159,6 +184,31 @@ impl Script {
     /// Returns the values of the lock's key and of its counter.
     fn state(&self) -> (Option<&str>, Option<&str>) {
         (self.keyspace.string(KEY), self.keyspace.string(COUNTER))
+    }
+
+    fn cell(&mut self) -> i64 {
+        node_model::table::cell(&mut self.keyspace, KEY)
+    }
+
+    fn set_cell(&mut self, value: i64) {
+        node_model::table::set_cell(&mut self.keyspace, KEY, value);
+    }
+
+    /// Returns the value of the counter key and its PTTL. `None` if there is no such key, or it is not a number.
+    fn counter_key(&mut self) -> Option<(i64, i64)> {
+        let value = self.keyspace.string(COUNTER)?.parse().ok()?;
+        let Resp::Integer(left) = self.ttl(COUNTER) else {
+            panic!("PTTL has failed")
+        };
+        Some((value, left))
+    }
+
+    /// Sets the counter key to a value and a PTTL, which is -1 for no expiry.
+    fn set_counter_key(&mut self, (value, left): (i64, i64)) {
+        self.command(&["SET", COUNTER, &value.to_string()]);
+        if left >= 0 {
+            self.command(&["PEXPIRE", COUNTER, &left.to_string()]);
+        }
     }
 
     fn ttl(&mut self, key: &str) -> Resp {

@@ -1,7 +1,5 @@
 //! Checks on random keyspaces and calls that the fast path, `short.lua`, has the same effect as the general `lock.lua`.
 
-use fastrand::Rng;
-
 use super::*;
 use crate::node_model::Runner;
 
@@ -18,15 +16,6 @@ fn variant(has_short_way: bool) -> Runner {
         false => format!("{}{}", &text[..begin], &text[end..]),
     })
     .unwrap()
-}
-
-/// Picks a random choice, with a bias towards the first.
-fn mostly<T: Copy>(random: &mut Rng, choices: &[T]) -> T {
-    choices[if random.u8(..4) > 0 {
-        0
-    } else {
-        random.usize(..choices.len())
-    }]
 }
 
 fn node(random: &mut Rng) -> Script {

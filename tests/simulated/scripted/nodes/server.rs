@@ -10,7 +10,7 @@ use quorlock::simulation::{Action, Listener, OwnerToken, Reply, Request};
 use tokio::time::Instant;
 
 use super::Answer;
-use crate::node_model::{self, Keyspace, Resp, Snapshot};
+use crate::node_model::{self, Keyspace, Snapshot, table};
 
 /// The servers' time at the beginning of every test, in microseconds since 1970.
 const EPOCH: i64 = 1_795_000_000_000_000;
@@ -78,17 +78,14 @@ impl Server {
         let keyspace = &mut self.state().keyspace;
         let stored = keyspace.string(&format!("{key}#fence"));
         let stored = stored.map_or(0, |text| text.parse().unwrap());
-        let (table, offset) = lock_script::cell_of(key);
-        let Resp::Array(cells) = keyspace.execute(&["BITFIELD", &table, "GET", "u53", &offset.to_string()])
-        else {
-            panic!("no table")
-        };
-        let [Resp::Integer(cell)] = cells[..] else {
-            panic!("{cells:?}")
-        };
-        FencingToken::new(u64::max(stored, cell as u64))
+        FencingToken::new(u64::max(stored, table::cell(keyspace, key) as u64))
     }
 
+    pub(crate) fn set_cell(&self, key: &str, counter: u64) {
+        table::set_cell(&mut self.state().keyspace, key, counter as i64);
+    }
+
+    /// Sets the lock's counter key.
     pub(crate) fn set_counter(&self, key: &str, counter: u64) {
         let set = ["SET", &format!("{key}#fence"), &counter.to_string()];
         self.state().keyspace.execute(&set);
