@@ -2,7 +2,7 @@
 //! text replacements, and the test here checks that each replacement still applies.
 //!
 //! A mutant that quotes source text breaks whenever that text is refactored. So these mutants may only edit Lua scripts, which
-//! cargo-mutants cannot mutate, and `src/protocol/`. For other Rust code, use `make mutants-rust`.
+//! cargo-mutants cannot mutate, `src/protocol/`, and [`PLAIN_REPLIES`]. For other Rust code, use `make mutants-rust`.
 //!
 //! With `QUORLOCK_MUTANTS_INTO=DIR`, it writes the script's input into `DIR/<name>/`: the changed files under `tree/`, the
 //! suites in `suites`, the reason in `why`.
@@ -17,6 +17,9 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 use crate::root;
+
+/// This file repeats the lock script's checks for an acquire without a script, so it gets the same mutants.
+const PLAIN_REPLIES: &str = "src/redis/plain/replies.rs";
 
 /// One fault.
 #[derive(Deserialize)]
@@ -98,7 +101,7 @@ impl Mutant {
         };
         let mut changed: BTreeMap<String, String> = BTreeMap::new();
         for Edit { file, old, new } in [first].into_iter().chain(self.also) {
-            if !file.ends_with(".lua") && !file.starts_with("src/protocol/") {
+            if !file.ends_with(".lua") && !file.starts_with("src/protocol/") && file != PLAIN_REPLIES {
                 let advice = "use `make mutants-rust` for other code";
                 return Err(format!("{file} is neither a Lua script nor in src/protocol/: {advice}").into());
             }
