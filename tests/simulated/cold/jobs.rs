@@ -13,7 +13,7 @@ use super::process::{Host, ms};
 use crate::node_model::table::name_in_cell_of;
 
 /// The lock that clients compete for.
-const JOB: &str = "job";
+pub(super) const JOB: &str = "job";
 /// A lock that has the same cell in the table of counters.
 static NEIGHBOUR: LazyLock<String> = LazyLock::new(|| name_in_cell_of(JOB, "neighbour"));
 

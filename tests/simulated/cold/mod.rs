@@ -13,12 +13,14 @@
 //! | `world.rs`, `process.rs`, `network.rs`, `wire.rs`, `server.rs`, `clock.rs` | the simulator |
 //! | `scenes.rs`, `changes.rs`, `plan.rs`, `faults.rs`, `jobs.rs` | the scenario that gives `cold` its name: most clients live for one lock, so often no client is running when a server loses data |
 //! | `busy.rs` | a scenario with long-running clients under network and clock faults |
+//! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
 //! | `ledger.rs` | the log of a run, and the invariants on its leases |
 //! | `replay.rs` | checks that runs repeat |
 
 mod busy;
 mod changes;
 mod clock;
+mod evictions;
 mod faults;
 mod jobs;
 mod ledger;
