@@ -9,6 +9,7 @@ mod cluster;
 mod data_loss;
 mod interop;
 mod partitions;
+mod plain;
 mod sentinel;
 mod stores;
 mod testbed;

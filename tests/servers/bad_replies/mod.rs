@@ -11,6 +11,7 @@ mod panic_collector;
 mod targets;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use mutations::{Cases, cases};
@@ -75,6 +76,11 @@ async fn lies_neither_panic_nor_hang_nor_spoil_the_lock() {
     // The lying proxies' last connections end in background tasks.
     tokio::time::sleep(Duration::from_millis(50)).await;
     panic_collector.assert_none(&format!("QUORLOCK_SEED={seed}"));
+    assert_ne!(
+        world.plain_acquires.load(Relaxed),
+        0,
+        "no lie was about a plain acquire"
+    );
 }
 
 /// Without hostile input: a node goes away for good.

@@ -1,6 +1,8 @@
 //! The inputs that each target starts from. `bytes.rs` and the targets say what the bytes mean.
 
 use super::forgery::{ERRORS, LENGTHS, RESP3};
+use super::plain::{BITFIELD, MGET, SET, TIME};
+use super::replies::PLAIN;
 
 pub(crate) type Corpus = Vec<Vec<u8>>;
 
@@ -13,6 +15,10 @@ pub(crate) fn decoder() -> Corpus {
         "$22\r\nrole:master\r\nrun_id:ab\r\n",
         "*2\r\n*2\r\n*2\r\n:1\r\n:2\r\n*0\r\n:3\r\n",
         "$-1\r\n*-1\r\n+OK\r\n",
+        // Replies to a plain acquire's `BITFIELD`, `MGET` and `TIME`.
+        "*2\r\n:0\r\n:1795000000000000\r\n",
+        "*3\r\n$3\r\n1 a\r\n$36\r\n0f8fad5b-d9cb-469f-a165-70867728950e\r\n$-1\r\n",
+        "*2\r\n$10\r\n1795000000\r\n$1\r\n1\r\n",
         "*3\r\n:1795000000000000\r\n*3\r\n:30000\r\n$36\r\n0f8fad5b-d9cb-469f-a165-70867728950e\r\n:2\r\n:1795000000000001\r\n",
     ];
     replies.map(Vec::from).into()
@@ -243,5 +249,41 @@ pub(crate) fn replies() -> Corpus {
     tell(b"\x0f\x02\r\n", &[one], &either);
     tell(b"\x0f\x11HTTP/1.1 400 Bad", &[one, three], &either);
     tell(b"\x10\x03\xff\xfe\xfd", &[one, three], &either);
+    all.extend(plain_replies());
+    all
+}
+
+/// Lies about each command of a plain acquire.
+fn plain_replies() -> Corpus {
+    let mut lies = vec![
+        // Errors: a redirection, and a full server.
+        vec![3, 1],
+        vec![3, 8],
+        // Half a reply, two replies, and lists of other lengths.
+        vec![6, 5, 1],
+        vec![7],
+        vec![10, 0],
+        vec![10, 7],
+        // Nil, and OK.
+        vec![13, 0],
+        vec![13, 6],
+    ];
+    // The second entry is the cell, or the owner.
+    lies.extend([0, 7, 9, 14].map(|number| vec![1, 2, number]));
+    lies.extend(
+        [1, 2, 3]
+            .into_iter()
+            .flat_map(|entry| [vec![2, entry, 0], vec![2, entry, 3]]),
+    );
+    lies.extend([0, 2, 7, 11, 12].map(|time| vec![11, time, 0]));
+
+    let mut all = Corpus::new();
+    for command in [SET, BITFIELD, MGET, TIME] {
+        for (number, lie) in lies.iter().enumerate() {
+            // One node keeps lying, or all three lie once.
+            let [liars, once] = [[0b001, 0], [0b111, 1]][(number + usize::from(command)) % 2];
+            all.push([&[PLAIN | liars, command, once], &lie[..]].concat());
+        }
+    }
     all
 }

@@ -7,6 +7,7 @@ pub(crate) mod forgery;
 pub(crate) mod lying_proxy;
 pub(crate) mod names;
 pub(crate) mod options;
+pub(crate) mod plain;
 mod recorder;
 pub(crate) mod replies;
 pub(crate) mod resp;

@@ -1,7 +1,7 @@
 //! Replies: one, two or all of three nodes lie. Nothing panics or hangs, and with an honest quorum the lock works as usual.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorlock::simulation::{Fault, NodeState};
@@ -13,9 +13,12 @@ use tokio::time::timeout;
 use super::bytes::Bytes;
 use super::forgery::{ForgedReply, forge};
 use super::lying_proxy::LyingProxy;
+use super::plain::{begins_acquire, skip_first_second};
 use super::resp::Value;
 
 pub(crate) const NODES: usize = 3;
+/// In a case's first byte: the lies begin with the replies to a plain acquire.
+pub(super) const PLAIN: u8 = 0b1000;
 const LOCK: &str = "job";
 /// With an honest quorum, no call waits this long, not even on a busy machine.
 const TTL: Duration = Duration::from_secs(30);
@@ -35,6 +38,8 @@ const TEN_YEARS: u64 = 10 * 366 * 24 * 3_600 * 1_000_000;
 pub(crate) struct World {
     pub(crate) testbed: Testbed,
     cases: AtomicU64,
+    /// How many plain acquires the lying proxies have waited for and seen.
+    pub(crate) plain_acquires: Arc<AtomicU64>,
 }
 
 impl World {
@@ -48,6 +53,7 @@ impl World {
         World {
             testbed,
             cases: AtomicU64::new(0),
+            plain_acquires: Arc::default(),
         }
     }
 }
@@ -66,7 +72,12 @@ async fn connect(urls: Vec<String>, prefix: &str, timeout: Duration) -> Result<R
 struct Plan<'a> {
     /// One bit for each node that lies.
     lying_nodes: u8,
-    /// The number of true replies before the first lie.
+    /// Whether all replies are true until the lock is acquired with plain commands. Otherwise the nodes are in their first second, so
+    /// the script serves it.
+    is_plain: bool,
+    /// Set once the client has connected.
+    is_acquiring: Arc<AtomicBool>,
+    /// The number of true replies before the first lie. For a plain acquire, they count from the reply to `SET`.
     from: u8,
     /// Whether the lies start again after the last one. Otherwise, all later replies are true.
     again: bool,
@@ -76,12 +87,15 @@ struct Plan<'a> {
 impl Plan<'_> {
     fn read(data: &[u8]) -> Plan<'_> {
         let mut bytes = Bytes(data);
-        let lying_nodes = match bytes.byte() % 8 {
+        let first = bytes.byte();
+        let lying_nodes = match first % 8 {
             0 => 1,
             nodes => nodes,
         };
         Plan {
             lying_nodes,
+            is_plain: first & PLAIN != 0,
+            is_acquiring: Arc::default(),
             from: bytes.byte() % 32,
             again: !bytes.flag(),
             lies: bytes.0,
@@ -115,8 +129,18 @@ impl Plan<'_> {
     async fn lying_proxy(&self, world: &World, node: usize) -> LyingProxy {
         let (mut truths, again) = (self.from, self.again);
         let (lies, mut at) = (self.lies.to_vec(), 0);
+        let mut awaits_acquire = self.is_plain;
+        let is_acquiring = self.is_acquiring.clone();
+        let plain_acquires = world.plain_acquires.clone();
         let forge_reply = move |truth: &Value| {
             let truth = &as_if_all_were_kept(truth);
+            if awaits_acquire {
+                if !is_acquiring.load(Relaxed) || !begins_acquire(truth) {
+                    return ForgedReply::says(truth.write());
+                }
+                awaits_acquire = false;
+                plain_acquires.fetch_add(1, Relaxed);
+            }
             if truths > 0 || lies.is_empty() || (at >= lies.len() && !again) {
                 truths = truths.saturating_sub(1);
                 return ForgedReply::says(truth.write());
@@ -149,6 +173,11 @@ pub(crate) async fn case(world: &World, data: &[u8]) {
     let prefix = format!("case-{number}:");
     // Makes the records before the lies begin.
     let honest = connect(world.testbed.urls(), &prefix, TTL).await.unwrap();
+    if plan.is_plain {
+        for node in world.testbed.nodes() {
+            skip_first_second(node, &prefix).await;
+        }
+    }
     let mut lying_proxies = Vec::new();
     let mut urls = world.testbed.urls();
     for (node, url) in urls.iter_mut().enumerate() {
@@ -201,10 +230,12 @@ async fn used(
         }
     };
     // Connecting returns with any quorum, and the lying node may be a part of that.
-    let is_missing = |node| !plan.lies(node) && !matches!(redlock.nodes()[node].state, NodeState::Up { .. });
-    while honest_quorum && (0..3).any(is_missing) {
+    let is_true = |node| plan.is_plain || !plan.lies(node);
+    let is_missing = |node| is_true(node) && !matches!(redlock.nodes()[node].state, NodeState::Up { .. });
+    while (honest_quorum || plan.is_plain) && (0..3).any(is_missing) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+    plan.is_acquiring.store(true, Relaxed);
     let lock = redlock.lock(LOCK).ttl(ttl).node_budget(budget);
     let acquired = lock.within(ttl).acquire().await;
     let mut token = None;

@@ -1,5 +1,7 @@
 //! A lying node is reported with the right fault, and counts again once it answers correctly.
 
+mod plain;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -59,7 +61,7 @@ fn is_of_a_cluster(fault: &Fault) -> bool {
     matches!(fault, Fault::Unfit(Unfit::ClusterMember))
 }
 
-/// Such replies count as neither "held" nor a grant (R5).
+/// Such replies count as neither "held" nor a grant (R5). These are replies to the script; `plain.rs` has those to plain commands.
 #[tokio::test]
 async fn malformed_replies_map_to_correct_faults() {
     type Row<'a> = (&'a [u8], Afterwards, fn(&Fault) -> bool);
@@ -128,7 +130,9 @@ async fn malformed_replies_map_to_correct_faults() {
     let judged = table.iter().enumerate().map(async |(row, (said, then, fits))| {
         let resource = format!("r{row}");
         let (lying_proxy, lying) = lying_proxy(&testbed, said, *then).await;
-        let redlock = unguarded([lying_proxy.url()]).connect().await.unwrap();
+        // A client that counts in keys always acquires in the script (A10).
+        let scripted = unguarded([lying_proxy.url()]).counter_retention(Duration::from_secs(24 * 3_600));
+        let redlock = scripted.connect().await.unwrap();
         // With so many clients on one thread, the first heartbeat may be stale when it ends.
         let counts = async || redlock.nodes()[0].left_out.is_none();
         eventually("the node's votes count", counts).await;
