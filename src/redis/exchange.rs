@@ -19,6 +19,7 @@ use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::incarnation::{Continuity, Durability, IncarnationId, Process, Record};
 use crate::protocol::set::restart_guard::Guard;
+use crate::protocol::token::FencingToken;
 use crate::redis::wire::resp;
 pub use crate::redis::wire::resp::Value;
 
@@ -137,6 +138,22 @@ pub fn request_for_share(key: &str, owner: OwnerToken, action: Action, share: &s
 pub fn counting_in_table(request: Request) -> Request {
     Request {
         counts_in_table: true,
+        ..request
+    }
+}
+
+/// Returns a raise as an attempt sends it whose acquire has proposed this time.
+pub fn proposing(time: FencingToken, request: Request) -> Request {
+    Request {
+        proposed_time: Some(time),
+        ..request
+    }
+}
+
+/// Returns the request as a client resends it over a new connection.
+pub fn resent(request: Request) -> Request {
+    Request {
+        is_resent: true,
         ..request
     }
 }

@@ -221,3 +221,40 @@ async fn config_errors_are_reported_at_once() {
     let error = refusal(Redlock::builder().urls([&url])).await;
     assert!(is_unfit(&error, Unfit::UncoveredSlot), "{error}");
 }
+
+/// A cluster refuses a whole script call that declares a forbidden key.
+#[tokio::test]
+async fn user_without_access_to_the_table_gets_tokens() {
+    let cluster = Cluster::start(3, 0).await;
+    let keys = [
+        "job*",
+        "#node",
+        "#views",
+        "#set#views",
+        "#partitions#views",
+        "*#client",
+    ];
+    let keys = keys.map(|key| format!("~quorlock:{{*}}{key}"));
+    let mut rule = vec![
+        "ACL",
+        "SETUSER",
+        "locker",
+        "on",
+        ">secret",
+        "+@all",
+        "allchannels",
+    ];
+    rule.extend(keys.iter().map(String::as_str));
+    for server in cluster.0.nodes() {
+        tell(server, &rule).await;
+    }
+    let url = cluster.url().replace("://", "://locker:secret@");
+    let redlock = unguarded([url]).connect().await.unwrap();
+    let mut last = None;
+    for _ in 0..3 {
+        let lease = redlock.lock("job").within(PATIENCE).acquire().await.unwrap();
+        assert!(lease.fencing_token() > last);
+        last = lease.fencing_token();
+        assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    }
+}

@@ -39,6 +39,9 @@ pub(super) const BUSY: Simulation = Simulation {
     seeds: 24,
     events: &[
         "grants",
+        "plain SET",
+        "plain SET refused, and repeated in the script",
+        "void key deleted, and repeated in the script",
         "contention: held",
         "acquires cancelled",
         "extended by hand",

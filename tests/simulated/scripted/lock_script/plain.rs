@@ -285,3 +285,13 @@ fn plain_commands_and_their_fallback_match_the_script() {
     // Each route ends in a grant or a refusal, except that plain commands never refuse.
     assert_eq!(seen.len(), 7, "{seen:?}");
 }
+
+#[test]
+fn resent_acquire_goes_to_the_script() {
+    let mut exchange = in_table(KEY, acquire(fencing(NOW, None)));
+    exchange.request = lock_script::resent(exchange.request);
+    let plain = send(&mut Script::new(), &exchange, |_, name, _| {
+        panic!("{name} was sent")
+    });
+    assert!(matches!(plain, Ok(Plain::Script(exchanges)) if exchanges.len() == 1));
+}

@@ -212,6 +212,24 @@ fn raise_lowers_neither_cell_nor_counter_key() {
 
 /// The token may be outdated if the node has lost the counter that it granted (F5).
 #[test]
+fn raise_ignores_a_clock_that_is_far_off() {
+    // The proposed time, the token, and whether earlier releases need the token in a counter key.
+    for (proposed, to, has_key) in [
+        (NOW - 2 * HOUR, NOW - HOUR, true),
+        (NOW + HOUR, NOW + HOUR, false),
+    ] {
+        let mut script = held_with((5, None));
+        let mut exchange = in_table(KEY, raise(to));
+        exchange.request = quorlock::simulation::lock_script::proposing(token(proposed), exchange.request);
+        assert_eq!(script.run(exchange), raised(to));
+        assert_eq!(
+            script.counter_key().map(|(value, _)| value),
+            has_key.then_some(to)
+        );
+    }
+}
+
+#[test]
 fn raise_fails_without_a_counter() {
     let mut script = held_with((0, None));
     assert_eq!(script.run(in_table(KEY, raise(9))), Ok(Reply::Missing));
