@@ -46,7 +46,6 @@ use crate::options::{ConfigError, LockSettings};
 use crate::protocol::group::Kind;
 use crate::protocol::token::{FencingToken, ReadToken};
 pub use detached::{DetachedLease, NotAHandle};
-use release::Left;
 use renew::renew;
 use shared::SharedLease;
 
@@ -68,6 +67,17 @@ pub struct Lease {
     handle: LeaseHandle,
     /// Whether this lease is still counted as an owner of the lock.
     is_owner: bool,
+}
+
+/// What became of a lock when one of its owners left.
+#[derive(PartialEq, Eq)]
+enum Left {
+    /// The caller must end the lease.
+    AsLastOwner,
+    /// Other leases of a scope still own the lock.
+    OtherOwners { was_held: bool },
+    /// This owner had left already.
+    Earlier,
 }
 
 impl Lease {

@@ -13,7 +13,7 @@ use tracing::Instrument;
 
 use super::shared::{self, SharedLease};
 use super::state::GivenUp;
-use super::{DetachedLease, LOG_TARGET, Lease, LeaseHandle};
+use super::{DetachedLease, LOG_TARGET, Lease, LeaseHandle, Left};
 use crate::error::ReleaseOutcome;
 use crate::lock::keys::claim::{Claim, ReleaseResult};
 use crate::lock::round::Round;
@@ -26,17 +26,6 @@ use crate::sys::{millis, spans};
 
 /// During a change of the node set: the timeout of the second deletion, which the new nodes must answer.
 const NEW_NODES_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// What became of a lock when one of its owners left.
-#[derive(PartialEq, Eq)]
-pub(super) enum Left {
-    /// The caller must end the lease.
-    AsLastOwner,
-    /// Other leases of a scope still own the lock.
-    OtherOwners { was_held: bool },
-    /// This owner had left already.
-    Earlier,
-}
 
 impl Lease {
     /// Gives up this value's ownership.

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::data_loss::{LONG, WINDOW, all_up, flush, grant, lease, masters, records, settled, unguarded};
 use common::server::{shift, shifted, tampered};
-use common::{self, PATIENCE, calls, eventually, tell};
+use common::{self, PATIENCE, calls, eventually};
 
 /// A server whose clock can be set while it runs.
 struct ShiftedServer {

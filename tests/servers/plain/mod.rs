@@ -1,6 +1,4 @@
 //! The table of counters, and the acquire without a script (A10 to A12, F1 to F7).
-//!
-//! The script serves a node's first second, in which most other tests begin and end. These tests begin after that second.
 
 mod faults;
 mod tokens;

@@ -25,7 +25,7 @@ use crate::sys::timer::sleep_until;
 
 use super::pending_delete::{PendingDelete, Unconfirmed, UnconfirmedGuard};
 pub(super) use worker::deletion_answer;
-use worker::{CleanupWorker, Job, MAX_IN_FLIGHT, REQUEST_TIMEOUT};
+use worker::{CleanupWorker, DeletedLate, Job, MAX_IN_FLIGHT, REQUEST_TIMEOUT};
 
 /// Accepts keys to delete, and lets a shutdown wait until all of them are gone.
 #[derive(Clone, Debug)]
@@ -51,6 +51,7 @@ struct WorkerHandle {
     /// Set while deletions on this node fail. The task then sends only one at a time.
     is_failing: Arc<AtomicBool>,
     unconfirmed: Unconfirmed,
+    deleted_late: DeletedLate,
 }
 
 /// Returns whether this thread can enter a tokio runtime. It cannot while its thread-local variables are being destroyed.
@@ -63,12 +64,14 @@ impl WorkerHandle {
         let (jobs, receiver) = mpsc::unbounded_channel();
         let worker = CleanupWorker::new(node.clone());
         let is_failing = worker.is_failing.clone();
+        let deleted_late = worker.deleted_late.clone();
         runtime.spawn(worker.run(receiver));
         Arc::new(WorkerHandle {
             node: node.clone(),
             jobs,
             direct_sends: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
             is_failing,
+            deleted_late,
             unconfirmed: Unconfirmed::default(),
         })
     }
@@ -150,10 +153,10 @@ impl Cleanup {
     }
 
     /// Resends an unconfirmed deletion of this owner token at once, so that this client's next request is executed after it. Returns
-    /// whether there was such a deletion.
+    /// whether there was such a deletion, or one has just been confirmed.
     pub(crate) fn delete_again(&self, nodes: &Nodes, node: usize, key: &Arc<str>, owner: OwnerToken) -> bool {
         let Some(request) = self.unconfirmed_deletion(&nodes[node], key, owner) else {
-            return false;
+            return self.worker(&nodes[node]).deleted_late.contains(key, owner);
         };
         // The reply is ignored: the next acquire shows whether the key is gone.
         self.0

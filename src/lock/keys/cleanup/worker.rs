@@ -4,8 +4,8 @@
 //! with exponential backoff. A key is given up once it has expired.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -14,8 +14,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::lock::keys::pending_delete::{PendingDelete, UnconfirmedGuard};
-use crate::node::{Answer, Fault, Node, Reply};
+use crate::node::{Answer, Fault, Node, OwnerToken, Reply, Request};
 use crate::protocol::backoff::Backoff;
+use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::keys::cleanup::worker";
 
@@ -59,6 +60,26 @@ pub(super) struct CleanupWorker {
     outage: Option<Outage>,
     /// Mirrors `outage.is_some()` for `Cleanup::delete`.
     pub(super) is_failing: Arc<AtomicBool>,
+    pub(super) deleted_late: DeletedLate,
+}
+
+/// The last keys that this task has deleted. An acquire can overtake such a deletion, and read its refusal only after the deletion was
+/// confirmed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DeletedLate(Arc<Mutex<VecDeque<Arc<Request>>>>);
+
+impl DeletedLate {
+    fn insert(&self, deletion: Arc<Request>) {
+        let mut deletions = lock(&self.0);
+        deletions.truncate(MAX_IN_FLIGHT - 1);
+        deletions.push_front(deletion);
+    }
+
+    pub(super) fn contains(&self, key: &str, owner: OwnerToken) -> bool {
+        lock(&self.0)
+            .iter()
+            .any(|deletion| deletion.owner == owner && *deletion.key == *key)
+    }
 }
 
 impl CleanupWorker {
@@ -70,6 +91,7 @@ impl CleanupWorker {
             deferred: VecDeque::new(),
             outage: None,
             is_failing: Arc::default(),
+            deleted_late: DeletedLate::default(),
         }
     }
 
@@ -145,7 +167,12 @@ impl CleanupWorker {
             tracing::debug!(target: LOG_TARGET, node = &**self.node.name(), "node replies again; deleting leftover keys");
         }
         self.is_failing.store(false, Relaxed);
-        job.permit = None;
+        let was_sent_by_caller = job.permit.take().is_some();
+        let is_deleted =
+            matches!(reply, Reply::Released { .. }) && job.pending.request.action.keeps_for().is_none();
+        if is_deleted && !was_sent_by_caller {
+            self.deleted_late.insert(job.pending.request.clone());
+        }
         if let (Reply::Released { notified: true }, Some(observer)) = (reply, job.pending.observer.take()) {
             observer.notified();
         }

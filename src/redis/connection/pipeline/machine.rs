@@ -74,7 +74,7 @@ impl Pipeline {
             // A release that is already queued must also follow its `SET` on the abandoned connection (A12).
             let State { unchecked, queue, .. } = &mut *state;
             for queued in queue {
-                unchecked.note_request(queued.request());
+                unchecked.note_request(queued.request(), queue_fault.is_none());
             }
             if let Some(fault) = queue_fault {
                 for request in std::mem::take(&mut state.queue) {

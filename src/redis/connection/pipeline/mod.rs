@@ -78,7 +78,8 @@ impl Pipeline {
         let broadcast = responder.broadcast();
         let action = &broadcast.request.action;
         let mut state = self.state();
-        state.unchecked.note_request(&broadcast.request);
+        let is_connected = state.socket.is_some();
+        state.unchecked.note_request(&broadcast.request, is_connected);
         // Fail fast, rather than hold the request for the next connection: the other nodes can decide meanwhile (A3, A8).
         if let Some(fault) = state.node.offline_fault().cloned() {
             drop(state);

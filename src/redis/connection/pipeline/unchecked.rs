@@ -74,7 +74,7 @@ impl UncheckedKeys {
     }
 
     /// Notes a new request, whether or not the node is connected. A release is also written behind a `SET` that may still be waiting.
-    pub(super) fn note_request(&mut self, request: &Request) {
+    pub(super) fn note_request(&mut self, request: &Request, is_connected: bool) {
         if self.is_empty() || !request.is_from_owner {
             return;
         }
@@ -84,12 +84,26 @@ impl UncheckedKeys {
                     key.forget_at = key.forget_at.max(end_of_lease(ttl));
                 }
             }
-            Action::Release { keep_until, .. } => {
-                if let Some(socket) = self.0.remove(&id(request)).and_then(|key| key.socket) {
-                    write_deletion(&socket, &request.silent_deletion(keep_until));
+            Action::Release { .. } => {
+                // A key that counts must still be there for the release, or the caller would take its lease for lost (E7).
+                let counts = self
+                    .0
+                    .get(&id(request))
+                    .is_some_and(|key| key.status == Status::Checked);
+                if !(counts && is_connected) {
+                    self.delete_behind_set(request);
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Forgets the key of a release, and writes its deletion on the abandoned connection, if there is one.
+    fn delete_behind_set(&mut self, release: &Request) {
+        if let Action::Release { keep_until, .. } = release.action
+            && let Some(socket) = self.0.remove(&id(release)).and_then(|key| key.socket)
+        {
+            write_deletion(&socket, &release.silent_deletion(keep_until));
         }
     }
 
@@ -108,6 +122,9 @@ impl UncheckedKeys {
             return;
         }
         match (key.status, &*answer) {
+            (Status::Checked, _) if request.is_deletion() && request.is_from_owner => {
+                self.delete_behind_set(request)
+            }
             (Status::Checked, _) => {}
             // The lease then repairs the key, which the script checks like a grant (E4).
             (_, Ok(Reply::Extended)) => *answer = Ok(Reply::Missing),

@@ -12,7 +12,7 @@ use quorlock::{AcquireError, Lease, Redlock, ReleaseOutcome};
 use super::{is_lost, is_protocol};
 use crate::bad_replies::targets::forgery::{Afterwards, ForgedReply};
 use crate::bad_replies::targets::lying_proxy::LyingProxy;
-use crate::bad_replies::targets::plain::{BITFIELD, MGET, SET, TIME, begins_acquire, skip_first_second};
+use crate::bad_replies::targets::plain::{BITFIELD, MGET, SET, TIME, begins_acquire};
 use crate::bad_replies::targets::resp::Value;
 
 /// A key that is left behind does not expire during the test.
@@ -182,23 +182,13 @@ impl Progress {
     }
 }
 
-/// Returns a server that is past its first second, and a client that does not lie.
-async fn start() -> (Testbed, Redlock) {
-    let testbed = Testbed::start(1).await.unwrap();
-    let first = connect(&testbed).await;
-    first.shutdown().await;
-    skip_first_second(&testbed.nodes()[0], "quorlock:").await;
-    let honest = connect(&testbed).await;
-    (testbed, honest)
-}
-
 async fn assert_results(command: u8, own_lies: impl IntoIterator<Item = (Lie, Expected)>) {
     tell_each(command, common_lies().into_iter().chain(own_lies)).await;
 }
 
 /// Tells each lie to a client of its own, and asserts the results.
 async fn tell_each(command: u8, lies: impl IntoIterator<Item = (Lie, Expected)>) {
-    let (testbed, _honest) = start().await;
+    let testbed = Testbed::start(1).await.unwrap();
     let lies = lies.into_iter().enumerate();
     let judged = lies.map(async |(row, (lie, expected))| {
         let name = format!("r{row}");
@@ -303,7 +293,7 @@ async fn lies_about_time_are_no_grant() {
     assert_results(TIME, lies.into_iter().chain(statuses())).await;
 }
 
-/// On a server of its own: a client that sees the clock jump may replace the incarnation record, which would disturb other clients.
+/// On a server of its own, because a client with a false time may disturb the others.
 #[tokio::test]
 async fn time_past_the_deadline_is_no_grant() {
     let late = now() / 1_000_000 + 3_600;
@@ -317,7 +307,8 @@ async fn time_past_the_deadline_is_no_grant() {
 /// `MGET` shows another owner, so the key is not ours. The deletion that follows must spare it.
 #[tokio::test]
 async fn false_ok_gives_no_second_holder() {
-    let (testbed, honest) = start().await;
+    let testbed = Testbed::start(1).await.unwrap();
+    let honest = connect(&testbed).await;
     let lease = honest.lock("job").ttl(TTL).try_acquire().await.unwrap();
     let client = Deceived::connect(&testbed, SET, says("+OK\r\n")).await;
     let outcome = client.try_acquire("job", PATIENCE).await;

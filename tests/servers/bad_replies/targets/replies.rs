@@ -72,8 +72,8 @@ async fn connect(urls: Vec<String>, prefix: &str, timeout: Duration) -> Result<R
 struct Plan<'a> {
     /// One bit for each node that lies.
     lying_nodes: u8,
-    /// Whether all replies are true until the lock is acquired with plain commands. Otherwise the nodes are in their first second, so
-    /// the script serves it.
+    /// Whether all replies are true until the lock is acquired with plain commands. Otherwise the case's new incarnations are in their
+    /// first second, which the script serves.
     is_plain: bool,
     /// Set once the client has connected.
     is_acquiring: Arc<AtomicBool>,
