@@ -2,7 +2,7 @@
 
 use tokio_util::bytes::BytesMut;
 
-use super::{expected_evictions, has_counter, parameters};
+use super::suitable::{expected_evictions, has_counter, parameters};
 use crate::node::Encoded;
 use crate::options::COUNTER_SUFFIX;
 use crate::redis::scripts::lock::{Item, Target, millis};

@@ -1,6 +1,7 @@
 //! Judges the replies to a batch of plain acquires. It checks afterwards what `lock.lua` checks beforehand (A10).
 
-use super::{commands, expected_evictions, has_counter, parameters};
+use super::commands;
+use super::suitable::{expected_evictions, has_counter, parameters};
 use crate::node::{Fault, Reply};
 use crate::protocol::token::FencingToken;
 use crate::redis::scripts::lock::{Item, Target};
