@@ -1,7 +1,8 @@
 //! Judges the replies to a batch of plain acquires. It checks afterwards what `lock.lua` checks beforehand (A10).
 
 use super::commands;
-use super::suitable::{expected_evictions, has_counter, parameters};
+use super::evictions::{evicted_keys, expected_evictions};
+use super::suitable::{has_counter, parameters};
 use crate::node::{Fault, Reply};
 use crate::protocol::token::FencingToken;
 use crate::redis::scripts::lock::{Item, Target};
@@ -151,11 +152,6 @@ fn micros(time: &[Value]) -> Result<i64, Fault> {
     let number = |place: usize| time.get(place)?.as_str()?.parse::<i64>().ok();
     let micros = || number(0)?.checked_mul(1_000_000)?.checked_add(number(1)?);
     micros().ok_or_else(malformed)
-}
-
-fn evicted_keys(info: &Value) -> Option<u64> {
-    let (_, behind) = info.as_str()?.split_once("\nevicted_keys:")?;
-    behind.lines().next()?.parse().ok()
 }
 
 fn malformed() -> Fault {
