@@ -25,5 +25,5 @@ pub(crate) mod cluster;
 mod partition_count;
 pub(crate) mod peer_connections;
 pub(crate) mod poll;
-mod question;
+pub(crate) mod question;
 pub(crate) mod route;
