@@ -16,7 +16,7 @@ TRIAL := scripts/test --profile longest --no-capture
 
 .PHONY: help demo demo-fencing quick test test-all test-long test-computing short-trials long-trials release-check portability examples benches-run compat \
 	install-test stress matrix model simulate \
-	fairness ordering chaos commands-chaos shares-chaos cold-chaos fail-overs elections transfers changes connections resources mutants mutants-rust lint options docs bench bench-quick compose-test \
+	fairness ordering chaos commands-chaos shares-chaos cold-chaos fail-overs pauses elections transfers changes connections resources mutants mutants-rust lint options docs bench bench-quick compose-test \
 	setup setup-nextest setup-tests setup-long setup-bench
 
 help:
@@ -135,7 +135,7 @@ stress: setup-tests
 matrix: setup-tests
 	scripts/matrix $(SERVERS)
 
-MODELS ?= fencing groups identity reconfiguration fail_overs partitions
+MODELS ?= fencing groups identity reconfiguration fail_overs successions partitions
 
 model: setup-nextest
 	$(TRIAL) --test models --run-ignored all --filterset '$(foreach model,$(MODELS),test(/^$(model)::/) |) none()'
@@ -184,6 +184,9 @@ cold-chaos: setup-long
 
 fail-overs: setup-nextest
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long --run-ignored only fail_overs
+
+pauses: setup-nextest
+	$(TRIAL) --test long --run-ignored only pauses
 
 elections: setup-long
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long elections

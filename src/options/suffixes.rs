@@ -14,6 +14,8 @@ pub(crate) const VIEWS_SUFFIX: &str = "#views";
 /// Follows the key prefix to name the key that records which node lists a node has joined, its evictions, and the TTL
 /// limit. The suffix ends in `#views`, which older versions reserve, so that they do not list the key as a lock.
 pub(crate) const SET_SUFFIX: &str = "#set#views";
+/// Follows the key prefix to name the key that records which process is the master of a group or a slot.
+pub(crate) const MASTER_SUFFIX: &str = "#master#views";
 /// Suffix of the keys that store over how many independent node sets (partitions) a cluster's locks are spread. It
 /// follows the key prefix and a hash tag, which selects one of a few fixed hash slots.
 pub(crate) const PARTITIONS_SUFFIX: &str = "#partitions#views";

@@ -47,6 +47,15 @@ pub(crate) const MIN_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(250);
 /// conflicting list. It exceeds the longest reconnect delay, so every reachable node is connected by then.
 pub(crate) const FIRST_USE_DELAY: Duration = Duration::from_millis(2_500);
 
+// Proving that a fail-over has lost nothing (G11).
+
+/// How long the old master may take to become a replica. Redis 6.2 connects to its new master only once a second.
+pub(crate) const PROOF_PERIOD: Duration = Duration::from_millis(1_500);
+/// Timeout for one attempt, which connects to the old master. That server may hang.
+pub(crate) const PROOF_TIMEOUT: Duration = Duration::from_millis(500);
+/// First delay between attempts. It doubles, because each attempt opens connections.
+pub(crate) const MIN_PROOF_DELAY: Duration = Duration::from_millis(10);
+
 // Waiting until the nodes grant locks.
 
 /// How long `Redlock::ready` tolerates nodes that are down, or that stay excluded for longer than announced. Covers a restart.

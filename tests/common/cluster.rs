@@ -6,7 +6,7 @@ use quorlock::fred::util::redis_keyslot;
 use quorlock::testbed::{TestNode, Testbed, Value};
 use tokio::time::sleep;
 
-use crate::{eventually, tell, unique};
+use crate::{eventually, info, tell, unique};
 
 /// The slots that are a client's nodes, and their tags.
 pub const SLOTS: [(i64, &str); 3] = [(2_730, "{21418}"), (8_192, "{8209}"), (13_653, "{16418}")];
@@ -92,6 +92,46 @@ impl Cluster {
             .nodes()
             .iter()
             .position(|server| i64::from(server.addr().port()) == port)
+    }
+
+    /// Has a replica take the slot's shard over once it has all writes. Returns the old master.
+    pub async fn planned_fail_over(&self, slot: i64) -> usize {
+        let servers = self.0.nodes();
+        let old = self.owner(slot, 0).await.unwrap();
+        let port = servers[old].addr().port().to_string();
+        let heir = std::cell::Cell::new(0);
+        eventually("a replica follows", async || {
+            for (number, server) in servers.iter().enumerate() {
+                if info(server, "master_port").await == port
+                    && info(server, "master_link_status").await == "up"
+                {
+                    heir.set(number);
+                    return true;
+                }
+            }
+            false
+        })
+        .await;
+        let heir = heir.get();
+        // The servers give up an attempt after five seconds.
+        eventually("the replica is promoted", async || {
+            let _ = servers[heir].command(&["CLUSTER", "FAILOVER"]).await;
+            for _ in 0..100 {
+                if self.owner(slot, heir).await == Some(heir) {
+                    return true;
+                }
+                sleep(Duration::from_millis(10)).await;
+            }
+            false
+        })
+        .await;
+        for asked in 0..servers.len() {
+            eventually("all know of the fail-over", async || {
+                self.owner(slot, asked).await == Some(heir)
+            })
+            .await;
+        }
+        old
     }
 
     /// Moves a slot key by key, as `redis-cli --cluster reshard` does, with a `pause` after each key.

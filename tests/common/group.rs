@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use quorlock::testbed::{SERVICE_NAME, TestNode, Testbed};
+use quorlock::testbed::{SERVICE_NAME, TestNode, Testbed, TestbedBuilder};
 
-use crate::{eventually, tell, within};
+use crate::{eventually, info, tell, within};
 
 /// How long sentinels may take. After a split vote of theirs, they wait for seconds.
 pub const SENTINELS_TAKE: Duration = Duration::from_secs(90);
@@ -17,14 +17,12 @@ pub struct Group(pub Testbed);
 impl Group {
     /// Starts a group. Its sentinels replace no master by themselves, however slow the machine is, before [`Group::watch`].
     pub async fn start(servers: usize) -> Group {
-        let group = Group(
-            Testbed::builder()
-                .nodes(servers)
-                .sentinels(3)
-                .start()
-                .await
-                .unwrap(),
-        );
+        Group::of(Testbed::builder().nodes(servers)).await
+    }
+
+    /// Does the same with these servers.
+    pub async fn of(servers: TestbedBuilder) -> Group {
+        let group = Group(servers.sentinels(3).start().await.unwrap());
         group.set("down-after-milliseconds", "3600000").await;
         for (number, sentinel) in group.0.sentinels().iter().enumerate() {
             let user = format!("sentinel{number}");
@@ -142,6 +140,53 @@ impl Group {
         })
         .await;
         self.replaced(old).await
+    }
+
+    /// Lets the master step down once a replica has all its writes. Returns the new master.
+    ///
+    /// Valkey's sentinels can coordinate that. For others, this does the same with `FAILOVER`, and tells the sentinels as their leader would.
+    pub async fn planned_fail_over(&self, old: usize) -> usize {
+        let (servers, sentinels) = (self.0.nodes(), self.0.sentinels());
+        let coordinated = ["SENTINEL", "FAILOVER", SERVICE_NAME, "COORDINATED"];
+        let is_supported = std::cell::Cell::new(true);
+        within(SENTINELS_TAKE, "the fail-over has begun", async || {
+            let reply = format!("{:?}", sentinels[2].command(&coordinated).await.unwrap());
+            is_supported.set(!reply.contains("ERR"));
+            !reply.contains("NOGOODSLAVE") && !reply.contains("INPROG")
+        })
+        .await;
+        if is_supported.get() {
+            return self.replaced(old).await;
+        }
+        let new = (old + 1) % servers.len();
+        let port = servers[new].addr().port().to_string();
+        eventually("the master steps down", async || {
+            let reply = servers[old]
+                .command(&["FAILOVER", "TO", "127.0.0.1", &port])
+                .await;
+            reply.is_ok_and(|reply| !reply.is_error())
+        })
+        .await;
+        eventually("the replica is promoted", async || {
+            info(&servers[new], "role").await == "master"
+        })
+        .await;
+        let state = tell(&sentinels[0], &["SENTINEL", "MASTER", SERVICE_NAME]).await;
+        let fields = state
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter_map(|field| field.as_str());
+        let epoch = fields.skip_while(|field| *field != "config-epoch").nth(1);
+        let epoch = epoch.unwrap().parse::<u64>().unwrap() + 1;
+        for (number, sentinel) in sentinels.iter().enumerate() {
+            let from = &sentinels[(number + 1) % sentinels.len()];
+            let id = tell(from, &["SENTINEL", "MYID"]).await;
+            let (from, id) = (from.addr().port(), id.as_str().unwrap());
+            let hello = format!("127.0.0.1,{from},{id},{epoch},{SERVICE_NAME},127.0.0.1,{port},{epoch}");
+            tell(sentinel, &["PUBLISH", "__sentinel__:hello", &hello]).await;
+        }
+        new
     }
 
     /// Waits until the far sentinels name another master than `old`, and returns it.

@@ -10,6 +10,7 @@ mod identity;
 mod node;
 mod partitions;
 mod reconfiguration;
+mod successions;
 
 /// The library's own module, not a copy.
 #[allow(dead_code, unreachable_pub)]

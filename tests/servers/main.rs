@@ -10,6 +10,7 @@ mod data_loss;
 mod interop;
 mod partitions;
 mod plain;
+mod planned;
 mod sentinel;
 mod stores;
 mod testbed;

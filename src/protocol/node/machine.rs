@@ -34,6 +34,7 @@
 //!    this step, if its replacement reaches the new master first.
 //! 4. [`Action::Connect`] looks up the master that a majority names, connects, and probes it. Attempts fail, with a back-off, until there
 //!    is such a majority. The replicated incarnation names the old master's `run_id`, so the probe writes a new incarnation (G3).
+//!    If the old master proves that nothing was lost, the incarnation continues instead, and the node votes again at once (G11).
 //! 5. `use_connection` sees the new incarnation. It discards the old admission, and raises [`NodeMachine::epoch`], which voids the old
 //!    master's votes in attempts that are still being counted (M7). It then asks for a heartbeat.
 //! 6. That heartbeat admits the new incarnation, and the node is up. The admission carries the *restart guard*, which the lock script

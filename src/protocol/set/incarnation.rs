@@ -24,6 +24,10 @@ const NONE: &str = "-";
 const DURABLE: &str = "+";
 /// Separates the run ID from the configuration epoch in a serialised record.
 const EPOCH: char = '/';
+/// Separates the run ID from the marks of a planned fail-over. To earlier releases, the marks are part of another run ID.
+const MARK: char = '~';
+/// The bits of an incarnation's ID that its successors on the same node keep (G3).
+const LINEAGE: u128 = u64::MAX as u128;
 /// The serialised value of a missing `resumed` timestamp.
 const NOT_RESUMED: i64 = 0;
 /// The earliest `resumed` timestamp that can be serialised, because 0 means that there is none. A record that is dated
@@ -38,6 +42,18 @@ const BACKDATED: i64 = TIME_ZERO_RESUMED + 1;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 pub struct IncarnationId(u128);
+
+impl IncarnationId {
+    /// Returns a new ID that shows which incarnation it replaces.
+    pub(crate) fn successor(self, random: u128) -> IncarnationId {
+        IncarnationId(random & !LINEAGE | self.0 & LINEAGE)
+    }
+
+    /// Returns whether one incarnation has replaced the other, directly or not.
+    pub(crate) fn is_related_to(self, other: IncarnationId) -> bool {
+        self.0 & LINEAGE == other.0 & LINEAGE
+    }
+}
 
 impl From<u128> for IncarnationId {
     fn from(random: u128) -> Self {
@@ -109,6 +125,17 @@ pub(crate) struct Record {
     /// Whether the server's persistence settings guarantee that a restart loses no acknowledged write.
     durable: bool,
     process: Process,
+    /// When a client found `process` promoted, as long as no client has proven that the fail-over lost nothing (G10).
+    unproven_since: Option<i64>,
+    pub(crate) clock_lead: Option<ClockLead>,
+}
+
+/// How much earlier than promised a server may let the keys of its predecessor expire, because its clock is ahead (G13).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ClockLead {
+    pub(crate) micros: i64,
+    /// When all those keys have expired, in microseconds of the node's clock.
+    pub(crate) until: i64,
 }
 
 /// Whether a server may have lost data, judged by comparing the running process with the one that its stored record
@@ -135,7 +162,46 @@ impl Record {
             resumed: None,
             durable: durability == Durability::Full,
             process,
+            unproven_since: None,
+            clock_lead: None,
         }
+    }
+
+    pub(crate) fn process(&self) -> &Process {
+        &self.process
+    }
+
+    /// Returns this record for a promoted server that may have all of the old master's data (G10).
+    pub(crate) fn unproven(&self, process: &Process, durability: Durability, now: i64) -> Record {
+        Record {
+            durable: self.durable && durability == Durability::Full,
+            process: process.clone(),
+            unproven_since: Some(now),
+            ..*self
+        }
+    }
+
+    /// Returns this record once the old master has proven that the fail-over lost nothing (G11).
+    pub(crate) fn proven(&self, clock_lead: Option<ClockLead>) -> Record {
+        Record {
+            unproven_since: None,
+            clock_lead,
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn unproven_since(&self) -> Option<i64> {
+        self.unproven_since
+    }
+
+    /// Returns whether the record waits for a proof about this very process.
+    pub(crate) fn awaits_proof_for(&self, process: &Process) -> bool {
+        self.unproven_since.is_some()
+            && self.process.run_id == process.run_id
+            && self.process.former_master == process.former_master
+            && process
+                .epoch
+                .is_none_or(|epoch| self.process.epoch == Some(epoch))
     }
 
     /// Compares this record with the server on which it is stored, and decides whether the server may have lost data,
@@ -153,7 +219,7 @@ impl Record {
         };
         // A different Sentinel epoch means that another server may have been the master in the meantime (G3).
         let epoch = process.epoch.or(self.process.epoch);
-        if !stays || epoch != self.process.epoch {
+        if !stays || epoch != self.process.epoch || self.unproven_since.is_some() {
             return Continuity::New;
         }
         // The flag that every write is on disk (`durable`) can be cleared but never set again, because earlier writes
@@ -191,7 +257,13 @@ impl Record {
         let former = self.process.former_master.as_deref().unwrap_or(NONE);
         let durable = if self.durable { DURABLE } else { NONE };
         let resumed = self.resumed.unwrap_or(NOT_RESUMED);
-        let run_id = &self.process.run_id;
+        let mut run_id = self.process.run_id.to_string();
+        if let Some(since) = self.unproven_since {
+            run_id = format!("{MARK}{since}{MARK}{run_id}");
+        }
+        if let Some(ClockLead { micros, until }) = self.clock_lead {
+            run_id = format!("{run_id}{MARK}{micros}{MARK}{until}");
+        }
         // The epoch is appended to the run ID, and not given its own field, so that version 0.2.0 can still parse the
         // record.
         let epoch = self
@@ -277,10 +349,26 @@ impl FromStr for Record {
             Some((run_id, epoch)) => (run_id, Some(epoch.parse().map_err(|_| ())?)),
             None => (run_id, None),
         };
-        let resumed: i64 = resumed.parse().map_err(|_| ())?;
+        let number = |digits: &str| digits.parse::<i64>().map_err(|_| ());
+        let marked: Vec<&str> = run_id.split(MARK).collect();
+        let (unproven_since, rest) = match &marked[..] {
+            ["", since, rest @ ..] => (Some(number(since)?), rest),
+            rest => (None, rest),
+        };
+        let (run_id, clock_lead) = match *rest {
+            [run_id] => (run_id, None),
+            [run_id, micros, until] => {
+                let (micros, until) = (number(micros)?, number(until)?);
+                (run_id, Some(ClockLead { micros, until }))
+            }
+            _ => return Err(()),
+        };
+        let resumed = number(resumed)?;
         let record = Record {
             id: id.parse()?,
-            since: since.parse().map_err(|_| ())?,
+            since: number(since)?,
+            unproven_since,
+            clock_lead,
             resumed: (resumed != NOT_RESUMED).then_some(resumed),
             durable: durable == DURABLE,
             process: Process {

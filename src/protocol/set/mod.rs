@@ -17,4 +17,5 @@ pub(crate) mod partitions;
 pub(crate) mod poll;
 pub(crate) mod record;
 pub(crate) mod restart_guard;
+pub(crate) mod succession;
 pub(crate) mod view;

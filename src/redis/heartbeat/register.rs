@@ -14,6 +14,7 @@ use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::record::{MembershipRecord, NodeReading};
 use crate::protocol::set::view::View;
 use crate::redis::connection::link::Link;
+use crate::redis::connection::link::succession::store_master_record;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::probe::settings::eviction_policy;
@@ -145,6 +146,13 @@ impl Registrar {
             return Err(Fault::OtherMemory);
         }
         let registered = parse_reply(reply, target, &info)?;
+        if registered.added
+            && target.can_fail_over
+            && let Some(command) = store_master_record(&target.prefix, target.record.id, &info)
+        {
+            // If this write fails, a fail-over merely has no proof (G10).
+            pipeline.send_and_forget(link, command);
+        }
         // A newer connection may lead to another server, whose clock this sample would distort.
         if pipeline.is_current(link) {
             pipeline.time().observe(sent, registered.node.now);

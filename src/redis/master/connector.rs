@@ -157,6 +157,7 @@ impl RedisConnector {
             rules: settings.rules,
             window: self.heartbeat.window.clone(),
             last_used: Mutex::default(),
+            last_server: Mutex::default(),
             client_name,
             warned: Mutex::default(),
             warned_of_settings: self.shared.warned_of_settings.clone(),

@@ -18,14 +18,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, Either, FutureExt};
 use tokio::runtime::Handle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::node::{
     Action, Admin, Answer, Broadcast, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, Node,
-    NodeState, Request, Responder,
+    NodeState, Reply, Request, Responder,
 };
 use crate::protocol::node::event::Event;
 use crate::protocol::set::incarnation::IncarnationId;
@@ -47,6 +47,7 @@ pub(crate) struct RedisNode {
     announcements: Announcements,
     /// `None` if votes count without waiting for replicas.
     replicas: Option<Replicas>,
+    runtime: Handle,
     retired: CancellationToken,
     _stop_tasks: DropGuard,
 }
@@ -91,6 +92,7 @@ impl RedisNode {
             heartbeat: heartbeat.clone(),
             announcements,
             replicas,
+            runtime: runtime.clone(),
             retired,
             _stop_tasks: stop.drop_guard(),
         }
@@ -111,6 +113,26 @@ impl RedisNode {
         self.retired.cancel();
         self.handle.endpoint.forget_server();
     }
+}
+
+/// Holds a grant back until the lease of a holder whose key has expired early has ended (G13).
+async fn delay_grant(
+    answer: impl Future<Output = Answer>,
+    endpoint: Arc<Endpoint>,
+    asked_at: Option<i64>,
+    runtime: Handle,
+) -> Answer {
+    let reply = answer.await?;
+    if matches!(reply, Reply::Granted { .. } | Reply::Joined { .. })
+        && let Some(delay) = endpoint.grant_delay(asked_at)
+    {
+        // As a task, because the caller may have no timers (T6).
+        let waited = runtime.spawn(async move { sleep(delay).await }).await;
+        waited.map_err(|_| Fault::ConnectionLost {
+            reason: "the runtime that it was connected on has ended".into(),
+        })?;
+    }
+    Ok(reply)
 }
 
 /// Tells the state machine that its driver has ended: the node was retired or dropped, or its runtime was shut down.
@@ -140,19 +162,25 @@ impl Node for RedisNode {
     fn call(&self, mut request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
         let NodeHandle { endpoint, pipeline } = &self.handle;
         request.key = endpoint.key(&request.key);
+        let can_be_delayed = endpoint.discovery.is_some() && matches!(request.action, Action::Acquire { .. });
+        let asked_at = can_be_delayed.then(|| endpoint.time.earliest());
         let (responder, answer) = Broadcast::new(request, Instant::now(), budget, 1).channel(0);
-        let Some(replicas) = self.replicas.clone() else {
-            self.send(responder);
-            return answer.boxed();
-        };
-        let link = pipeline.link();
+        let link = self.replicas.as_ref().and_then(|_| pipeline.link());
         self.send(responder);
-        replicas.confirm(link, answer).boxed()
+        let answer = match self.replicas.clone() {
+            Some(replicas) => Either::Left(replicas.confirm(link, answer)),
+            None => Either::Right(answer),
+        };
+        match asked_at {
+            Some(asked_at) => delay_grant(answer, endpoint.clone(), asked_at, self.runtime.clone()).boxed(),
+            None => answer.boxed(),
+        }
     }
 
     fn submit(&self, responder: Responder) -> Option<Responder> {
-        // A slot needs its own copy of the request, whose key has the slot's tag. Waiting for replicas needs a future.
-        if self.handle.endpoint.node.slot().is_some() || self.replicas.is_some() {
+        // A slot needs its own copy of the request, whose key has the slot's tag. Waiting for replicas needs a future, and so
+        // does delaying a grant after a fail-over.
+        if self.handle.endpoint.discovery.is_some() || self.replicas.is_some() {
             return Some(responder);
         }
         self.send(responder);

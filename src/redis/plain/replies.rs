@@ -9,6 +9,8 @@ use crate::redis::wire::resp::Value;
 
 /// The length of the incarnation record's prefix that has its format and its ID.
 const STAMP_LENGTH: usize = 34;
+/// The place of the run ID among the fields of that record.
+const RUN_ID_FIELD: usize = 5;
 /// The number of digits of a view's ID, at the end of the incarnation record.
 const VIEW_DIGITS: usize = 16;
 /// A node's clock is ignored if it is further than this from the proposed time, in microseconds. `counter.lua` has the same limit.
@@ -53,7 +55,10 @@ pub(crate) fn judge<'a>(
         _ => list(rest.next(), 2 * counters)?,
     };
     let mut values = list(rest.next(), 1 + items.len() + counters)?;
-    let node_time = list(rest.next(), 2)?.map(micros).transpose()?;
+    let node_time = match rest.next() {
+        Some(Value::Error(_)) => None,
+        time => Some(time.and_then(Value::as_micros).ok_or_else(malformed)?),
+    };
     let record = values.as_mut().and_then(|values| values.split_off_first());
     let node = node_facts(record, node_time, rest.next(), target);
 
@@ -84,6 +89,14 @@ fn node_facts(
         return None;
     };
     if record.get(..STAMP_LENGTH)? != target.stamp.as_bytes().get(..STAMP_LENGTH)? {
+        return None;
+    }
+    if let Some(run_id) = target.checked_run_id()
+        && !record
+            .split(|byte| *byte == b' ')
+            .nth(RUN_ID_FIELD)?
+            .starts_with(run_id.as_bytes())
+    {
         return None;
     }
     let view = match record.last_chunk::<{ VIEW_DIGITS + 1 }>()? {
@@ -144,13 +157,6 @@ fn list(reply: Option<&Value>, length: usize) -> Result<Option<&[Value]>, Fault>
         Some(Value::Error(_)) => Ok(None),
         _ => Err(malformed()),
     }
-}
-
-/// Converts the reply to `TIME`, which has seconds and microseconds.
-fn micros(time: &[Value]) -> Result<i64, Fault> {
-    let number = |place: usize| time.get(place)?.as_str()?.parse::<i64>().ok();
-    let micros = || number(0)?.checked_mul(1_000_000)?.checked_add(number(1)?);
-    micros().ok_or_else(malformed)
 }
 
 fn evicted_keys(info: &Value) -> Option<u64> {

@@ -32,6 +32,7 @@
 --      otherwise, the node has another incarnation, and executes releases only.
 --   2. The call's view, if any: a version and a nonce, 8 digits each, and the set's origin. If the record ends with another view
 --      that is not an earlier version of the same set, the node executes releases only, and replies "VIEW" and that view (N2).
+--      For a group or a slot, a space and the run ID follow. A record without them counts as another incarnation (G12).
 --   3. On a node that may evict, the count of evicted keys that "earliest" allows for (M2).
 --
 -- Announcements (announcement.rs) are published in the lock's channel, whose name is the lock's key, "#free", and the database's suffix.
@@ -59,9 +60,11 @@ local DONE_MARK, TERM = '#done', '#term'
 local function refusal_of_call()
   local record = try('GET', KEYS[last])
   if type(record) ~= 'string' or record:sub(1, 34) ~= ARGV[last]:sub(1, 34) then return OTHER_INCARNATION end
+  local sent, run_id = (ARGV[last + 1] or '0'):match('^(%d*)(.*)$')
+  if not record:find(run_id, 35, true) then return OTHER_INCARNATION end
   -- If the record stores a version of the node set, it ends with "@" and that version's 16-digit ID.
   if record:byte(-17) ~= 64 then return false end
-  local stored, sent = record:sub(-16), ARGV[last + 1] or '0'
+  local stored = record:sub(-16)
   if stored == sent:sub(1, 16) then return false end
   local view = record:match('.*\n(.*)')
   local is_earlier = stored:sub(1, 8) + 0 < sent:sub(1, 8) + 0 and view:match('^%d+') == sent:sub(17)

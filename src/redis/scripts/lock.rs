@@ -65,6 +65,8 @@ pub(crate) struct Target {
     pub(crate) record_key: Arc<str>,
     pub(crate) table_key: Arc<str>,
     pub(crate) table: TableAccess,
+    /// Whether another process can continue this incarnation, after a planned fail-over.
+    pub(crate) can_fail_over: bool,
     pub(crate) dialect: Dialect,
     /// The prefix that the script expects in `record_key`, with the ID of the server's data. It is followed by the suffix
     /// of this database's pub/sub channels.
@@ -80,9 +82,15 @@ impl Target {
             record_key: format!("{prefix}{RECORD_SUFFIX}").into(),
             table_key: table_key(prefix).into(),
             table: TableAccess::Count,
+            can_fail_over: false,
             stamp: format!("{}{}", Record::stamp(record.id), channel_suffix(database)).into(),
             record,
         }
+    }
+
+    /// Returns the run ID that the incarnation record must have for a vote to count (G12).
+    pub(crate) fn checked_run_id(&self) -> Option<&str> {
+        self.can_fail_over.then(|| &*self.record.process().run_id)
     }
 
     /// Returns the error for a node that refuses locks after a restart or an eviction (restart guard), if its clock, `now`,
@@ -212,7 +220,10 @@ pub(crate) fn encode<'a>(
     let evictions = items
         .clone()
         .find_map(|item| item.guarded().and(item.guard.evictions));
-    let has_view = view.is_some() || evictions.is_some();
+    let run_id = target
+        .checked_run_id()
+        .filter(|_| items.clone().any(|item| !item.request.is_deletion()));
+    let has_view = view.is_some() || run_id.is_some() || evictions.is_some();
     resp::head(
         3 + 2 * keys + declared + usize::from(has_view) + usize::from(evictions.is_some()),
         to,
@@ -253,7 +264,11 @@ pub(crate) fn encode<'a>(
     resp::word(target.stamp.as_bytes(), to);
     if has_view {
         let (view, origin) = view.unwrap_or_default();
-        resp::word_with(|to| _ = write!(to, "{:016}{origin}", view.0), to);
+        let space = if run_id.is_some() { " " } else { "" };
+        resp::word_with(
+            |to| _ = write!(to, "{:016}{origin}{space}{}", view.0, run_id.unwrap_or_default()),
+            to,
+        );
     }
     if let Some(evictions) = evictions {
         resp::number_word(evictions, to);

@@ -72,6 +72,18 @@ impl Value {
         }
     }
 
+    /// Converts the reply to `TIME`, which has seconds and microseconds. `None` for anything else.
+    pub(crate) fn as_micros(&self) -> Option<i64> {
+        let Value::List(parts) = self else { return None };
+        let [seconds, micros] = &parts[..] else {
+            return None;
+        };
+        let number = |part: &Value| part.as_str()?.parse::<i64>().ok();
+        number(seconds)?
+            .checked_mul(1_000_000)?
+            .checked_add(number(micros)?)
+    }
+
     /// Describes the type of this value, for error messages.
     pub(crate) fn kind(&self) -> &'static str {
         match self {

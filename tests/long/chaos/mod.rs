@@ -150,6 +150,8 @@ pub(crate) fn trials() -> Vec<Trial> {
             fail_overs::cluster::pause,
         )
         .with_ignored_flag(true),
+        test("chaos::pauses::without_loss", fail_overs::planned::without_loss).with_ignored_flag(true),
+        test("chaos::pauses::without_proof", fail_overs::planned::without_proof).with_ignored_flag(true),
     ]
 }
 

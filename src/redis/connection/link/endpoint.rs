@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::time::ServerTime;
 use super::window::StoredWindow;
 use crate::node::Fault;
-use crate::protocol::set::incarnation::IncarnationId;
+use crate::protocol::set::incarnation::{ClockLead, IncarnationId};
 use crate::protocol::set::poll::Master;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::rules::Rules;
@@ -50,12 +50,20 @@ pub(crate) struct Endpoint {
     pub(crate) window: Arc<StoredWindow>,
     /// The ID of the data (incarnation) that the client last saw at this address, and the local time of that, in microseconds.
     pub(crate) last_used: Mutex<Option<(IncarnationId, i64)>>,
+    pub(crate) last_server: Mutex<LastServer>,
     /// The name that `CLIENT LIST` shows for the connections.
     pub(crate) client_name: Arc<str>,
     /// The warnings that were logged for this node, so that a reconnect does not repeat them.
     pub(crate) warned: Mutex<HashSet<String>>,
     /// The warnings about server settings that were logged for any node of this client.
     pub(crate) warned_of_settings: Arc<Mutex<HashSet<String>>>,
+}
+
+/// What must be known of the latest connection's server even after that connection has ended.
+#[derive(Default)]
+pub(crate) struct LastServer {
+    master: Option<Master>,
+    clock_lead: Option<ClockLead>,
 }
 
 impl Endpoint {
@@ -121,6 +129,25 @@ impl Endpoint {
     /// Records that the client has just seen the data with this ID (incarnation) at the node's address.
     pub(crate) fn record_use(&self, incarnation: IncarnationId) {
         *lock(&self.last_used) = Some((incarnation, self.time.now()));
+    }
+
+    /// Records the server of a connection that is put to use.
+    pub(super) fn record_server(&self, master: Option<&Master>, clock_lead: Option<ClockLead>) {
+        let master = master.cloned();
+        *lock(&self.last_server) = LastServer { master, clock_lead };
+    }
+
+    /// Returns the master that the latest connection led to. After a fail-over, that is the old master.
+    pub(super) fn last_master(&self) -> Option<Master> {
+        lock(&self.last_server).master.clone()
+    }
+
+    /// Returns how long a grant must wait before it counts, because the previous holder's key may have expired early (G13).
+    /// `asked_at` is a lower bound of the node's time when the acquire was sent.
+    pub(crate) fn grant_delay(&self, asked_at: Option<i64>) -> Option<Duration> {
+        let lead = lock(&self.last_server).clock_lead?;
+        let is_over = asked_at.is_some_and(|time| time >= lead.until);
+        (!is_over).then(|| Duration::from_micros(lead.micros.unsigned_abs()))
     }
 
     /// Returns whether the address has switched back to a former server, which has missed locks and must not grant any for

@@ -4,11 +4,14 @@
 //! record is missing, or the process has changed and may have lost writes, the client writes a record with a new ID. The
 //! node then grants no locks until any that it has lost have expired (restart guard).
 
+use std::time::Duration;
+
 use super::endpoint::Endpoint;
+use super::succession::{self, Outcome};
 use super::time::ClockSample;
 use crate::node::{Fault, Unfit};
 use crate::options::RECORD_SUFFIX;
-use crate::protocol::set::incarnation::{Continuity, IncarnationId, Process, Record};
+use crate::protocol::set::incarnation::{Continuity, Durability, IncarnationId, Process, Record};
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::probe::{finding::Finding, settings};
 use crate::redis::scripts::RECORD;
@@ -44,27 +47,30 @@ pub(super) async fn identify(
         .map_err(Fault::Unfit)?;
     let (durability, persistence_finding) = settings::durability(info, &fsync_settings(connection).await);
     let mut stored = read_or_swap(connection, endpoint, Vec::new()).await?;
+    let mut has_proven = false;
     for _ in 0..MAX_ATTEMPTS {
-        let record = stored.parse(endpoint)?;
-        let continuity = match &record {
-            Some(record)
-                if Some(record.id) != rejected && is_trustworthy(record, endpoint, process, stored.clock) =>
-            {
-                record.judge(process, durability)
-            }
-            _ => Continuity::New,
-        };
+        let old = stored.parse(endpoint)?;
+        let trusted = old.as_ref().filter(|record| {
+            Some(record.id) != rejected && is_trustworthy(record, endpoint, process, stored.clock)
+        });
+        let now = stored.clock.server_time;
         let mut arguments = vec![stored.text.clone()];
-        match (continuity, record) {
-            (Continuity::Same, Some(record)) => {
+        match trusted.map(|record| (record, record.judge(process, durability))) {
+            Some((record, Continuity::Same)) => {
+                // The next fail-over may come before the next heartbeat.
+                if has_proven
+                    && let Some(command) = succession::store_master_record(&endpoint.prefix, record.id, info)
+                {
+                    connection.ask_all(vec![command]).await?;
+                }
                 return Ok(Identity {
-                    record,
+                    record: record.clone(),
                     persistence_finding,
                     clock_sample: stored.clock,
                 });
             }
-            (Continuity::Renamed(record), _) => arguments.push(record.to_string()),
-            (Continuity::Resumed(record), _) => {
+            Some((_, Continuity::Renamed(record))) => arguments.push(record.to_string()),
+            Some((_, Continuity::Resumed(record))) => {
                 // The script inserts the server's current time between the two parts.
                 let (head, tail) = record.split_at_timestamp();
                 arguments.extend([head, tail]);
@@ -74,8 +80,18 @@ pub(super) async fn identify(
                     "node has restarted with its data: it confirms renewals at once, and grants new locks after the restart guard"
                 );
             }
-            (Continuity::New | Continuity::Same, old) => {
-                let id = IncarnationId::from(random_uuid().as_u128());
+            Some((record, Continuity::New)) if record.awaits_proof_for(process) => {
+                let decided = decide_fail_over(connection, endpoint, record, durability, now).await?;
+                has_proven = decided.as_ref().is_some_and(|decided| decided.id == record.id);
+                arguments.extend(decided.map(|decided| decided.to_string()));
+            }
+            Some((record, Continuity::New))
+                if succession::may_continue(connection, endpoint, record, process).await? =>
+            {
+                arguments.push(record.unproven(process, durability, now).to_string());
+            }
+            Some((_, Continuity::New)) | None => {
+                let id = new_id(old.as_ref(), endpoint, process);
                 let (head, tail) = Record::new(id, 0, process.clone(), durability).split_at_timestamp();
                 arguments.extend([head, tail]);
                 tracing::info!(
@@ -92,6 +108,50 @@ pub(super) async fn identify(
     Err(Fault::disconnected(
         "the node's incarnation record keeps changing: check whether another program writes keys under this key prefix",
     ))
+}
+
+/// Returns the record that must replace an unproven one, or `None` if another client has replaced it (G11).
+async fn decide_fail_over(
+    connection: &mut Connection,
+    endpoint: &Endpoint,
+    unproven: &Record,
+    durability: Durability,
+    now: i64,
+) -> Result<Option<Record>, Fault> {
+    let node = &*endpoint.name;
+    let since = unproven.unproven_since().unwrap_or(now).min(now);
+    let age = Duration::from_micros(now.abs_diff(since));
+    Ok(
+        match succession::seek_proof(connection, endpoint, unproven, age).await? {
+            Outcome::Decided => None,
+            Outcome::Proven(clock_lead) => {
+                tracing::info!(target: LOG_TARGET, node, "the fail-over has lost nothing: the node needs no restart guard");
+                Some(unproven.proven(clock_lead))
+            }
+            Outcome::Unproven(doubt) => {
+                tracing::info!(target: LOG_TARGET, node, cause = %doubt, "the fail-over may have lost locks: the node gets a restart guard");
+                let id = unproven.id.successor(random_uuid().as_u128());
+                Some(Record::new(id, since, unproven.process().clone(), durability))
+            }
+        },
+    )
+}
+
+/// Returns the ID of a new incarnation. After a fail-over or a change of the epoch, it shows which incarnation it replaces (G3).
+fn new_id(old: Option<&Record>, endpoint: &Endpoint, process: &Process) -> IncarnationId {
+    let random = random_uuid().as_u128();
+    let can_fail_over = process.former_master.is_some() || process.epoch.is_some();
+    match old {
+        Some(old)
+            if can_fail_over
+                && !endpoint
+                    .run_ids
+                    .is_taken(endpoint.number, &process.run_id, old.id) =>
+        {
+            old.id.successor(random)
+        }
+        _ => IncarnationId::from(random),
+    }
 }
 
 /// Returns `false` if the stored start time of the server's data cannot tell how long the node must refuse locks: the data

@@ -6,11 +6,13 @@
 //! |---|---|
 //! | `endpoint.rs` | how to reach the node, and what all its connections share |
 //! | `identify.rs` | finds out whether the server still has the data that it had before |
+//! | `succession.rs` | asks the old master of a fail-over whether the new one has all its data |
 //! | `window.rs` | the longest allowed TTL (guard window), as stored on the nodes |
 //! | `time.rs` | estimates the server's clock |
 
 pub(crate) mod endpoint;
 pub(crate) mod identify;
+pub(crate) mod succession;
 pub(crate) mod time;
 pub(crate) mod window;
 
@@ -82,6 +84,7 @@ impl Opened {
             .enter(endpoint.number, &endpoint.name, run_id, incarnation)
             .map_err(Fault::Unfit)?;
         endpoint.record_use(incarnation);
+        endpoint.record_server(self.link.master(), self.link.incarnation().clock_lead);
         if let Some(sample) = self.clock_sample {
             if current.is_some_and(|current| current.run_id() != run_id) {
                 endpoint.time.reset(sample);
@@ -182,6 +185,7 @@ impl Link {
         }
         let identity = identify::identify(connection, endpoint, info, &process, rejected).await?;
         let mut target = Target::new(&endpoint.prefix, endpoint.database(), identity.record);
+        target.can_fail_over = route.master.is_some();
         if is_slot {
             target.dialect = Dialect::Cluster {
                 has_sharded_channels: probe::has_sharded_channels(info),

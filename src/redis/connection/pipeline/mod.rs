@@ -138,6 +138,11 @@ impl Pipeline {
         Ok(replies)
     }
 
+    /// Sends a plain command over `link`, and discards its reply.
+    pub(crate) fn send_and_forget(&self, link: &Arc<Link>, command: BytesMut) {
+        drop(self.state().send_commands(link, &[command]));
+    }
+
     /// Sends one plain command over the current connection, and waits for its reply.
     pub(crate) async fn ask_one(&self, command: BytesMut) -> Result<Value, Fault> {
         let mut replies = self.ask(&self.connected()?, &[command]).await?;

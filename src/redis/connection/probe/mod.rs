@@ -7,11 +7,13 @@
 //! |---|---|
 //! | `mod.rs` | rejects unfit servers, identifies the server process, and detects duplicate servers |
 //! | `info.rs` | parses the reply to `INFO` |
+//! | `replication.rs` | reads a server's place in replication |
 //! | `settings.rs` | finds server settings that are allowed but risky |
 //! | `finding.rs` | describes such a problem, with advice |
 
 pub(crate) mod finding;
 pub(crate) mod info;
+pub(crate) mod replication;
 pub(crate) mod settings;
 
 use std::collections::BTreeMap;

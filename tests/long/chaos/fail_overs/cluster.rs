@@ -20,6 +20,10 @@ pub(in crate::chaos) enum Fault {
     /// A replica that has missed a second of writes takes over, without asking anybody.
     TakeOver,
     FailOver,
+    /// The old master restarts at once, as in a rolling upgrade.
+    FailOverAndRestart,
+    /// The old master takes over again, as soon as it is a replica, and without asking anybody.
+    FailOverAndTakeOver,
     MasterKilled,
     MasterStopped,
     SlotMoved,
@@ -32,7 +36,9 @@ pub(in crate::chaos) struct Sharded<const PARTITIONS: usize>(Cluster);
 impl<const PARTITIONS: usize> Deployment for Sharded<PARTITIONS> {
     type Fault = Fault;
 
-    const FAULTS: [Fault; 6] = [
+    const FAULTS: [Fault; 8] = [
+        Fault::FailOverAndRestart,
+        Fault::FailOverAndTakeOver,
         Fault::TakeOver,
         Fault::FailOver,
         Fault::MasterKilled,
@@ -94,13 +100,21 @@ impl<const PARTITIONS: usize> Deployment for Sharded<PARTITIONS> {
                 tell(replica, &["CONFIG", "SET", "masterauth", ""]).await;
             }
             Fault::FailOver => {
-                // The servers give up an attempt after five seconds.
-                within(SENTINELS_TAKE, &replaces, async || {
-                    let _ = replica.command(&["CLUSTER", "FAILOVER"]).await;
-                    sleep(Duration::from_secs(1)).await;
-                    cluster.owner(slot, heir).await == Some(heir)
-                })
-                .await;
+                cluster.planned_fail_over(slot).await;
+            }
+            Fault::FailOverAndRestart => {
+                cluster.planned_fail_over(slot).await;
+                master.kill().await.unwrap();
+                master
+                    .restart(if random.bool() { Data::Keep } else { Data::Wipe })
+                    .await
+                    .unwrap();
+                cluster.watch().await;
+            }
+            Fault::FailOverAndTakeOver => {
+                cluster.planned_fail_over(slot).await;
+                sleep(Duration::from_millis(random.u64(..300))).await;
+                tell(master, &["CLUSTER", "FAILOVER", "TAKEOVER"]).await;
             }
             Fault::MasterKilled => {
                 master.kill().await.unwrap();

@@ -2,6 +2,7 @@
 //! rise. Plain `SET NX PX` clients run beside them, and must overlap: otherwise the faults prove nothing.
 
 pub(super) mod cluster;
+pub(super) mod planned;
 mod sentinel;
 
 use std::cell::RefCell;
@@ -25,7 +26,7 @@ const LASTS: Duration = Duration::from_secs(5);
 pub(super) trait Deployment {
     type Fault: Copy + Ord + std::fmt::Debug;
 
-    const FAULTS: [Self::Fault; 6];
+    const FAULTS: [Self::Fault; 8];
     /// The key of the plain clients, and how long they hold it.
     const PLAIN: (&str, Duration);
 

@@ -12,6 +12,9 @@ use super::{Deployment, LASTS};
 pub(in crate::chaos) enum Fault {
     Partition,
     FailOver,
+    Planned,
+    /// The old master restarts at once, as in a rolling upgrade.
+    PlannedAndRestarted,
     MasterKilled,
     MasterStopped,
     OneSentinelDead,
@@ -21,7 +24,9 @@ pub(in crate::chaos) enum Fault {
 impl Deployment for Group {
     type Fault = Fault;
 
-    const FAULTS: [Fault; 6] = [
+    const FAULTS: [Fault; 8] = [
+        Fault::Planned,
+        Fault::PlannedAndRestarted,
         Fault::Partition,
         Fault::FailOver,
         Fault::MasterKilled,
@@ -57,6 +62,18 @@ impl Deployment for Group {
             }
             Fault::FailOver => {
                 self.fail_over(old).await;
+            }
+            Fault::Planned => {
+                self.planned_fail_over(old).await;
+            }
+            Fault::PlannedAndRestarted => {
+                self.planned_fail_over(old).await;
+                sleep(Duration::from_millis(random.u64(..50))).await;
+                master.kill().await.unwrap();
+                master
+                    .restart(if random.bool() { Data::Keep } else { Data::Wipe })
+                    .await
+                    .unwrap();
             }
             Fault::MasterKilled => {
                 master.kill().await.unwrap();
