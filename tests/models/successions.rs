@@ -268,6 +268,15 @@ impl World {
 }
 
 impl State {
+    /// Assumes a documented limit, which no proof affects: such a server is not writable again within a heartbeat period.
+    fn lose_keys_as_replica(&mut self, server: usize) {
+        for client in &mut self.clients {
+            if matches!(client, Client::Idle(Some((connected, _))) if *connected == server) {
+                *client = Client::Idle(None);
+            }
+        }
+    }
+
     fn tick(&mut self) {
         let older = |age: u8| (age + 1).min(W + P);
         for Server { data, .. } in &mut self.servers {
@@ -349,19 +358,33 @@ impl Model for World {
                     (server.continues, server.id) = (Some((server.id, server.offset)), next.named.1);
                 }
             }
-            Step::Follow { server, is_writable } => {
-                let server = &mut next.servers[server];
+            Step::Follow {
+                server: number,
+                is_writable,
+            } => {
+                let server = &mut next.servers[number];
                 if server.follows.is_some() && server.id == master.id {
                     return None;
                 }
                 server.follow(&master);
                 server.follows = Some((state.named.0, is_writable));
+                if server.continues.is_none() {
+                    next.lose_keys_as_replica(number);
+                }
             }
             Step::Replicate(number) => {
                 let server = &mut next.servers[number];
                 let source =
                     Some(state.servers[server.follows?.0]).filter(|source| source.id == server.id)?;
+                let own_key = server
+                    .data
+                    .key
+                    .filter(|_| matches!(server.follows, Some((_, true))));
                 (server.offset, server.data) = (source.offset, source.data);
+                server.data.key = source.data.key.or(own_key);
+                if source.has_evicted {
+                    next.lose_keys_as_replica(number);
+                }
             }
             Step::Evict => {
                 master.data.key?;
