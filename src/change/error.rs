@@ -82,7 +82,8 @@ pub enum ChangeError {
     },
     /// Fencing tokens are ahead of the new nodes' clocks. A counter that expires restarts from the clock, so it could
     /// repeat a token.
-    #[error("fencing tokens are {} ahead of the new nodes' clocks: correct the clocks, or finish that much later", short(*by))]
+    #[error("fencing tokens are {} ahead of the new nodes' clocks: correct the clocks, or finish that much later. If a counter \
+             is ahead and the clocks are right, force the change (--force): all later tokens are then ahead, too", short(*by))]
     ClocksBehind {
         /// How far the tokens are ahead.
         by: Duration,

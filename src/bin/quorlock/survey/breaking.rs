@@ -117,7 +117,9 @@ impl Outcome {
             }
             Outcome::Broken | Outcome::Stopped => format!("counter deleted on {deleted} of {nodes} nodes"),
             Outcome::OtherOwner | Outcome::Unclear => {
-                format!("counter deleted on {deleted} of {nodes} nodes, but too few answered: run this again")
+                format!(
+                    "counter deleted on {deleted} of {nodes} nodes, which is too few ({votes}): mend the cause, and run this again"
+                )
             }
         }
     }
