@@ -1,12 +1,13 @@
 //! A cluster whose slots tests can move.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorlock::fred::util::redis_keyslot;
 use quorlock::testbed::{TestNode, Testbed, Value};
 use tokio::time::sleep;
 
-use crate::{eventually, info, tell, unique};
+use crate::{PATIENCE, eventually, info, tell, unique, within};
 
 /// The slots that are a client's nodes, and their tags.
 pub const SLOTS: [(i64, &str); 3] = [(2_730, "{21418}"), (8_192, "{8209}"), (13_653, "{16418}")];
@@ -94,11 +95,37 @@ impl Cluster {
             .position(|server| i64::from(server.addr().port()) == port)
     }
 
-    /// Has a replica take the slot's shard over once it has all writes. Returns the old master.
-    pub async fn planned_fail_over(&self, slot: i64) -> usize {
+    /// Waits until all servers know the same roles and epochs. Until then, a replica may get no votes.
+    pub async fn agreed(&self) {
+        eventually("all servers agree", async || {
+            let mut views = BTreeSet::new();
+            for server in self.0.nodes() {
+                let nodes = tell(server, &["CLUSTER", "NODES"]).await;
+                let roles = nodes.as_str().unwrap().lines().map(|line| {
+                    let fields = Vec::from_iter(line.split(' '));
+                    format!("{} {} {}", fields[0], fields[3], fields[6])
+                });
+                let info = tell(server, &["CLUSTER", "INFO"]).await;
+                let epoch = info
+                    .as_str()
+                    .unwrap()
+                    .lines()
+                    .filter(|line| line.contains("current_epoch"));
+                views.insert(BTreeSet::from_iter(roles.chain(epoch.map(str::to_owned))));
+            }
+            views.len() == 1
+        })
+        .await;
+    }
+
+    /// Has a replica take the slot's shard over once it has all writes.
+    pub async fn planned_fail_over(&self, slot: i64) {
+        self.agreed().await;
         let servers = self.0.nodes();
-        let old = self.owner(slot, 0).await.unwrap();
-        let port = servers[old].addr().port().to_string();
+        let port = servers[self.owner(slot, 0).await.unwrap()]
+            .addr()
+            .port()
+            .to_string();
         let heir = std::cell::Cell::new(0);
         eventually("a replica follows", async || {
             for (number, server) in servers.iter().enumerate() {
@@ -112,10 +139,14 @@ impl Cluster {
             false
         })
         .await;
-        let heir = heir.get();
+        self.promote(slot, heir.get()).await;
+    }
+
+    /// Sends `CLUSTER FAILOVER` to a replica of the slot's master, and waits until it serves the slot.
+    pub async fn promote(&self, slot: i64, heir: usize) {
         // The servers give up an attempt after five seconds.
-        eventually("the replica is promoted", async || {
-            let _ = servers[heir].command(&["CLUSTER", "FAILOVER"]).await;
+        within(3 * PATIENCE, "the replica is promoted", async || {
+            let _ = self.0.nodes()[heir].command(&["CLUSTER", "FAILOVER"]).await;
             for _ in 0..100 {
                 if self.owner(slot, heir).await == Some(heir) {
                     return true;
@@ -125,13 +156,6 @@ impl Cluster {
             false
         })
         .await;
-        for asked in 0..servers.len() {
-            eventually("all know of the fail-over", async || {
-                self.owner(slot, asked).await == Some(heir)
-            })
-            .await;
-        }
-        old
     }
 
     /// Moves a slot key by key, as `redis-cli --cluster reshard` does, with a `pause` after each key.

@@ -162,6 +162,7 @@ impl World {
             incarnation: u128::from(incarnation).into(),
             run_id: name(process),
             replication_id: name(id),
+            cluster_epoch: None,
         }
     }
 
@@ -193,7 +194,7 @@ impl World {
             record = record.unproven(&old, Durability::Partial, 0);
         }
         let mut new = process(number, epoch, server.continues.map(|(id, _)| name(id)));
-        // A cluster has no epochs, so the replication ID must suffice without them.
+        // The epoch would hide that the replication ID is needed. On a cluster, it has gaps (Limits).
         if self.omitted == Omitted::StoredReplicationId {
             new.epoch = old.epoch.map(|epoch| epoch + 1);
         }

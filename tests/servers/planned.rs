@@ -28,7 +28,7 @@ async fn has_master_record(master: &TestNode, tag: &str) {
     eventually("the master record is stored", async || {
         let stored = tell(master, &["GET", &format!("quorlock:{tag}#master#views")]).await;
         let id = common::info(master, "master_replid").await;
-        stored.as_str().is_some_and(|stored| stored.ends_with(&id))
+        stored.as_str().is_some_and(|stored| stored.contains(&id))
     })
     .await;
 }
@@ -85,6 +85,7 @@ async fn all_shards_fail_over_without_a_guard() {
         has_master_record(&cluster.0.nodes()[master], tag).await;
         cluster.planned_fail_over(slot).await;
     }
+    cluster.agreed().await;
     assert_nothing_stops(&cluster.url(), lease).await;
 }
 
@@ -161,9 +162,54 @@ async fn a_small_lead_of_the_clock_delays_grants() {
     let stored: i64 = record.split('~').nth(1).unwrap().parse().unwrap();
     assert!(stored >= LEAD, "{record}");
     // A lower bound, which a busy machine cannot break.
-    let started = std::time::Instant::now();
-    let _lease = redlock.lock("other").try_acquire().await.unwrap();
-    assert!(started.elapsed().as_micros() >= LEAD as u128);
+    let direct = connect(&group.0.nodes()[1].url()).await;
+    for (name, client) in [("other", redlock), ("direct", direct)] {
+        eventually("the node is up", async || {
+            matches!(client.nodes()[0].state, NodeState::Up { .. })
+        })
+        .await;
+        let started = std::time::Instant::now();
+        let _lease = client.lock(name).try_acquire().await.unwrap();
+        assert!(started.elapsed().as_micros() >= LEAD as u128, "{name}");
+    }
+}
+
+/// Earlier releases would take the record for another process's, however late they come.
+#[tokio::test]
+async fn a_lead_that_has_run_out_is_removed() {
+    let group = Group::start(1).await;
+    let master = &group.0.nodes()[0];
+    let plain = record(master).await;
+    tell(
+        master,
+        &["SET", "quorlock:#node", &plain.replace("/0 ", "~5000~7/0 ")],
+    )
+    .await;
+    assert_ne!(record(master).await, plain);
+    let _redlock = connect(&group.url()).await;
+    eventually("the lead is gone", async || record(master).await == plain).await;
+}
+
+/// The missing epoch may have been that of another master of the shard.
+#[tokio::test]
+async fn an_epoch_that_no_other_shard_has_is_no_proof() {
+    let cluster = Cluster::start(3, 3).await;
+    let (slot, tag) = common::cluster::SLOTS[0];
+    let redlock = connect(&cluster.url()).await;
+    has_master_record(&cluster.0.nodes()[0], tag).await;
+    redlock.shutdown().await;
+    for slot in [common::cluster::SLOTS[1].0, common::cluster::SLOTS[1].0, slot] {
+        cluster.planned_fail_over(slot).await;
+    }
+    cluster.agreed().await;
+    let new = connect(&cluster.url()).await;
+    eventually("the slot is in its guard", async || {
+        matches!(
+            new.nodes()[0].left_out,
+            Some(Fault::Restarted { .. } | Fault::Replaced { .. })
+        )
+    })
+    .await;
 }
 
 #[tokio::test]

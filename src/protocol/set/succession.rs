@@ -13,6 +13,7 @@ use super::restart_guard::after;
 
 /// The format version at the start of the stored master record.
 const FORMAT: &str = "1";
+const NO_EPOCH: &str = "-";
 /// The fixed part of a lease's drift allowance covers this lead of the new master's clock, in microseconds (A5).
 pub(crate) const HARMLESS_LEAD: i64 = 2_000;
 /// A larger lead would delay each grant by too much of its timeout, in microseconds.
@@ -24,6 +25,8 @@ pub(crate) struct MasterRecord {
     pub(crate) incarnation: IncarnationId,
     pub(crate) run_id: Arc<str>,
     pub(crate) replication_id: Arc<str>,
+    /// `cluster_current_epoch` at that time. `None` for a Sentinel group, and if the user may not read it.
+    pub(crate) cluster_epoch: Option<u64>,
 }
 
 /// What a server's `INFO` says about its replication.
@@ -84,6 +87,14 @@ impl MasterRecord {
             && process.epoch == old.epoch.map(|epoch| epoch.saturating_add(1))
     }
 
+    /// Returns whether a cluster's epochs leave no room for another master of this shard, before the one with `own_epoch`. `others` are
+    /// the epochs of the other shards' masters (G10).
+    pub(crate) fn accounts_for_epochs(&self, own_epoch: u64, others: &[u64]) -> bool {
+        self.cluster_epoch.is_some_and(|stored| {
+            stored <= own_epoch && (stored.saturating_add(1)..own_epoch).all(|epoch| others.contains(&epoch))
+        })
+    }
+
     /// Checks that `new` has all that `old` ever wrote, and that `old` votes no more (G11). Read `new` after the incarnation record was
     /// marked as unproven, and `old` after `new`.
     pub(crate) fn prove(&self, old: &Replication, new: &Replication) -> Result<(), Doubt> {
@@ -131,9 +142,12 @@ pub(crate) fn clock_lead(
 
 impl fmt::Display for MasterRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let epoch = self
+            .cluster_epoch
+            .map_or(NO_EPOCH.to_owned(), |epoch| epoch.to_string());
         write!(
             f,
-            "{FORMAT} {} {} {}",
+            "{FORMAT} {} {} {} {epoch}",
             self.incarnation, self.run_id, self.replication_id
         )
     }
@@ -143,13 +157,18 @@ impl FromStr for MasterRecord {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let [FORMAT, incarnation, run_id, replication_id] = text.split(' ').collect::<Vec<_>>()[..] else {
+        let [FORMAT, incarnation, run_id, replication_id, epoch] = text.split(' ').collect::<Vec<_>>()[..]
+        else {
             return Err(());
         };
         Ok(MasterRecord {
             incarnation: incarnation.parse()?,
             run_id: run_id.into(),
             replication_id: replication_id.into(),
+            cluster_epoch: match epoch {
+                NO_EPOCH => None,
+                digits => Some(digits.parse().map_err(|_| ())?),
+            },
         })
     }
 }
@@ -171,7 +190,7 @@ mod tests {
 
     fn records(epoch: Option<u64>) -> (MasterRecord, Record) {
         let record = Record::new(7.into(), 5, process("a", None, epoch), Durability::Full);
-        (format!("1 {} a first", record.id).parse().unwrap(), record)
+        (format!("1 {} a first 10", record.id).parse().unwrap(), record)
     }
 
     #[test]
@@ -193,6 +212,27 @@ mod tests {
                 "{successor:?}"
             );
         }
+    }
+
+    #[test]
+    fn each_epoch_in_between_belongs_to_another_shard() {
+        let (mut master, _) = records(None);
+        for (own, others, is_direct) in [
+            (11, &[][..], true),
+            (13, &[2, 11, 12], true),
+            (12, &[2, 10], false),
+            (13, &[12, 14], false),
+            (9, &[], false),
+            (u64::MAX, &[11], false),
+        ] {
+            assert_eq!(
+                master.accounts_for_epochs(own, others),
+                is_direct,
+                "{own} {others:?}"
+            );
+        }
+        master.cluster_epoch = None;
+        assert!(!master.accounts_for_epochs(11, &[]));
     }
 
     #[test]

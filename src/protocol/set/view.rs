@@ -48,21 +48,6 @@ impl ViewNode {
             .zip(other.id)
             .is_some_and(|(ours, theirs)| ours.is_related_to(theirs))
     }
-
-    /// Only for nodes that both clients have reached. An unknown node must stay free to match any other.
-    fn has_same_group_name(&self, other: &ViewNode) -> bool {
-        self.id.is_some()
-            && other.id.is_some()
-            && self
-                .group_name()
-                .is_some_and(|name| other.group_name() == Some(name))
-    }
-
-    /// Returns the `NAME` of a Sentinel group, whose address is `NAME@SENTINEL`. The path of a socket may have an `@`, too.
-    fn group_name(&self) -> Option<&str> {
-        let (name, _) = self.address.rsplit_once('@')?;
-        Some(name).filter(|name| !name.contains('/'))
-    }
 }
 
 /// The result of comparing the node lists of two clients.
@@ -112,8 +97,7 @@ impl View {
     /// Compares this client's node list with another client's.
     ///
     /// * Nodes with the same incarnation ID are the same node, whatever their addresses.
-    /// * Different IDs at the same address are the same node, before and after a loss of data. So are related IDs, and Sentinel groups
-    ///   of the same name (G3).
+    /// * Different IDs at the same address are the same node, before and after a loss of data. So are related IDs (G3).
     /// * A node that one client has never reached may match any node of the other client, because it has never voted
     ///   for the first.
     ///
@@ -127,11 +111,7 @@ impl View {
         let mut theirs = other.without(self);
         let mut replaced = Vec::new();
         // Pair up the remaining nodes, by the strongest sign first, and keep only those without a partner.
-        for is_partner in [
-            ViewNode::has_same_address,
-            ViewNode::is_related,
-            ViewNode::has_same_group_name,
-        ] {
+        for is_partner in [ViewNode::has_same_address, ViewNode::is_related] {
             ours.retain(|mine| {
                 let Some(at) = theirs.iter().position(|their| is_partner(mine, their)) else {
                     return true;
@@ -247,14 +227,14 @@ mod tests {
             ("1@a 2@b 3@c", "1@a 9@b 3@c", same(&["b"])),
             ("1@a 2@b 3@c", "7@a 8@b 9@c", same(&["a", "b", "c"])),
             // A group under other sentinels, or as its master, across a fail-over. The large ID is a successor of 1.
-            ("1@m@s1", "9@m@s2", same(&["m@s1"])),
+            ("1@m@s1", "18446744073709551617@m@s2", same(&["m@s1"])),
             (
                 "1@m@s1 2@b 3@c",
                 "18446744073709551617@x 2@b 3@c",
                 same(&["m@s1"]),
             ),
-            ("1@m@s1", "9@n@s2", None),
-            ("1@/run/a@1", "9@/run/a@2", None),
+            // Many groups have the same name.
+            ("1@a 2@m@s1 3@m@s2", "1@a 4@m@s3 5@m@s4", None),
             // Never reached, by one client or by both.
             ("1@a 2@b ?@c", "1@a 2@b 3@c", same(&[])),
             ("1@a 2@b ?@c", "1@a 2@b 4@d", same(&[])),

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::guard_log::{Guarded, log_guarded};
 use super::membership::{Decision, HeartbeatAnswer, HeartbeatStart};
 use super::register::{Mode, Registered, Registration};
-use super::{Heartbeat, MAX_ATTEMPTS, NodeHandle, Roster};
+use super::{Heartbeat, MAX_ATTEMPTS, NodeHandle, Roster, succession};
 use crate::node::{Fault, NodeSet, Swap};
 use crate::protocol::node::admission::Admission;
 use crate::protocol::node::event::Event;
@@ -165,11 +165,12 @@ impl Heartbeat {
         let replies = timeout(after, async {
             tokio::try_join!(
                 confirm_master(node, link),
-                self.register_on(node, link, registration, was_paused)
+                self.register_on(node, link, registration, was_paused),
+                async { Ok(succession::read_cluster_info(node, link).await) }
             )
         });
-        let registered = match replies.await.unwrap_or(Err(Fault::Timeout { after })) {
-            Ok(((), registered)) => registered,
+        let (registered, cluster_info) = match replies.await.unwrap_or(Err(Fault::Timeout { after })) {
+            Ok(((), registered, cluster_info)) => (registered, cluster_info),
             Err(fault) => {
                 tracing::debug!(target: LOG_TARGET, node = name, %fault, "heartbeat failed: the client is not registered on this node");
                 node.pipeline.report(Event::HeartbeatFailed(link.id, fault));
@@ -197,6 +198,7 @@ impl Heartbeat {
             return None;
         }
         node.endpoint.record_use(incarnation);
+        succession::update(node, link, &registered, cluster_info.as_ref());
         Some(HeartbeatAnswer {
             number,
             incarnation,

@@ -10,6 +10,7 @@
 //! | `beat.rs` | one heartbeat on all nodes |
 //! | `membership/` | decides from the replies, without I/O |
 //! | `register.rs` | the commands that a heartbeat sends to one node |
+//! | `succession.rs` | stores what the proof of a planned fail-over needs |
 //! | `operator.rs` | operators' changes to what heartbeats store |
 //! | `handle.rs` | what the heartbeat has of each node |
 //! | `guard_log.rs` | logs nodes that refuse locks for a while, for example after a restart |
@@ -20,6 +21,7 @@ mod handle;
 mod membership;
 mod operator;
 pub(crate) mod register;
+mod succession;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Weak};

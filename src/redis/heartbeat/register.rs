@@ -14,7 +14,6 @@ use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::record::{MembershipRecord, NodeReading};
 use crate::protocol::set::view::View;
 use crate::redis::connection::link::Link;
-use crate::redis::connection::link::succession::store_master_record;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::probe::settings::eviction_policy;
@@ -68,6 +67,7 @@ pub(super) struct Registered {
     /// no such entry.
     pub(super) registered_at_millis: i64,
     pub(super) node: NodeReading,
+    pub(super) info: Info,
     pub(super) others: Vec<OtherView>,
     /// The node's serialised Paxos state for changes of the node set (N4).
     pub(super) acceptor: String,
@@ -146,13 +146,6 @@ impl Registrar {
             return Err(Fault::OtherMemory);
         }
         let registered = parse_reply(reply, target, &info)?;
-        if registered.added
-            && target.can_fail_over
-            && let Some(command) = store_master_record(&target.prefix, target.record.id, &info)
-        {
-            // If this write fails, a fail-over merely has no proof (G10).
-            pipeline.send_and_forget(link, command);
-        }
         // A newer connection may lead to another server, whose clock this sample would distort.
         if pipeline.is_current(link) {
             pipeline.time().observe(sent, registered.node.now);
@@ -242,6 +235,7 @@ fn parse_reply(reply: Value, target: &Target, info: &Info) -> Result<Registered,
     Ok(Registered {
         added: number(added)? == 1,
         is_full: false,
+        info: info.clone(),
         acceptor: text(acceptor)?.to_owned(),
         registered_at_millis: number(registered_at)?,
         node: NodeReading {

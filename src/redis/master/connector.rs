@@ -158,6 +158,8 @@ impl RedisConnector {
             window: self.heartbeat.window.clone(),
             last_used: Mutex::default(),
             last_server: Mutex::default(),
+            has_clock_lead: Default::default(),
+            lacks_cluster_info: Default::default(),
             client_name,
             warned: Mutex::default(),
             warned_of_settings: self.shared.warned_of_settings.clone(),

@@ -162,7 +162,7 @@ impl Node for RedisNode {
     fn call(&self, mut request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
         let NodeHandle { endpoint, pipeline } = &self.handle;
         request.key = endpoint.key(&request.key);
-        let can_be_delayed = endpoint.discovery.is_some() && matches!(request.action, Action::Acquire { .. });
+        let can_be_delayed = endpoint.may_delay_grants() && matches!(request.action, Action::Acquire { .. });
         let asked_at = can_be_delayed.then(|| endpoint.time.earliest());
         let (responder, answer) = Broadcast::new(request, Instant::now(), budget, 1).channel(0);
         let link = self.replicas.as_ref().and_then(|_| pipeline.link());
@@ -180,7 +180,7 @@ impl Node for RedisNode {
     fn submit(&self, responder: Responder) -> Option<Responder> {
         // A slot needs its own copy of the request, whose key has the slot's tag. Waiting for replicas needs a future, and so
         // does delaying a grant after a fail-over.
-        if self.handle.endpoint.discovery.is_some() || self.replicas.is_some() {
+        if self.handle.endpoint.may_delay_grants() || self.replicas.is_some() {
             return Some(responder);
         }
         self.send(responder);

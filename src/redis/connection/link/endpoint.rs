@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -51,6 +52,10 @@ pub(crate) struct Endpoint {
     /// The ID of the data (incarnation) that the client last saw at this address, and the local time of that, in microseconds.
     pub(crate) last_used: Mutex<Option<(IncarnationId, i64)>>,
     pub(crate) last_server: Mutex<LastServer>,
+    /// Whether `last_server` has a clock lead. Each request asks, and must not pay for the mutex.
+    pub(crate) has_clock_lead: AtomicBool,
+    /// Whether the server has refused `CLUSTER INFO` to this user.
+    pub(crate) lacks_cluster_info: AtomicBool,
     /// The name that `CLIENT LIST` shows for the connections.
     pub(crate) client_name: Arc<str>,
     /// The warnings that were logged for this node, so that a reconnect does not repeat them.
@@ -134,7 +139,22 @@ impl Endpoint {
     /// Records the server of a connection that is put to use.
     pub(super) fn record_server(&self, master: Option<&Master>, clock_lead: Option<ClockLead>) {
         let master = master.cloned();
-        *lock(&self.last_server) = LastServer { master, clock_lead };
+        let mut last = lock(&self.last_server);
+        *last = LastServer { master, clock_lead };
+        self.has_clock_lead.store(clock_lead.is_some(), SeqCst);
+    }
+
+    /// Stops delaying grants for a lead that has run out. Returns whether they were delayed for it until now.
+    pub(crate) fn forget_clock_lead(&self, lead: ClockLead) -> bool {
+        let mut last = lock(&self.last_server);
+        let was_known = last.clock_lead.take_if(|known| *known == lead).is_some();
+        self.has_clock_lead.store(last.clock_lead.is_some(), SeqCst);
+        was_known
+    }
+
+    /// Returns whether a grant may have to wait. For a group or a slot, a fail-over can bring that about while the request is queued.
+    pub(crate) fn may_delay_grants(&self) -> bool {
+        self.discovery.is_some() || self.has_clock_lead.load(SeqCst)
     }
 
     /// Returns the master that the latest connection led to. After a fail-over, that is the old master.

@@ -57,11 +57,8 @@ pub(super) async fn identify(
         let mut arguments = vec![stored.text.clone()];
         match trusted.map(|record| (record, record.judge(process, durability))) {
             Some((record, Continuity::Same)) => {
-                // The next fail-over may come before the next heartbeat.
-                if has_proven
-                    && let Some(command) = succession::store_master_record(&endpoint.prefix, record.id, info)
-                {
-                    connection.ask_all(vec![command]).await?;
+                if has_proven {
+                    succession::record_successor(connection, endpoint, record.id, info).await?;
                 }
                 return Ok(Identity {
                     record: record.clone(),

@@ -17,7 +17,7 @@ use crate::protocol::set::record::MembershipRecord;
 use crate::protocol::set::succession::{Doubt, HARMLESS_LEAD, MasterRecord, Replication, clock_lead};
 use crate::protocol::timeouts::{MIN_PROOF_DELAY, PROOF_PERIOD, PROOF_TIMEOUT};
 use crate::redis::connection::probe::info::Info;
-use crate::redis::connection::probe::replication::{replicas, replication};
+use crate::redis::connection::probe::replication::{cluster_epochs, replicas, replication};
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
@@ -39,16 +39,43 @@ struct Stored {
     membership: Option<MembershipRecord>,
 }
 
-/// Returns the command that stores the master record of a server with this `INFO`.
-pub(crate) fn store_master_record(prefix: &str, incarnation: IncarnationId, info: &Info) -> Option<BytesMut> {
+/// Returns the command that stores the master record of a server with this `INFO`. A slot also needs the reply to [`cluster_info`].
+pub(crate) fn store_master_record(
+    prefix: &str,
+    incarnation: IncarnationId,
+    info: &Info,
+    cluster_info: Option<&Value>,
+) -> Option<BytesMut> {
     let server = replication(info)?;
     let record = MasterRecord {
         incarnation,
         run_id: server.run_id,
         replication_id: server.id,
+        cluster_epoch: cluster_info
+            .and_then(|reply| Info::read(reply.as_str()?).number("cluster_current_epoch")),
     };
     let key = format!("{prefix}{MASTER_SUFFIX}");
     Some(resp::command(&["SET", &key, &record.to_string()]))
+}
+
+pub(crate) fn cluster_info() -> BytesMut {
+    resp::command(&["CLUSTER", "INFO"])
+}
+
+/// Stores the master record right after a proof, because the next fail-over may come before the next heartbeat.
+pub(super) async fn record_successor(
+    connection: &mut Connection,
+    endpoint: &Endpoint,
+    incarnation: IncarnationId,
+    info: &Info,
+) -> Result<(), Fault> {
+    let mut cluster = None;
+    if endpoint.cluster.is_some() {
+        cluster = connection.exchange(vec![cluster_info()]).await?.pop();
+    }
+    let command = store_master_record(&endpoint.prefix, incarnation, info, cluster.as_ref());
+    connection.exchange(Vec::from_iter(command)).await?;
+    Ok(())
 }
 
 /// Returns whether this client should mark `record` as unproven, instead of replacing it (G10).
@@ -63,9 +90,20 @@ pub(super) async fn may_continue(
         return Ok(false);
     }
     let stored = read(connection, endpoint).await?;
-    Ok(stored
+    let Some(master) = stored
         .master
-        .is_some_and(|master| master.is_succeeded_by(process, record)))
+        .filter(|master| master.is_succeeded_by(process, record))
+    else {
+        return Ok(false);
+    };
+    if endpoint.cluster.is_none() {
+        return Ok(true);
+    }
+    let nodes = connection
+        .exchange(vec![resp::command(&["CLUSTER", "NODES"])])
+        .await?;
+    let epochs = nodes.first().and_then(Value::as_str).and_then(cluster_epochs);
+    Ok(epochs.is_some_and(|(own, others)| master.accounts_for_epochs(own, &others)))
 }
 
 /// Seeks the proof for an unproven record, at least once, and until its time is over. `age` is the time since the marking.

@@ -38,9 +38,34 @@ pub(crate) fn replicas(info: &Info) -> Vec<HostAndPort> {
         .collect()
 }
 
+/// Returns the configuration epoch of the master that gave this reply to `CLUSTER NODES`, and those of the other masters with slots.
+pub(crate) fn cluster_epochs(nodes: &str) -> Option<(u64, Vec<u64>)> {
+    let (mut own, mut others) = (None, Vec::new());
+    for line in nodes.lines() {
+        // Only a master has fields behind the state of its link: its slots.
+        let [_, _, flags, _, _, _, epoch, _, _, ..] = line.splitn(9, ' ').collect::<Vec<_>>()[..] else {
+            continue;
+        };
+        let epoch = epoch.parse().ok()?;
+        if flags.split(',').any(|flag| flag == "myself") {
+            own = Some(epoch);
+        } else {
+            others.push(epoch);
+        }
+    }
+    Some((own?, others))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_masters_with_slots_have_epochs() {
+        let nodes = "b :2@3 myself,master - 0 0 9 connected 0-5 7\nc :4@5 master,fail - 0 0 8 disconnected\n\
+                     a :1@6 slave b 0 0 9 connected\nd :7@8 master - 0 0 2 connected 6\n";
+        assert_eq!(cluster_epochs(nodes), Some((9, vec![2])));
+    }
 
     #[test]
     fn reads_a_promoted_master() {

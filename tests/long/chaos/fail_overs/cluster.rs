@@ -100,10 +100,10 @@ impl<const PARTITIONS: usize> Deployment for Sharded<PARTITIONS> {
                 tell(replica, &["CONFIG", "SET", "masterauth", ""]).await;
             }
             Fault::FailOver => {
-                cluster.planned_fail_over(slot).await;
+                cluster.promote(slot, heir).await;
             }
             Fault::FailOverAndRestart => {
-                cluster.planned_fail_over(slot).await;
+                cluster.promote(slot, heir).await;
                 master.kill().await.unwrap();
                 master
                     .restart(if random.bool() { Data::Keep } else { Data::Wipe })
@@ -112,7 +112,7 @@ impl<const PARTITIONS: usize> Deployment for Sharded<PARTITIONS> {
                 cluster.watch().await;
             }
             Fault::FailOverAndTakeOver => {
-                cluster.planned_fail_over(slot).await;
+                cluster.promote(slot, heir).await;
                 sleep(Duration::from_millis(random.u64(..300))).await;
                 tell(master, &["CLUSTER", "FAILOVER", "TAKEOVER"]).await;
             }
