@@ -113,6 +113,10 @@ impl<const PARTITIONS: usize> Deployment for Sharded<PARTITIONS> {
             }
             Fault::FailOverAndTakeOver => {
                 cluster.promote(slot, heir).await;
+                within(SENTINELS_TAKE, "the old master is a replica", async || {
+                    follows(master, replica).await
+                })
+                .await;
                 sleep(Duration::from_millis(random.u64(..300))).await;
                 tell(master, &["CLUSTER", "FAILOVER", "TAKEOVER"]).await;
             }
