@@ -107,12 +107,18 @@ impl World {
             .guard_window(ms(window))
             // Waiters poll, and simulating each poll takes real time.
             .backoff(Backoff::new(ms(window / 30), ms(window / 8)));
-        if has_counter_keys && host.number.is_multiple_of(3) {
+        let uses_counter_keys = has_counter_keys && host.number.is_multiple_of(3);
+        if uses_counter_keys {
             // Short enough for counter keys to expire in a spell without clients.
             builder = builder.counter_retention(ms(3_600_000));
-            host.note("client with counter keys", "");
         }
-        process.set_job(async move { job(host, builder).await });
+        process.set_job(async move {
+            // Outside the process's runtime, the note would get the real time.
+            if uses_counter_keys {
+                host.note("client with counter keys", "");
+            }
+            job(host, builder).await
+        });
         process
     }
 
