@@ -28,7 +28,7 @@ pub(crate) struct LockTimes {
     pub(crate) accept_eviction: bool,
     /// Count the fencing tokens in a key for each name, as 0.2.1 does, and keep that key for this long after the last grant: a duration,
     /// or "forever". The minimum is ten TTLs, or 5s if that is more. Without this option, names share a table of counters, which is
-    /// faster. A user without the right +bitfield always counts in keys, and keeps them for 24h or ten TTLs
+    /// faster. A user without the right +bitfield always counts in keys [default: 24h, or ten TTLs if that is more]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_COUNTER_RETENTION", value_parser = parse_retention)]
     pub(crate) counter_retention: Option<Duration>,
 }
