@@ -67,6 +67,7 @@ pub(super) struct Registered {
     /// no such entry.
     pub(super) registered_at_millis: i64,
     pub(super) node: NodeReading,
+    pub(super) info: Info,
     pub(super) others: Vec<OtherView>,
     /// The node's serialised Paxos state for changes of the node set (N4).
     pub(super) acceptor: String,
@@ -234,6 +235,7 @@ fn parse_reply(reply: Value, target: &Target, info: &Info) -> Result<Registered,
     Ok(Registered {
         added: number(added)? == 1,
         is_full: false,
+        info: info.clone(),
         acceptor: text(acceptor)?.to_owned(),
         registered_at_millis: number(registered_at)?,
         node: NodeReading {
