@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::examination::{cluster, examine, metadata_slots};
 use super::judge::{Deployment, ListsInUse, LocksWithoutExpiry, NodeFacts, SetFacts, deployment, judge};
+use super::trial_lock;
 use crate::client::manager::builder::RedlockBuilder;
 use crate::client::manager::{NodeStatus, Redlock};
 use crate::error::ConnectError;
@@ -65,7 +66,8 @@ impl CheckUp {
 
 impl RedlockBuilder {
     /// Looks for everything that makes the nodes unfit for locks: settings, rights, refused writes, speed, clocks, replicas, the
-    /// list of nodes, locks that never expire. Takes no lock, and does not announce its node list to other clients.
+    /// list of nodes, locks that never expire. Takes a lock with a random name on each node, but does not announce its node list to
+    /// other clients.
     ///
     /// Like each client, creates the key with the random ID of a server's data (its incarnation record) if there is none. Also
     /// writes keys that expire within ten seconds. Nodes that do not answer within [`connect_timeout`](Self::connect_timeout) are
@@ -110,6 +112,7 @@ impl RedlockBuilder {
         );
         let (redlock, _) = connected?;
         let writes = redlock.check_writes().await;
+        let lock_faults = trial_lock::try_on_all(&redlock.node_sets(), &prefix, limit).await;
         let without_expiry = locks_without_expiry(&redlock).await;
         let statuses = redlock.nodes();
         let view = redlock.watch_nodes().borrow().clone();
@@ -132,8 +135,8 @@ impl RedlockBuilder {
                 })
                 .collect();
         }
-        let nodes = statuses.into_iter().zip(writes).zip(servers);
-        let nodes = nodes.map(|((status, write), server)| {
+        let nodes = statuses.into_iter().zip(writes).zip(lock_faults).zip(servers);
+        let nodes = nodes.map(|(((status, write), lock_fault), server)| {
             let NodeStatus {
                 name,
                 state,
@@ -154,6 +157,7 @@ impl RedlockBuilder {
                 },
                 left_out,
                 write,
+                lock_fault,
                 server,
             }
         });

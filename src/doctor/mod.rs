@@ -7,11 +7,13 @@
 //! | `check_up.rs` | the entry point: collects the facts, partly through an ordinary client, and returns the findings |
 //! | `examination.rs` | queries each server directly, over a separate connection |
 //! | `permissions.rs` | finds the ACL permissions that the user lacks, by trying each command |
+//! | `trial_lock.rs` | acquires, renews and releases a lock on each node |
 //! | `judge/` | turns the facts into findings |
 
 pub(crate) mod check_up;
 mod examination;
 mod judge;
 mod permissions;
+mod trial_lock;
 
 pub use judge::Deployment;

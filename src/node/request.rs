@@ -50,6 +50,8 @@ pub struct Request {
     pub(crate) proposed_time: Option<FencingToken>,
     /// Whether an earlier copy of this request may still arrive over another connection (A8).
     pub(crate) is_resent: bool,
+    /// Whether the request is for the doctor's own lock, which even a client that only observes may acquire.
+    pub(crate) is_trial: bool,
 }
 
 impl Request {
@@ -71,6 +73,7 @@ impl Request {
             counts_in_table: false,
             proposed_time: None,
             is_resent: false,
+            is_trial: false,
         }
     }
 

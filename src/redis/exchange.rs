@@ -179,7 +179,7 @@ pub fn arguments(incarnation: &Incarnation, exchanges: &[Exchange]) -> (Words, W
         &mut call,
     );
     let mut keys = commands(&call).pop().unwrap_or_default().split_off(3);
-    let args = keys.split_off(exchanges.len() + 1);
+    let args = keys.split_off(keys.len().saturating_sub(exchanges.len() + 1));
     (keys, args)
 }
 

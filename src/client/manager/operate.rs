@@ -235,6 +235,14 @@ impl Redlock {
             .concat()
     }
 
+    /// Returns the nodes of each partition, in the order of [`nodes`](Self::nodes).
+    pub(crate) fn node_sets(&self) -> Vec<crate::node::Nodes> {
+        let partitions = self.inner.partitions.started();
+        partitions
+            .map(|partition| self.inner.inspector(partition).nodes)
+            .collect()
+    }
+
     /// Resumes a lease that was [detached](Lease::detach), here or in another process: asks the nodes to keep the lock for its TTL from
     /// now. The lease has the same fencing token, and the same [limits](DetachedLease#limits).
     ///

@@ -66,6 +66,8 @@ pub(crate) struct NodeFacts {
     pub(crate) left_out: Option<Fault>,
     /// How long a test write took, or why it failed.
     pub(crate) write: Result<Duration, Fault>,
+    /// Why the doctor's own lock has failed on this node, if it has.
+    pub(crate) lock_fault: Option<Fault>,
     /// The result of examining the server directly, or why that failed.
     pub(crate) server: Result<ServerFacts, Fault>,
 }

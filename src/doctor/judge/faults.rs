@@ -45,6 +45,7 @@ fn code(fault: &Fault) -> &'static str {
         Unfit::UnknownService { .. } => "unknown_service",
         Unfit::Duplicate { .. } => "same_server_twice",
         Unfit::TooOld { .. } => "too_old",
+        Unfit::Unsupported { .. } => "unsupported_server",
         Unfit::OtherRecord { .. } => "other_record",
         Unfit::NoScripts { .. } => "no_scripts",
         Unfit::Unreadable { .. } => "unreadable",
@@ -73,7 +74,9 @@ fn advice(fault: &Fault) -> &'static str {
             Unfit::NoScripts { .. } => {
                 "remove rename-command from the server's configuration; if it is a proxy, give all clients the URLs of the masters behind it"
             }
-            Unfit::Unreadable { .. } => "use the address of a Redis or Valkey master",
+            Unfit::Unreadable { .. } | Unfit::Unsupported { .. } => {
+                "use the address of a Redis or Valkey master"
+            }
         },
         Fault::UnknownFormat { .. } => UPGRADE_ADVICE,
         Fault::OutOfMemory | Fault::Evicted { .. } => MEMORY_ADVICE,

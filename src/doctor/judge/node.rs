@@ -49,7 +49,32 @@ pub(crate) fn judge(node: &NodeFacts, request_timeout: Duration, prefix: &str) -
         }
         Err(_) => {}
     }
+    // Another error names the cause better.
+    if !findings.iter().any(|finding| finding.severity == Severity::Error) {
+        findings.extend(failed_lock(node));
+    }
     findings
+}
+
+/// Returns the finding for a connected node on which the doctor's own lock has failed.
+fn failed_lock(node: &NodeFacts) -> Option<Finding> {
+    if node.down.is_some() {
+        return None;
+    }
+    match node.lock_fault.as_ref()? {
+        // `set.rs` reports conflicting node lists.
+        Fault::OtherNodes(_) => None,
+        fault @ (Fault::Unregistered | Fault::OtherMemory | Fault::OtherView(_)) => Some(Finding::unknown(
+            "whether a lock can be taken",
+            fault,
+            "run the check again",
+        )),
+        fault => Some(Finding::error(
+            "lock_failed",
+            format!("a trial lock has failed: {fault}"),
+            "use a server or service that runs all commands of the client, in scripts too",
+        )),
+    }
 }
 
 /// Returns a finding for each fault that keeps the node from granting locks.

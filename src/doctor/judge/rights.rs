@@ -58,10 +58,15 @@ const fn right(name: &'static str, trial: &'static [&'static str], purpose: Purp
 pub(crate) const RIGHTS: [Right; 21] = [
     right("+info", &["INFO", "server"], Purpose::Locks),
     right("+time", &["TIME"], Purpose::Locks),
-    right("+eval", &["EVAL", "return", "0"], Purpose::Locks),
+    right("+eval", &["EVAL", "return", "1", MISSING_KEY], Purpose::Locks),
     right(
         "+evalsha",
-        &["EVALSHA", "0000000000000000000000000000000000000000", "0"],
+        &[
+            "EVALSHA",
+            "0000000000000000000000000000000000000000",
+            "1",
+            MISSING_KEY,
+        ],
         Purpose::Locks,
     ),
     right("+get", &["GET", MISSING_KEY], Purpose::Locks),

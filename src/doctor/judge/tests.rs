@@ -37,6 +37,7 @@ fn set() -> SetFacts {
         down: None,
         left_out: None,
         write: Ok(Duration::from_millis(2)),
+        lock_fault: None,
         server: Ok(ServerFacts {
             host: Some(format!("h{number}").into()),
             incarnation: Some(IncarnationId::from(number)),

@@ -76,7 +76,7 @@ pub(crate) struct Guard {
     pub(crate) is_used: bool,
     /// When a heartbeat last found that the node had evicted keys, or [`NEVER`].
     pub(crate) evicted: i64,
-    /// The node's `evicted_keys` count at the last heartbeat. The lock script compares it with the current count before
+    /// The node's `evicted_keys` count at the last heartbeat. The pipeline compares it with the count after
     /// a grant. `None` if that check is not needed.
     pub(crate) evictions: Option<u64>,
     /// Whether the node's memory settings allow it to evict keys.

@@ -17,6 +17,7 @@ use crate::protocol::set::incarnation::{IncarnationId, Record};
 use crate::protocol::set::record::MembershipRecord;
 use crate::protocol::set::view::View;
 use crate::redis::connection::pipeline::Pipeline;
+use crate::redis::connection::probe::info::Info;
 use crate::redis::scripts::answer::OTHER_INCARNATION;
 use crate::redis::scripts::marks::backup_key;
 use crate::redis::scripts::{CHANGE, LISTS};
@@ -48,7 +49,7 @@ impl ChangeScript {
             None => Vec::new(),
         };
         let (answer, own_lists, membership_record) = tokio::try_join!(
-            self.run(record.id, "state", arguments),
+            self.run(record.id, "state", Vec::new(), arguments),
             self.own_lists(),
             self.membership_record()
         )?;
@@ -114,7 +115,7 @@ impl ChangeScript {
     pub(crate) async fn export(self, incarnation: IncarnationId, from: u64) -> Result<Export, Fault> {
         let pattern = format!("{}*#*", literal(&self.prefix));
         let answer = self
-            .run(incarnation, "export", vec![from.to_string(), pattern])
+            .run(incarnation, "export", Vec::new(), vec![from.to_string(), pattern])
             .await
             .map_err(fault::of_scan)?;
         let [
@@ -146,7 +147,9 @@ impl ChangeScript {
 
     /// Reads the cells of a table of counters that are not zero.
     async fn used_cells(&self, incarnation: IncarnationId, table: &str) -> Result<Vec<u64>, Fault> {
-        let answer = self.run(incarnation, "table", vec![table.to_owned()]).await?;
+        let answer = self
+            .run(incarnation, "table", vec![table.to_owned()], Vec::new())
+            .await?;
         let [Value::Text(cells)] = &answer[..] else {
             return Err(malformed_reply());
         };
@@ -177,16 +180,20 @@ impl ChangeScript {
         incarnation: IncarnationId,
         marks: Vec<StoredMark>,
     ) -> Result<(), Fault> {
-        let mut arguments = Vec::new();
+        // Some services refuse `INFO` in a script.
+        let info = self.pipeline.ask_one(resp::command(&["INFO", "memory"])).await?;
+        let info = Info::read(info.as_str().unwrap_or_default());
+        let may_evict = info.text("maxmemory_policy") != Some("noeviction");
+        let mut keys = Vec::new();
+        let mut arguments = vec![u8::from(may_evict).to_string()];
         for StoredMark { key, mark, ttl } in marks {
+            keys.extend([key.to_string(), backup_key(&self.prefix, &key)]);
             arguments.extend([
-                key.to_string(),
                 format!("{}:{}", mark.end_ms, mark.length_ms),
                 ttl.as_millis().to_string(),
-                backup_key(&self.prefix, &key),
             ]);
         }
-        self.run(incarnation, "import", arguments).await.map(drop)
+        self.run(incarnation, "import", keys, arguments).await.map(drop)
     }
 
     /// Runs one `operation` of the script. Fails with `OtherMemory` if `incarnation` is not the current ID of the node's
@@ -195,9 +202,10 @@ impl ChangeScript {
         &self,
         incarnation: IncarnationId,
         operation: &str,
+        keys: Vec<String>,
         arguments: Vec<String>,
     ) -> Result<Vec<Value>, Fault> {
-        let keys = [self.key(RECORD_SUFFIX), self.key(VIEWS_SUFFIX)];
+        let keys = [vec![self.key(RECORD_SUFFIX), self.key(VIEWS_SUFFIX)], keys].concat();
         let arguments = [vec![Record::stamp(incarnation), operation.to_owned()], arguments].concat();
         match self
             .pipeline

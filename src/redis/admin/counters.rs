@@ -1,11 +1,12 @@
 //! Operators' access to fencing counters: decodes a whole table, and resets a counter that is implausibly high (F5).
 
+use super::declaring;
 use crate::node::Fault;
 use crate::options::COUNTER_SUFFIX;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::scripts::table::{CELLS, Cell, table_key};
 use crate::redis::wire::fault;
-use crate::redis::wire::resp::{self, Value};
+use crate::redis::wire::resp::Value;
 
 const CELL_BYTES: usize = 8;
 /// The bits of a cell's bytes that hold its value.
@@ -14,7 +15,7 @@ const CELL_MASK: u64 = (1 << 53) - 1;
 /// Deletes the counter key `KEYS[1]`, and clears the cell with the number `ARGV[3]` in the table `ARGV[2]`, each only if its value is at
 /// least `ARGV[1]`. Other data is kept. Returns how many of the two it reset, or the text of `BITFIELD`'s error.
 ///
-/// The table is not in `KEYS`, and is read with `GET`, so that a user without rights to it can still delete the counter key.
+/// The table is optional in `KEYS`, and is read with `GET`, so that a user without rights to it can still delete the counter key.
 const RESET_COUNTER: &str = "\
     local least, start = tonumber(ARGV[1]), 8 * ARGV[3] \
     local count = tonumber((redis.call('GET', KEYS[1]) or ''):match('^%d+$') or '0') \
@@ -38,8 +39,8 @@ pub(crate) async fn reset(
         table_key(prefix),
         Cell::of(prefix, key).number().to_string(),
     ];
-    let command = resp::eval(RESET_COUNTER, &[format!("{key}{COUNTER_SUFFIX}")], &arguments);
-    match pipeline.ask_one(command).await? {
+    let keys = [format!("{key}{COUNTER_SUFFIX}")];
+    match declaring::eval(pipeline, RESET_COUNTER, &keys, &[], &arguments).await? {
         Value::Integer(count) => Ok(count > 0),
         Value::Text(error) => Err(match fault::from_message(&String::from_utf8_lossy(&error)) {
             Fault::NoPermission { .. } => Fault::NoPermission { needs: "+bitfield" },

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use super::declaring;
 use crate::node::{Counter, Fault, GroupEntry, KeyPage, KeyState, KeyValue, OwnerToken};
 use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, TERM_SUFFIX};
 use crate::protocol::group::Share;
@@ -31,9 +32,21 @@ pub(crate) async fn inspect(
 ) -> Result<Vec<KeyState>, Fault> {
     pipeline.check_readable()?;
     let names: Vec<String> = keys.iter().map(|key| key.to_string()).collect();
-    let command = resp::eval(INSPECT, &names, &arguments(prefix, keys));
-    let answer = pipeline.ask_one(command).await?;
+    let others: Vec<String> = keys.iter().flat_map(|key| other_keys(prefix, key)).collect();
+    let answer = declaring::eval(pipeline, INSPECT, &names, &others, &arguments(prefix, keys)).await?;
     states(prefix, keys, answer, crate::sys::host::wall_time())
+}
+
+/// Returns the keys that `inspect.lua` reads beside a lock's own: its counter, its term, its mark, and the mark's backup.
+fn other_keys(prefix: &str, key: &str) -> [String; 4] {
+    let mark = format!("{key}{DONE_SUFFIX}");
+    let backup = backup_key(prefix, &mark);
+    [
+        format!("{key}{COUNTER_SUFFIX}"),
+        format!("{key}{TERM_SUFFIX}"),
+        mark,
+        backup,
+    ]
 }
 
 /// Returns the `ARGV` of `inspect.lua`. On a cluster, `prefix` ends with the slot's hash tag, so all keys are in that slot.

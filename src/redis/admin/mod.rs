@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `inspection.rs` | reads the state of locks, and scans keys |
 //! | `counters.rs` | decodes a table of fencing counters, and resets a corrupt counter |
+//! | `declaring.rs` | declares a script's optional keys if the user may |
 //! | `marks.rs` | lists and deletes the completion marks of scheduled jobs |
 //! | `registrations.rs` | reads which node lists the running clients use |
 //! | `change.rs` | reads and writes a node's state during a change of the node set |
@@ -11,6 +12,7 @@
 
 pub(crate) mod change;
 pub(crate) mod counters;
+mod declaring;
 pub(crate) mod inspection;
 pub(crate) mod marks;
 pub(crate) mod registrations;

@@ -292,7 +292,8 @@ pub(crate) async fn shorten(
     owner: Option<ClientId>,
 ) -> Result<(), Fault> {
     let prefix = &node.endpoint.prefix;
-    let keys = [format!("{prefix}{VIEWS_SUFFIX}")];
+    let mut keys = vec![format!("{prefix}{VIEWS_SUFFIX}")];
+    keys.extend(owner.map(|client| client_key(prefix, client)));
     let mut arguments = vec![longest.as_millis().to_string(), prefix.to_string()];
     arguments.extend(owner.map(|client| client.to_string()));
     node.pipeline

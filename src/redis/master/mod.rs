@@ -100,7 +100,7 @@ impl RedisNode {
 
     fn send(&self, responder: Responder) {
         let is_acquire = matches!(responder.broadcast().request.action, Action::Acquire { .. });
-        if is_acquire && self.heartbeat.only_observes() {
+        if is_acquire && self.heartbeat.only_observes() && !responder.broadcast().request.is_trial {
             let fault = Fault::disconnected("this client was built with observe(), and cannot take locks");
             return responder.answer(Err(fault));
         }

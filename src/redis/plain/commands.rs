@@ -2,7 +2,8 @@
 
 use tokio_util::bytes::BytesMut;
 
-use super::suitable::{expected_evictions, has_counter, parameters};
+use super::evictions::{INFO_STATS, needs_info};
+use super::suitable::{has_counter, parameters};
 use crate::node::Encoded;
 use crate::options::COUNTER_SUFFIX;
 use crate::redis::scripts::lock::{Item, Target, millis};
@@ -15,12 +16,11 @@ const NX_PX: &[u8] = b"$2\r\nNX\r\n$2\r\nPX\r\n";
 const OVERFLOW_SAT: &[u8] = b"$8\r\nOVERFLOW\r\n$3\r\nSAT\r\n";
 const INCRBY_CELL: &[u8] = b"$6\r\nINCRBY\r\n$3\r\nu53\r\n";
 const TIME: &[u8] = b"*1\r\n$4\r\nTIME\r\n";
-const INFO_STATS: &[u8] = b"*2\r\n$4\r\nINFO\r\n$5\r\nstats\r\n";
 
 /// Returns how many commands [`encode`] writes, which is also the number of replies.
 pub(crate) fn command_count<'a>(items: impl ExactSizeIterator<Item = Item<'a>> + Clone) -> usize {
     let has_bitfield = items.clone().any(|item| has_counter(&item));
-    let has_info = items.clone().any(|item| expected_evictions(&item).is_some());
+    let has_info = needs_info(items.clone());
     items.len() + usize::from(has_bitfield) + 2 + usize::from(has_info)
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn encode<'a>(
         to.extend_from_slice(keys);
     }
     to.extend_from_slice(TIME);
-    if items.clone().any(|item| expected_evictions(&item).is_some()) {
+    if needs_info(items.clone()) {
         to.extend_from_slice(INFO_STATS);
     }
 }

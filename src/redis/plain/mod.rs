@@ -7,8 +7,10 @@
 //! | `suitable.rs` | which acquires may go without the script |
 //! | `commands.rs` | encodes a batch |
 //! | `replies.rs` | judges the replies |
+//! | `evictions.rs` | the check for evictions, which also follows a script call |
 
 mod commands;
+pub(crate) mod evictions;
 mod replies;
 mod suitable;
 

@@ -1,7 +1,8 @@
 //! Judges the replies to a batch of plain acquires. It checks afterwards what `lock.lua` checks beforehand (A10).
 
 use super::commands;
-use super::suitable::{expected_evictions, has_counter, parameters};
+use super::evictions::{evicted_keys, expected_evictions};
+use super::suitable::{has_counter, parameters};
 use crate::node::{Fault, Reply};
 use crate::protocol::token::FencingToken;
 use crate::redis::scripts::lock::{Item, Target};
@@ -159,9 +160,6 @@ fn list(reply: Option<&Value>, length: usize) -> Result<Option<&[Value]>, Fault>
     }
 }
 
-fn evicted_keys(info: &Value) -> Option<u64> {
-    let (_, behind) = info.as_str()?.split_once("\nevicted_keys:")?;
-    behind.lines().next()?.parse().ok()
 }
 
 fn malformed() -> Fault {

@@ -39,8 +39,3 @@ pub(super) fn parameters(item: &Item<'_>) -> (Duration, Option<Fencing>) {
 pub(super) fn has_counter(item: &Item<'_>) -> bool {
     parameters(item).1.is_some()
 }
-
-/// Returns the count of evicted keys that the node must still have, if the acquire depends on that (M2).
-pub(super) fn expected_evictions(item: &Item<'_>) -> Option<u64> {
-    item.guarded().and(item.guard.evictions)
-}

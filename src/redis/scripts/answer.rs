@@ -20,7 +20,6 @@ const MISSING: i64 = -2;
 const FOREIGN: i64 = -3;
 pub(crate) const OTHER_INCARNATION: i64 = -4;
 const TOO_EARLY: i64 = -5;
-const EVICTED: i64 = -6;
 
 /// The script's answer: a reply for each request, and the node's time in microseconds if the script has read it.
 #[derive(Debug)]
@@ -61,9 +60,6 @@ pub(crate) fn read<'a>(
                 .unwrap_or_else(|| {
                     protocol_fault("the script reported a restart guard that has already ended".into())
                 })),
-            (Value::Integer(EVICTED), _) if item.guarded().is_some() => Err(Fault::Evicted {
-                remaining: item.guard.length(item.guarded().unwrap_or_default()),
-            }),
             (entry, _) => reply_of(entry, item.request),
         })
         .collect();

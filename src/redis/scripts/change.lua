@@ -1,6 +1,6 @@
 -- One node's side of a change of the node set: stores the consensus state, and copies counters and completion marks (N). Follows marks.lua.
 --
---   KEYS   the node's record; the lists of nodes in use
+--   KEYS   the node's record; the lists of nodes in use; the operation's keys
 --   ARGV   the 34 characters that the record begins with; the operation; its arguments
 --
 --   state    Takes nothing, or the state that was read and a new one. The state is the record after its first line. Returns the
@@ -8,7 +8,8 @@
 --   export   Takes a cursor and a pattern. Returns the next cursor, the counter keys' values, the marks as key, value, ms to live
 --            (-1: no expiry), the time in seconds, and the keys of tables of counters.
 --   table    Takes the key of a table of counters, and returns its value. Several tables could exceed the size limit of one reply.
---   import   Takes marks in that form, each followed by the key of its backup. A stored mark that ends no earlier stays.
+--   import   Takes the key and the backup of each mark. Its arguments are 1 if the node may evict, and each mark's value and ms to live.
+--            A stored mark that ends no earlier stays.
 --
 -- Returns -4 if the server may have lost its keys. Fails with "FORMAT" and the key if a counter, a table or a mark cannot be parsed.
 
@@ -46,14 +47,14 @@ if operation == 'export' then
 end
 
 if operation == 'table' then
-  local cells, failure = read_string(ARGV[3])
+  local cells, failure = read_string(KEYS[3])
   return failure and { err = failure } or { cells or '' }
 end
 
 local function its_end(mark) return tonumber(mark:match('^(%d+):')) end
-local may_evict = not redis.call('INFO', 'memory'):find('maxmemory_policy:noeviction', 1, true)
-for i = 3, #ARGV, 4 do
-  local key, value, life, backup = ARGV[i], ARGV[i + 1], ARGV[i + 2] + 0, ARGV[i + 3]
+local may_evict = ARGV[3] == '1'
+for i = 3, #KEYS, 2 do
+  local key, backup, value, life = KEYS[i], KEYS[i + 1], ARGV[i + 1], ARGV[i + 2] + 0
   local stored, left = read_mark(key, backup)
   if stored == nil then return { err = left } end
   local failure

@@ -1,6 +1,6 @@
 -- Reads the state of locks on a node, without changing anything. Follows marks.lua.
 --
---   KEYS   the keys of locks
+--   KEYS   the keys of locks; then the other keys that the script reads, unless the user may not declare them
 --   ARGV   the table of counters; then for each lock, the number of its cell and the backup of its mark
 --
 -- Returns eight entries for each key: 0 if there is none, 1 for a string, 2 for other data; the beginning of the string, or the group; for how
@@ -41,7 +41,8 @@ end
 local TERM = '^' .. ('[%x-]'):rep(36) .. ('%d'):rep(16) .. '$'
 
 local answer = {}
-for i, key in ipairs(KEYS) do
+for i = 1, (#ARGV - 1) / 2 do
+  local key = KEYS[i]
   local n, counter = 8 * i - 8, key .. '#fence'
   local value, left = beginning(key), redis.call('PTTL', key)
   if type(value) == 'table' then return value end

@@ -27,18 +27,21 @@
 -- incarnation's first second, the counter key's retention (ms; zero: for ever), and "place". "place" is the number of the lock's cell, and
 -- 1 if the client counts in that cell (counter.lua).
 --
--- The last entry of KEYS is the incarnation record, whose random ID changes if the server may have lost keys. After the requests, ARGV has:
---   1. The record's first 34 characters as the client knows them, and the suffix of this database's channels. If the record begins
---      otherwise, the node has another incarnation, and executes releases only.
---   2. The call's view, if any: a version and a nonce, 8 digits each, and the set's origin. If the record ends with another view
+-- After the locks, KEYS has the incarnation record, whose random ID changes if the server may have lost keys. ARGV ends at the same
+-- place, with one argument of these parts:
+--   1. The record's first 34 characters as the client knows them. If the record begins otherwise, the node has another incarnation,
+--      and executes releases only.
+--   2. The suffix of this database's channels.
+--   3. If the call has a view: a space, a version and a nonce, 8 digits each, and the set's origin. If the record ends with another view
 --      that is not an earlier version of the same set, the node executes releases only, and replies "VIEW" and that view (N2).
---      For a group or a slot, a space and the run ID follow. A record without them counts as another incarnation (G12).
---   3. On a node that may evict, the count of evicted keys that "earliest" allows for (M2).
+--   4. For a group or a slot: a view as above, zeros if there is none, then a space and the run ID. A record without that run ID counts
+--      as another incarnation (G12).
 --
 -- Announcements (announcement.rs) are published in the lock's channel, whose name is the lock's key, "#free", and the database's suffix.
 --
 -- The keys of a counter, a mark (L5) and a term (V2) are the lock's name plus COUNTER, DONE_MARK or TERM. They, a mark's backup and the
--- table of counters are in KEYS only on a cluster, behind the record (`Dialect` in lock.rs), because each argument takes time.
+-- table of counters follow the record in KEYS, because clusters and some servers refuse undeclared keys. The script does not read
+-- those entries. It does not look for evictions either, because some services refuse INFO in a script: the client does that (A10).
 --
 -- The answer has one entry for each request: the counter that was counted or raised; {end, length} of the mark, {end, ms left} of
 -- a mark with an infix, or DONE without one; NOTIFIED if a listener received the announcement; another of the numbers below; {remaining ms, token} if another token
@@ -53,14 +56,15 @@
 -- (the record's place in KEYS), `channel` and the `answer` so far. group.lua, counter.lua and marks.lua come next.
 -- Where a key holds a group, the operations act on the owner's entry.
 
-local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_INCARNATION, TOO_EARLY, EVICTED = 1, 0, -1, -2, -3, -4, -5, -6
+local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_INCARNATION, TOO_EARLY = 1, 0, -1, -2, -3, -4, -5
 local DONE_MARK, TERM = '#done', '#term'
 
 -- Returns the error for all requests but releases if the client expects another incarnation or an outdated node set, else false (M1, N2).
 local function refusal_of_call()
   local record = try('GET', KEYS[last])
   if type(record) ~= 'string' or record:sub(1, 34) ~= ARGV[last]:sub(1, 34) then return OTHER_INCARNATION end
-  local sent, run_id = (ARGV[last + 1] or '0'):match('^(%d*)(.*)$')
+  local sent, run_id = stamp:match(' (%d+)(.*)$', 35)
+  if not sent then sent, run_id = '0', '' end
   if not record:find(run_id, 35, true) then return OTHER_INCARNATION end
   -- If the record stores a version of the node set, it ends with "@" and that version's 16-digit ID.
   if record:byte(-17) ~= 64 then return false end
@@ -118,16 +122,10 @@ local function join(operation, key, token, text, ...)
   return write_group(key, group) or other_limit and { counted, other_limit } or counted
 end
 
-local has_evicted
-
 -- Each operation gets its letter, the key, the owner token, the text and the numbers. It returns the request's answer.
 local function acquire(operation, key, token, ttl, least, _, earliest, ...)
-  if has_evicted == nil and ARGV[last + 2] then
-    has_evicted = redis.call('INFO', 'stats'):match('\nevicted_keys:(%d+)') ~= ARGV[last + 2]
-  end
   -- The restart guard: this server may have lost a lock that is still held, so it grants none yet (R2).
   if now < earliest then return TOO_EARLY end
-  if has_evicted and earliest > 0 then return EVICTED end
   if operation:find('%u') then return join(operation, key, token, ttl, least, ...) end
   local set = try('SET', key, token, 'NX', 'PX', ttl)
   if failed(set) then return set.err end

@@ -22,11 +22,11 @@ use crate::schedule::period::DoneMark;
 /// The largest integer that Lua represents exactly. As microseconds since 1970, it is in the year 2255.
 const MAX_EXACT: i64 = (1 << 53) - 1;
 
-/// The variant of the lock script for a kind of server. Each has its own text, so that cluster support costs a standalone server nothing.
+/// The variant of the lock script for a kind of server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dialect {
     Standalone,
-    /// A cluster requires a script to declare every key that it touches (G5). Before Redis 7, it has no sharded pub/sub.
+    /// Before Redis 7, a cluster has no sharded pub/sub.
     Cluster {
         has_sharded_channels: bool,
     },
@@ -34,19 +34,12 @@ pub(crate) enum Dialect {
 
 impl Dialect {
     pub(crate) fn script(self) -> &'static Script {
-        /// Returns the script for calls that declare further keys. The key with the ID of the server's data is then not the
-        /// last of `KEYS`, so the script finds it by its unique suffix.
-        fn declaring() -> String {
-            let find_record = "local last = 1 while sub(KEYS[last], -5) ~= '#node' do last = last + 1 end";
-            LOCK.replace("local last = #KEYS", find_record)
-        }
-        static STANDALONE: Script = Script::new(|| LOCK.into());
-        static DECLARING: Script = Script::new(declaring);
-        static SHARDED: Script = Script::new(|| declaring().replace("'PUBLISH'", "'SPUBLISH'"));
-        match self {
-            Dialect::Standalone => &STANDALONE,
-            _ if self.has_sharded_channels() => &SHARDED,
-            Dialect::Cluster { .. } => &DECLARING,
+        static USUAL: Script = Script::new(|| LOCK.into());
+        static SHARDED: Script = Script::new(|| LOCK.replace("'PUBLISH'", "'SPUBLISH'"));
+        if self.has_sharded_channels() {
+            &SHARDED
+        } else {
+            &USUAL
         }
     }
 
@@ -132,32 +125,44 @@ impl Item<'_> {
         )
     }
 
-    /// Returns the other key that the script may touch for this request: the fencing counter, the record of a job's run, or
-    /// the leader's term. Otherwise the lock's key.
-    fn second_key(&self) -> String {
+    /// Returns the key of the completion mark that a request for a mark reads or stores.
+    fn mark_key(&self) -> String {
         let Request { key, mark_key, .. } = self.request;
+        let infix = mark_key.as_ref().map_or("", |mark| &mark.infix);
+        format!("{key}{infix}{DONE_SUFFIX}")
+    }
+
+    /// Returns how many keys [`declare_keys`](Self::declare_keys) appends.
+    fn declared_keys(&self) -> usize {
         match self.request.action {
-            _ if self.uses_counter() => format!("{key}{COUNTER_SUFFIX}"),
-            Action::Mark { .. } => format!(
-                "{key}{}{DONE_SUFFIX}",
-                mark_key.as_ref().map_or("", |mark| &mark.infix)
-            ),
-            Action::Proclaim { .. } => format!("{key}{TERM_SUFFIX}"),
-            _ => key.to_string(),
+            Action::Mark { .. } => 2,
+            Action::Proclaim { .. } => 1,
+            _ => usize::from(self.uses_counter()),
         }
     }
 
-    fn uses_counter(&self) -> bool {
+    /// Appends the lock's other keys that the script may touch for this request: a mark and its backup, a term, or a counter.
+    fn declare_keys(&self, target: &Target, to: &mut BytesMut) {
+        let key = self.request.key.as_bytes();
+        match self.request.action {
+            Action::Mark { .. } => {
+                let mark_key = self.mark_key();
+                resp::word(mark_key.as_bytes(), to);
+                resp::word(backup_key(&target.prefix, &mark_key).as_bytes(), to);
+            }
+            Action::Proclaim { .. } => resp::joined_word(key, TERM_SUFFIX.as_bytes(), to),
+            _ if self.uses_counter() => resp::joined_word(key, COUNTER_SUFFIX.as_bytes(), to),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn uses_counter(&self) -> bool {
         matches!(
             self.request.action,
             Action::Acquire { fencing: Some(_), .. }
                 | Action::Heal { fencing: Some(_), .. }
                 | Action::Raise { .. }
         )
-    }
-
-    fn is_for_mark(&self) -> bool {
-        matches!(self.request.action, Action::Mark { .. })
     }
 
     /// Applies when a lease that was handed to another process (detached) is extended on a server that may have been a
@@ -194,7 +199,7 @@ impl Item<'_> {
     }
 }
 
-/// Appends an `EVALSHA`, or an `EVAL` if there is no digest. Each request adds one key and one packed argument.
+/// Appends an `EVALSHA`, or an `EVAL` if there is no digest. Each request adds its keys and one packed argument.
 pub(crate) fn encode<'a>(
     digest: Option<&str>,
     target: &Target,
@@ -202,32 +207,21 @@ pub(crate) fn encode<'a>(
     to: &mut BytesMut,
 ) {
     let keys = items.len() + 1;
-    // Only a cluster needs the other keys that the script touches to be declared.
-    let declaring = items.clone().filter(|_| target.dialect != Dialect::Standalone);
     // The server refuses a whole call that declares a forbidden key.
     let declares_table =
-        target.table != TableAccess::Forbidden && declaring.clone().any(|item| item.uses_counter());
-    let declared = declaring.clone().count()
-        + declaring.clone().filter(Item::is_for_mark).count()
-        + usize::from(declares_table);
+        target.table != TableAccess::Forbidden && items.clone().any(|item| item.uses_counter());
+    let declared =
+        items.clone().map(|item| item.declared_keys()).sum::<usize>() + usize::from(declares_table);
     // A call names one version of the node set. Use the oldest, so that an outdated request cannot pass as a current one (N2).
     let voting = items.clone().filter(|item| !item.request.is_deletion());
     let view = voting
         .map(|item| (item.request.view, item.request.origin))
         .min()
         .filter(|(view, _)| view.version() > 0);
-    // The first request has the oldest count of evicted keys, so checking against it is safe for all requests.
-    let evictions = items
-        .clone()
-        .find_map(|item| item.guarded().and(item.guard.evictions));
     let run_id = target
         .checked_run_id()
         .filter(|_| items.clone().any(|item| !item.request.is_deletion()));
-    let has_view = view.is_some() || run_id.is_some() || evictions.is_some();
-    resp::head(
-        3 + 2 * keys + declared + usize::from(has_view) + usize::from(evictions.is_some()),
-        to,
-    );
+    resp::head(3 + 2 * keys + declared, to);
     match digest {
         Some(digest) => {
             resp::word(b"EVALSHA", to);
@@ -246,12 +240,8 @@ pub(crate) fn encode<'a>(
     if declares_table {
         resp::word(target.table_key.as_bytes(), to);
     }
-    for item in declaring {
-        let second_key = item.second_key();
-        resp::word(second_key.as_bytes(), to);
-        if item.is_for_mark() {
-            resp::word(backup_key(&target.prefix, &second_key).as_bytes(), to);
-        }
+    for item in items.clone() {
+        item.declare_keys(target, to);
     }
     for item in items {
         if matches!(item.request.action, Action::Release { keep_until: None, .. }) {
@@ -261,17 +251,20 @@ pub(crate) fn encode<'a>(
             resp::word_with(|to| pack(&item, target, to), to);
         }
     }
-    resp::word(target.stamp.as_bytes(), to);
-    if has_view {
-        let (view, origin) = view.unwrap_or_default();
-        let space = if run_id.is_some() { " " } else { "" };
-        resp::word_with(
-            |to| _ = write!(to, "{:016}{origin}{space}{}", view.0, run_id.unwrap_or_default()),
-            to,
-        );
+    if view.is_none() && run_id.is_none() {
+        resp::word(target.stamp.as_bytes(), to);
+        return;
     }
-    if let Some(evictions) = evictions {
-        resp::number_word(evictions, to);
+    let (view, origin) = view.unwrap_or_default();
+    resp::word_with(
+        |to| {
+            _ = write!(to, "{} {:016}{origin}", target.stamp, view.0);
+            if let Some(run_id) = run_id {
+                _ = write!(to, " {run_id}");
+            }
+        },
+        to,
+    );
     }
 }
 
@@ -347,7 +340,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
                 )
             });
             numbers([mark.end_ms, mark.length_ms, life as u64, last], to);
-            let backup = backup_number(&item.second_key());
+            let backup = backup_number(&item.mark_key());
             numbers([backup.into(), item.guard.may_evict.into()], to);
         }
         Action::Proclaim { term, ttl } => {

@@ -5,9 +5,9 @@
 -- would be allocated on every call. The byte value 114 is the operation "r".
 
 local try, fields, byte, sub, type = redis.pcall, struct.unpack, string.byte, string.sub, type
-local last = #KEYS
+local last = #ARGV
 local stamp, open, answer = ARGV[last], last - 1, { nil }
-local channel = #stamp == 34 and '#free' or '#free' .. sub(stamp, 35)
+local channel = #stamp == 34 and '#free' or '#free' .. stamp:match('^%S*', 35)
 
 if open == 1 and byte(ARGV[1]) == 114 then
   local key, _, token, announcement = KEYS[1], fields('<Bc36s', ARGV[1])

@@ -1,6 +1,6 @@
 -- Shortens the expiry of the registrations with which clients declare their node lists (M4).
 --
---   KEYS   the lists in use (views.lua)
+--   KEYS   the lists in use (views.lua); to shorten only one client's own lines, its description
 --   ARGV   for how many ms more they last at most; the key prefix; to shorten only one client's own lines, its number
 
 local time = redis.call('TIME')

@@ -12,6 +12,7 @@ pub(crate) const CELL_TYPE: &str = "u53";
 pub(crate) enum TableAccess {
     Count,
     Read,
+    /// A script may not declare the table, which takes the rights to both read and write that key.
     Forbidden,
 }
 

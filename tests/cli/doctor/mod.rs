@@ -4,6 +4,7 @@ mod deployments;
 mod disks;
 mod rights;
 mod servers;
+mod services;
 mod sets;
 mod settings;
 

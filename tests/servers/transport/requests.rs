@@ -128,9 +128,11 @@ async fn logged(node: &TestNode, operations: &[u8]) -> usize {
     let log = node.command(&["SLOWLOG", "GET", "-1"]).await.unwrap();
     let is_wanted = |entry: &&Value| {
         let command = entry.as_array().unwrap()[3].as_array().unwrap();
-        command[0].as_str() == Some("EVALSHA")
-            && command[2].as_str() == Some("2")
-            && matches!(command.get(5), Some(Value::Bulk(Some(item))) if operations.contains(&item[0]))
+        if command[0].as_str() != Some("EVALSHA") {
+            return false;
+        }
+        let keys: usize = command[2].as_str().unwrap().parse().unwrap();
+        matches!(command.get(3 + keys..), Some([Value::Bulk(Some(item)), _]) if operations.contains(&item[0]))
     };
     log.as_array().unwrap().iter().filter(is_wanted).count()
 }

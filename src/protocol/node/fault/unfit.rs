@@ -105,6 +105,15 @@ pub enum Unfit {
         /// The missing part.
         detail: Arc<str>,
     },
+    /// The server is another product that speaks the Redis protocol, and that quorlock does not support.
+    #[error("it is {product} {version}, which is not supported; Redis 6.2 or later, or Valkey, is needed")]
+    #[non_exhaustive]
+    Unsupported {
+        /// The product's name.
+        product: &'static str,
+        /// The product's own version.
+        version: Arc<str>,
+    },
 }
 
 impl Unfit {

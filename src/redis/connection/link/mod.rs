@@ -306,7 +306,7 @@ async fn check_permissions(
         resp::command(&[publish, &channel, ""]),
         empty_call(target, Some(script.digest())),
         // `EVAL` is required: the other scripts use it, and so does the lock script after a `SCRIPT FLUSH`.
-        resp::eval("return 0", &[], &[]),
+        empty_script(&target.record_key),
         resp::command(&["BITFIELD", &target.table_key, "GET", CELL_TYPE, "11"]),
         // Plain commands could take a lock that this user cannot renew. The script refuses that lock, and names the missing right.
         resp::command(&["PTTL", &target.table_key]),
@@ -320,8 +320,7 @@ async fn check_permissions(
     // `BITFIELD` counts as a write even if it only reads, so a server that is out of memory for the moment refuses it, too.
     let is_refused = |reply| matches!(reply, Err(Fault::NoPermission { .. } | Fault::Server { .. }));
     let table = if replies.any(is_refused) {
-        let read = resp::command(&["GET", &target.table_key]);
-        match connection.ask_all(vec![read]).await?[..] {
+        match connection.ask_all(vec![empty_script(&target.table_key)]).await?[..] {
             [Err(Fault::NoPermission { .. })] => TableAccess::Forbidden,
             _ => TableAccess::Read,
         }
@@ -341,6 +340,11 @@ async fn check_permissions(
         table,
         cannot_publish: (!may_publish).then(|| settings::cannot_publish(publish, &endpoint.common_prefix)),
     })
+}
+
+/// Encodes a script that only declares a key. Some services refuse a script without any.
+fn empty_script(key: &str) -> BytesMut {
+    resp::command(&["EVAL", "return 0", "1", key])
 }
 
 fn empty_call(target: &Target, digest: Option<&str>) -> BytesMut {

@@ -22,6 +22,8 @@ pub(super) struct PendingRequest {
     /// For a renewal: why this node's confirmation will not count. Boxed, because requests are moved often.
     pub(super) rejection: Option<Box<Fault>>,
     pub(super) route: Route,
+    /// Whether the call must not declare the table of counters, because the user may have lost the right to it since the probe.
+    pub(super) omits_table: bool,
 }
 
 /// How a request may be sent.
@@ -92,7 +94,8 @@ pub(super) struct InFlight {
 }
 
 pub(super) enum Sent {
-    /// One execution of the lock script. `has_text` marks a retry with `EVAL`, after the server has answered `NOSCRIPT`.
+    /// One execution of the lock script, followed by `INFO stats` if a request depends on evictions. `has_text`
+    /// marks a retry with `EVAL`, after the server has answered `NOSCRIPT`.
     Script {
         requests: Vec<PendingRequest>,
         has_text: bool,

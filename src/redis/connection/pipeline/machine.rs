@@ -64,10 +64,14 @@ impl Pipeline {
             };
             self.generation.fetch_add(1, SeqCst);
             for in_flight in std::mem::take(&mut state.in_flight) {
-                if let Sent::Plain(acquires) = &in_flight.kind {
-                    for acquire in acquires {
-                        state.unchecked.insert_lost(acquire.request(), abandoned.clone());
+                match &in_flight.kind {
+                    Sent::Plain(acquires) => {
+                        for acquire in acquires {
+                            state.unchecked.insert_lost(acquire.request(), abandoned.clone());
+                        }
                     }
+                    Sent::Script { requests, .. } => state.unchecked.insert_lost_call(requests),
+                    Sent::Command(_) => {}
                 }
                 failed.in_flight.push((in_flight, in_flight_fault.clone()));
             }

@@ -12,7 +12,7 @@
 //! | `scripted_cells.rs` | the locks that go straight to the script |
 //! | `serve.rs` | the driver's loop: reads replies, sends the queue, and notices silence |
 //! | `replies.rs` | hands each reply to its caller, or repeats the request |
-//! | `unchecked.rs` | keys that plain commands have set without a vote that counts |
+//! | `unchecked.rs` | keys that were set without a vote that counts |
 //! | `machine.rs` | passes events to the node's state machine, and answers questions about the node |
 //! | `state.rs` | the data behind the mutex |
 //! | `call.rs` | a request, and a call in flight |
@@ -118,6 +118,7 @@ impl Pipeline {
             guard,
             rejection: rejection.map(Box::new),
             route,
+            omits_table: false,
             responder,
         };
         // A release that hands the lock to a local waiter is queued, so that it shares a batch with that waiter's acquire.

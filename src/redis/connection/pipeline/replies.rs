@@ -7,12 +7,14 @@ use tokio::time::Instant;
 
 use super::Pipeline;
 use super::call::{PendingRequest, Route, Sent, connection_ended, fail_all, items};
-use crate::node::{Answer, Broadcast, Fault, Unfit};
+use crate::node::{Answer, Broadcast, Fault, Reply, Unfit};
 use crate::protocol::node::event::Event;
 use crate::redis::connection::link::Link;
+use crate::redis::plain::evictions::{evicted_keys, expected_evictions};
 use crate::redis::plain::{self, Outcome};
 use crate::redis::scripts::answer;
 use crate::redis::scripts::lock::Dialect;
+use crate::redis::scripts::table::TableAccess;
 use crate::redis::wire::resp::Value;
 
 impl Pipeline {
@@ -44,8 +46,10 @@ impl Pipeline {
         match oldest.kind {
             Sent::Script { requests, has_text } => {
                 self.meter.answered(now - oldest.sent);
+                let evictions = replies.get(1).and_then(evicted_keys);
+                replies.truncate(1);
                 let reply = replies.pop().unwrap_or(Value::Nil);
-                self.finish_script(link, requests, has_text, reply, oldest.sent_uptime)
+                self.finish_script(link, requests, has_text, reply, evictions, oldest.sent_uptime)
             }
             Sent::Plain(requests) => {
                 self.meter.answered(now - oldest.sent);
@@ -122,16 +126,23 @@ impl Pipeline {
     }
 
     /// Answers the requests of a script call, or resends them. Fails on a malformed reply, since all later replies may then be mismatched.
+    ///
+    /// `evictions` is the node's count of evicted keys after the call, if it was asked for and could be read.
     fn finish_script(
         &self,
         link: &Arc<Link>,
-        requests: Vec<PendingRequest>,
+        mut requests: Vec<PendingRequest>,
         has_text: bool,
         reply: Value,
+        evictions: Option<u64>,
         sent: i64,
     ) -> Result<(), Fault> {
-        match self.decode(link, &requests, reply, sent) {
-            Ok(answers) => self.answer_all(requests, answers),
+        let decoded = self.decode(link, &requests, reply, sent);
+        if decoded.as_ref().is_err_and(Fault::may_have_executed) {
+            self.state().unchecked.insert_lost_call(&requests);
+        }
+        match decoded {
+            Ok(answers) => self.answer_all(link, requests, answers, evictions),
             // The server does not know the script's digest, so it has executed nothing (A8).
             Err(Fault::NoScript) if !has_text => self.resend(link, requests, true),
             // One forbidden key fails the whole call. Resend the requests one by one, which is safe because they are idempotent (A7).
@@ -140,24 +151,60 @@ impl Pipeline {
                     self.resend(link, vec![request], has_text);
                 }
             }
+            // The forbidden key may be the table, which a lock can do without (F7).
+            Err(Fault::NoPermission { .. })
+                if requests.iter().any(|pending| declares_table(pending, link)) =>
+            {
+                for pending in &mut requests {
+                    pending.omits_table = true;
+                }
+                self.resend(link, requests, has_text);
+            }
             Err(fault @ Fault::Protocol { .. }) => {
                 fail_all(requests, &fault);
                 return Err(fault);
             }
             Err(fault) => {
                 let answers = vec![Err(fault); requests.len()];
-                self.answer_all(requests, answers);
+                self.answer_all(link, requests, answers, evictions);
             }
         }
         Ok(())
     }
 
-    fn answer_all(&self, requests: Vec<PendingRequest>, mut answers: Vec<Answer>) {
+    /// Checks the script's answers against evictions and unchecked keys, deletes the keys whose votes are void, and answers the callers.
+    fn answer_all(
+        &self,
+        link: &Arc<Link>,
+        requests: Vec<PendingRequest>,
+        mut answers: Vec<Answer>,
+        evictions: Option<u64>,
+    ) {
+        let mut deletions = Vec::new();
         let mut state = self.state();
-        if !state.unchecked.is_empty() {
-            for (pending, answer) in requests.iter().zip(&mut answers) {
-                state.unchecked.review(pending, answer);
+        for (pending, answer) in requests.iter().zip(&mut answers) {
+            let item = pending.item();
+            let is_doubtful = matches!(answer, Ok(Reply::Granted { .. } | Reply::Joined { .. }))
+                && expected_evictions(&item).is_some_and(|expected| evictions != Some(expected));
+            // If a deletion is under way already, the review rejects the grant.
+            if !is_doubtful || state.unchecked.is_deleting(item.request) {
+                if !state.unchecked.is_empty() {
+                    state.unchecked.review(pending, answer);
+                }
+            } else if evictions.is_some() {
+                state.unchecked.insert_void(item.request);
+                deletions.push(undo(pending, Instant::now()));
+                let remaining = item.guard.length(item.guarded().unwrap_or_default());
+                *answer = Err(Fault::Evicted { remaining });
+            } else {
+                // The key stays: a repair may have found a key that still counts, and no restart guard would cover its deletion.
+                state.unchecked.insert_lost(item.request, None);
+                let message = "INFO stats has failed, so evictions cannot be ruled out".into();
+                *answer = Err(Fault::Server { message });
             }
+        }
+        if !deletions.is_empty() && state.is_current(link) {
+            self.send(&mut state, std::mem::take(&mut deletions), false);
         }
         drop(state);
         for (pending, answer) in requests.into_iter().zip(answers) {
@@ -225,7 +272,11 @@ impl Pipeline {
     }
 }
 
-/// Returns the deletion of the key that a plain acquire has set.
+fn declares_table(pending: &PendingRequest, link: &Link) -> bool {
+    pending.item().uses_counter() && !pending.omits_table && link.target().table != TableAccess::Forbidden
+}
+
+/// Returns the deletion of the key that a void acquire or repair has set.
 fn undo(acquire: &PendingRequest, now: Instant) -> PendingRequest {
     let deletion = Broadcast::new(acquire.request().silent_deletion(None), now, acquire.timeout(), 1);
     let (responder, _) = deletion.channel(0);
@@ -235,5 +286,6 @@ fn undo(acquire: &PendingRequest, now: Instant) -> PendingRequest {
         guard: None,
         rejection: None,
         route: Route::Undo,
+        omits_table: false,
     }
 }

@@ -1,12 +1,15 @@
 //! Writes a batch of requests: one script call, followed by the acquires that can do without the script (T2, A10).
 
+use std::borrow::Cow;
+
 use tokio::time::Instant;
 
 use super::Pipeline;
 use super::call::{InFlight, PendingRequest, Route, Sent, items};
 use super::state::{MIN_PRUNE_LENGTH, State};
-use crate::redis::plain;
-use crate::redis::scripts::lock;
+use crate::redis::plain::{self, evictions};
+use crate::redis::scripts::lock::{self, Target};
+use crate::redis::scripts::table::TableAccess;
 
 /// The maximum number of requests in one batch. It keeps a script call well below a millisecond of the server's time.
 const MAX_BATCH_SIZE: usize = 128;
@@ -47,12 +50,23 @@ impl Pipeline {
         let mut script_call = None;
         if !scripted.is_empty() {
             let digest = if has_script_text { None } else { link.digest() };
-            lock::encode(digest, link.target(), items(&scripted), writer.next_commands(1));
+            let has_info = evictions::needs_info(items(&scripted));
+            let commands = 1 + usize::from(has_info);
+            let to = writer.next_commands(commands);
+            lock::encode(
+                digest,
+                &target_for(&scripted, link.target()),
+                items(&scripted),
+                to,
+            );
+            if has_info {
+                to.extend_from_slice(evictions::INFO_STATS);
+            }
             let call = Sent::Script {
                 requests: scripted,
                 has_text: has_script_text,
             };
-            script_call = Some(InFlight::new(call, 1, plain.is_empty(), sent));
+            script_call = Some(InFlight::new(call, commands, plain.is_empty(), sent));
         }
         let mut plain_call = None;
         if !plain.is_empty() {
@@ -107,4 +121,15 @@ impl Pipeline {
             .collect();
         (requests, plain)
     }
+}
+
+/// Returns the target for a script call: without the table of counters if one of the requests must omit it.
+fn target_for<'a>(requests: &[PendingRequest], target: &'a Target) -> Cow<'a, Target> {
+    if !requests.iter().any(|pending| pending.omits_table) {
+        return Cow::Borrowed(target);
+    }
+    Cow::Owned(Target {
+        table: TableAccess::Forbidden,
+        ..target.clone()
+    })
 }

@@ -1,7 +1,8 @@
-//! The keys that a plain `SET` has set, or may still set, without a vote that counts (A11, A12).
+//! The keys that a request has set, or may still set, without a vote that counts (A11, A12).
 //!
-//! The script refuses such a key beforehand. A plain command cannot, so the pipeline remembers the key. It keeps the key from
-//! confirming renewals, and makes sure that the key's deletion follows the `SET` even over a connection that was abandoned.
+//! A plain `SET` is checked only afterwards, and so is the script's grant or repair on a node that may evict. If that check fails or
+//! its replies are lost, the pipeline remembers the key. It keeps the key from confirming renewals, and makes sure that the key's
+//! deletion follows a `SET` even over a connection that was abandoned.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -14,6 +15,7 @@ use super::call::{PendingRequest, Route, connection_lost};
 use crate::node::{Action, Answer, Fault, OwnerToken, Reply, Request};
 use crate::protocol::set::restart_guard::Guard;
 use crate::redis::connection::link::Link;
+use crate::redis::plain::evictions::expected_evictions;
 use crate::redis::scripts::lock::{self, Item};
 use crate::redis::wire::socket::Writer;
 use crate::sys::mutex::lock;
@@ -29,6 +31,8 @@ struct UncheckedKey {
     status: Status,
     /// The connection on which the `SET` may still be waiting.
     socket: Option<AbandonedSocket>,
+    /// Whether a request without a reply may still set the key, even after a deletion.
+    may_return: bool,
     /// By this time, a lease that has sent no further renewal has ended.
     forget_at: Instant,
 }
@@ -52,25 +56,54 @@ impl UncheckedKeys {
         !self.is_empty() && self.0.contains_key(&id(request))
     }
 
-    /// Remembers a plain acquire whose replies are lost. `socket` is its connection, if that may still deliver the `SET`.
-    pub(super) fn insert_lost(&mut self, acquire: &Request, socket: Option<AbandonedSocket>) {
-        self.insert(acquire, Status::Unknown, socket);
-    }
-
-    /// Remembers a plain acquire that has failed its checks, and whose key the pipeline is about to delete.
-    pub(super) fn insert_void(&mut self, acquire: &Request) {
-        self.insert(acquire, Status::Deleting, None);
-    }
-
-    fn insert(&mut self, acquire: &Request, status: Status, socket: Option<AbandonedSocket>) {
-        if let Action::Acquire { ttl, .. } = acquire.action {
-            let key = UncheckedKey {
-                status,
-                socket,
-                forget_at: end_of_lease(ttl),
-            };
-            self.0.insert(id(acquire), key);
+    /// Remembers an acquire or a repair whose replies are lost. `socket` is its connection, if that may still deliver a plain `SET`.
+    pub(super) fn insert_lost(&mut self, request: &Request, socket: Option<AbandonedSocket>) {
+        let Some(key) = self.entry(request) else {
+            return;
+        };
+        key.may_return = true;
+        key.socket = socket.or(key.socket.take());
+        if key.status == Status::Checked {
+            key.status = Status::Unknown;
         }
+    }
+
+    /// Remembers the requests of a script call without a usable reply, as far as they needed the check for evictions.
+    pub(super) fn insert_lost_call(&mut self, requests: &[PendingRequest]) {
+        for pending in requests {
+            if expected_evictions(&pending.item()).is_some() {
+                self.insert_lost(pending.request(), None);
+            }
+        }
+    }
+
+    /// Remembers an acquire or a repair that has failed its checks, and whose key the pipeline is about to delete.
+    pub(super) fn insert_void(&mut self, request: &Request) {
+        if let Some(key) = self.entry(request) {
+            key.status = Status::Deleting;
+        }
+    }
+
+    pub(super) fn is_deleting(&self, request: &Request) -> bool {
+        self.0
+            .get(&id(request))
+            .is_some_and(|key| key.status == Status::Deleting)
+    }
+
+    /// Returns the entry of a request that sets a key, and creates it if necessary.
+    fn entry(&mut self, request: &Request) -> Option<&mut UncheckedKey> {
+        let (Action::Acquire { ttl, .. } | Action::Heal { ttl, .. }) = request.action else {
+            return None;
+        };
+        let forget_at = end_of_lease(ttl);
+        let key = self.0.entry(id(request)).or_insert(UncheckedKey {
+            status: Status::Unknown,
+            socket: None,
+            may_return: false,
+            forget_at,
+        });
+        key.forget_at = key.forget_at.max(forget_at);
+        Some(key)
     }
 
     /// Notes a new request, whether or not the node is connected. A release is also written behind a `SET` that may still be waiting.
@@ -115,9 +148,9 @@ impl UncheckedKeys {
         };
         if pending.route == Route::Undo {
             match answer {
-                Ok(_) => drop(self.0.remove(&id(request))),
+                Ok(_) if !key.may_return => drop(self.0.remove(&id(request))),
                 // The server has answered, so this deletion will not be executed later.
-                Err(_) => key.status = Status::Unknown,
+                _ => key.status = Status::Unknown,
             }
             return;
         }
@@ -128,8 +161,10 @@ impl UncheckedKeys {
             (Status::Checked, _) => {}
             // The lease then repairs the key, which the script checks like a grant (E4).
             (_, Ok(Reply::Extended)) => *answer = Ok(Reply::Missing),
-            (Status::Unknown, Ok(Reply::Granted { .. })) => key.status = Status::Checked,
-            (Status::Deleting, Ok(Reply::Granted { .. })) => {
+            (Status::Unknown, Ok(Reply::Granted { .. } | Reply::Joined { .. })) => {
+                key.status = Status::Checked
+            }
+            (Status::Deleting, Ok(Reply::Granted { .. } | Reply::Joined { .. })) => {
                 *answer = Err(connection_lost("an earlier deletion of the key may still arrive"));
             }
             // The plain `SET` has left a key, so the caller must learn of a fault after which it cleans up (A6).

@@ -29,7 +29,9 @@ impl Info {
 
     /// Returns the server's own version. Valkey's `redis_version` is always 7.2.4, the Redis that it is compatible with.
     pub(crate) fn version(&self) -> Option<&str> {
-        self.text("valkey_version").or_else(|| self.text("redis_version"))
+        ["valkey_version", "kvrocks_version", "redis_version"]
+            .into_iter()
+            .find_map(|name| self.text(name))
     }
 
     /// Returns "standalone", "cluster" or "sentinel". Valkey 8 and later have another name for the field.

@@ -30,6 +30,13 @@ const MIN_VERSION: (u32, u32) = (6, 2);
 /// Identifies the server process from its `INFO`. Fails if the server cannot be a node, for example because it is a
 /// replica. `epoch` is the configuration epoch under which the sentinels named this master, if any.
 pub(crate) fn process(info: &Info, epoch: Option<u64>, is_slot: bool) -> Result<Process, Unfit> {
+    // Kvrocks reports `redis_version:4.0.0`, but no upgrade would help.
+    if let Some(version) = info.text("kvrocks_version") {
+        return Err(Unfit::Unsupported {
+            product: "Kvrocks",
+            version: version.into(),
+        });
+    }
     if info.mode() == Some("sentinel") {
         return Err(Unfit::Sentinel);
     }
@@ -255,6 +262,21 @@ mod tests {
             process(&Info::default(), None, false).unwrap_err(),
             Unfit::Unreadable { .. }
         ));
+    }
+
+    #[test]
+    fn rejects_kvrocks_by_name() {
+        let kvrocks = info(&[
+            ("redis_version", "4.0.0"),
+            ("kvrocks_version", "2.11.1"),
+            ("run_id", ""),
+        ]);
+        let message = process(&kvrocks, None, false).unwrap_err().to_string();
+        assert!(
+            message.starts_with("it is Kvrocks 2.11.1, which is not supported"),
+            "{message}"
+        );
+        assert_eq!(kvrocks.version(), Some("2.11.1"));
     }
 
     #[test]

@@ -1,0 +1,79 @@
+//! What managed services and compatible servers refuse, and the doctor's own lock.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
+use quorlock::testbed::Testbed;
+
+use super::{examine, set, tell};
+use crate::support::{finish, text, with};
+
+async fn succeeds(urls: &[String], arguments: &[&str]) {
+    let output = finish(with(urls, arguments)).await;
+    assert!(output.status.success(), "{arguments:?}: {}", text(&output.stderr));
+}
+
+/// Splits a line of `MONITOR` into the command's words.
+fn words(line: &str) -> Vec<String> {
+    let line = line.replace(r"\\", "").replace("\\\"", "");
+    line.split('"').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn scripts_declare_their_keys_and_call_no_info() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+    set(node, &[("maxmemory-policy", "volatile-lru")]).await;
+    let mut monitor = BufReader::new(TcpStream::connect(node.addr()).unwrap());
+    monitor.get_mut().write_all(b"MONITOR\r\n").unwrap();
+    monitor.read_line(&mut String::new()).unwrap();
+
+    // The doctor's lock is no sign of use.
+    succeeds(&urls, &["doctor"]).await;
+    succeeds(&urls, &["init", "--yes"]).await;
+    succeeds(&urls, &["run", "job", "--", "true"]).await;
+    succeeds(&urls, &["run", "--shared", "job", "--", "true"]).await;
+    succeeds(&urls, &["run", "--once-for=monday", "job", "--", "true"]).await;
+    succeeds(&urls, &["locks"]).await;
+    tell(node, &["ECHO", "the end"]).await;
+
+    let (mut declared, mut checked) = (Vec::new(), 0);
+    for line in monitor
+        .lines()
+        .map(Result::unwrap)
+        .take_while(|line| !line.contains("the end"))
+    {
+        let words = words(&line);
+        if line.contains(" lua] ") {
+            assert_ne!(words[0], "INFO");
+            if !["TIME", "PUBLISH"].contains(&&*words[0]) {
+                assert!(declared.contains(&words[1]), "{line}: {declared:?}");
+                checked += 1;
+            }
+        } else if words[0].starts_with("EVAL") {
+            declared = words[3..][..words[2].parse().unwrap()].to_vec();
+            assert!(!declared.is_empty(), "{line}");
+        }
+    }
+    assert!(checked > 0);
+}
+
+/// The user may run every command, but may not touch counter keys. Only a real lock shows that.
+#[tokio::test]
+async fn failing_lock_is_an_error() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let node = &testbed.nodes()[0];
+    let keys = ["~*#node", "~*#views", "~*#client", "~*#probe"];
+    let user = ["ACL", "SETUSER", "app", "on", ">pw", "&*", "+@all"];
+    tell(node, &[&user[..], &keys].concat()).await;
+    let (code, found, told) = examine(&[format!("redis://app:pw@{}", node.addr())], &[]).await;
+    assert!(code == Some(1) && found.contains("0 lock_failed"), "{told:#}");
+    assert_eq!(
+        common::tell(node, &["KEYS", "*#probe*"])
+            .await
+            .as_array()
+            .unwrap()
+            .len(),
+        0
+    );
+}
