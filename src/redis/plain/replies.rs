@@ -127,7 +127,7 @@ fn grant(
     // If the key was deleted before the cell moved, another attempt may have certified the same token (F1).
     let is_still_ours = owner == commands::owner(item, target);
     let is_current_view = node.view.is_none_or(|view| view == item.request.view.0);
-    let has_evicted = expected_evictions(item).is_some_and(|expected| node.evictions != Some(expected));
+    let has_evicted = may_have_evicted(item, node.evictions);
     let is_in_time = (item.earliest(target)..=item.latest).contains(&node.time);
     if !is_still_ours || !is_current_view || has_evicted || !is_in_time {
         return None;
@@ -149,6 +149,12 @@ fn grant(
     Some(Reply::Granted {
         counter: Some(FencingToken::try_from(counter).ok()?),
     })
+}
+
+/// Returns whether the node may have evicted a key that matters to this request. `evictions` is its count after the request, if known.
+/// This also judges the script's grants and repairs.
+pub(crate) fn may_have_evicted(item: &Item<'_>, evictions: Option<u64>) -> bool {
+    expected_evictions(item).is_some_and(|expected| evictions != Some(expected))
 }
 
 /// Returns the entries of a reply that must be a list of this length. `None` if the command has failed.

@@ -1,6 +1,7 @@
 //! The table of counters, and the acquire without a script (A10 to A12, F1 to F7).
 
 mod faults;
+mod scripted;
 mod tokens;
 mod uncontended;
 

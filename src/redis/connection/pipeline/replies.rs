@@ -10,7 +10,7 @@ use super::call::{PendingRequest, Route, Sent, connection_ended, fail_all, items
 use crate::node::{Answer, Broadcast, Fault, Reply, Unfit};
 use crate::protocol::node::event::Event;
 use crate::redis::connection::link::Link;
-use crate::redis::plain::evictions::{evicted_keys, expected_evictions};
+use crate::redis::plain::evictions::evicted_keys;
 use crate::redis::plain::{self, Outcome};
 use crate::redis::scripts::answer;
 use crate::redis::scripts::lock::Dialect;
@@ -185,7 +185,7 @@ impl Pipeline {
         for (pending, answer) in requests.iter().zip(&mut answers) {
             let item = pending.item();
             let is_doubtful = matches!(answer, Ok(Reply::Granted { .. } | Reply::Joined { .. }))
-                && expected_evictions(&item).is_some_and(|expected| evictions != Some(expected));
+                && plain::may_have_evicted(&item, evictions);
             // If a deletion is under way already, the review rejects the grant.
             if !is_doubtful || state.unchecked.is_deleting(item.request) {
                 if !state.unchecked.is_empty() {
