@@ -24,7 +24,7 @@ use crate::redis::connection::probe::info::Info;
 use crate::redis::discovery::cluster::Cluster;
 use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
-use crate::redis::wire::address::{Addresses, shown};
+use crate::redis::wire::address::Addresses;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::{Connection, authentication};
 
@@ -90,11 +90,7 @@ async fn examine_one(
         Some(peers) => {
             let poll = peers.poll(true).await;
             let route = Route::to_master(node, poll.master()?).await?;
-            let failures = poll
-                .failures
-                .iter()
-                .map(|(address, fault)| format!("{}: {fault}", shown(address)));
-            let failures = failures.collect();
+            let failures = poll.failures();
             (
                 route,
                 poll.count().map(|count| DiscoveryFacts { count, failures }),

@@ -179,9 +179,8 @@ impl Rules {
             Some(PeerReport {
                 id: id(sentinel),
                 master: Master {
-                    host: "server".into(),
-                    port: server_of((*epoch)?) as u16,
                     epoch: if self.is_cluster() { 0 } else { (*epoch)?.into() },
+                    ..Master::at("server", server_of((*epoch)?) as u16)
                 },
                 quorum: self.quorum(),
                 others: others.map(id).collect(),

@@ -7,6 +7,7 @@ mod blocking;
 mod calendar;
 mod cluster;
 mod data_loss;
+mod discovery;
 mod interop;
 mod partitions;
 mod plain;

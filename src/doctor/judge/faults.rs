@@ -5,6 +5,7 @@
 
 use crate::node::{Fault, Unfit};
 use crate::redis::connection::probe::finding::Finding;
+use crate::redis::discovery;
 
 pub(crate) const MEMORY_ADVICE: &str = "give the server more memory, and look for keys without an expiry";
 const UPGRADE_ADVICE: &str = "upgrade this client, or give all clients another key prefix; delete the key only if no later version has written it";
@@ -18,6 +19,11 @@ pub(crate) const DISK_ADVICE: &str = "repair the server's disk, or free space on
 /// fail-over or move, and otherwise an error.
 pub(crate) fn finding(fault: &Fault) -> Finding {
     let seen = fault.to_string();
+    if let Fault::Disconnected { .. } = fault
+        && let Some((cause, cure)) = discovery::advice::split(&seen)
+    {
+        return Finding::error(code(fault), cause, cure.to_owned());
+    }
     match fault {
         Fault::Restarted { .. } | Fault::Replaced { .. } | Fault::Unsettled { .. } | Fault::Loading => {
             let advice = fault.guard_advice().unwrap_or("wait");
@@ -39,6 +45,7 @@ fn code(fault: &Fault) -> &'static str {
         Unfit::Sentinel => "sentinel",
         Unfit::NoSentinel => "no_sentinel",
         Unfit::NoCluster => "no_cluster",
+        Unfit::ClusterCommandRefused { .. } => "cluster_command_refused",
         Unfit::UncoveredSlot => "uncovered_slot",
         Unfit::SeedWithoutCluster { .. } => "seed_without_cluster",
         Unfit::OtherPartitions { .. } => "other_partitions",
@@ -56,6 +63,9 @@ fn advice(fault: &Fault) -> &'static str {
     match fault {
         Fault::Unfit(unfit) => match unfit {
             Unfit::Replica => REPLICA_ADVICE,
+            Unfit::ClusterCommandRefused { .. } => {
+                "allow these commands, or use a database without the cluster API"
+            }
             Unfit::UncoveredSlot => {
                 "compare CLUSTER NODES on the seeds and on a server that the other clients use"
             }

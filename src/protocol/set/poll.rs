@@ -10,13 +10,58 @@ use std::sync::Arc;
 
 use crate::protocol::quorum::quorum;
 
-/// A master's address and its configuration epoch, which increases with each fail-over.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The host that a cluster announces for a server whose host name is not set.
+pub(crate) const UNKNOWN_HOST: &str = "?";
+
+/// A master, as a sentinel or a cluster server announces it.
+///
+/// A cluster's masters are equal if their IDs are, because one server may be announced under several addresses. Masters
+/// without an ID are equal if their addresses and epochs are.
+#[derive(Clone, Debug)]
 pub(crate) struct Master {
     pub(crate) host: Arc<str>,
     pub(crate) port: u16,
+    /// A Sentinel group's configuration epoch, which increases with each fail-over. 0 on a cluster.
     pub(crate) epoch: u64,
+    /// The server's ID in its cluster.
+    pub(crate) id: Option<Arc<str>>,
+    /// The address of the sentinel or cluster server that announced this address. Only messages use it.
+    pub(crate) announced_by: Option<Arc<str>>,
 }
+
+impl Master {
+    /// Names a master by its address alone. It equals no master that has an ID.
+    pub(crate) fn at(host: impl Into<Arc<str>>, port: u16) -> Master {
+        Master {
+            host: host.into(),
+            port,
+            epoch: 0,
+            id: None,
+            announced_by: None,
+        }
+    }
+
+    /// Returns the address to connect to. `None` if the cluster knows no host for this master.
+    pub(crate) fn address(&self) -> Option<(Arc<str>, u16)> {
+        self.has_host().then(|| (self.host.clone(), self.port))
+    }
+
+    pub(crate) fn has_host(&self) -> bool {
+        &*self.host != UNKNOWN_HOST
+    }
+
+    fn has_address_of(&self, other: &Master) -> bool {
+        self.port == other.port && self.host == other.host
+    }
+}
+
+impl PartialEq for Master {
+    fn eq(&self, other: &Master) -> bool {
+        self.id == other.id && self.epoch == other.epoch && (self.id.is_some() || self.has_address_of(other))
+    }
+}
+
+impl Eq for Master {}
 
 impl fmt::Display for Master {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -71,7 +116,7 @@ impl Count {
             .map(|report| (report, count_agreeing(reports, &report.master)))
             .max_by_key(|(_, agreeing)| *agreeing)?;
         Some(Count {
-            master: most_reported.master.clone(),
+            master: usual_spelling(reports, &most_reported.master).clone(),
             agreeing,
             reported,
             size: reported.max(least),
@@ -109,6 +154,19 @@ fn count_agreeing(reports: &[PeerReport], master: &Master) -> usize {
     ids.len()
 }
 
+/// Returns `master` with the address that most reports give it. A known host goes before an unknown one.
+fn usual_spelling<'a>(reports: &'a [PeerReport], master: &'a Master) -> &'a Master {
+    let spellings = reports
+        .iter()
+        .map(|report| &report.master)
+        .filter(|other| *other == master);
+    let usual = spellings.clone().max_by_key(|spelling| {
+        let uses = spellings.clone().filter(|other| other.has_address_of(spelling));
+        (spelling.has_host(), uses.count(), &spelling.host)
+    });
+    usual.unwrap_or(master)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -118,9 +176,8 @@ mod tests {
         PeerReport {
             id: id.into(),
             master: Master {
-                host: "h".into(),
-                port,
                 epoch,
+                ..Master::at("h", port)
             },
             quorum: 1,
             others: others.chars().map(|id| id.to_string().into()).collect(),

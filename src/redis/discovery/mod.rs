@@ -14,16 +14,28 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `poll.rs` | runs a poll, and explains why it confirmed no master |
-//! | `question.rs` | the commands that a poll sends, and the parsing of their replies |
+//! | `poll.rs` | runs a poll |
+//! | `outcome.rs` | a poll's answers, and why they confirm no master |
+//! | `advice.rs` | the advice in errors, and the naming of the server at fault |
+//! | `question.rs`, `answer.rs` | what a poll asks each peer, and what it learns |
+//! | `sentinel_query.rs`, `cluster_query.rs` | the commands for a sentinel, and for a cluster server |
+//! | `slot_map.rs` | parses `CLUSTER SLOTS` and `CLUSTER NODES` |
+//! | `peer.rs` | the connection to one peer |
 //! | `peer_connections.rs` | keeps a connection to each peer, and shares answers between concurrent polls |
 //! | `route.rs` | the address and the credentials for a new connection to any kind of node |
 //! | `cluster.rs` | what a client's hash slots share: connections, and the partition count |
 //! | `partition_count.rs` | checks that all clients of a cluster use the same number of partitions |
 
+pub(crate) mod advice;
+mod answer;
 pub(crate) mod cluster;
+mod cluster_query;
+mod outcome;
 mod partition_count;
+mod peer;
 pub(crate) mod peer_connections;
 pub(crate) mod poll;
 mod question;
 pub(crate) mod route;
+mod sentinel_query;
+mod slot_map;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
+use super::advice;
 use super::peer_connections::{LogicalTime, PeerConnections};
 use super::poll::DiscoveryPeers;
 use crate::node::{Fault, Unfit};
@@ -245,7 +246,7 @@ impl PartitionCount {
         commands.push(vec!["GET".into(), key.clone()]);
         let stored = match self
             .connections
-            .command((master.host, master.port), commands)
+            .command((master.host.clone(), master.port), commands)
             .await
         {
             Ok(Value::Nil) => return Ok(None),
@@ -256,7 +257,7 @@ impl PartitionCount {
             Err(Fault::Unfit(Unfit::ClusterMember)) => {
                 return Err(Fault::disconnected("the slot is moving to another server"));
             }
-            Err(fault) => return Err(fault),
+            Err(fault) => return Err(advice::at_master(&master, fault)),
         };
         stored.map(Some).ok_or_else(|| fault::unknown_format(key))
     }
@@ -295,8 +296,18 @@ impl SlotReplies {
         let problems: Vec<String> = (0..Slot::METADATA.len())
             .filter_map(|slot| self.problem(slot))
             .collect();
+        // Slots often fail for one reason, so give each advice once, at the end.
+        let mut causes = Vec::new();
+        let mut cures = Vec::new();
+        for problem in &problems {
+            let (cause, cure) = advice::split(problem).unwrap_or((problem, ""));
+            causes.push(cause);
+            if !cure.is_empty() && !cures.contains(&cure) {
+                cures.push(cure);
+            }
+        }
         Fault::HomeSlots {
-            reason: problems.join("; ").into(),
+            reason: advice::join(causes.join("; "), &cures).into(),
         }
     }
 

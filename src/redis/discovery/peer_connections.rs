@@ -10,15 +10,16 @@ use std::sync::{Arc, Mutex};
 
 use tokio::time::timeout;
 
-use super::question::{Answer, Question};
+use super::answer::Answer;
+use super::cluster_query::ClusterQuery;
+use super::peer::Peer;
+use super::question::Question;
+use super::sentinel_query;
 use crate::node::Fault;
 use crate::protocol::timeouts::DISCOVERY_QUERY_TIMEOUT;
-use crate::protocol::timeouts::DISCOVERY_REUSE_TIMEOUT;
 use crate::redis::config::node_config::NodeConfig;
-use crate::redis::wire::address::{Addresses, HostAndPort};
+use crate::redis::wire::address::HostAndPort;
 use crate::redis::wire::resp::{self, Value};
-use crate::redis::wire::reusable::{Replies, ReplyTimeouts, ReusableConnection};
-use crate::redis::wire::socket::Connection;
 use crate::sys::mutex::lock;
 
 /// A counter value that orders a client's searches for the current master (polls) and their queries. A poll may use an
@@ -31,17 +32,23 @@ type Outcome = Result<(LogicalTime, Arc<Answer>), Fault>;
 
 /// The connections to the sentinels of one group, or to the masters of one cluster.
 pub(crate) struct PeerConnections {
-    node: NodeConfig,
+    node: Arc<NodeConfig>,
     client_name: Arc<str>,
     /// The sentinels or cluster masters that earlier searches for the master have found. Later searches query them, too,
     /// and so keep working after the servers in the URL are gone.
-    peers: Mutex<BTreeMap<HostAndPort, Arc<tokio::sync::Mutex<Peer>>>>,
+    peers: Mutex<BTreeMap<HostAndPort, KnownPeer>>,
     clock: AtomicU64,
 }
 
-#[derive(Default)]
-struct Peer {
-    connection: ReusableConnection,
+struct KnownPeer {
+    /// The server that last announced this peer's address.
+    announcer: Option<HostAndPort>,
+    state: Arc<tokio::sync::Mutex<PeerState>>,
+}
+
+struct PeerState {
+    peer: Peer,
+    cluster_query: ClusterQuery,
     /// When the last query was sent, and its outcome.
     last: Option<(LogicalTime, Outcome)>,
 }
@@ -49,7 +56,7 @@ struct Peer {
 impl PeerConnections {
     pub(crate) fn new(node: &NodeConfig, client_name: &str) -> Arc<PeerConnections> {
         Arc::new(PeerConnections {
-            node: node.clone(),
+            node: Arc::new(node.clone()),
             client_name: client_name.into(),
             peers: Mutex::default(),
             clock: AtomicU64::new(0),
@@ -66,6 +73,18 @@ impl PeerConnections {
         lock(&self.peers).keys().cloned().collect()
     }
 
+    /// Records that `announcer` has listed a known peer's `address`.
+    pub(super) fn set_announcer(&self, address: &HostAndPort, announcer: HostAndPort) {
+        if let Some(known) = lock(&self.peers).get_mut(address) {
+            known.announcer = Some(announcer);
+        }
+    }
+
+    /// Returns the server that last announced `address`.
+    pub(super) fn announcer(&self, address: &HostAndPort) -> Option<HostAndPort> {
+        lock(&self.peers).get(address)?.announcer.clone()
+    }
+
     /// Forgets all sentinels or cluster masters except those at `addresses`, and closes the connections to the forgotten ones.
     pub(crate) fn retain(&self, addresses: &BTreeSet<HostAndPort>) {
         lock(&self.peers).retain(|address, _| addresses.contains(address));
@@ -73,77 +92,53 @@ impl PeerConnections {
 
     /// Asks the sentinel or cluster server at `to` for the master, unless it has already been asked after `since`. Returns
     /// the answer, and when its query was sent.
-    pub(crate) fn ask(
+    pub(super) fn ask(
         self: &Arc<Self>,
         to: HostAndPort,
         question: Question,
         since: LogicalTime,
     ) -> impl Future<Output = Outcome> + use<> {
         let connections = self.clone();
-        let peer = self.peer(&to);
+        let state = self.state(to);
         spawn_with_timeout(async move {
-            let mut peer = peer.lock().await;
-            if let Some((_, outcome)) = peer.last.as_ref().filter(|(sent_at, _)| since < *sent_at) {
+            let state = &mut *state.lock().await;
+            if let Some((_, outcome)) = state.last.as_ref().filter(|(sent_at, _)| since < *sent_at) {
                 return outcome.clone();
             }
             let sent_at = connections.tick();
-            let commands = question.commands();
-            let outcome = connections
-                .exchange(&mut peer, &to, &commands, |replies| question.read(replies, &to))
-                .await
-                .map(|answer| (sent_at, Arc::new(answer)));
-            peer.last = Some((sent_at, outcome.clone()));
+            // A cluster server's answer covers all hash slots, so the slots can share it.
+            let answer = match &question {
+                Question::Service(name) => sentinel_query::ask(&mut state.peer, name).await,
+                Question::Slot(_) => state.cluster_query.ask(&mut state.peer).await,
+            };
+            let outcome = answer.map(|answer| (sent_at, Arc::new(answer)));
+            state.last = Some((sent_at, outcome.clone()));
             outcome
         })
     }
 
     /// Sends commands to the cluster master at `to`, and returns the reply to the last command.
     pub(crate) fn command(
-        self: &Arc<Self>,
+        &self,
         to: HostAndPort,
         commands: Vec<Vec<String>>,
     ) -> impl Future<Output = Result<Value, Fault>> + use<> {
-        let connections = self.clone();
-        let peer = self.peer(&to);
-        spawn_with_timeout(async move {
-            connections
-                .exchange(&mut *peer.lock().await, &to, &commands, last_reply)
-                .await?
-        })
-    }
-
-    fn peer(&self, address: &HostAndPort) -> Arc<tokio::sync::Mutex<Peer>> {
-        lock(&self.peers).entry(address.clone()).or_default().clone()
-    }
-
-    /// Sends the commands over the existing connection. Retries once on a new connection if that fails, times out, or
-    /// `parse` rejects the replies.
-    async fn exchange<T>(
-        &self,
-        peer: &mut Peer,
-        to: &HostAndPort,
-        commands: &[Vec<String>],
-        parse: impl Fn(Replies) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
+        let state = self.state(to);
         let commands = commands.iter().map(|words| resp::command(words)).collect();
-        let timeouts = ReplyTimeouts {
-            reused: DISCOVERY_REUSE_TIMEOUT,
-            new: DISCOVERY_QUERY_TIMEOUT,
-        };
-        let open = async {
-            let config = self.node.for_discovery_peer(to).await?;
-            let address = Addresses::new(&config).resolve().await?;
-            Connection::open(&config, address, &self.client_name).await
-        };
-        peer.connection.ask(commands, timeouts, open, parse).await
+        spawn_with_timeout(async move { state.lock().await.peer.last_reply(commands).await? })
     }
-}
 
-/// Returns the last reply. Only an authentication error is an outer `Err`, because only that needs a new connection.
-fn last_reply(mut replies: Replies) -> Result<Result<Value, Fault>, Fault> {
-    match replies.pop().unwrap_or(Ok(Value::Nil)) {
-        Err(fault @ Fault::Auth { .. }) => Err(fault),
-        reply => Ok(reply),
+    fn state(&self, address: HostAndPort) -> Arc<tokio::sync::Mutex<PeerState>> {
+        let mut peers = lock(&self.peers);
+        let known = peers.entry(address).or_insert_with_key(|address| KnownPeer {
+            announcer: None,
+            state: Arc::new(tokio::sync::Mutex::new(PeerState {
+                peer: Peer::new(address.clone(), self.node.clone(), self.client_name.clone()),
+                cluster_query: ClusterQuery::default(),
+                last: None,
+            })),
+        });
+        known.state.clone()
     }
 }
 

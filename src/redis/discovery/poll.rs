@@ -9,11 +9,13 @@ use std::sync::{Arc, Mutex};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
+use super::answer::Answer;
+use super::outcome::{Failure, Poll};
 use super::peer_connections::{LogicalTime, PeerConnections};
-use super::question::{Answer, Question};
+use super::question::Question;
 use crate::node::{Fault, Unfit};
 use crate::protocol::quorum::quorum;
-use crate::protocol::set::poll::{Count, Master, PeerReport};
+use crate::protocol::set::poll::{Count, Master};
 use crate::protocol::timeouts::SEED_GRACE_PERIOD;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::slots::Slot;
@@ -31,22 +33,6 @@ pub(crate) struct DiscoveryPeers {
     connections: Arc<PeerConnections>,
     /// The last result in which a majority named one master, and the IDs of the sentinels or cluster masters found then.
     last: Mutex<Option<(Count, BTreeSet<Arc<str>>)>>,
-}
-
-/// The answers from one round of asking the sentinels or cluster masters for a node's current master.
-#[derive(Debug)]
-pub(crate) struct Poll {
-    question: Question,
-    /// A lower bound for the number of sentinels or cluster masters, so that a few that have forgotten the others cannot
-    /// form a majority.
-    min_peers: usize,
-    reports: Vec<PeerReport>,
-    /// Whether a cluster server has answered that no master serves the slot.
-    is_uncovered: bool,
-    /// When the oldest of the answers was requested. `None` if no peer answered.
-    pub(super) oldest_query: Option<LogicalTime>,
-    /// The addresses that gave no usable answer, each with the reason.
-    pub(crate) failures: Vec<(HostAndPort, Fault)>,
 }
 
 impl DiscoveryPeers {
@@ -94,7 +80,8 @@ impl DiscoveryPeers {
     /// Returns the master that a majority named last, without asking again. The result may be stale, so it must not decide
     /// whether a vote counts.
     pub(crate) fn last_master(&self) -> Option<Master> {
-        lock(&self.last).as_ref().map(|(count, _)| count.master.clone())
+        let last = lock(&self.last).as_ref().map(|(count, _)| count.master.clone());
+        last.filter(Master::has_host)
     }
 
     /// Queries all known sentinels or cluster masters, and the further ones that their answers list. Returns as soon as a
@@ -123,14 +110,16 @@ impl DiscoveryPeers {
             is_uncovered: false,
             oldest_query: None,
             failures: Vec::new(),
+            announcer_of_unknown_host: None,
         };
         let mut in_flight = FuturesUnordered::new();
         let mut queried = BTreeSet::new();
         // The addresses and the IDs that the next poll starts from, if this poll confirms a master.
         let mut addresses = self.seeds.clone();
         let mut ids = BTreeSet::new();
-        let mut to_query: Vec<HostAndPort> = self.seeds.iter().cloned().collect();
-        to_query.extend(self.connections.addresses());
+        // Each address to query, with the server that has announced it in this poll.
+        let known = self.seeds.iter().cloned().chain(self.connections.addresses());
+        let mut to_query: Vec<_> = known.map(|address| (address, None)).collect();
         let mut uncounted: Vec<(HostAndPort, Arc<Answer>)> = Vec::new();
         let mut pending_seeds = self.seeds.clone();
         let mut grace_deadline = None;
@@ -138,20 +127,20 @@ impl DiscoveryPeers {
             // Ignore a server that is not in the URL until a known member lists its ID: its address may belong to another
             // Sentinel group or cluster by now.
             while let Some(index) = uncounted.iter().position(|(address, answer)| {
-                self.seeds.contains(address) || trusted_ids.contains(&answer.id)
+                self.seeds.contains(address) || answer.id.as_ref().is_some_and(|id| trusted_ids.contains(id))
             }) {
                 let (address, answer) = uncounted.swap_remove(index);
                 // A former master that reports having no slots leaves the count. Otherwise, after a cluster has shrunk
                 // from two shards to one, the remaining master could never be a majority.
-                if !answer.is_peer() && previous_ids.remove(&answer.id) {
+                if !answer.is_peer() && answer.id.as_ref().is_some_and(|id| previous_ids.remove(id)) {
                     poll.min_peers = poll.min_peers.saturating_sub(1);
                 }
                 // A server that lists no masters has not joined the cluster. That does not show that the slot is uncovered.
                 if answer.peers.is_empty() {
                     if self.seeds.contains(&address) {
                         let seed = shown(&address).into();
-                        poll.failures
-                            .push((address, Fault::Unfit(Unfit::SeedWithoutCluster { seed })));
+                        let fault = Fault::Unfit(Unfit::SeedWithoutCluster { seed });
+                        poll.failures.push(self.failure(address, fault));
                     }
                     continue;
                 }
@@ -159,19 +148,26 @@ impl DiscoveryPeers {
                 trusted_ids.extend(answer.peers.keys().cloned());
                 let discovered = answer.peers.values().flatten().cloned();
                 addresses.extend(discovered.clone());
-                to_query.extend(discovered);
+                to_query.extend(discovered.map(|peer| (peer, Some(address.clone()))));
+                if matches!(self.question, Question::Slot(_)) && answer.peers.values().any(Option::is_none) {
+                    poll.announcer_of_unknown_host = Some(address.clone());
+                }
                 if answer.is_peer() {
                     addresses.insert(address);
                 }
                 poll.is_uncovered |= answer.master(&self.question).is_none();
                 poll.reports.extend(answer.report(&self.question));
             }
-            for address in to_query.drain(..) {
+            for (address, announcer) in to_query.drain(..) {
                 if queried.len() < MAX_PEERS && queried.insert(address.clone()) {
                     let answer = self
                         .connections
                         .ask(address.clone(), self.question.clone(), since);
+                    let address = address.clone();
                     in_flight.push(async { (address, answer.await) });
+                }
+                if let Some(announcer) = announcer.filter(|announcer| *announcer != address) {
+                    self.connections.set_announcer(&address, announcer);
                 }
             }
             // Counting is slow on a large cluster, so skip it until there are enough answers for a majority.
@@ -192,99 +188,34 @@ impl DiscoveryPeers {
                     poll.oldest_query = Some(poll.oldest_query.map_or(sent_at, |oldest| oldest.min(sent_at)));
                     uncounted.push((address, answer));
                 }
-                Err(fault) => poll.failures.push((address, self.question.explain(fault))),
+                Err(fault) => poll
+                    .failures
+                    .push(self.failure(address, self.question.explain(fault))),
             }
         }
         // Forget servers only after a majority has answered: a minority may have an incomplete list of sentinels or masters.
         if let Some(count) = poll.confirmed() {
             self.connections.retain(&addresses);
             *lock(&self.last) = Some((count, ids));
+        } else {
+            for (address, _) in uncounted {
+                let fault = Fault::disconnected("the server at this address is not a known member");
+                poll.failures.push(self.failure(address, fault));
+            }
         }
         poll
     }
-}
 
-impl Poll {
-    /// Counts the answers for the master that most sentinels or cluster masters name. `None` if no answer named a master.
-    pub(crate) fn count(&self) -> Option<Count> {
-        Count::of(&self.reports, self.min_peers)
-    }
-
-    fn confirmed(&self) -> Option<Count> {
-        self.count().filter(Count::is_confirmed)
-    }
-
-    /// Returns whether two answers list no sentinel or master in common, which suggests that the URL mixes two deployments.
-    fn has_disjoint_peer_lists(&self) -> bool {
-        self.reports
-            .iter()
-            .any(|one| self.reports.iter().any(|other| !have_common_peer(one, other)))
-    }
-
-    /// Returns the confirmed master, or why there is none.
-    ///
-    /// If no server named a master and one reported a configuration error, such as a wrong password, returns that error.
-    /// Most other failures become `Disconnected`, with the number of agreeing servers and each server's failure as its
-    /// reason.
-    pub(crate) fn master(&self) -> Result<Master, Fault> {
-        if let Some(count) = self.confirmed() {
-            return Ok(count.master);
-        }
-        let (whose, peers) = match self.question {
-            Question::Service(_) => ("its", "sentinels"),
-            Question::Slot(_) if self.is_uncovered && self.reports.is_empty() => {
-                return Err(Fault::Unfit(Unfit::UncoveredSlot));
-            }
-            Question::Slot(_) => ("its cluster's", "masters"),
+    fn failure(&self, address: HostAndPort, fault: Fault) -> Failure {
+        let announcer = if self.seeds.contains(&address) {
+            None
+        } else {
+            self.connections.announcer(&address)
         };
-        let misconfiguration = self.failures.iter().find(|(_, fault)| !is_outage(fault));
-        let mut reason = match (self.count(), misconfiguration) {
-            (Some(count), _) if count.largest_quorum > count.size => format!(
-                "a sentinel's quorum setting is {}, but its group is known to have only {}: make the missing sentinels reachable again. \
-                 Lower the setting only if the group has no other sentinels, not even behind a network partition",
-                count.largest_quorum, count.size
-            ),
-            (Some(count), _) if count.needed() > count.majority() => format!(
-                "{} of its {} sentinels name the master {}, and {} must, because of a sentinel's quorum setting",
-                count.agreeing,
-                count.size,
-                count.master,
-                count.needed()
-            ),
-            (Some(count), _) => format!(
-                "{} of {whose} {} {peers} name the master {}, and {} must",
-                count.agreeing,
-                count.size,
-                count.master,
-                count.needed()
-            ),
-            (None, Some((_, fault))) => return Err(fault.clone()),
-            (None, None) => format!("none of {whose} {peers} answers"),
-        };
-        if self.has_disjoint_peer_lists() {
-            reason.push_str("; some of them do not know each other: does the URL mix two groups?");
+        Failure {
+            address,
+            announcer,
+            fault,
         }
-        let failures: BTreeSet<String> = self
-            .failures
-            .iter()
-            .map(|(address, fault)| format!("{}: {fault}", shown(address)))
-            .collect();
-        for failure in failures {
-            reason.push_str("; ");
-            reason.push_str(&failure);
-        }
-        Err(Fault::disconnected(reason))
     }
-}
-
-fn have_common_peer(one: &PeerReport, other: &PeerReport) -> bool {
-    other.others.iter().any(|id| one.others.contains(id))
-}
-
-/// Returns whether `fault` may pass by itself, unlike a configuration error.
-fn is_outage(fault: &Fault) -> bool {
-    matches!(
-        fault,
-        Fault::Disconnected { .. } | Fault::Server { .. } | Fault::Loading
-    )
 }

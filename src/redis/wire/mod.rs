@@ -13,6 +13,7 @@
 //! | `pool.rs` | finds the shared connection to a server |
 //! | `reusable.rs` | a connection that is kept between requests, and reopened if it has died |
 //! | `resp.rs` | encodes commands and decodes replies |
+//! | `long_lists.rs` | decodes a list that is too long for one reply, entry by entry |
 //! | `long_values.rs` | skips values that are too long for the decoder |
 //! | `fault.rs` | classifies error replies and I/O errors; its tests use `fault_samples.tsv` |
 //! | `blocking.rs` | runs DNS look-ups and file reads on their own threads |
@@ -21,6 +22,7 @@ pub(crate) mod address;
 pub(crate) mod blocking;
 pub(crate) mod connect_timeout;
 pub(crate) mod fault;
+pub(crate) mod long_lists;
 mod long_values;
 pub(crate) mod node_url;
 #[cfg(feature = "tls")]

@@ -16,8 +16,7 @@ const MAX_LINE_BYTES: usize = 64 * 1_024;
 const MAX_STRING_BYTES: usize = 1_024 * 1_024;
 /// A reply that is still incomplete after this many bytes is rejected.
 const MAX_REPLY_BYTES: usize = 2 * MAX_STRING_BYTES;
-/// The limit for the entries of a reply, including those of nested lists. `CLUSTER SLOTS` has about 13 for each range
-/// of slots.
+/// The limit for the entries of a reply, including those of nested lists.
 const MAX_ENTRIES: usize = 65_536;
 /// The limit for the nesting of lists. `CLUSTER SLOTS` has four levels.
 const MAX_DEPTH: usize = 5;
@@ -246,6 +245,24 @@ pub(crate) fn decode_reusing(
         Err(DecodeError::Incomplete) => Err(Fault::Protocol {
             detail: "a reply that is too long".into(),
         }),
+        Err(DecodeError::Invalid(detail)) => Err(Fault::Protocol {
+            detail: Arc::from(detail),
+        }),
+    }
+}
+
+/// Decodes only the header of the list with which `bytes` begin. Returns the number of entries, which is at most
+/// `max_entries`, and the header's length; `None` if the header is not complete. A nil list has no entries.
+pub(super) fn decode_list_head(bytes: &[u8], max_entries: usize) -> Result<Option<(usize, usize)>, Fault> {
+    let mut decoder = Decoder {
+        spare: &mut SpareStrings::default(),
+        bytes,
+        position: 0,
+        entries: 0,
+    };
+    match decoder.line().and_then(|line| length(line, max_entries)) {
+        Ok(entries) => Ok(Some((entries.unwrap_or(0), decoder.position))),
+        Err(DecodeError::Incomplete) => Ok(None),
         Err(DecodeError::Invalid(detail)) => Err(Fault::Protocol {
             detail: Arc::from(detail),
         }),

@@ -23,6 +23,7 @@ use tokio_util::bytes::{Buf, BytesMut};
 use tokio_util::codec::{Decoder, FramedRead};
 
 use super::fault;
+use super::long_lists::LongLists;
 use super::long_values::LongValues;
 use super::resp::{self, SpareStrings, Value};
 use crate::node::Fault;
@@ -83,6 +84,7 @@ enum Sink {
 struct ReplyDecoder {
     spare: SpareStrings,
     long_values: LongValues,
+    long_lists: Option<Box<LongLists>>,
 }
 
 impl Decoder for ReplyDecoder {
@@ -90,6 +92,11 @@ impl Decoder for ReplyDecoder {
     type Error = ReadError;
 
     fn decode(&mut self, bytes: &mut BytesMut) -> Result<Option<Value>, ReadError> {
+        if let Some(lists) = &mut self.long_lists
+            && lists.is_next(bytes)
+        {
+            return lists.decode(bytes, &mut self.spare).map_err(ReadError);
+        }
         while self.long_values.discard_arrived(bytes) {
             match resp::decode_reusing(bytes, &mut self.spare) {
                 Ok(Some((value, length))) => {
@@ -286,6 +293,13 @@ impl Connection {
             }
             // The name is optional: the ACL user may lack the permission for `CLIENT SETNAME`.
             _ => Ok(()),
+        }
+    }
+
+    /// Lets `lists` decode all further replies that are lists. Has no effect on a channel of a shared socket.
+    pub(crate) fn decode_lists_with(&mut self, lists: LongLists) {
+        if let Source::Socket(frames) = &mut self.reader.source {
+            frames.decoder_mut().long_lists = Some(Box::new(lists));
         }
     }
 

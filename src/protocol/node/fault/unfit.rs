@@ -27,6 +27,18 @@ pub enum Unfit {
          Use redis:// only if the other clients of these locks do not use a cluster either"
     )]
     NoCluster,
+    /// A cluster's server refuses a command without which clients cannot agree on a hash slot's master.
+    #[error(
+        "the cluster's server {server} refuses {commands}, so clients cannot agree on the masters: allow that on every server, \
+         or give all clients a database without the cluster API (on Redis Cloud and Azure, a clustering policy other than OSS)"
+    )]
+    #[non_exhaustive]
+    ClusterCommandRefused {
+        /// The server's address.
+        server: Arc<str>,
+        /// The refused commands.
+        commands: &'static str,
+    },
     /// No master of the cluster serves the node's hash slot.
     #[error(
         "no master of the cluster serves this hash slot: check that the addresses in the URL belong to the cluster \
