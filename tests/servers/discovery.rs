@@ -1,7 +1,9 @@
 //! Polls of clusters and groups that announce unusual addresses, refuse commands, or have scattered slots (G1).
 
+use std::time::Duration;
+
 use common::cluster::{Cluster, SLOTS};
-use common::{PATIENCE, acquire_on_all, eventually, read_info, tell, unguarded};
+use common::{acquire_on_all, eventually, read_info, tell, unguarded};
 use quorlock::Redlock;
 use quorlock::node::NodeState;
 use quorlock::testbed::{SERVICE_NAME, TestNode, Testbed};
@@ -9,8 +11,10 @@ use tokio::net::TcpSocket;
 
 /// Connects with a heartbeat period of about a second, whether or not there is a quorum.
 async fn client(url: &str) -> Redlock {
-    let window = std::time::Duration::from_secs(6);
-    let builder = Redlock::builder().urls([url]).connect_timeout(PATIENCE);
+    let window = Duration::from_secs(6);
+    let builder = Redlock::builder()
+        .urls([url])
+        .connect_timeout(Duration::from_secs(2));
     let builder = builder.ttl(window).guard_window(window);
     builder.connect_without_quorum().await.unwrap().0
 }

@@ -41,7 +41,7 @@ pub(crate) struct PeerConnections {
 }
 
 struct KnownPeer {
-    /// The server that last announced this peer's address.
+    /// The server that first announced this peer's address. Keeping the first keeps a lasting error's text the same.
     announcer: Option<HostAndPort>,
     state: Arc<tokio::sync::Mutex<PeerState>>,
 }
@@ -76,11 +76,11 @@ impl PeerConnections {
     /// Records that `announcer` has listed a known peer's `address`.
     pub(super) fn set_announcer(&self, address: &HostAndPort, announcer: HostAndPort) {
         if let Some(known) = lock(&self.peers).get_mut(address) {
-            known.announcer = Some(announcer);
+            known.announcer.get_or_insert(announcer);
         }
     }
 
-    /// Returns the server that last announced `address`.
+    /// Returns the server that first announced `address`.
     pub(super) fn announcer(&self, address: &HostAndPort) -> Option<HostAndPort> {
         lock(&self.peers).get(address)?.announcer.clone()
     }
