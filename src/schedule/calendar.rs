@@ -6,7 +6,7 @@
 use std::time::SystemTime;
 
 use jiff::civil::{Date, date};
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ToSpan};
 
 use super::occurrence::{Occurrence, OccurrenceError};
@@ -45,13 +45,12 @@ pub struct Calendar {
 }
 
 impl Calendar {
-    /// Returns the calendar of a zone such as `Europe/Berlin` or `UTC`. Uses the system's zone database, or else a built-in one.
+    /// Returns the calendar of a zone such as `Europe/Berlin` or `UTC`. Uses a built-in database if the system's lacks the zone.
     ///
     /// # Errors
     /// [`OccurrenceError::Zone`] if there is no such zone.
     pub fn new(unit: CalendarUnit, zone: &str) -> Result<Calendar, OccurrenceError> {
-        let found = TimeZone::get(zone).ok().filter(|found| !found.is_unknown());
-        let zone = found.ok_or_else(|| OccurrenceError::Zone(zone.to_owned()))?;
+        let zone = find_zone(zone).ok_or_else(|| OccurrenceError::Zone(zone.to_owned()))?;
         Ok(Calendar { unit, zone })
     }
 
@@ -63,7 +62,10 @@ impl Calendar {
         let zone = match (TimeZone::try_system(), std::env::var_os("TZ")) {
             (Ok(zone), _) => zone,
             (Err(_), None) => TimeZone::UTC,
-            (Err(_), Some(name)) => return Err(OccurrenceError::Zone(name.to_string_lossy().into_owned())),
+            (Err(_), Some(value)) => {
+                let value = value.to_string_lossy();
+                find_zone(zone_name(&value)).ok_or_else(|| OccurrenceError::Zone(value.into_owned()))?
+            }
         };
         Ok(Calendar { unit, zone })
     }
@@ -114,6 +116,21 @@ impl Calendar {
     /// Returns when a day begins in this calendar's zone. If daylight saving time skips midnight, that is the end of the gap.
     fn start_of(&self, day: Date) -> Option<SystemTime> {
         SystemTime::try_from(day.to_zoned_datetime(self.zone.clone()).ok()?).ok()
+    }
+}
+
+/// Looks a zone up in the system's database, and then in the built-in one. jiff itself uses the built-in one only if the
+/// system has no zone at all, but some images have just UTC.
+fn find_zone(name: &str) -> Option<TimeZone> {
+    let found = TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name));
+    found.ok().filter(|found| !found.is_unknown())
+}
+
+/// Returns the zone's name in a value of `TZ`, which may begin with a colon, or be a path into the zone database.
+fn zone_name(value: &str) -> &str {
+    match value.rsplit_once("zoneinfo/") {
+        Some((_, name)) => name,
+        None => value.strip_prefix(':').unwrap_or(value),
     }
 }
 
