@@ -29,17 +29,22 @@ impl ServerCertVerifier for Pinning {
     ) -> Result<ServerCertVerified, Error> {
         use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
 
+        if !self.pinned.contains(certificate) {
+            return self
+                .standard
+                .verify_server_cert(certificate, intermediates, name, ocsp, now);
+        }
+        // Leave the issuers out, so that an error about dates is about the pinned certificate itself.
         match self
             .standard
-            .verify_server_cert(certificate, intermediates, name, ocsp, now)
+            .verify_server_cert(certificate, &[], name, ocsp, now)
         {
             // A pinned certificate must still be within its validity period. The standard verifier checks the dates
             // before the issuer and the name, so no other error hides an expiry.
             outdated @ Err(Error::InvalidCertificate(
                 Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
             )) => outdated,
-            Err(_) if self.pinned.contains(certificate) => Ok(ServerCertVerified::assertion()),
-            outcome => outcome,
+            _ => Ok(ServerCertVerified::assertion()),
         }
     }
 
